@@ -1,5 +1,6 @@
 //! `flotilla ctl`: inspects and controls a running node through the HTTP API on its admin listener.
 
+pub(crate) mod arguments;
 mod backup;
 mod backup_lines;
 mod cluster;
@@ -25,7 +26,7 @@ use access::secret_text::secret_mistake;
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-use crate::arguments::{
+use arguments::{
     ClientsCommand, ClusterCommand, ConfigCommand, CtlAbout, CtlArguments, Output, RetainedCommand,
     SessionsCommand,
 };

@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use anyhow::Context;
 use flotilla_bench::{Refused, SmokeTest};
 
-use crate::arguments::{ClusterCommand, CtlAbout, CtlArguments, Output, SmokeTestArguments};
+use crate::arguments::SmokeTestArguments;
+use crate::ctl::arguments::{ClusterCommand, CtlAbout, CtlArguments, Output};
 use crate::ctl::{self, EXIT_PROBLEM_FOUND, http};
 
 /// One step of the test. Returns the line to print.

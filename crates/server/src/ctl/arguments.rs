@@ -1,0 +1,379 @@
+//! The commands and flags of `flotilla ctl`.
+
+use std::path::PathBuf;
+
+use broker::config::TimeSpan;
+use clap::{Args, Subcommand};
+
+#[derive(Debug, Args)]
+pub(crate) struct CtlArguments {
+    /// Address of the node's admin listener.
+    #[arg(
+        long,
+        value_name = "ADDR",
+        env = "FLOTILLA_ADMIN",
+        default_value = "127.0.0.1:9100",
+        global = true
+    )]
+    pub(crate) admin: String,
+    /// Output format.
+    #[arg(long, value_name = "FORM", value_enum, default_value_t = Output::Table, global = true)]
+    pub(crate) output: Output,
+    /// API token. Prefer FLOTILLA_TOKEN or --token-file: other users of this machine can see the
+    /// command line.
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "FLOTILLA_TOKEN",
+        hide_env_values = true,
+        global = true
+    )]
+    pub(crate) token: Option<String>,
+    /// File with the API token in its first line.
+    #[arg(long, value_name = "FILE", env = "FLOTILLA_TOKEN_FILE", global = true)]
+    pub(crate) token_file: Option<PathBuf>,
+    #[command(subcommand)]
+    pub(crate) about: CtlAbout,
+}
+
+/// Output format of `flotilla ctl`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Output {
+    /// Text and tables.
+    Table,
+    /// JSON, for scripts.
+    Json,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum CtlAbout {
+    /// Summary of the cluster: nodes, sessions, messages and alarms. Exit code 3: there is a
+    /// critical alarm.
+    Overview,
+    /// Show the members of the cluster, and remove nodes from it.
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+    /// Name, version, state and listeners of the node.
+    Node,
+    /// Take the node out of service for maintenance: it reports not ready, hands its shard
+    /// leaderships to other nodes, and disconnects its clients at a limited rate. It keeps running
+    /// and stays a member of the cluster.
+    Drain {
+        /// Clients to disconnect per second. Default: `drain.connections_per_second` in the node's
+        /// configuration.
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+        rate: Option<u32>,
+        /// Wait until no client is connected, and show the progress. Exit code 3: clients are left
+        /// after --within, or the drain was undone.
+        #[arg(long)]
+        wait: bool,
+        /// Longest time to wait, in seconds.
+        #[arg(long, value_name = "SECONDS", default_value_t = 3600, requires = "wait")]
+        within: u64,
+    },
+    /// Put a drained node back into service.
+    Undrain,
+    /// Even out the connections: every node with more than its share disconnects the excess at a
+    /// limited rate. The load balancer decides where these clients reconnect; use one that prefers
+    /// the node with the fewest connections.
+    Rebalance {
+        /// Clients that each node disconnects per second. Default: `drain.connections_per_second`
+        /// in the node's configuration.
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+        rate: Option<u32>,
+        #[command(flatten)]
+        progress: ProgressFlag,
+    },
+    /// List, show and disconnect clients. Includes offline clients whose session is kept.
+    #[command(subcommand)]
+    Clients(ClientsCommand),
+    /// Back up and restore sessions.
+    #[command(subcommand)]
+    Sessions(SessionsCommand),
+    /// Recent rejections with their reasons, newest first: refused connections, and operations
+    /// denied by access rules.
+    Refusals {
+        /// Exact client id.
+        #[arg(long, value_name = "ID")]
+        client: Option<String>,
+        /// Exact user name.
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+        /// Client address, without a port.
+        #[arg(long, value_name = "ADDRESS")]
+        address: Option<String>,
+        /// Maximum number of entries.
+        #[arg(long, value_name = "COUNT", default_value_t = 100)]
+        limit: usize,
+    },
+    /// List subscriptions.
+    Subscriptions {
+        /// Text that the topic filter contains.
+        #[arg(long, value_name = "TEXT")]
+        filter: Option<String>,
+        /// Text that the client id contains.
+        #[arg(long, value_name = "TEXT")]
+        client: Option<String>,
+        #[command(flatten)]
+        paging: Paging,
+    },
+    /// Routing table: the nodes and shards that receive the messages of each topic filter.
+    Routes {
+        /// Text that the topic filter contains.
+        #[arg(long, value_name = "TEXT")]
+        filter: Option<String>,
+        #[command(flatten)]
+        paging: Paging,
+    },
+    /// Show where a message would be delivered if it were published on this node. Publishes
+    /// nothing.
+    Explain {
+        /// Topic of the message.
+        topic: String,
+        /// QoS of the message.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=2))]
+        qos: u8,
+        /// Also check whether this client may publish the message, and which access rule decides.
+        #[arg(long, value_name = "ID", conflicts_with = "user")]
+        client: Option<String>,
+        /// Also check whether this user may publish the message.
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+    },
+    /// List, show, delete, back up and restore retained messages.
+    #[command(subcommand)]
+    Retained(RetainedCommand),
+    /// Publish a message, and wait until every destination has confirmed it. Exit code 3: not all
+    /// of them did.
+    Publish {
+        /// Topic of the message.
+        topic: String,
+        /// Payload. Default: read from standard input.
+        message: Option<String>,
+        /// QoS of the message.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=2))]
+        qos: u8,
+        /// Publish as a retained message.
+        #[arg(long)]
+        retain: bool,
+        /// Message expiry interval in seconds.
+        #[arg(long, value_name = "SECONDS")]
+        expires_in: Option<u32>,
+    },
+    /// Show messages as they are published, until interrupted.
+    Watch {
+        /// A topic filter.
+        filter: String,
+    },
+    /// Trace the packets of one client or one topic filter on this node. Each packet is shown with
+    /// its time, direction, type, packet identifier, topic, flags, reason codes and size. Connects,
+    /// disconnects and denied operations are included; payloads and passwords are not.
+    #[command(group = clap::ArgGroup::new("subject").required(true))]
+    Trace {
+        /// Exact client id.
+        #[arg(long, value_name = "ID", group = "subject")]
+        client: Option<String>,
+        /// A topic filter.
+        #[arg(long, value_name = "FILTER", group = "subject")]
+        topic: Option<String>,
+        /// Duration of the trace, one hour at the most.
+        #[arg(long = "for", value_name = "TIME", default_value = "60s")]
+        within: TimeSpan,
+    },
+    /// Show the log level, or change it until the next start.
+    Log {
+        /// New log level, such as `debug` or `info,broker=debug`.
+        level: Option<String>,
+    },
+    /// Show the configuration in use, with secrets masked.
+    #[command(args_conflicts_with_subcommands = true)]
+    Config {
+        /// Omit keys that have their default value.
+        #[arg(long)]
+        set: bool,
+        #[command(subcommand)]
+        command: Option<ConfigCommand>,
+    },
+    /// List the node's certificates and their expiry. Exit code 3: one has expired or cannot be
+    /// read.
+    Certificates,
+    /// Print the OpenAPI description of the node's HTTP API.
+    Api,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Paging {
+    /// Maximum number of entries. 0: all.
+    #[arg(long, value_name = "COUNT", default_value_t = 100)]
+    pub(crate) limit: usize,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClientsCommand {
+    /// List clients, sorted by client id.
+    List {
+        /// Text that the client id contains.
+        #[arg(long, value_name = "TEXT")]
+        filter: Option<String>,
+        /// Exact user name.
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+        /// Only connected clients.
+        #[arg(long)]
+        connected: bool,
+        /// Only offline clients whose session is kept.
+        #[arg(long, conflicts_with = "connected")]
+        away: bool,
+        /// Only clients connected to this node, given by name or id.
+        #[arg(long, value_name = "NODE")]
+        node: Option<String>,
+        #[command(flatten)]
+        paging: Paging,
+    },
+    /// Show one client: session, connection, subscriptions, and queued and in-flight messages.
+    Show {
+        /// Client id.
+        client: String,
+    },
+    /// Disconnect a client from any node of the cluster.
+    Disconnect {
+        /// Client id.
+        client: String,
+        /// Also delete the session, with its subscriptions and queued messages.
+        #[arg(long)]
+        end_session: bool,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RetainedCommand {
+    /// List retained messages, sorted by topic.
+    List {
+        /// A topic filter.
+        #[arg(long, value_name = "FILTER", default_value = "#")]
+        filter: String,
+        #[command(flatten)]
+        paging: Paging,
+    },
+    /// Print the payload of a retained message.
+    Show {
+        /// Topic of the message.
+        topic: String,
+    },
+    /// Delete a retained message.
+    Delete {
+        /// Topic of the message.
+        topic: String,
+    },
+    /// Back up retained messages as JSON lines.
+    Backup {
+        /// A topic filter.
+        #[arg(long, value_name = "FILTER", default_value = "#")]
+        filter: String,
+        #[command(flatten)]
+        progress: ProgressFlag,
+        /// Output file. Default: standard output.
+        file: Option<PathBuf>,
+    },
+    /// Restore retained messages from a backup. Current subscribers do not receive them, and
+    /// messages on other topics stay.
+    Restore {
+        #[command(flatten)]
+        progress: ProgressFlag,
+        /// Backup file. Default: standard input.
+        file: Option<PathBuf>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SessionsCommand {
+    /// Back up all persistent sessions, with their subscriptions and queued messages, as JSON
+    /// lines.
+    Backup {
+        #[command(flatten)]
+        progress: ProgressFlag,
+        /// Output file. Default: standard output.
+        file: Option<PathBuf>,
+    },
+    /// Restore sessions from a backup. Sessions that exist already are left unchanged. An
+    /// interrupted restore can be repeated. Exit code 3: something was not restored, or the backup
+    /// is incomplete.
+    Restore {
+        /// Maximum number of backup lines to restore per second.
+        #[arg(long, value_name = "COUNT", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+        rate: u32,
+        #[command(flatten)]
+        progress: ProgressFlag,
+        /// Backup file. Default: standard input.
+        file: Option<PathBuf>,
+    },
+}
+
+/// The flag `--progress` of commands that may take long.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct ProgressFlag {
+    /// Show the progress on standard error. On by default in a terminal.
+    #[arg(long)]
+    pub(crate) progress: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConfigCommand {
+    /// Reload users, keys, access rules, tokens, certificates and the reloadable configuration
+    /// keys, such as limits, queues and the log level. If anything is invalid, nothing changes.
+    Reload,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterCommand {
+    /// Show the members of the cluster, as this node sees them. Exit code 3: the node is not ready,
+    /// or a member is down.
+    Status,
+    /// Remove this node from the cluster for good: it disconnects its clients and hands its data to
+    /// the other nodes. Not needed for a restart. An interrupted command can be repeated; the node
+    /// goes on leaving meanwhile. Exit code 3: the node has not left yet.
+    Leave {
+        /// Permit fewer remaining nodes than `cluster.replication_factor`, so that shards have
+        /// fewer replicas.
+        #[arg(long)]
+        fewer_copies: bool,
+        /// Permit this while another member is down.
+        #[arg(long)]
+        beside_down: bool,
+        /// Stop watching after this many seconds without progress. The node goes on leaving.
+        #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+        stalled_after: u64,
+        /// Stop watching after this many seconds in total. The node goes on leaving.
+        #[arg(long, value_name = "SECONDS", default_value_t = 86400)]
+        within: u64,
+    },
+    /// Shrink the cluster: remove nodes for good, one after the other, until --to are left. Nodes
+    /// with the highest ordinal in their name go first, as in a StatefulSet; without ordinals, the
+    /// last by name. Run it against a node that stays. An interrupted command can be repeated. Exit
+    /// code 3: not finished in time.
+    ScaleIn {
+        /// Number of nodes to keep.
+        #[arg(long, value_name = "COUNT")]
+        to: u32,
+        /// Only show which nodes would be removed.
+        #[arg(long)]
+        dry_run: bool,
+        /// Permit fewer remaining nodes than `cluster.replication_factor`, so that shards have
+        /// fewer replicas.
+        #[arg(long)]
+        fewer_copies: bool,
+        /// Stop after this many seconds. A node that is leaving goes on leaving.
+        #[arg(
+            long,
+            value_name = "SECONDS",
+            default_value_t = 3600,
+            conflicts_with = "dry_run"
+        )]
+        within: u64,
+    },
+    /// Remove a node that is down and will never come back.
+    Forget {
+        /// Name or id of the node, as shown by `flotilla ctl cluster status`.
+        node: String,
+    },
+}
