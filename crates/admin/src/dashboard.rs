@@ -33,6 +33,7 @@ const FILES: &[(&str, &str, &str)] = files!(
     "plot.js" => JAVASCRIPT,
     "retained.js" => JAVASCRIPT,
     "routes.js" => JAVASCRIPT,
+    "theme.js" => JAVASCRIPT,
     "icon.svg" => "image/svg+xml",
     "style.css" => "text/css; charset=utf-8",
 );
@@ -54,11 +55,16 @@ async fn index(State(operations): State<OperationsCell>, headers: HeaderMap) -> 
         .filter(|listener| listener.protocol == "ws" || listener.protocol == "wss")
         .filter_map(|listener| Some((listener.protocol.as_str(), listener.address.rsplit(':').next()?)));
     let policy = policy(host_name(host.unwrap_or("")), websockets);
+    html_response(INDEX.to_owned(), policy)
+}
+
+/// An HTML page with its Content-Security-Policy.
+pub(crate) fn html_response(html: String, policy: String) -> Response {
     let head = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8".to_owned()),
         (header::CONTENT_SECURITY_POLICY, policy),
     ];
-    (hardening(), head, INDEX).into_response()
+    (hardening(), head, html).into_response()
 }
 
 async fn file(Path(name): Path<String>) -> Response {
@@ -70,7 +76,7 @@ async fn file(Path(name): Path<String>) -> Response {
 
 /// The Content-Security-Policy. Permits only resources from this node, and connections to its
 /// WebSocket listeners for the MQTT client in the page.
-fn policy<'a>(host: &str, websockets: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+pub(crate) fn policy<'a>(host: &str, websockets: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     let mut connect = "'self'".to_owned();
     // The host name comes from the request, and must not add directives to the policy.
     let is_name = |host: &str| {

@@ -1,6 +1,6 @@
 //! HTTP server for operators: health checks (`/livez`, `/readyz`, `/startupz`, `/healthz`),
-//! `/metrics`, the API under `/api/v1`, and the dashboard at `/`. It does not depend on the broker,
-//! which provides its state and operations through traits.
+//! `/metrics`, the API under `/api/v1`, the dashboard at `/`, and `/runbooks`. It does not depend
+//! on the broker, which provides its state and operations through traits.
 
 mod access;
 mod api;
@@ -9,12 +9,15 @@ mod connection;
 mod dashboard;
 pub mod encoding;
 mod health;
+mod history;
 mod operations;
 mod process;
+mod runbooks;
 pub mod views;
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -66,6 +69,7 @@ pub struct Admin {
     cluster: ClusterHandle,
     operations: OperationsHandle,
     access: access::CurrentAccess,
+    history: history::History,
     stop: watch::Sender<bool>,
     server: JoinHandle<()>,
     upkeep: JoinHandle<()>,
@@ -142,12 +146,15 @@ impl Admin {
         let cluster = ClusterHandle::default();
         let operations = OperationsHandle::default();
         let access = access::CurrentAccess::new(access);
+        let history = history::History::default();
         let api = cluster::routes(Arc::clone(&cluster.0))
             .merge(api::routes(Arc::clone(&operations.0)))
+            .merge(history.routes())
             .route("/api/{*path}", any(api::unknown))
             .layer(middleware::from_fn_with_state(access.clone(), access::guard));
         let router = router(shared)
             .merge(api)
+            .merge(runbooks::routes())
             .merge(dashboard::routes(Arc::clone(&operations.0)));
         let service = router.into_make_service_with_connect_info::<access::Peer>();
         let server = axum::serve(connection::LimitedListener::new(listener), service)
@@ -162,6 +169,7 @@ impl Admin {
             cluster,
             operations,
             access,
+            history,
             stop,
             server,
             upkeep,
@@ -181,6 +189,23 @@ impl Admin {
     /// Enables the rest of `/api/v1`. Further calls have no effect.
     pub fn set_operations(&self, operations: Arc<dyn Operations>) {
         drop(self.operations.0.set(operations));
+    }
+
+    /// Records the history for `/api/v1/history` until shutdown, and keeps it in a file of
+    /// `data_dir`. Call it once, after [`Self::set_operations`].
+    pub fn record_history(&self, data_dir: &Path) {
+        let operations = Arc::clone(&self.operations.0);
+        let recording = self
+            .history
+            .clone()
+            .record(operations, data_dir.join("history.jsonl"));
+        let mut stopping = self.stop.subscribe();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = recording => {}
+                _ = stopping.wait_for(|stop| *stop) => {}
+            }
+        });
     }
 
     /// Returns a handle for replacing the API tokens.

@@ -91,6 +91,7 @@ async fn serve(
     let stop_timeout = config.node.stop_timeout.get();
     let cluster = Arc::new(NodeAdmin::new(&config, Arc::clone(&broker)));
     admin.set_cluster(Arc::clone(&cluster) as Arc<dyn admin::ClusterAdmin>);
+    let data_dir = config.node.data_dir.clone();
     admin.set_operations(Arc::new(NodeOperations {
         broker: Arc::clone(&broker),
         cluster,
@@ -100,6 +101,7 @@ async fn serve(
         reloader: Arc::clone(&reloader),
         started,
     }));
+    admin.record_history(&data_dir);
     systemd.ready();
     info!("listening for clients; /readyz reports when the node is ready to serve them");
 

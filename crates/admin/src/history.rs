@@ -1,0 +1,168 @@
+//! The last hour of the cluster, for `GET /api/v1/history`. Every node samples the overview of the
+//! whole cluster, so the history of a failed node is available on the others.
+
+mod file;
+mod incidents;
+mod sample;
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::time::{Duration, Instant, SystemTime};
+
+use axum::extract::State;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, timeout};
+use tracing::debug;
+
+use self::incidents::Incident;
+use self::sample::{Sample, Sampler};
+use crate::api::{OperationsCell, Query};
+use crate::views::Overview;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const RETENTION: Duration = Duration::from_secs(3600);
+const SAMPLES_MAX: usize = (RETENTION.as_secs() / INTERVAL.as_secs()) as usize;
+/// Time after its start in which a node records no alarms: joining the cluster is no incident.
+const START_GRACE_S: u64 = 10;
+
+/// Samples, oldest first.
+type Samples = VecDeque<Sample>;
+
+/// The samples of the last hour.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct History(watch::Sender<Samples>);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct HistoryQuery {
+    /// Only samples after this time. Incidents are always complete.
+    #[serde(default)]
+    after_ms: u64,
+}
+
+#[derive(Serialize)]
+struct HistoryView<'a> {
+    now_ms: u64,
+    interval_s: u64,
+    samples: Vec<&'a Sample>,
+    incidents: Vec<Incident<'a>>,
+}
+
+impl History {
+    pub(crate) fn routes(&self) -> Router {
+        Router::new()
+            .route("/api/v1/history", get(history))
+            .with_state(self.clone())
+    }
+
+    /// Continues the history in `path`, until the future is dropped. A slow or full disk does not
+    /// delay the samples in memory.
+    pub(crate) async fn record(self, operations: OperationsCell, path: PathBuf) {
+        for sample in file::load(&path).await {
+            self.0.send_modify(|samples| add(samples, sample));
+        }
+        self.0.send_modify(|samples| trim(samples, now_ms()));
+        tokio::join!(
+            self.take_samples(operations),
+            file::save_changes(&path, self.0.subscribe())
+        );
+    }
+
+    async fn take_samples(&self, operations: OperationsCell) {
+        let mut sampler = Sampler::new(!self.0.borrow().is_empty());
+        let mut ticks = tokio::time::interval(INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let Some(operations) = operations.get() else {
+                continue;
+            };
+            let (at, at_ms) = (Instant::now(), now_ms());
+            match timeout(INTERVAL, operations.overview()).await {
+                Ok(Ok(overview)) if is_starting(&overview) => {}
+                Ok(Ok(overview)) => {
+                    let sample = sampler.sample(overview, at, at_ms);
+                    self.0.send_modify(|samples| add(samples, sample));
+                }
+                _ => debug!("overview unavailable: the history has a gap"),
+            }
+        }
+    }
+}
+
+fn is_starting(overview: &Overview) -> bool {
+    let is_new = overview.node.uptime_s < START_GRACE_S && overview.node.drain.is_none();
+    overview.cluster.members.is_empty() || (is_new && !overview.alarms.is_empty())
+}
+
+fn add(samples: &mut Samples, sample: Sample) {
+    trim(samples, sample.at_ms);
+    if samples.len() == SAMPLES_MAX {
+        samples.pop_front();
+    }
+    samples.push_back(sample);
+}
+
+/// Keeps the hour before `now_ms`. Later samples exist if the clock was set back.
+fn trim(samples: &mut Samples, now_ms: u64) {
+    let hour = now_ms.saturating_sub(RETENTION.as_secs() * 1000)..now_ms;
+    samples.retain(|sample| hour.contains(&sample.at_ms));
+}
+
+async fn history(State(history): State<History>, Query(query): Query<HistoryQuery>) -> Response {
+    let samples = history.0.borrow();
+    let view = HistoryView {
+        now_ms: now_ms(),
+        interval_s: INTERVAL.as_secs(),
+        samples: samples
+            .iter()
+            .filter(|sample| sample.at_ms > query.after_ms)
+            .collect(),
+        incidents: incidents::of(&samples),
+    };
+    ([(header::CACHE_CONTROL, "no-store")], Json(view)).into_response()
+}
+
+#[allow(
+    clippy::disallowed_methods,
+    reason = "operators compare these times with logs; `trim` handles jumps"
+)]
+fn now_ms() -> u64 {
+    let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    since_1970.unwrap_or_default().as_millis() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn kept(times: impl IntoIterator<Item = u64>) -> Vec<u64> {
+        let mut samples = Samples::new();
+        for at_ms in times {
+            add(
+                &mut samples,
+                Sample {
+                    at_ms,
+                    ..Sample::default()
+                },
+            );
+        }
+        samples.iter().map(|sample| sample.at_ms).collect()
+    }
+
+    #[test]
+    fn samples_are_bounded_by_age_and_number() {
+        assert_eq!(kept([999, 1000, 3_601_000]), [1000, 3_601_000]);
+        assert_eq!(kept(0..1000), Vec::from_iter(280..1000));
+    }
+
+    #[test]
+    fn samples_stay_in_order_when_the_clock_is_set_back() {
+        assert_eq!(kept([10, 20, 30, 20, 25]), [10, 20, 25]);
+    }
+}

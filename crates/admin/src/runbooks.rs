@@ -1,0 +1,109 @@
+//! Runbooks at `/runbooks/NAME`, and the manual that they link to at `/docs/NAME`. `build.rs`
+//! renders both. They contain no data of the node, so they need no token.
+
+use axum::Router;
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+
+use crate::dashboard;
+
+/// Path and HTML of each page, sorted by path.
+const PAGES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/pages.rs"));
+const TEMPLATE: &str = include_str!("dashboard/document.html");
+
+pub(crate) fn routes() -> Router {
+    let manual = get(async || Redirect::temporary("/docs/README"));
+    Router::new()
+        .route("/runbooks", get(index))
+        .route("/runbooks/", get(index))
+        .route("/runbooks/{name}", get(page))
+        .route("/docs", manual.clone())
+        .route("/docs/", manual)
+        .route("/docs/{name}", get(page))
+}
+
+async fn index() -> Response {
+    document(&format!("<h1>Runbooks</h1>{}", runbook_list()))
+}
+
+async fn page(uri: Uri) -> Response {
+    match find(uri.path()) {
+        Some(html) => document(html),
+        None => {
+            let list = runbook_list();
+            let html = format!("<h1>Page not found</h1><p>This node has these runbooks:</p>{list}");
+            (StatusCode::NOT_FOUND, document(&html)).into_response()
+        }
+    }
+}
+
+/// Finds a page. The name may end in `.md`, so that alert rules can link to a node or to a copy of
+/// the repository with the same names.
+fn find(path: &str) -> Option<&'static str> {
+    let path = path.strip_suffix(".md").unwrap_or(path);
+    PAGES
+        .iter()
+        .find_map(|(known, html)| (*known == path).then_some(*html))
+}
+
+/// Links to all runbooks, each with its first paragraph.
+fn runbook_list() -> String {
+    let entries = PAGES.iter().filter_map(|(path, html)| {
+        let name = path.strip_prefix("/runbooks/")?;
+        let summary = first_element(html, "p").unwrap_or_default();
+        Some(format!(
+            "<dt><a href=\"{path}\">{name}</a></dt><dd>{summary}</dd>"
+        ))
+    });
+    format!("<dl>{}</dl>", entries.collect::<String>())
+}
+
+/// The content of the first element with this tag.
+fn first_element<'a>(html: &'a str, tag: &str) -> Option<&'a str> {
+    let (before_end, _) = html.split_once(&format!("</{tag}>"))?;
+    let (_, element) = before_end.rsplit_once(&format!("<{tag}"))?;
+    Some(element.split_once('>')?.1)
+}
+
+fn document(content: &str) -> Response {
+    let title = first_element(content, "h1").unwrap_or("Manual");
+    let title = title.replace("<code>", "").replace("</code>", "");
+    let html = TEMPLATE.replace("{title}", &title).replace("{content}", content);
+    dashboard::html_response(html, dashboard::policy("", std::iter::empty()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn links(html: &str) -> impl Iterator<Item = &str> {
+        let starts = html.split("<a href=\"").skip(1);
+        starts.filter_map(|rest| rest.split('"').next())
+    }
+
+    #[test]
+    fn every_link_leads_to_a_served_page_and_heading() {
+        for (path, html) in PAGES {
+            for link in links(html).filter(|link| !link.starts_with("https://")) {
+                let (target, anchor) = link.split_once('#').unwrap_or((link, ""));
+                let target = find(if target.is_empty() { path } else { target });
+                let has_anchor = |html: &str| anchor.is_empty() || html.contains(&format!("id=\"{anchor}\""));
+                assert!(target.is_some_and(has_anchor), "{path} links to {link}");
+            }
+        }
+    }
+
+    #[test]
+    fn runbooks_keep_all_their_links() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/runbooks");
+        for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
+            let path = format!("/runbooks/{}", entry.file_name().display());
+            let written = std::fs::read_to_string(entry.path())
+                .unwrap()
+                .matches("](")
+                .count();
+            assert_eq!(links(find(&path).unwrap()).count(), written, "{path}");
+        }
+    }
+}
