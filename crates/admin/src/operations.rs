@@ -79,6 +79,11 @@ pub struct ExplainQuery {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RefusalQuery {
+    /// Text that the client id, the user name or the address contains.
+    #[serde(default)]
+    pub filter: String,
+    /// Name of a kind, such as `tls`.
+    pub kind: Option<String>,
     /// Exact client id.
     pub client: Option<String>,
     /// Exact user name.

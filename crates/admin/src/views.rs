@@ -63,7 +63,7 @@ pub struct NodeView {
     pub commit: String,
     /// Seconds since the start of the process.
     pub uptime_s: u64,
-    /// `ready`, `not ready`, `draining`, `drained` or `stopping`.
+    /// `ready`, `not ready`, `draining`, `drained`, `leaving`, `left` or `stopping`.
     pub state: String,
     /// Reaction to a lack of memory. 0: none, 1: heavy publishers are throttled, 2: new connections
     /// are refused, 3: QoS 0 messages are dropped.
@@ -82,6 +82,20 @@ pub struct DrainView {
     pub phase: String,
     /// Clients still connected.
     pub remaining_connections: u64,
+    /// The reason for the drain.
+    pub cause: DrainCause,
+}
+
+/// The reason for a drain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DrainCause {
+    /// An operator has requested it. Only such a drain can be undone.
+    Operator,
+    /// The process is stopping.
+    Shutdown,
+    /// The node is leaving the cluster, or has left it.
+    Leave,
 }
 
 /// A node in service, with its connections and how many of them a rebalancing moves.
@@ -115,8 +129,10 @@ pub struct Totals {
     pub sessions: u64,
     /// Sessions of connected clients.
     pub connected: u64,
-    /// Subscriptions of persistent sessions.
+    /// All subscriptions, including shared and non-persistent ones.
     pub subscriptions: u64,
+    /// Subscriptions of persistent sessions.
+    pub persistent_subscriptions: u64,
     /// Messages queued for sessions.
     pub queued_messages: u64,
     /// Size of the queued messages.
@@ -152,6 +168,10 @@ pub struct NodeNumbers {
     pub uptime_s: u64,
     /// Resident memory.
     pub resident_bytes: u64,
+    /// Non-persistent subscriptions of its clients. `None` if the node did not report them.
+    pub subscriptions: Option<u64>,
+    /// URL of its dashboard. `None` if unknown, or reachable only from another machine's loopback.
+    pub dashboard_url: Option<String>,
 }
 
 /// A shard.
@@ -189,6 +209,8 @@ pub struct Alarm {
     pub title: String,
     /// The consequences, and what to do.
     pub text: String,
+    /// Path of the runbook on the admin listener of any node.
+    pub runbook_url: String,
 }
 
 /// A client in a list.
@@ -208,7 +230,9 @@ pub struct ClientView {
     pub shard: u32,
     /// User name of the client. Empty if anonymous.
     pub user: String,
-    /// Number of subscriptions stored with the persistent session.
+    /// Whether the session is kept after a disconnect.
+    pub persistent: bool,
+    /// Number of subscriptions, including shared and non-persistent ones.
     pub subscriptions: u64,
     /// Number of queued messages.
     pub queued_messages: u64,
@@ -265,6 +289,8 @@ pub struct SubscriptionView {
     pub client_id: String,
     /// Topic filter as sent by the client, including `$share/…`.
     pub filter: String,
+    /// Group name of a shared subscription.
+    pub group: Option<String>,
     /// Maximum QoS.
     pub qos: u8,
     /// No Local: the client does not receive its own messages.
@@ -284,6 +310,10 @@ pub struct SubscriptionView {
 pub struct QueuedView {
     /// Sequence number within the session. The packet identifier is derived from it.
     pub sequence: u64,
+    /// Topic. `None` if the message was not read.
+    pub topic: Option<String>,
+    /// Size of the payload. `None` if the message was not read.
+    pub bytes: Option<u64>,
     /// QoS of the delivery, 1 or 2.
     pub qos: u8,
     /// Whether the RETAIN flag is set.
@@ -576,11 +606,26 @@ pub struct Refusals {
     pub node: String,
     /// Refusals, newest first.
     pub items: Vec<RefusalView>,
+    /// Whether more refusals match than the limit allows.
+    pub more: bool,
+    /// All kinds, in a fixed order.
+    pub kinds: Vec<RefusalKindView>,
     /// Missing parts of the list, with the reason.
     pub notes: Vec<String>,
 }
 
-/// A refused connection, or an operation denied by access rules.
+/// A kind of refusals.
+#[derive(Debug, Clone, Serialize)]
+pub struct RefusalKindView {
+    /// Name of the kind.
+    pub kind: &'static str,
+    /// A short explanation.
+    pub description: &'static str,
+    /// Occurrences that match the query, regardless of its kind and limit.
+    pub count: u64,
+}
+
+/// A refused connection or packet, or a connection that a node closed.
 #[derive(Debug, Clone, Serialize)]
 pub struct RefusalView {
     /// The node that refused it.
@@ -589,7 +634,11 @@ pub struct RefusalView {
     pub ago_s: u64,
     /// Number of consecutive identical refusals.
     pub count: u64,
-    /// `connect`, `publish`, `subscribe`, `will`, `deliver` or `resume`.
+    /// Name of the kind.
+    pub kind: String,
+    /// Name of the listener, if known.
+    pub listener: Option<String>,
+    /// `connect`, `publish`, `subscribe`, `will`, `deliver`, `resume` or `disconnect`.
     pub action: String,
     /// Client id, if known.
     pub client_id: String,
@@ -604,6 +653,8 @@ pub struct RefusalView {
     pub reason_code: Option<u8>,
     /// The reason.
     pub reason: String,
+    /// The remedy. `None` from nodes of older versions.
+    pub advice: Option<String>,
     /// Line number of the access rule that decided, from 1. `None` if there is none.
     pub rule_line: Option<u32>,
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::Certificate;
+use cluster::RefusalKind;
 use config::{Listener, Protocol, ProxyProtocol};
 use rustls::ServerConfig;
 use socket2::{Domain, Protocol as SocketProtocol, Socket, Type};
@@ -25,6 +26,8 @@ use crate::net::websocket::{self, Failed};
 use crate::net::websocket_frames;
 use crate::net::{Origin, Stream};
 use crate::node::Node;
+use crate::observe::cause::Cause;
+use crate::observe::refusals::Refused;
 
 use crate::net::probing::Probing;
 
@@ -199,6 +202,14 @@ impl Arrival {
         }
     }
 
+    /// Adds this connection to the recent refusals.
+    fn record(&self, cause: Cause) {
+        self.node
+            .audit
+            .refusals
+            .note(Refused::connect(&self.origin, cause));
+    }
+
     /// Applies the limit per address to unfinished connections. They are counted apart, since it is
     /// not known yet which of them replace another connection.
     fn is_one_of_few(&self) -> bool {
@@ -208,6 +219,8 @@ impl Arrival {
         if !is_welcome {
             self.node.metrics.rejected(Rejected::ConnectionsPerAddress);
             debug!(address = %self.origin.peer, "too many unfinished connections of this address");
+            let reason = "too many unfinished connections from this address";
+            self.record(Cause::rejected(Rejected::ConnectionsPerAddress, reason));
         }
         is_welcome
     }
@@ -221,7 +234,7 @@ impl Arrival {
         let metrics = &self.node.metrics;
         let began = Instant::now();
         let handshake = Box::pin(tls::accept(tls, stream));
-        let reason = match self.place.patiently(limit, handshake).await {
+        let cause = match self.place.patiently(limit, handshake).await {
             Some(Ok(stream)) => {
                 metrics.tls_done.increment(1);
                 metrics.tls_duration.record(began.elapsed());
@@ -230,24 +243,26 @@ impl Arrival {
             Some(Err(error)) if gave_way(&error) => {
                 metrics.tls_late.increment(1);
                 metrics.rejected(Rejected::Handshakes);
-                "silent during the TLS handshake while others waited: limits.handshakes_max is reached"
-                    .to_owned()
+                Cause::rejected(
+                    Rejected::Handshakes,
+                    "silent during the TLS handshake while others waited",
+                )
             }
             Some(Err(error)) => {
                 metrics.tls_failed.increment(1);
                 metrics.rejected(Rejected::Tls);
                 debug!(address = %self.origin.peer, %error, "TLS handshake failed");
-                tls::describe(&error)
+                Cause::tls(&error)
             }
             None => {
                 metrics.tls_late.increment(1);
                 metrics.rejected(Rejected::Timeout);
-                "the TLS handshake took too long: see limits.connect_timeout".to_owned()
+                Cause::rejected(Rejected::Timeout, "the TLS handshake took too long")
             }
         };
         // Health checks close the connection without sending a byte.
         if self.place.bytes() > 0 {
-            self.node.audit.refusals.handshake(&self.origin, reason);
+            self.record(cause);
         }
         None
     }
@@ -266,6 +281,8 @@ impl Arrival {
             Err(rejection) => {
                 self.node.metrics.proxy_rejected(rejection);
                 self.proxy.report(&self.listener.name, peer, rejection);
+                let advice = "connect through the proxy, or check proxy_protocol and proxy_trusted";
+                self.record(Cause::new(RefusalKind::Proxy, rejection.to_string(), advice));
                 false
             }
         }
@@ -296,22 +313,25 @@ impl Arrival {
             &self.listener,
             self.origin.permits_anonymous,
         ));
-        let metrics = &self.node.metrics;
-        match tokio::time::timeout_at(deadline, upgrade).await {
+        let (why, cause) = match tokio::time::timeout_at(deadline, upgrade).await {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(Failed::Handshake(Error::Io(error)))) if gave_way(&error) => {
-                metrics.rejected(Rejected::Handshakes);
+                (Rejected::Handshakes, Cause::unreadable(&error))
             }
-            Ok(Err(Failed::Handshake(error))) => {
-                metrics.rejected(Rejected::WebSocket);
-                debug!(address = %self.origin.peer, %error, "WebSocket handshake failed");
+            Ok(Err(failed)) => {
+                let cause = Cause::websocket(failed);
+                let reason = cause.as_ref().map(|cause| &*cause.reason);
+                debug!(address = %self.origin.peer, reason, "WebSocket handshake failed");
+                (Rejected::WebSocket, cause)
             }
-            Ok(Err(Failed::ForeignPage(page))) => {
-                metrics.rejected(Rejected::WebSocket);
-                debug!(address = %self.origin.peer, page, "a web page of others may not connect");
-                self.node.audit.refusals.page(&self.origin, &page);
+            Err(_) => {
+                let cause = Cause::rejected(Rejected::Timeout, "the WebSocket handshake took too long");
+                (Rejected::Timeout, Some(cause))
             }
-            Err(_) => metrics.rejected(Rejected::Timeout),
+        };
+        self.node.metrics.rejected(why);
+        if let Some(cause) = cause {
+            self.record(cause);
         }
         None
     }

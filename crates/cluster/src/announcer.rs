@@ -191,6 +191,25 @@ impl Announcer {
             .collect()
     }
 
+    /// Up to `max` members of shared subscriptions that are connected here, with their filters.
+    /// They sort after the filter and client id in `behind`.
+    pub(crate) fn members_after(&self, behind: &(String, String), max: usize) -> Vec<(String, ShareMember)> {
+        let state = self.state.lock();
+        let members = state
+            .members
+            .range((Bound::Excluded(behind), Bound::Unbounded))
+            .take(max);
+        members
+            .map(|((filter, _), member)| (filter.clone(), member.clone()))
+            .collect()
+    }
+
+    /// Whether all connected subscribers of a filter get messages above QoS 0 through their shards.
+    pub(crate) fn wants_qos_0_only(&self, filter: &str) -> bool {
+        let state = self.state.lock();
+        state.wanted.get(filter).and_then(|wanted| wanted.route()) == Some(Route::Qos0Only)
+    }
+
     /// Announces a connected client as a member of a shared subscription.
     pub(crate) fn join_share(&self, filter: &str, member: ShareMember, version: u64) {
         let key = (filter.to_owned(), member.client.clone());

@@ -79,8 +79,9 @@ pub use ending::{Ended, Ending};
 pub use fault_injection::FaultInjection;
 pub use observe::{Kicked, KickedBy, Observer, RetainedDone, SessionWaker};
 pub use ops::{
-    LeaveState, LeaveTerms, MemberStatus, RecoverError, RouteView, ScaleIn, ScaleInState, SessionDetails,
-    ShardItems, ShardStatus, ShardUnavailable, Status, SurvivingDisk,
+    ClusterRefusals, ConnectionSummary, LeaveState, LeaveTerms, MemberStatus, RecoverError, RefusalKind,
+    RefusalPage, RouteView, ScaleIn, ScaleInState, SessionDetails, ShardItems, ShardStatus, ShardUnavailable,
+    Status, SurvivingDisk,
 };
 pub use proposer::BatchDone;
 pub use publish_order::ForwardedRetained;

@@ -2,11 +2,11 @@
 //! nodes.
 
 use cluster_proto::{
-    ClientSubscription, ConnectionFacts, ForwardMessage, NodeNumbers, Refusal, RefusalQuery, RetainedAnswer,
+    ClientSubscription, ConnectionFacts, ForwardMessage, NodeNumbers, RefusalQuery, RetainedAnswer,
     RetainedMessage, ShareMember, SubscriptionQuery,
 };
 
-use crate::{Ended, ShardId};
+use crate::{ConnectionSummary, Ended, RefusalPage, ShardId};
 
 /// The reason for closing a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -84,13 +84,14 @@ pub trait Observer: Send + Sync + 'static {
         ConnectionFacts::default()
     }
     /// Clients and messages that this node has refused recently.
-    fn refusals(&self, query: &RefusalQuery) -> Vec<Refusal> {
+    fn refusals(&self, query: &RefusalQuery) -> RefusalPage {
         let _ = query;
-        Vec::new()
+        RefusalPage::default()
     }
-    /// Addresses of these clients; empty for those that are not connected to this node.
-    fn addresses(&self, clients: &[String]) -> Vec<String> {
-        vec![String::new(); clients.len()]
+    /// Summary of a client's connection. `None`: it is not connected to this node.
+    fn summary(&self, client: &str) -> Option<ConnectionSummary> {
+        let _ = client;
+        None
     }
     /// A page of the subscriptions of clients whose sessions are not kept in a shard.
     fn subscriptions(&self, query: &SubscriptionQuery) -> Vec<ClientSubscription> {

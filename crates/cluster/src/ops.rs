@@ -8,7 +8,10 @@ mod recover;
 mod scale_in;
 mod status;
 
-pub use inspect::{RouteView, SessionDetails, ShardItems, ShardUnavailable};
+pub use inspect::{
+    ClusterRefusals, ConnectionSummary, RefusalKind, RefusalPage, RouteView, SessionDetails, ShardItems,
+    ShardUnavailable,
+};
 pub use leave::{LeaveState, LeaveTerms};
 pub use recover::{RecoverError, SurvivingDisk};
 pub use scale_in::{ScaleIn, ScaleInState};

@@ -16,8 +16,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
 use admin::views::{
-    CertificateView, ClientDetail, ClientView, Covers, DrainView, Explanation, ListenerView, Message,
-    NodeView, Outcome, Overview, Page, Refusals, ReloadView, Restore, RestoreOutcome, RetainedView,
+    CertificateView, ClientDetail, ClientView, Covers, DrainCause, DrainView, Explanation, ListenerView,
+    Message, NodeView, Outcome, Overview, Page, Refusals, ReloadView, Restore, RestoreOutcome, RetainedView,
     RouteView, SessionLines, Setting, ShareView, SubscriptionView, TraceLine, Watched,
 };
 use admin::{
@@ -27,6 +27,7 @@ use admin::{
 use broker::Broker;
 use broker::config::Config;
 use broker::operator::{DrainPhase, Operator};
+use cluster::LeaveState;
 use tokio::sync::mpsc;
 
 use crate::build;
@@ -100,6 +101,9 @@ impl NodeOperations {
 }
 
 const DRAINED: &str = "drained";
+const LEFT: &str = "left";
+const HAS_LEFT: &str = "the node has left the cluster for good: stop it. To add its machine again, start it with \
+                        an empty data directory";
 
 /// Progress of a drain. `None` while the node is in service.
 fn drain_view(operator: &Operator) -> Option<DrainView> {
@@ -114,6 +118,11 @@ fn drain_view(operator: &Operator) -> Option<DrainView> {
     Some(DrainView {
         phase: phase.to_owned(),
         remaining_connections: remaining as u64,
+        cause: match operator.cluster().leaving() {
+            LeaveState::Leaving | LeaveState::Left => DrainCause::Leave,
+            LeaveState::Staying if operator.is_stopping() => DrainCause::Shutdown,
+            LeaveState::Staying => DrainCause::Operator,
+        },
     })
 }
 
@@ -122,8 +131,11 @@ impl Operations for NodeOperations {
         let broker = self.broker.read().unwrap_or_else(PoisonError::into_inner);
         let node = broker.as_ref().map_or(0, Broker::node_id);
         let drain = broker.as_ref().and_then(|broker| drain_view(&broker.operator()));
+        let leave = broker.as_ref().map(|broker| broker.cluster().leaving());
         let state = match (broker.as_ref(), &drain) {
             (None, _) => "stopping",
+            _ if leave == Some(LeaveState::Left) => LEFT,
+            _ if leave == Some(LeaveState::Leaving) => "leaving",
             (Some(_), Some(drain)) if drain.phase == DRAINED => DRAINED,
             (Some(_), Some(_)) => "draining",
             (Some(broker), None) if broker.is_ready() => "ready",
@@ -207,17 +219,23 @@ impl Operations for NodeOperations {
     }
 
     fn drain(&self, connections_per_second: Option<u32>) -> Result<(), AdminError> {
-        self.operator()?.drain(connections_per_second);
+        let operator = self.operator()?;
+        if operator.cluster().leaving() == LeaveState::Left {
+            return Err(AdminError::Conflict(HAS_LEFT.to_owned()));
+        }
+        operator.drain(connections_per_second);
         Ok(())
     }
 
     fn undrain(&self) -> Result<(), AdminError> {
-        match self.operator()?.undrain() {
-            true => Ok(()),
-            false => Err(AdminError::Conflict(
-                "the node is stopping, which cannot be undone: start it again".to_owned(),
-            )),
-        }
+        let operator = self.operator()?;
+        let reason = match operator.cluster().leaving() {
+            LeaveState::Left => HAS_LEFT,
+            LeaveState::Leaving => "the node is leaving the cluster, which cannot be undone",
+            LeaveState::Staying if operator.undrain() => return Ok(()),
+            LeaveState::Staying => "the node is stopping, which cannot be undone: start it again",
+        };
+        Err(AdminError::Conflict(reason.to_owned()))
     }
 
     fn rebalance(&self, connections_per_second: Option<u32>) -> Answer<'_, Vec<ShareView>> {

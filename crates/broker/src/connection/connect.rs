@@ -25,6 +25,7 @@ use crate::limits::refusal::Rejected;
 use crate::limits::tenants::Tenant;
 use crate::net::{Origin, Stream, handshakes};
 use crate::node::{Live, Node};
+use crate::observe::cause::Cause;
 use crate::observe::refusals::Refused;
 use crate::observe::trace::{Event, TracedPacket};
 use crate::routing::registry::Facts;
@@ -103,11 +104,23 @@ pub(crate) async fn accept<S: Stream>(
 enum Refusal {
     /// Closed without a CONNACK.
     Silent(Rejected, &'static str),
+    /// Closed without a CONNACK, because the client's bytes are not a readable packet.
+    Unreadable(Rejected, Cause),
     /// CONNACK with this reason code, in this version.
     Answer(Rejected, ProtocolVersion, ProtocolError),
 }
 
 impl Refusal {
+    const CLOSED: Self = Self::Silent(Rejected::Closed, "closed before the CONNECT was complete");
+
+    fn of_read(error: &std::io::Error) -> Self {
+        let why = match handshakes::gave_way(error) {
+            true => Rejected::Handshakes,
+            false => Rejected::Closed,
+        };
+        Cause::unreadable(error).map_or(Self::CLOSED, |cause| Self::Unreadable(why, cause))
+    }
+
     fn new(why: Rejected, version: ProtocolVersion, reason_code: ReasonCode, detail: &'static str) -> Self {
         Self::Answer(why, version, ProtocolError::new(reason_code, detail))
     }
@@ -489,7 +502,10 @@ impl<'a, S: Stream> Arrival<'a, S> {
                     let why = self.why(&error, Rejected::Protocol);
                     return Err(match self.decoder.version() {
                         Some(version) => Refusal::Answer(why, version, error),
-                        None => Refusal::Silent(why, error.detail),
+                        None => {
+                            let other = Cause::other_protocol(&self.input);
+                            Refusal::Unreadable(why, other.unwrap_or_else(|| Cause::protocol(&error)))
+                        }
                     });
                 }
             }
@@ -502,13 +518,8 @@ impl<'a, S: Stream> Arrival<'a, S> {
                 .unwrap_or_else(|pinned| BytesMut::from(&pinned[..]));
             buffer.reserve(512);
             match stream.read_buf(&mut buffer).await {
-                Err(error) if handshakes::gave_way(&error) => {
-                    return Err(Refusal::Silent(
-                        Rejected::Handshakes,
-                        "silent for too long while other clients waited to connect",
-                    ));
-                }
-                Ok(0) | Err(_) => return Err(Refusal::Silent(Rejected::Closed, "closed before CONNECT")),
+                Err(error) => return Err(Refusal::of_read(&error)),
+                Ok(0) => return Err(Refusal::CLOSED),
                 Ok(read) => {
                     self.read.bytes += read as u64;
                     self.input = buffer.freeze();
@@ -573,7 +584,7 @@ impl<'a, S: Stream> Arrival<'a, S> {
 
     /// Logs a refusal, and keeps it for the list of recent ones.
     fn record_refusal(&self, why: Rejected, error: &ProtocolError) {
-        let (client_id, user) = self.unverified.clone();
+        let (client_id, user) = &self.unverified;
         // Failed logins are logged by the authenticator.
         if why != Rejected::Credentials
             && let Some(left_out) = self.node.audit.connect_refusals.line()
@@ -581,27 +592,31 @@ impl<'a, S: Stream> Arrival<'a, S> {
             info!(target: "audit", event = "connect refused", reason = why.as_str(), reason_code = ?error.reason_code,
                 ?client_id, ?user, address = %self.origin.peer, listener = %self.origin.listener, left_out);
         }
+        self.record(Cause::connack(why, error), Some(error.reason_code));
+    }
+
+    fn record(&self, cause: Cause, reason_code: Option<ReasonCode>) {
+        debug!(address = %self.origin.peer, reason = &*cause.reason, ?reason_code, "connection refused");
+        let (client_id, user) = self.unverified.clone();
         self.node.audit.refused(Refused {
             client_id,
             user,
-            address: self.origin.peer.ip().to_canonical().to_string(),
-            reason_code: Some(error.reason_code),
-            reason: error.detail.to_owned(),
-            ..Refused::connect()
+            reason_code,
+            ..Refused::connect(&self.origin, cause)
         });
     }
 
     async fn refuse(&mut self, refusal: Refusal) {
-        let (Refusal::Silent(why, _) | Refusal::Answer(why, ..)) = refusal;
+        let (Refusal::Silent(why, _) | Refusal::Unreadable(why, _) | Refusal::Answer(why, ..)) = refusal;
         self.node.metrics.rejected(why);
         self.node.metrics.packets_received(&self.read.packets);
         let farewell = async {
             match refusal {
-                Refusal::Silent(_, detail) => {
-                    debug!(address = %self.origin.peer, detail, "connection refused")
-                }
+                // Health checks close the connection without sending a byte.
+                Refusal::Silent(Rejected::Closed, _) if self.read.bytes == 0 => {}
+                Refusal::Silent(_, detail) => self.record(Cause::rejected(why, detail), None),
+                Refusal::Unreadable(_, cause) => self.record(cause, None),
                 Refusal::Answer(_, version, error) => {
-                    debug!(address = %self.origin.peer, %error, "connection refused");
                     self.record_refusal(why, &error);
                     let connack = self.refusal(version, error);
                     self.write(&connack, version).await;

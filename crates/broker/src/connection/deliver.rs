@@ -272,7 +272,10 @@ impl<S: Stream> Connection<S> {
                 }
             }
             DeliveryOutcome::Queued => {}
-            DeliveryOutcome::TooLarge => metrics.dropped_too_large.increment(1),
+            DeliveryOutcome::TooLarge => {
+                metrics.dropped_too_large.increment(1);
+                self.record_oversized_delivery();
+            }
             DeliveryOutcome::Expired => metrics.dropped_expired.increment(1),
             DeliveryOutcome::QueueFull(dropped) => metrics.dropped_queue_full.increment(dropped as u64),
         }

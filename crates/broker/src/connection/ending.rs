@@ -283,6 +283,7 @@ impl<S: Stream> Connection<S> {
             End::Left(packet) => return self.attachment.left(packet),
             End::Protocol(error) => {
                 self.report_protocol_error(error);
+                self.record_end(end, error.reason_code);
                 let detail = Some(error.detail);
                 return self.session.refuse(error.reason_code, detail, &mut self.out);
             }
@@ -298,13 +299,10 @@ impl<S: Stream> Connection<S> {
                 ReasonCode::SessionTakenOver
             }
             End::Closed(Close::Administrative) => ReasonCode::AdministrativeAction,
-            End::Closed(Close::Moving) if self.node.cluster.others_serve() => {
-                let reference = self.node.server_reference();
-                return self.session.redirect(reference, &mut self.out);
-            }
+            End::Closed(Close::Moving) if self.node.cluster.others_serve() => ReasonCode::UseAnotherServer,
             End::Closed(Close::Moving | Close::ShuttingDown) => ReasonCode::ServerShuttingDown,
             End::Closed(Close::Fenced) => match self.node.server_reference() {
-                Some(reference) => return self.session.redirect(Some(reference), &mut self.out),
+                Some(_) => ReasonCode::UseAnotherServer,
                 None => ReasonCode::ServerBusy,
             },
             End::Unavailable => ReasonCode::ServerUnavailable,
@@ -317,7 +315,13 @@ impl<S: Stream> Connection<S> {
                 ReasonCode::MaximumConnectTime
             }
         };
-        self.session.refuse(reason_code, None, &mut self.out);
+        self.record_end(end, reason_code);
+        match reason_code {
+            ReasonCode::UseAnotherServer => {
+                self.session.redirect(self.node.server_reference(), &mut self.out)
+            }
+            _ => self.session.refuse(reason_code, None, &mut self.out),
+        }
     }
 
     fn report_protocol_error(&self, error: &ProtocolError) {

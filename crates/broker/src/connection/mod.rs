@@ -8,6 +8,7 @@ mod ending;
 mod publish;
 mod read;
 mod reauthentication;
+mod refused;
 mod retained;
 mod stored_filters;
 mod subscribe;

@@ -17,6 +17,7 @@ use tracing::debug;
 use crate::auth::client_access::Denied;
 use crate::limits::refusal::{Limited, SHORT_OF_DISK};
 use crate::limits::retained_quota::Owner;
+use crate::observe::cause::Cause;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::distribute::{self, PublishedMessage, RoutingResult};
 use crate::routing::mailbox::{Event, LiveMessage, Mailbox};
@@ -62,6 +63,7 @@ impl<S: Stream> Connection<S> {
         now: u64,
     ) -> Result<(), End> {
         if publication.topic().is_reserved() {
+            self.record_reserved_topic(publication.topic().as_str());
             self.acknowledge_publish(packet_id, ReasonCode::NotAuthorized);
             return Ok(());
         }
@@ -80,13 +82,13 @@ impl<S: Stream> Connection<S> {
             retain,
         };
         if !self.node.has_disk_for(&message.publication, qos, retain) {
-            return self.refuse_to_store(packet_id, Limited::Disk);
+            return self.refuse_to_store(&message, packet_id, Limited::Disk);
         }
         let owner = retain.then(|| self.access.owner(&self.node.live().limits));
         if let Some(owner) = &owner
             && let Err(limited) = self.node.may_retain(&message.publication, owner)
         {
-            return self.refuse_to_store(packet_id, limited);
+            return self.refuse_to_store(&message, packet_id, limited);
         }
         if let (QoS::ExactlyOnce, true, Some(packet_id)) = (qos, self.session.is_durable(), packet_id) {
             self.keep(self.stored(&message, owner.as_ref()), packet_id);
@@ -219,6 +221,9 @@ impl<S: Stream> Connection<S> {
             true => ReasonCode::QuotaExceeded,
             false => result.reason_code,
         };
+        if reason_code as u8 >= 0x80 {
+            self.record_undelivered(reason_code);
+        }
         self.acknowledge_publish(packet_id, reason_code);
         Ok(())
     }
@@ -240,8 +245,20 @@ impl<S: Stream> Connection<S> {
         )
     }
 
-    fn refuse_to_store(&mut self, packet_id: Option<PacketId>, limited: Limited) -> Result<(), End> {
+    fn refuse_to_store(
+        &mut self,
+        message: &LiveMessage,
+        packet_id: Option<PacketId>,
+        limited: Limited,
+    ) -> Result<(), End> {
         self.node.metrics.limited(limited);
+        let topic = message.publication.topic().as_str();
+        self.record_refused(
+            "publish",
+            topic,
+            ReasonCode::QuotaExceeded,
+            Cause::limited(limited),
+        );
         if packet_id.is_some() && self.session.version() != ProtocolVersion::V5 {
             // An acknowledgement of this version would mean that it is stored.
             let detail = match limited {
@@ -391,6 +408,9 @@ impl<S: Stream> Connection<S> {
         }
         if !has_room && reason_code == ReasonCode::Success && self.session.version() == ProtocolVersion::V5 {
             reason_code = ReasonCode::QuotaExceeded;
+        }
+        if reason_code as u8 >= 0x80 {
+            self.record_undelivered(reason_code);
         }
         self.acknowledge_publish(Some(packet_id), reason_code);
         Ok(())

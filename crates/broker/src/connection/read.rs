@@ -59,7 +59,11 @@ impl<S: Stream> Connection<S> {
         }
         match read {
             Poll::Pending => Ok(false),
-            Poll::Ready(Ok(0)) | Poll::Ready(Err(_)) => Err(End::Lost),
+            Poll::Ready(Ok(0)) => Err(End::Lost),
+            Poll::Ready(Err(error)) => {
+                self.record_read_error(&error);
+                Err(End::Lost)
+            }
             Poll::Ready(Ok(read)) => {
                 self.tally.bytes_received += read as u64;
                 self.decode(now)?;

@@ -2,6 +2,7 @@
 //! then its retained messages follow.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use access::rules::Coverage;
@@ -20,11 +21,13 @@ use tracing::debug;
 use crate::auth::client_access::Denied;
 use crate::limits::refusal::Limited;
 use crate::limits::tenants::CountedSubscription;
+use crate::observe::cause::Cause;
 use crate::routing::mailbox::DeliveryOptions;
 use crate::routing::router::Subscriber;
 use crate::routing::share::{Leaving, LocalMember};
 
 use super::attachment::{Attachment, Entered};
+use super::refused::unconfirmed;
 use super::retained::{Reader, Retained};
 use super::{Answer, Connection, End, FILTERS_AT_ONCE, Stream};
 
@@ -95,6 +98,7 @@ impl<S: Stream> Connection<S> {
         for _ in 0..request.too_deep {
             self.node.metrics.exceeded(Limit::TopicLevels);
         }
+        self.record_invalid_filters(&request);
         let judged = Judged {
             request,
             count: 0,
@@ -173,8 +177,7 @@ impl<S: Stream> Connection<S> {
         };
         let entered = tenant.enter_filter(&subscription.filter, self.node.topic_bounds());
         let entered = entered.map_err(|limit| {
-            self.node.metrics.exceeded(limit);
-            ReasonCode::TopicFilterInvalid
+            self.refuse_long_filter(&self.access.in_cluster_view(&subscription.name), limit)
         })?;
         subscription.name = entered.to_string().into();
         subscription.filter = entered;
@@ -196,12 +199,13 @@ impl<S: Stream> Connection<S> {
         } else if tenant.is_some_and(|tenant| !tenant.admits_subscription(new)) {
             Limited::SubscriptionsPerTenant
         } else if subscription.name.len() > usize::from(limits.topic_bytes_max) {
-            self.node.metrics.exceeded(Limit::TopicBytes);
-            return Err(ReasonCode::TopicFilterInvalid);
+            return Err(self.refuse_long_filter(&subscription.name, Limit::TopicBytes));
         } else {
             return Ok(true);
         };
         self.node.metrics.limited(limited);
+        let cause = Cause::limited(limited);
+        self.record_refused("subscribe", &subscription.name, ReasonCode::QuotaExceeded, cause);
         Err(ReasonCode::QuotaExceeded)
     }
 
@@ -215,6 +219,7 @@ impl<S: Stream> Connection<S> {
         // Messages that the client published before are not for the new subscriptions.
         self.flush_publishes();
         let Some(stored) = stored else {
+            self.record_refused("subscribe", "", ReasonCode::UnspecifiedError, unconfirmed());
             let codes = vec![ReasonCode::UnspecifiedError; request.entries.len()];
             self.session.subscribed(request.packet_id, codes, &mut self.out);
             self.superseded.end_reading();
@@ -274,6 +279,7 @@ impl<S: Stream> Connection<S> {
         let known = self.attachment.subscriptions.contains_key(&subscription.name);
         let replaced = existed.unwrap_or(known);
         self.attachment.enter(&subscription);
+        self.count_subscriptions();
         let handling = subscription.options.retain_handling;
         let send = handling == RetainHandling::SendAtSubscribe
             || (handling == RetainHandling::SendIfNew && !replaced);
@@ -349,6 +355,7 @@ impl<S: Stream> Connection<S> {
             ProtocolVersion::V5 => ReasonCode::ImplementationSpecificError,
             _ => ReasonCode::UnspecifiedError,
         };
+        self.record_refused("subscribe", &subscription.name, entry.code, unconfirmed());
         if !entry.new {
             return;
         }
@@ -484,7 +491,16 @@ impl<S: Stream> Connection<S> {
         self.attachment
             .withdrawal(Leaving::Unsubscribed)
             .withdraw(name, &entered);
+        self.count_subscriptions();
         ReasonCode::Success
+    }
+
+    /// Updates the number that operators see. Shards count the subscriptions of their sessions.
+    fn count_subscriptions(&self) {
+        if !self.session.is_durable() {
+            let count = self.attachment.subscriptions.len() as u32;
+            self.facts.subscriptions.store(count, Relaxed);
+        }
     }
 }
 

@@ -23,7 +23,7 @@ use tracing::warn;
 use crate::net::ListenerError;
 use crate::net::Stream;
 
-pub(crate) use failure::describe;
+pub(crate) use failure::{describe, is_plain_text};
 use version_1::ClientVerifier;
 
 /// Header of a TLS record, which rustls includes in `max_fragment_size`.

@@ -16,6 +16,13 @@ pub(crate) enum Failed {
     Handshake(Error),
     /// The request came from a web page of this origin, which may not connect.
     ForeignPage(String),
+    /// The request is for another path than the listener's.
+    Path {
+        requested: String,
+        expected: String,
+    },
+    /// The request does not offer the subprotocol `mqtt`.
+    Subprotocol,
 }
 
 /// Performs the WebSocket handshake. The request needs the listener's path, if one is configured,
@@ -30,17 +37,21 @@ pub(crate) async fn accept<S: Stream>(
     listener: &Listener,
     permits_anonymous: bool,
 ) -> Result<ByteStream<S>, Failed> {
-    let mut foreign = None;
+    let mut failed = None;
     let judge = |request: &Request, mut response: Response| -> Result<Response, ErrorResponse> {
         if let Some(page) = foreign_page(listener, permits_anonymous, request.headers()) {
-            foreign = Some(page);
+            failed = Some(Failed::ForeignPage(page));
             return Err(refusal(
                 StatusCode::FORBIDDEN,
                 "web pages of this origin are not allowed to connect\n",
             ));
         }
         let path = request.uri().path();
-        if listener.path.as_ref().is_some_and(|wanted| wanted != path) {
+        if let Some(expected) = listener.path.as_ref().filter(|expected| *expected != path) {
+            failed = Some(Failed::Path {
+                requested: path.to_owned(),
+                expected: expected.clone(),
+            });
             return Err(refusal(StatusCode::NOT_FOUND, "no MQTT on this path\n"));
         }
         let offered = request.headers().get_all("Sec-WebSocket-Protocol");
@@ -49,6 +60,7 @@ pub(crate) async fn accept<S: Stream>(
             .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(','));
         let Some(name) = names.find(|name| matches!(name.trim(), "mqtt" | "mqttv3.1")) else {
+            failed = Some(Failed::Subprotocol);
             return Err(refusal(
                 StatusCode::BAD_REQUEST,
                 "the WebSocket subprotocol mqtt is required\n",
@@ -60,11 +72,11 @@ pub(crate) async fn accept<S: Stream>(
         Ok(response)
     };
     let upgraded = tokio_tungstenite::accept_hdr_async(stream, judge).await;
-    match (upgraded, foreign) {
+    match (upgraded, failed) {
         // Clients send nothing before they get the response, so no data was read beyond the
         // request.
         (Ok(upgraded), _) => Ok(ByteStream::new(upgraded.into_inner())),
-        (Err(_), Some(page)) => Err(Failed::ForeignPage(page)),
+        (Err(_), Some(failed)) => Err(failed),
         (Err(error), None) => Err(Failed::Handshake(error)),
     }
 }

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::Clock;
+use cluster::{Clock, RefusalKind};
 use mqtt_codec::ReasonCode;
 use tracing::info;
 
 use crate::auth::client_access::{ClientAccess, Denied};
 use crate::limits::log_limit::LogLimit;
+use crate::observe::cause::{CHECK_RULES, Cause};
 use crate::observe::metrics::Metrics;
 use crate::observe::refusals::{Refusals, Refused};
 use crate::observe::trace::Traces;
@@ -66,19 +67,16 @@ impl Audit {
             info!(target: "audit", event = "denied", action = what.as_str(), ?topic, ?client_id, ?user,
                 address = %principal.address, left_out);
         }
+        let reason = match rule_line {
+            Some(line) => format!("denied by line {line} of the access rules"),
+            None => "no access rule allows it".to_owned(),
+        };
+        let cause = Cause::new(RefusalKind::Rule, reason, CHECK_RULES);
         self.refused(Refused {
-            action: what.as_str(),
-            client_id,
-            user: user.to_owned(),
-            address: principal.address.to_canonical().to_string(),
             topic,
             reason_code: Some(ReasonCode::NotAuthorized),
-            reason: match rule_line {
-                Some(line) => format!("denied by line {line} of the access rules"),
-                None => "no access rule allows it".to_owned(),
-            },
             rule_line,
-            ..Refused::connect()
+            ..Refused::action(what.as_str(), client, cause)
         });
     }
 }

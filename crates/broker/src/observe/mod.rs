@@ -1,6 +1,7 @@
 //! Data about a running node for operators: metrics, packet traces and recent refusals.
 
 pub(crate) mod audit;
+pub(crate) mod cause;
 pub(crate) mod metrics;
 pub(crate) mod refusals;
 pub(crate) mod trace;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use cluster::{Kicked, KickedBy, Observer, RetainedDone, ShardId, proto};
+use cluster::{ConnectionSummary, Kicked, KickedBy, Observer, RefusalPage, RetainedDone, ShardId, proto};
 use mqtt_topic::SubscriptionFilter;
 use tokio::sync::{Notify, Semaphore};
 use tracing::warn;
@@ -172,17 +172,17 @@ impl Observer for NodeObserver {
         node.map_or_else(Default::default, |node| operator::connection(&node, client))
     }
 
-    fn refusals(&self, query: &proto::RefusalQuery) -> Vec<proto::Refusal> {
+    fn refusals(&self, query: &proto::RefusalQuery) -> RefusalPage {
         let node = self.node.get().and_then(Weak::upgrade);
-        node.map_or_else(Vec::new, |node| node.audit.refusals.newest(query))
+        node.map_or_else(Default::default, |node| node.audit.refusals.newest(query))
     }
 
-    fn addresses(&self, clients: &[String]) -> Vec<String> {
-        let address = |client: &String| {
-            let connected = self.registry.get(client);
-            connected.map_or_else(String::new, |connected| connected.facts.peer.to_string())
-        };
-        clients.iter().map(address).collect()
+    fn summary(&self, client: &str) -> Option<ConnectionSummary> {
+        let facts = self.registry.get(client)?.facts;
+        Some(ConnectionSummary {
+            address: facts.peer.to_string(),
+            subscriptions: facts.subscriptions.load(Ordering::Relaxed),
+        })
     }
 
     fn subscriptions(&self, query: &proto::SubscriptionQuery) -> Vec<proto::ClientSubscription> {

@@ -21,6 +21,7 @@ use crate::ops::rebalance;
 use crate::routing::mailbox::{Close, DeliveryOptions};
 
 pub use crate::node::drain::DrainPhase;
+pub use crate::observe::cause::Cause;
 pub use crate::observe::refusals::Refused;
 pub use crate::observe::trace::{Event, Line, Subject, TracedPacket};
 pub use crate::ops::rebalance::Share;
@@ -100,6 +101,12 @@ impl Operator {
         self.node.drain.end()
     }
 
+    /// Whether the node is being drained because it shuts down.
+    pub fn is_stopping(&self) -> bool {
+        let request = self.node.drain.state.borrow().request;
+        request.is_some_and(|request| request.until.is_some())
+    }
+
     /// The phase of the drain, and the number of connected clients.
     pub fn drain_progress(&self) -> (DrainPhase, usize) {
         (self.node.drain.phase(), self.node.registry.len())
@@ -171,26 +178,25 @@ impl Operator {
 }
 
 /// Subscriptions of connected clients whose sessions are not stored in a shard, ordered by client
-/// and filter. Shared subscriptions are listed with the routes instead.
+/// and filter.
 pub(crate) fn subscriptions(node: &Node, query: &SubscriptionQuery) -> Vec<ClientSubscription> {
     let limit = usize::try_from(query.limit).unwrap_or(usize::MAX).min(PAGE_MAX);
     let behind = (&*query.behind_client, &*query.behind_filter);
     let mut found: BTreeMap<(String, String), Subscription> = BTreeMap::new();
-    node.dispatcher.router.for_each_filter(|filter, subscribers| {
-        for subscriber in subscribers.iter().filter(|subscriber| !subscriber.durable) {
-            let client: &str = &subscriber.mailbox.client;
-            let is_wanted = client.contains(&query.client_part) && filter.contains(&query.filter_part);
-            if client.is_empty() || (client, filter) <= behind || !is_wanted {
-                continue;
-            }
-            let key = (client.to_owned(), filter.to_owned());
-            if found.len() >= limit && found.last_key_value().is_some_and(|(last, _)| *last < key) {
-                continue;
-            }
-            found.insert(key, subscription(filter, &subscriber.grant));
-            if found.len() > limit {
-                found.pop_last();
-            }
+    let router = &node.dispatcher.router;
+    router.for_each_non_persistent(|filter, mailbox, grant| {
+        let client: &str = &mailbox.client;
+        let is_wanted = client.contains(&query.client_part) && filter.contains(&query.filter_part);
+        if client.is_empty() || (client, filter) <= behind || !is_wanted {
+            return;
+        }
+        let key = (client.to_owned(), filter.to_owned());
+        if found.len() >= limit && found.last_key_value().is_some_and(|(last, _)| *last < key) {
+            return;
+        }
+        found.insert(key, subscription(filter, grant));
+        if found.len() > limit {
+            found.pop_last();
         }
     });
     let found = found.into_iter();
@@ -213,36 +219,32 @@ pub(crate) fn numbers(node: &Node) -> NodeNumbers {
         messages_dropped: node.metrics.dropped_total(),
         uptime_s: node.steady_ms() / 1000,
         resident_bytes: resident_bytes().unwrap_or(0),
+        subscriptions: Some(totals.subscriptions.load(Ordering::Relaxed)),
+        admin_address: node.config.admin.bind.to_string(),
     }
 }
 
 /// Details of a connection for other nodes, including the subscriptions that are not stored in a
 /// shard.
 pub(crate) fn connection(node: &Arc<Node>, client: &str) -> ConnectionFacts {
-    let Some(mut facts) = facts(node, client) else {
+    let Some(connected) = node.registry.get(client) else {
         return ConnectionFacts::default();
     };
-    if !facts.persistent {
-        node.dispatcher.router.for_each_filter(|filter, subscribers| {
-            let own = subscribers
-                .iter()
-                .find(|subscriber| *subscriber.mailbox.client == *client);
-            facts
-                .subscriptions
-                .extend(own.map(|subscriber| subscription(filter, &subscriber.grant)));
+    let (facts, mut subscriptions) = (&connected.facts, Vec::new());
+    if facts.subscriptions.load(Ordering::Relaxed) > 0 {
+        let router = &node.dispatcher.router;
+        router.for_each_non_persistent(|filter, mailbox, grant| {
+            if mailbox.id == connected.mailbox.id {
+                subscriptions.push(subscription(filter, grant));
+            }
         });
     }
-    facts
-}
-
-fn facts(node: &Node, client: &str) -> Option<ConnectionFacts> {
-    let facts = node.registry.get(client)?.facts;
     let protocol = match facts.version {
         ProtocolVersion::V3_1 => "MQTT 3.1",
         ProtocolVersion::V3_1_1 => "MQTT 3.1.1",
         ProtocolVersion::V5 => "MQTT 5.0",
     };
-    Some(ConnectionFacts {
+    ConnectionFacts {
         connected: true,
         address: facts.peer.to_string(),
         listener: facts.listener.to_string(),
@@ -251,8 +253,9 @@ fn facts(node: &Node, client: &str) -> Option<ConnectionFacts> {
         connected_for_s: node.clock.now_ms().saturating_sub(facts.since_ms) / 1000,
         persistent: facts.durable,
         in_flight: facts.in_flight.load(Ordering::Relaxed),
-        subscriptions: Vec::new(),
-    })
+        subscriptions,
+        with_shared: true,
+    }
 }
 
 fn subscription(filter: &str, grant: &DeliveryOptions) -> Subscription {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use access::Principal;
 use cluster::proto::{OutboxDone, ShardCommand, shard_command::Command};
-use cluster::{Outboxed, ProposeError, ShardId};
+use cluster::{Outboxed, ProposeError, RefusalKind, ShardId};
 use foldhash::{HashSet, HashSetExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use mqtt_codec::ReasonCode;
@@ -18,6 +18,7 @@ use tracing::{info, warn};
 use crate::auth::author;
 use crate::auth::client_access::Denied;
 use crate::node::Node;
+use crate::observe::cause::{CHECK_RULES, Cause};
 use crate::observe::refusals::Refused;
 use crate::ops::observer::OutboxSignal;
 use crate::routing::distribute::{PublishedMessage, REFUSED, RoutingResult, distribute};
@@ -166,6 +167,11 @@ fn is_allowed(node: &Node, message: &Outboxed) -> bool {
             info!(target: "audit", event = "denied", action = Denied::Will.as_str(), topic = ?stored.topic,
                 client_id = ?stored.publisher, ?user, address = address.as_ref().map(tracing::field::display), left_out);
         }
+        let cause = Cause::new(
+            RefusalKind::Rule,
+            "no access rule allows it any more",
+            CHECK_RULES,
+        );
         node.audit.refused(Refused {
             action: Denied::Will.as_str(),
             client_id: stored.publisher.clone(),
@@ -173,8 +179,7 @@ fn is_allowed(node: &Node, message: &Outboxed) -> bool {
             address: address.unwrap_or_default(),
             topic: stored.topic.clone(),
             reason_code: Some(ReasonCode::NotAuthorized),
-            reason: "no access rule allows it any more".to_owned(),
-            ..Refused::connect()
+            ..Refused::new(cause)
         });
     }
     is_allowed

@@ -42,6 +42,8 @@ pub(crate) struct Facts {
     pub(crate) principal: Option<Box<Principal>>,
     /// Deliveries without an acknowledgement, as of the connection's last turn.
     pub(crate) in_flight: AtomicU32,
+    /// Number of subscriptions that are not stored in a shard.
+    pub(crate) subscriptions: AtomicU32,
 }
 
 /// Connections of this node by client id.
@@ -218,6 +220,7 @@ mod tests {
                 durable: false,
                 principal: None,
                 in_flight: AtomicU32::new(0),
+                subscriptions: AtomicU32::new(0),
             }),
         }
     }

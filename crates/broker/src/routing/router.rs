@@ -261,9 +261,19 @@ impl Router {
         left
     }
 
-    /// Visits every filter of this node and its subscribers. The lock is released in between.
-    pub(crate) fn for_each_filter(&self, mut visit: impl FnMut(&str, &[Subscriber])) {
-        self.for_each_entry(|filter, entry| visit(filter, &entry.subscribers));
+    /// Visits this node's subscriptions that are not stored in a shard, including shared ones, with
+    /// their complete filters. The lock is released in between.
+    pub(crate) fn for_each_non_persistent(&self, mut visit: impl FnMut(&str, &Mailbox, &DeliveryOptions)) {
+        self.for_each_entry(|filter, entry| {
+            for subscriber in entry.subscribers.iter().filter(|subscriber| !subscriber.durable) {
+                visit(filter, &subscriber.mailbox, &subscriber.grant);
+            }
+            for group in &entry.groups {
+                for member in group.non_persistent_here() {
+                    visit(&group.name, &member.mailbox, &member.grant);
+                }
+            }
+        });
     }
 
     fn for_each_entry(&self, mut visit: impl FnMut(&str, &Entry)) {

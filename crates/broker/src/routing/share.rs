@@ -247,6 +247,13 @@ impl ShareGroup {
         members.list[place.ok()?].here.clone()
     }
 
+    /// The members on this node whose sessions end with their connections.
+    pub(crate) fn non_persistent_here(&self) -> Vec<LocalMember> {
+        let members = self.members.lock();
+        let here = members.list.iter().filter_map(|member| member.here.as_ref());
+        here.filter(|here| here.shard.is_none()).cloned().collect()
+    }
+
     /// Members that were announced as connected, but have disconnected as this shard knows, which
     /// keeps their sessions. Empty if no other member is connected.
     pub(crate) fn gone(

@@ -2,23 +2,28 @@
 //! Each shard is read from this node's replica or from another node's. State that only one node has
 //! is requested from that node.
 
+mod connections;
+mod refusals;
 mod replica;
 mod routes;
+mod share_members;
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use cluster_proto::inspect::Question;
 use cluster_proto::{
-    AddressesOf, AskConnection, AskNumbers, AskToMove, ClientSubscription, ConnectionFacts, Inspect,
-    Inspected, Keepers, KeepersOf, NodeNumbers, QueuedFacts, Refusal, RefusalQuery, SessionFacts, SessionOf,
-    SessionQuery, Subscription, SubscriptionQuery, TotalsOf, call_request, call_response,
+    AskNumbers, AskToMove, ClientSubscription, Inspect, Inspected, Keepers, KeepersOf, NodeNumbers,
+    QueuedFacts, SessionFacts, SessionOf, SessionQuery, Subscription, SubscriptionQuery, TotalsOf,
+    call_request, call_response,
 };
 use futures_util::future::join_all;
 use transport::Channel;
 
 use crate::view::sum;
 use crate::{Cluster, NodeRoute, ShardId, Totals};
+
+pub use connections::ConnectionSummary;
+pub use refusals::{ClusterRefusals, RefusalKind, RefusalPage};
 
 /// Time limit for another node to answer. A node that does not is reported as silent.
 const ASK_WITHIN: Duration = Duration::from_secs(1);
@@ -52,6 +57,8 @@ pub struct RouteView {
     pub shards: Vec<ShardId>,
     /// Number of members, for a shared subscription.
     pub members: usize,
+    /// Number of subscribers or members that are connected to this node.
+    pub connections_here: usize,
 }
 
 /// Error: no replica of a client's shard has answered.
@@ -198,57 +205,6 @@ impl Cluster {
         ShardItems { items, shards }
     }
 
-    /// A page of the subscriptions of clients whose sessions are not kept in a shard, with their
-    /// nodes. Also returns the nodes that did not answer.
-    pub async fn connected_subscriptions(
-        &self,
-        query: &SubscriptionQuery,
-    ) -> (Vec<(u64, ClientSubscription)>, Vec<u64>) {
-        let (answers, silent) = self.ask_nodes(&Question::Connected(query.clone())).await;
-        let of_node = |(node, known): (u64, Inspected)| {
-            let subscriptions = known.subscriptions.into_iter();
-            subscriptions.map(move |one| (node, one))
-        };
-        let mut found: Vec<_> = answers.into_iter().flat_map(of_node).collect();
-        found.sort_by(|(_, a), (_, b)| by_client_and_filter(a, b));
-        found.truncate(query.limit as usize);
-        (found, silent)
-    }
-
-    /// Recent refusals of all nodes, newest first, with their nodes. Also returns the nodes that
-    /// did not answer.
-    pub async fn refusals(&self, query: &RefusalQuery) -> (Vec<(u64, Refusal)>, Vec<u64>) {
-        let (answers, silent) = self.ask_nodes(&Question::Refusals(query.clone())).await;
-        let of_node =
-            |(node, known): (u64, Inspected)| known.refusals.into_iter().map(move |one| (node, one));
-        let mut found: Vec<_> = answers.into_iter().flat_map(of_node).collect();
-        found.sort_by_key(|(_, refusal)| std::cmp::Reverse(refusal.at_ms));
-        found.truncate(query.limit as usize);
-        (found, silent)
-    }
-
-    /// Network addresses of the connected clients among these sessions, by client id.
-    pub async fn addresses(&self, sessions: &[SessionFacts]) -> HashMap<String, String> {
-        let mut by_node: HashMap<u64, Vec<String>> = HashMap::new();
-        for session in sessions.iter().filter(|session| session.connected) {
-            let node = session.owner.unwrap_or_default().node;
-            by_node.entry(node).or_default().push(session.client.clone());
-        }
-        let asked = by_node.into_iter().map(async |(node, clients)| {
-            let addresses = self.addresses_at(node, clients.clone()).await;
-            clients.into_iter().zip(addresses)
-        });
-        let known = join_all(asked).await.into_iter().flatten();
-        known.filter(|(_, address)| !address.is_empty()).collect()
-    }
-
-    async fn addresses_at(&self, node: u64, clients: Vec<String>) -> Vec<String> {
-        let known = self
-            .ask_node(node, &Question::Addresses(AddressesOf { clients }))
-            .await;
-        known.unwrap_or_default().addresses
-    }
-
     /// The sessions in a shard that would keep a message of this topic: their number, and the first
     /// of them. None: no replica answered.
     pub async fn keepers(&self, shard: ShardId, topic: &str, max: usize) -> Option<Keepers> {
@@ -278,22 +234,6 @@ impl Cluster {
             }
         };
         join_all(members.into_iter().map(ask)).await
-    }
-
-    /// Details of a client's connection. None: the node did not answer, or the client is not
-    /// connected there.
-    pub async fn connection(&self, node: u64, client: &str) -> Option<ConnectionFacts> {
-        let facts = if node == self.0.node_id {
-            self.0.observed_connection(client.to_owned()).await
-        } else {
-            let client = client.to_owned();
-            let body = call_request::Body::AskConnection(AskConnection { client });
-            match self.ask(node, body).await? {
-                call_response::Body::Connection(facts) => facts,
-                _ => return None,
-            }
-        };
-        facts.connected.then_some(facts)
     }
 
     /// Makes a member ask some of its clients to reconnect to other nodes. False: such a request is

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::Publication;
+use cluster_proto::{Publication, QueuedFacts};
 use cluster_state::{MessageId, QueueItem};
 use foldhash::HashMap;
 use storage::StorageError;
@@ -18,6 +18,9 @@ use crate::{Fetch, Outboxed, Queued};
 
 /// Maximum number of bodies read from disk at once for a session.
 const LOAD_MESSAGES_MAX: usize = 256;
+
+/// Payload bytes that are read to describe a queue. Later messages lack their topic and size.
+const DESCRIBED_BYTES_MAX: usize = 64 << 20;
 
 /// Pause before a message is read again after an error.
 const READ_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -148,6 +151,30 @@ impl Shard {
         if let Some(waker) = self.waker(&client) {
             waker.queue_grew();
         }
+    }
+
+    /// Describes queued messages for an operator. May read from disk. A message that cannot be read
+    /// is listed without its topic and size.
+    pub(crate) fn describe_queue(&self, items: &[QueueItem]) -> Vec<QueuedFacts> {
+        let (mut entry, mut bytes) = (DecodedEntry::default(), 0);
+        let describe = |item: &QueueItem| {
+            let body = match bytes < DESCRIBED_BYTES_MAX {
+                true => self.body(item.message, &mut entry).ok().flatten(),
+                false => None,
+            };
+            let (topic, size) = body.map(|body| (body.topic, body.payload.len())).unzip();
+            bytes += size.unwrap_or(0);
+            QueuedFacts {
+                sequence: item.sequence,
+                qos: item.qos.into(),
+                retain: item.retain,
+                received: item.received,
+                expires_at_ms: item.expires_at_ms,
+                topic,
+                payload_bytes: size.map(|size| size as u64),
+            }
+        };
+        items.iter().map(describe).collect()
     }
 
     /// Pending messages of the outbox, oldest first. May read from disk.

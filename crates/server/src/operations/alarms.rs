@@ -1,7 +1,7 @@
 //! Alarms: conditions that need an operator's attention, derived from the current state. The
 //! Prometheus alert rules cover more, since they also see changes over time.
 
-use admin::views::{Alarm, NodeNumbers, NodeView, Severity, ShardView};
+use admin::views::{Alarm, DrainCause, DrainView, NodeNumbers, NodeView, Severity, ShardView};
 use admin::{ClusterStatus, MemberState, MemberStatus};
 
 /// Returns the current alarms, the most severe first.
@@ -11,6 +11,10 @@ pub(super) fn of(
     shards: &[ShardView],
     numbers: &[NodeNumbers],
 ) -> Vec<Alarm> {
+    // A node that has left gets no more updates, so its view of the others is stale.
+    if node.state == super::LEFT {
+        return vec![left_alarm(node)];
+    }
     let mut alarms = node_alarms(node);
     alarms.extend(leader_alarms(cluster, shards));
     alarms.extend(member_alarms(cluster, numbers));
@@ -18,12 +22,13 @@ pub(super) fn of(
     alarms
 }
 
-fn alarm(severity: Severity, name: &'static str, title: String, text: String) -> Alarm {
+fn alarm(severity: Severity, name: &'static str, runbook: &str, title: String, text: String) -> Alarm {
     Alarm {
         severity,
         name,
         title,
         text,
+        runbook_url: format!("/runbooks/{runbook}"),
     }
 }
 
@@ -31,20 +36,12 @@ fn alarm(severity: Severity, name: &'static str, title: String, text: String) ->
 fn node_alarms(node: &NodeView) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     if let Some(drain) = &node.drain {
-        alarms.push(alarm(
-            Severity::Warning,
-            "node_draining",
-            format!("{} is out of service", node.name),
-            format!(
-                "It was drained and has {} connections left. `flotilla ctl undrain` puts it back \
-                 into service.",
-                drain.remaining_connections
-            ),
-        ));
-    } else if node.state != "ready" {
+        alarms.extend(drain_alarm(node, drain));
+    } else if node.state != "ready" && node.state != "leaving" {
         alarms.push(alarm(
             Severity::Critical,
             "node_not_ready",
+            "FlotillaNotReady",
             format!("{} does not serve clients", node.name),
             "It is starting or stopping, or cannot reach a majority of the cluster.".to_owned(),
         ));
@@ -53,6 +50,7 @@ fn node_alarms(node: &NodeView) -> Vec<Alarm> {
         alarms.push(alarm(
             Severity::Critical,
             "memory_short",
+            "FlotillaOverloadShedding",
             format!("{} is short of memory", node.name),
             "It refuses new connections, and at overload level 3 it also drops QoS 0 messages, \
              until memory is free again."
@@ -62,6 +60,45 @@ fn node_alarms(node: &NodeView) -> Vec<Alarm> {
     alarms
 }
 
+fn left_alarm(node: &NodeView) -> Alarm {
+    alarm(
+        Severity::Critical,
+        "node_left",
+        "FlotillaDrainStuck",
+        format!("{} has left the cluster", node.name),
+        "It serves no clients and cannot return. Stop it, and ask another node about the cluster. To \
+         add its machine again, start it with an empty data directory."
+            .to_owned(),
+    )
+}
+
+/// The alarm about a drain. `None` for a node that is leaving, which `member_alarms` reports.
+fn drain_alarm(node: &NodeView, drain: &DrainView) -> Option<Alarm> {
+    let (name, state, outlook) = match drain.cause {
+        DrainCause::Leave => return None,
+        DrainCause::Shutdown => (
+            "node_stopping",
+            "is shutting down",
+            "The process ends when they are gone.",
+        ),
+        DrainCause::Operator => (
+            "node_draining",
+            "is out of service",
+            "It stays a member and keeps its replicas. `flotilla ctl undrain` puts it back into service.",
+        ),
+    };
+    Some(alarm(
+        Severity::Warning,
+        name,
+        "FlotillaDrainStuck",
+        format!("{} {state}", node.name),
+        format!(
+            "It has {} connections left. {outlook}",
+            drain.remaining_connections
+        ),
+    ))
+}
+
 /// Alarms about missing leaders and replicas.
 fn leader_alarms(cluster: &ClusterStatus, shards: &[ShardView]) -> Vec<Alarm> {
     let mut alarms = Vec::new();
@@ -69,6 +106,7 @@ fn leader_alarms(cluster: &ClusterStatus, shards: &[ShardView]) -> Vec<Alarm> {
         alarms.push(alarm(
             Severity::Critical,
             "no_cluster_leader",
+            "FlotillaNoMajority",
             "The cluster has no leader".to_owned(),
             "Subscriptions and membership changes wait until a majority of the voters is available again."
                 .to_owned(),
@@ -78,10 +116,11 @@ fn leader_alarms(cluster: &ClusterStatus, shards: &[ShardView]) -> Vec<Alarm> {
         alarms.push(alarm(
             Severity::Critical,
             "shard_without_leader",
+            "FlotillaNoMajority",
             format!("{count} of {} shards have no leader", shards.len()),
             format!(
-                "Operations on the sessions and retained messages of {list} wait. This is normal for a moment, during an \
-                 election."
+                "Operations on the sessions and retained messages of {list} wait. This is normal for a \
+                 moment, during an election."
             ),
         ));
     }
@@ -92,6 +131,7 @@ fn leader_alarms(cluster: &ClusterStatus, shards: &[ShardView]) -> Vec<Alarm> {
         alarms.push(alarm(
             Severity::Warning,
             "shard_incomplete",
+            "FlotillaNodeDown",
             format!("{count} of {} shards lack replicas", shards.len()),
             format!("Some replicas of {list} are not in use yet: they are being copied, or a node is down."),
         ));
@@ -112,6 +152,7 @@ fn member_alarms(cluster: &ClusterStatus, numbers: &[NodeNumbers]) -> Vec<Alarm>
         alarms.push(alarm(
             Severity::Critical,
             "member_down",
+            "FlotillaNodeDown",
             format!("{} is down", member.name),
             format!(
                 "It has not been heard from for more than five seconds. Other nodes have taken \
@@ -126,6 +167,7 @@ fn member_alarms(cluster: &ClusterStatus, numbers: &[NodeNumbers]) -> Vec<Alarm>
         alarms.push(alarm(
             Severity::Warning,
             "member_silent",
+            "FlotillaPeerLinkDown",
             format!("{} does not respond", silent.name),
             "It did not return its counters within one second. The totals do not include them.".to_owned(),
         ));
@@ -135,6 +177,7 @@ fn member_alarms(cluster: &ClusterStatus, numbers: &[NodeNumbers]) -> Vec<Alarm>
         alarms.push(alarm(
             Severity::Warning,
             "member_leaving",
+            "FlotillaDrainStuck",
             format!("{} is leaving the cluster", leaving.name),
             format!(
                 "It still holds {} shards, and is removed once it holds none.",
@@ -154,6 +197,7 @@ fn clock_alarm(member: &MemberStatus) -> Option<Alarm> {
     Some(alarm(
         Severity::Warning,
         "clock_off",
+        "FlotillaClockSkew",
         format!("The clock of {} is off by {} s", member.name, off_s.abs()),
         format!(
             "It is {direction} the cluster's time, which determines the expiry of sessions and \
@@ -171,8 +215,6 @@ fn count_and_list<'a>(shards: impl Iterator<Item = &'a ShardView>) -> Option<(us
 
 #[cfg(test)]
 mod tests {
-    use admin::views::DrainView;
-
     use super::*;
 
     fn member(name: &str, state: MemberState, leader: bool) -> MemberStatus {
@@ -216,6 +258,7 @@ mod tests {
             drain: (state == "draining").then(|| DrainView {
                 phase: "asking".to_owned(),
                 remaining_connections: 7,
+                cause: DrainCause::Operator,
             }),
             listeners: Vec::new(),
         };
@@ -230,10 +273,25 @@ mod tests {
             members,
             ..ClusterStatus::default()
         };
-        of(&node, &cluster, shards, &numbers)
-            .iter()
-            .map(|alarm| alarm.name)
-            .collect()
+        let alarms = of(&node, &cluster, shards, &numbers);
+        for alarm in &alarms {
+            let page = format!(
+                "{}/../../docs{}.md",
+                env!("CARGO_MANIFEST_DIR"),
+                alarm.runbook_url
+            );
+            assert!(std::fs::exists(&page).unwrap(), "{page}");
+        }
+        alarms.iter().map(|alarm| alarm.name).collect()
+    }
+
+    #[test]
+    fn node_that_has_left_reports_only_that() {
+        let members = vec![member("b", MemberState::Up, false)];
+        assert_eq!(
+            names("left", members, &[shard(0, None, true)], &["b"]),
+            ["node_left"]
+        );
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use admin::views::{ClientDetail, ClientView, ConnectionView, Page, QueuedView, SubscriptionView};
 use admin::{AdminError, ClientQuery, limit_of};
 use broker::operator::{Disconnected, Operator};
-use cluster::ShardUnavailable;
 use cluster::proto::{QueuedFacts, SessionFacts, SessionQuery, Subscription};
+use cluster::{ConnectionSummary, ShardUnavailable};
 
 use super::{MemberNames, NodeOperations};
 use crate::cluster_admin::format_node_id;
@@ -38,16 +38,20 @@ impl NodeOperations {
         let more = items.len() > limit;
         items.truncate(limit);
         let next = items.last().filter(|_| more).map(|last| last.client.clone());
-        let addresses = operator.cluster().addresses(&items).await;
+        let (mut summaries, silent) = operator.cluster().summaries(&items).await;
         let items = items.into_iter().map(|facts| {
-            let address = addresses.get(&facts.client).cloned();
-            client_view(&operator, &names, facts, address)
+            let summary = summaries.remove(&facts.client);
+            client_view(&operator, &names, facts, summary)
+        });
+        let notes = silent.into_iter().map(|node| {
+            let name = names.get(node);
+            format!("{name} did not respond: its addresses and non-persistent subscriptions are missing.")
         });
         Ok(Page {
             items: items.collect(),
             covers,
             next,
-            notes: Vec::new(),
+            notes: notes.collect(),
         })
     }
 
@@ -89,7 +93,10 @@ impl NodeOperations {
             .iter()
             .map(|item| queued_view(item, &session_facts, now_ms))
             .collect();
-        let address = connection_facts.as_ref().map(|facts| facts.address.clone());
+        let summary = connection_facts.as_ref().map(|facts| ConnectionSummary {
+            address: facts.address.clone(),
+            subscriptions: facts.subscriptions.len() as u32,
+        });
         let connection = connection_facts.map(|facts| ConnectionView {
             address: facts.address,
             listener: facts.listener,
@@ -101,7 +108,7 @@ impl NodeOperations {
         });
         Ok(ClientDetail {
             covers: self.covers_all(&operator),
-            session: client_view(&operator, &names, session_facts, address),
+            session: client_view(&operator, &names, session_facts, summary),
             connection,
             subscriptions,
             queue,
@@ -142,11 +149,12 @@ fn client_view(
     operator: &Operator,
     names: &MemberNames,
     facts: SessionFacts,
-    address: Option<String>,
+    summary: Option<ConnectionSummary>,
 ) -> ClientView {
     let node = connected_to(&facts);
     let now_ms = operator.now_ms();
     let left = |at: u64| at.saturating_sub(now_ms) / 1000;
+    let non_persistent = summary.as_ref().map_or(0, |summary| summary.subscriptions);
     ClientView {
         shard: u32::from(operator.cluster().shard_of_client(&facts.client)),
         client_id: facts.client,
@@ -155,11 +163,12 @@ fn client_view(
         node_id: node.map(format_node_id),
         epoch: facts.owner.unwrap_or_default().epoch.to_string(),
         user: facts.user,
-        subscriptions: facts.subscriptions,
+        persistent: facts.expiry_s > 0,
+        subscriptions: facts.subscriptions + u64::from(non_persistent),
         queued_messages: facts.queued_messages,
         queued_bytes: facts.queued_bytes,
         expires_in_s: facts.expires_at_ms.filter(|_| !facts.connected).map(left),
-        address,
+        address: summary.map(|summary| summary.address),
     }
 }
 
@@ -167,6 +176,8 @@ fn queued_view(item: &QueuedFacts, session: &SessionFacts, now_ms: u64) -> Queue
     let expires = (item.expires_at_ms != 0).then_some(item.expires_at_ms);
     QueuedView {
         sequence: item.sequence,
+        topic: item.topic.clone(),
+        bytes: item.payload_bytes,
         qos: item.qos as u8,
         retain: item.retain,
         received: item.received,

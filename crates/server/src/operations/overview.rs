@@ -1,6 +1,7 @@
 //! Overview of the cluster: members, shards, totals, counters of each node, and alarms.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use admin::views::{NodeNumbers, Overview, ShardView, Totals};
 use admin::{AdminError, ClusterAdmin, Operations};
@@ -13,6 +14,12 @@ impl NodeOperations {
     pub(super) async fn cluster_overview(&self) -> Result<Overview, AdminError> {
         let operator = self.operator()?;
         let names = MemberNames::of(&operator);
+        let members = operator.cluster().status().members;
+        let peer_address = |node: u64| {
+            let member = members.iter().find(|member| member.node == node);
+            member.map_or("", |member| &member.address)
+        };
+        let own_address = peer_address(operator.cluster().node_id());
         let nodes: Vec<_> = operator
             .cluster()
             .numbers()
@@ -33,6 +40,8 @@ impl NodeOperations {
                     messages_dropped: numbers.messages_dropped,
                     uptime_s: numbers.uptime_s,
                     resident_bytes: numbers.resident_bytes,
+                    subscriptions: numbers.subscriptions,
+                    dashboard_url: dashboard_url(&numbers.admin_address, peer_address(node), own_address),
                 }
             })
             .collect();
@@ -43,18 +52,35 @@ impl NodeOperations {
             node,
             cluster,
             covers: self.covers(&operator, counted),
-            totals: totals_view(totals),
+            totals: totals_view(totals, &nodes),
             nodes,
             shards,
         })
     }
 }
 
-fn totals_view(totals: cluster::Totals) -> Totals {
+/// The URL of a member's dashboard. `admin` is the address that its admin listener is bound to;
+/// `peer` and `own` are the cluster addresses of the member and of this node.
+fn dashboard_url(admin: &str, peer: &str, own: &str) -> Option<String> {
+    fn host(address: &str) -> Option<&str> {
+        Some(address.rsplit_once(':')?.0)
+    }
+    let admin: SocketAddr = admin.parse().ok()?;
+    if admin.ip().is_unspecified() {
+        return Some(format!("http://{}:{}/", host(peer)?, admin.port()));
+    }
+    let is_this_machine =
+        host(peer) == host(own) || peer.parse().is_ok_and(|peer: SocketAddr| peer.ip().is_loopback());
+    (is_this_machine || !admin.ip().is_loopback()).then(|| format!("http://{admin}/"))
+}
+
+fn totals_view(totals: cluster::Totals, nodes: &[NodeNumbers]) -> Totals {
+    let non_persistent: u64 = nodes.iter().filter_map(|node| node.subscriptions).sum();
     Totals {
         sessions: totals.sessions,
         connected: totals.connected,
-        subscriptions: totals.subscriptions,
+        subscriptions: totals.subscriptions + non_persistent,
+        persistent_subscriptions: totals.subscriptions,
         queued_messages: totals.queued_messages,
         queued_bytes: totals.queued_bytes,
         retained_messages: totals.retained_messages,
@@ -76,4 +102,25 @@ fn shards(operator: &Operator) -> Vec<ShardView> {
         }
     });
     shown.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dashboard_links_never_lead_to_the_wrong_machine() {
+        for (admin, peer, url) in [
+            ("0.0.0.0:9101", "b.example:7883", Some("http://b.example:9101/")),
+            ("[::]:9100", "[fd00::2]:7883", Some("http://[fd00::2]:9100/")),
+            ("10.1.0.2:9100", "b.example:7883", Some("http://10.1.0.2:9100/")),
+            ("127.0.0.1:9101", "a.example:7884", Some("http://127.0.0.1:9101/")),
+            ("127.0.0.2:9100", "127.0.0.2:7883", Some("http://127.0.0.2:9100/")),
+            ("127.0.0.1:9100", "b.example:7883", None),
+            ("0.0.0.0:9100", "", None),
+            ("", "b.example:7883", None),
+        ] {
+            assert_eq!(dashboard_url(admin, peer, "a.example:7883").as_deref(), url);
+        }
+    }
 }

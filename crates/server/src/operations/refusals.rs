@@ -1,7 +1,8 @@
-//! Recent refusals of all nodes: rejected connections and denied operations, with their reasons.
+//! Recent refusals of all nodes: refused connections and packets, and closed connections.
 
-use admin::views::{RefusalView, Refusals};
+use admin::views::{RefusalKindView, RefusalView, Refusals};
 use admin::{AdminError, RefusalQuery, limit_of};
+use cluster::RefusalKind;
 use cluster::proto::{self, Refusal};
 
 use super::{MemberNames, NodeOperations};
@@ -9,30 +10,54 @@ use super::{MemberNames, NodeOperations};
 impl NodeOperations {
     pub(super) async fn list_refusals(&self, query: RefusalQuery) -> Result<Refusals, AdminError> {
         let operator = self.operator()?;
-        let names = MemberNames::of(&operator);
+        let (names, limit) = (MemberNames::of(&operator), limit_of(query.limit));
         let asked = proto::RefusalQuery {
             client: query.client,
             user: query.user,
             address: query.address,
-            limit: limit_of(query.limit) as u64,
+            kind: query
+                .kind
+                .filter(|kind| !kind.is_empty())
+                .map(checked_kind)
+                .transpose()?,
+            part: query.filter,
+            // One more than requested shows whether there are more.
+            limit: limit as u64 + 1,
         };
-        let (found, silent) = operator.cluster().refusals(&asked).await;
-        let now_ms = operator.now_ms();
-        let found = found.into_iter();
+        let found = operator.cluster().refusals(&asked).await;
+        let kinds = RefusalKind::ALL.map(|kind| RefusalKindView {
+            kind: kind.as_str(),
+            description: kind.description(),
+            count: found.counts.get(kind.as_str()).copied().unwrap_or(0),
+        });
+        let (more, now_ms) = (found.items.len() > limit, operator.now_ms());
+        let items = found.items.into_iter().take(limit);
+        let note = |node| format!("{} did not respond: its refusals are missing.", names.get(node));
         Ok(Refusals {
             node: self.name(),
-            items: found
+            items: items
                 .map(|(node, refused)| view(refused, names.get(node), now_ms))
                 .collect(),
-            notes: silent
-                .into_iter()
-                .map(|node| format!("{} did not respond: its refusals are missing.", names.get(node)))
-                .collect(),
+            more,
+            kinds: kinds.into(),
+            notes: found.silent.into_iter().map(note).collect(),
         })
     }
 }
 
+fn checked_kind(kind: String) -> Result<String, AdminError> {
+    let known = RefusalKind::ALL.map(RefusalKind::as_str);
+    match known.contains(&kind.as_str()) {
+        true => Ok(kind),
+        false => Err(AdminError::Invalid(format!(
+            "`kind` must be one of {}",
+            known.join(", ")
+        ))),
+    }
+}
+
 fn view(refused: Refusal, node: String, now_ms: u64) -> RefusalView {
+    let known = |text: String| (!text.is_empty()).then_some(text);
     RefusalView {
         node,
         ago_s: now_ms.saturating_sub(refused.at_ms) / 1000,
@@ -41,7 +66,10 @@ fn view(refused: Refusal, node: String, now_ms: u64) -> RefusalView {
         client_id: refused.client,
         user: refused.user,
         address: refused.address,
-        topic: (!refused.topic.is_empty()).then_some(refused.topic),
+        topic: known(refused.topic),
+        kind: refused.kind,
+        listener: known(refused.listener),
+        advice: known(refused.advice),
         reason_code: refused.reason_code.map(|code| code as u8),
         reason: refused.reason,
         rule_line: refused.rule_line,

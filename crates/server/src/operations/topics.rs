@@ -1,8 +1,6 @@
 //! Subscriptions and routing for the API, including the explanation of where a message would be
 //! delivered.
 
-use std::collections::BTreeMap;
-
 use admin::views::{
     AccessView, ExplainedGroup, ExplainedMember, ExplainedNode, ExplainedShard, Explanation, Here, Page,
     Receiver, RouteNode, RouteView, SubscriptionView,
@@ -10,6 +8,7 @@ use admin::views::{
 use admin::{AdminError, ExplainQuery, TopicQuery, limit_of};
 use broker::operator::{Group, Keeper, Member, Operator, Who};
 use cluster::proto::{ClientSubscription, Subscription, SubscriptionQuery};
+use mqtt_topic::SubscriptionFilter;
 
 use super::{MemberNames, NodeOperations};
 use crate::cluster_admin::format_node_id;
@@ -76,48 +75,26 @@ impl NodeOperations {
         let wanted = |filter: &str| filter.contains(&query.filter);
         let cluster = operator.cluster();
         let table = cluster.route_table(&query.after, limit + 1, wanted).await;
-        let here = cluster.filters_here(&query.after, limit + 1, wanted).await;
-        let mut routes: BTreeMap<String, RouteView> = BTreeMap::new();
-        let route = |filter: &String| RouteView {
-            filter: filter.clone(),
-            nodes: Vec::new(),
-            shards: Vec::new(),
-            connections_here: here.get(filter).copied().unwrap_or(0) as u64,
-            members: 0,
+        let node_view = |node: &cluster::NodeRoute| RouteNode {
+            name: names.get(node.node),
+            node_id: format_node_id(node.node),
+            qos_0_only: node.qos_0_only,
         };
-        for filter in here.keys() {
-            routes.insert(filter.clone(), route(filter));
-        }
-        for (filter, known) in table {
-            let shown = routes.entry(filter.clone()).or_insert_with(|| route(&filter));
-            shown.nodes = known
-                .nodes
-                .iter()
-                .map(|node| RouteNode {
-                    name: names.get(node.node),
-                    node_id: format_node_id(node.node),
-                    qos_0_only: node.qos_0_only,
-                })
-                .collect();
-            shown.shards = known.shards.iter().map(|shard| u32::from(*shard)).collect();
-            shown.members = known.members as u64;
-        }
-        let more = routes.len() > limit;
-        let items: Vec<RouteView> = routes.into_values().take(limit).collect();
+        let more = table.len() > limit;
+        let routes = table.into_iter().take(limit).map(|(filter, route)| RouteView {
+            filter,
+            nodes: route.nodes.iter().map(node_view).collect(),
+            shards: route.shards.into_iter().map(u32::from).collect(),
+            connections_here: route.connections_here as u64,
+            members: route.members as u64,
+        });
+        let items: Vec<RouteView> = routes.collect();
         let next = items.last().filter(|_| more).map(|last| last.filter.clone());
-        let mut notes = Vec::new();
-        if operator.cluster().is_alone() {
-            notes.push(
-                "This is a single node without routes to others: only shards with persistent \
-                 sessions are listed."
-                    .to_owned(),
-            );
-        }
         Ok(Page {
             items,
             covers: self.covers_all(&operator),
             next,
-            notes,
+            notes: Vec::new(),
         })
     }
 
@@ -222,8 +199,10 @@ pub(super) fn subscription(
     kept: bool,
     node: Option<String>,
 ) -> SubscriptionView {
+    let parsed = SubscriptionFilter::parse(subscription.filter.as_str().into()).ok();
     SubscriptionView {
         client_id,
+        group: parsed.and_then(|parsed| Some(parsed.share()?.as_str().to_owned())),
         filter: subscription.filter.clone(),
         qos: subscription.qos as u8,
         no_local: subscription.no_local,

@@ -112,7 +112,7 @@ fn refusal(refused: Refused) -> TraceLine {
         topic: (!refused.topic.is_empty()).then_some(refused.topic),
         address: (!refused.address.is_empty()).then_some(refused.address),
         reason_codes: refused.reason_code.iter().map(|code| *code as u8).collect(),
-        reason: Some(refused.reason),
+        reason: Some(refused.cause.reason.into_owned()),
         rule_line: refused.rule_line,
         ..TraceLine::default()
     }

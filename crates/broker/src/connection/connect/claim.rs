@@ -124,6 +124,7 @@ impl<S: Stream> Arrival<'_, S> {
             durable,
             principal: has_rules.then(|| Box::new(access.admission.principal.clone())),
             in_flight: AtomicU32::new(0),
+            subscriptions: AtomicU32::new(0),
         });
         let (ended, has_ended) = Ending::new();
         let registered = Registered {

@@ -15,6 +15,15 @@ pub(crate) fn describe(error: &io::Error) -> String {
     }
 }
 
+/// Whether the client sent something other than TLS.
+pub(crate) fn is_plain_text(error: &io::Error) -> bool {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
+    matches!(
+        inner,
+        Some(Error::InvalidMessage(InvalidMessage::InvalidContentType))
+    )
+}
+
 fn describe_tls(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(error) => format!("the client's certificate was refused: {error}"),

@@ -4,10 +4,10 @@ use std::ops::ControlFlow;
 
 use cluster_proto::inspect::Question;
 use cluster_proto::{
-    ClientSubscription, ConnectionFacts, Failed, Inspect, Inspected, Keepers, KeepersOf, QueuedFacts,
+    ClientSubscription, ConnectionFacts, Failed, Inspect, Inspected, Keepers, KeepersOf, RefusalCount,
     SessionFacts, SessionOf, SessionQuery, SubscriptionQuery, call_response, failed::Reason,
 };
-use cluster_state::{QueueItem, SessionView};
+use cluster_state::SessionView;
 
 use crate::node::Inner;
 use crate::slot::{Slot, failed};
@@ -69,7 +69,10 @@ impl Inner {
 
     /// Answers from this node's connections. None: the question is about a shard.
     pub(super) async fn inspect_node(&self, question: &Question) -> Option<Inspected> {
-        let known = Inspected::default();
+        let known = Inspected {
+            detailed: true,
+            ..Inspected::default()
+        };
         Some(match question {
             Question::Connected(query) => {
                 let query = query.clone();
@@ -80,14 +83,29 @@ impl Inner {
                     ..known
                 }
             }
-            Question::Addresses(of) => Inspected {
-                addresses: self.observer.addresses(&of.clients),
-                ..known
-            },
-            Question::Refusals(query) => Inspected {
-                refusals: self.observer.refusals(query),
-                ..known
-            },
+            Question::Addresses(of) => {
+                let found = of
+                    .clients
+                    .iter()
+                    .map(|client| self.observer.summary(client).unwrap_or_default());
+                let (addresses, subscription_counts) =
+                    found.map(|one| (one.address, one.subscriptions)).unzip();
+                Inspected {
+                    addresses,
+                    subscription_counts,
+                    ..known
+                }
+            }
+            Question::Refusals(query) => {
+                let query = query.clone();
+                let page = self.observed(move |observer| observer.refusals(&query)).await;
+                let counts = page.counts.into_iter();
+                Inspected {
+                    refusals: page.items,
+                    refusal_counts: counts.map(|(kind, count)| RefusalCount { kind, count }).collect(),
+                    ..known
+                }
+            }
             _ => return None,
         })
     }
@@ -113,7 +131,7 @@ impl Inner {
         let slot = self.groups.slot(shard)?;
         match question {
             Question::Sessions(query) => sessions(slot, query).await,
-            Question::Session(of) => session(slot, of),
+            Question::Session(of) => session(slot, of).await,
             Question::Subscriptions(query) => subscriptions(slot, query).await,
             Question::Keepers(of) => keepers(slot, of),
             Question::Totals(_) => totals(slot),
@@ -161,25 +179,31 @@ fn is_wanted(query: &SessionQuery, client: &str, view: &SessionView) -> bool {
             .is_none_or(|node| view.connected && node == view.owner.node)
 }
 
-fn session(slot: &Slot, of: &SessionOf) -> Option<Inspected> {
-    let queue_max = at_the_most(of.queue_max);
-    slot.replica()?.machine.read(|state| {
-        let Some(view) = state.session(&of.client) else {
-            return Some(Inspected::default());
-        };
-        let subscriptions = state.subscriptions(&of.client).into_iter();
-        let queue = state.queue_from(&of.client, 0, queue_max, usize::MAX).0;
-        Some(Inspected {
-            sessions: vec![facts(&of.client, view)],
-            subscriptions: subscriptions
-                .map(|subscription| ClientSubscription {
-                    client: String::new(),
-                    subscription: Some(subscription),
-                })
-                .collect(),
-            queue: queue.iter().map(queued).collect(),
-            ..Inspected::default()
-        })
+async fn session(slot: &Slot, of: &SessionOf) -> Option<Inspected> {
+    let replica = slot.replica()?;
+    let found = replica.machine.read(|state| {
+        let view = state.session(&of.client)?;
+        let (queue, _) = state.queue_from(&of.client, 0, at_the_most(of.queue_max), usize::MAX);
+        Some((view, state.subscriptions(&of.client), queue))
+    });
+    let Some((view, subscriptions, queue)) = found else {
+        return Some(Inspected::default());
+    };
+    let queue = match queue.is_empty() {
+        true => Vec::new(),
+        false => simulation_env::blocking(move || replica.machine.describe_queue(&queue))
+            .await
+            .unwrap_or_default(),
+    };
+    let subscriptions = subscriptions.into_iter().map(|subscription| ClientSubscription {
+        client: String::new(),
+        subscription: Some(subscription),
+    });
+    Some(Inspected {
+        sessions: vec![facts(&of.client, view)],
+        subscriptions: subscriptions.collect(),
+        queue,
+        ..Inspected::default()
     })
 }
 
@@ -291,15 +315,5 @@ fn facts(client: &str, view: SessionView) -> SessionFacts {
         expires_at_ms: view.expires_at_ms,
         expiry_s: view.expiry_s,
         sent_before: view.sent_before,
-    }
-}
-
-fn queued(item: &QueueItem) -> QueuedFacts {
-    QueuedFacts {
-        sequence: item.sequence,
-        qos: item.qos.into(),
-        retain: item.retain,
-        received: item.received,
-        expires_at_ms: item.expires_at_ms,
     }
 }

@@ -4,10 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use cluster_proto::ShareMember;
 use cluster_state::meta::Destination;
 
 use super::RouteView;
-use crate::{Cluster, NodeRoute};
+use super::share_members::ShareMembers;
+use crate::{Cluster, NodeRoute, ShardId};
 
 /// Number of routes read before other tasks may run.
 const NAMES_AT_ONCE: usize = 1_000;
@@ -46,9 +48,25 @@ fn some<T>(names: impl Iterator<Item = (impl ToString, T)>) -> Vec<(String, T)> 
     names.map(|(name, value)| (name.to_string(), value)).collect()
 }
 
+impl RouteView {
+    fn add_destinations_of(&mut self, member: &ShareMember) {
+        let shard = member.shard.and_then(|shard| ShardId::try_from(shard).ok());
+        if let Some(shard) = shard
+            && let Err(place) = self.shards.binary_search(&shard)
+        {
+            self.shards.insert(place, shard);
+        }
+        let (node, qos_0_only) = (member.node, shard.is_some() && member.qos > 0);
+        match self.nodes.iter_mut().find(|known| known.node == node) {
+            Some(known) => known.qos_0_only &= qos_0_only,
+            None if node != 0 => self.nodes.push(NodeRoute { node, qos_0_only }),
+            None => {}
+        }
+    }
+}
+
 impl Cluster {
-    /// Up to `limit` filters after `behind`, with the destinations of their messages. On a node
-    /// that is alone, only routes to its shards.
+    /// Up to `limit` filters after `behind`, with the destinations of their messages.
     pub async fn route_table(
         &self,
         behind: &str,
@@ -65,6 +83,8 @@ impl Cluster {
             true => self.kept_routes(&page).await,
             false => self.announced_routes(&page).await,
         };
+        self.add_shares(&page, &mut found).await;
+        self.add_connections(&page, &mut found).await;
         while found.len() > limit {
             found.pop_last();
         }
@@ -74,22 +94,24 @@ impl Cluster {
         found
     }
 
-    /// Up to `limit` filters after `behind` that this node's clients subscribe to, with the number
-    /// of subscriptions.
-    pub async fn filters_here(
+    /// Adds the filters that this node's clients subscribe to.
+    async fn add_connections(
         &self,
-        behind: &str,
-        limit: usize,
-        wanted: impl Fn(&str) -> bool,
-    ) -> BTreeMap<String, usize> {
-        let page = Page {
-            behind,
-            limit,
-            wanted,
-        };
+        page: &Page<'_, impl Fn(&str) -> bool>,
+        routes: &mut BTreeMap<String, RouteView>,
+    ) {
         let announcer = &self.0.announcer;
         let found = page.first_of(|behind| announcer.wanted_after(behind, NAMES_AT_ONCE));
-        found.await.into_iter().collect()
+        for (filter, connections) in found.await {
+            // A node that is alone has no routes to itself in the routing table.
+            let own = self.is_alone().then(|| NodeRoute {
+                node: self.0.node_id,
+                qos_0_only: announcer.wants_qos_0_only(&filter),
+            });
+            let route = routes.entry(filter).or_default();
+            route.connections_here = connections;
+            route.nodes.extend(own);
+        }
     }
 
     async fn kept_routes(&self, page: &Page<'_, impl Fn(&str) -> bool>) -> BTreeMap<String, RouteView> {
@@ -105,7 +127,9 @@ impl Cluster {
             }
             let shares = page.first_of(|behind| shard.read(|state| some(state.shares_after(behind))));
             for (filter, members) in shares.await {
-                found.entry(filter).or_default().members += members;
+                let route = found.entry(filter).or_default();
+                route.members += members;
+                route.shards.push(slot.id);
             }
         }
         found
@@ -115,7 +139,7 @@ impl Cluster {
     async fn announced_routes(&self, page: &Page<'_, impl Fn(&str) -> bool>) -> BTreeMap<String, RouteView> {
         let meta = &self.0.groups.meta.machine;
         let targets: Vec<_> = meta.read(|state| state.targets().collect());
-        let mut found = self.shares(page).await;
+        let mut found = BTreeMap::new();
         for target in targets {
             let routes = page.first_of(|behind| {
                 meta.read(|state| some(state.routes_to(target, behind).map(|filter| (filter, ()))))
@@ -126,30 +150,29 @@ impl Cluster {
         found
     }
 
-    /// Shared subscriptions of a page, with the number of their members.
-    async fn shares(&self, page: &Page<'_, impl Fn(&str) -> bool>) -> BTreeMap<String, RouteView> {
-        let mut found: BTreeMap<String, RouteView> = BTreeMap::new();
-        // Sorts after every member of the filter `page.behind`.
-        let mut behind = (format!("{}\0", page.behind), String::new());
-        loop {
-            let members: Vec<(String, String)> = self.0.groups.read_meta(|state| {
-                let members = state.share_members_after(&behind.0, &behind.1);
-                let members = members.take(NAMES_AT_ONCE);
-                members
-                    .map(|(filter, client)| (filter.to_owned(), client.to_owned()))
-                    .collect()
-            });
-            let is_last = members.len() < NAMES_AT_ONCE;
-            if let Some(last) = members.last() {
-                behind.clone_from(last);
+    /// Adds the shared subscriptions of a page, with the nodes and shards of their members.
+    async fn add_shares(
+        &self,
+        page: &Page<'_, impl Fn(&str) -> bool>,
+        routes: &mut BTreeMap<String, RouteView>,
+    ) {
+        let alone = self.is_alone();
+        let mut members = ShareMembers::after(self, page.behind);
+        let (mut filters, mut last) = (0, String::new());
+        while let Some((filter, member)) = members.next().await {
+            if !(page.wanted)(&filter) {
+                continue;
             }
-            for (filter, _) in members.into_iter().filter(|(filter, _)| (page.wanted)(filter)) {
-                found.entry(filter).or_default().members += 1;
+            filters += usize::from(filter != last);
+            if filters > page.limit {
+                return;
             }
-            if is_last || found.len() > page.limit {
-                return found;
-            }
-            tokio::task::yield_now().await;
+            last.clone_from(&filter);
+            let route = routes.entry(filter).or_default();
+            // On a node that is alone, the shards have counted their members already.
+            route.members += usize::from(!alone || member.shard.is_none());
+            route.connections_here += usize::from(member.node == self.0.node_id);
+            route.add_destinations_of(&member);
         }
     }
 

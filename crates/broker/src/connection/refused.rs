@@ -1,0 +1,170 @@
+//! Adds the refusals of an open connection to the node's list: refused packets, and the end of the
+//! connection if the node caused it.
+
+use std::io;
+
+use cluster::RefusalKind as Kind;
+use mqtt_codec::{Limit, ReasonCode};
+use mqtt_session::{ProtocolError, SubscribeRequest};
+
+use crate::limits::refusal::Rejected;
+use crate::observe::cause::{CHECK_CLUSTER, Cause};
+use crate::observe::refusals::Refused;
+use crate::routing::mailbox::Close;
+
+use super::{Connection, End, Stream};
+
+/// The cause of a request that a shard or another node did not confirm.
+pub(super) fn unconfirmed() -> Cause {
+    Cause::new(
+        Kind::Unavailable,
+        "the cluster did not confirm the request",
+        CHECK_CLUSTER,
+    )
+}
+
+impl<S: Stream> Connection<S> {
+    fn refusal(&self, action: &'static str, reason_code: Option<ReasonCode>, cause: Cause) -> Refused {
+        Refused {
+            reason_code,
+            listener: self.origin.listener.to_string(),
+            ..Refused::action(action, &self.access, cause)
+        }
+    }
+
+    /// Records a refused packet. `topic` is in the cluster's view, or empty if it is not known.
+    #[cold]
+    pub(super) fn record_refused(&self, action: &'static str, topic: &str, code: ReasonCode, cause: Cause) {
+        self.node.audit.refused(Refused {
+            topic: topic.to_owned(),
+            ..self.refusal(action, Some(code), cause)
+        });
+    }
+
+    #[cold]
+    pub(super) fn record_reserved_topic(&self, topic: &str) {
+        let advice = "publish outside of $SYS, $share and $queue; shared subscribers get the plain topic";
+        let cause = Cause::new(Kind::Rule, "the topic is reserved", advice);
+        self.record_refused("publish", topic, ReasonCode::NotAuthorized, cause);
+    }
+
+    /// Records a publish that its destinations did not take.
+    #[cold]
+    pub(super) fn record_undelivered(&self, code: ReasonCode) {
+        let cause = match code {
+            ReasonCode::QuotaExceeded => Cause::new(
+                Kind::Limit,
+                "the queues of the subscribers are full",
+                "find them with `flotilla ctl clients`, or raise queues.messages_max and queues.bytes_max",
+            ),
+            _ => unconfirmed(),
+        };
+        self.record_refused("publish", "", code, cause);
+    }
+
+    #[cold]
+    pub(super) fn record_oversized_delivery(&self) {
+        let cause = Cause::new(
+            Kind::Oversized,
+            "a message is larger than the client's Maximum Packet Size",
+            "raise the Maximum Packet Size in the client, or publish smaller messages",
+        );
+        self.node.audit.refused(self.refusal("deliver", None, cause));
+    }
+
+    /// Counts and records a filter that is too long or too deep. Returns its reason code.
+    pub(super) fn refuse_long_filter(&self, filter: &str, limit: Limit) -> ReasonCode {
+        self.node.metrics.exceeded(limit);
+        let cause = Cause::exceeded(limit, "the topic filter is too long");
+        self.record_refused("subscribe", filter, ReasonCode::TopicFilterInvalid, cause);
+        ReasonCode::TopicFilterInvalid
+    }
+
+    /// Records the first filter of a SUBSCRIBE that the session has refused, and an excess of filters.
+    pub(super) fn record_invalid_filters(&self, request: &SubscribeRequest) {
+        if let Some(&code) = request.entries.iter().find_map(|entry| entry.as_ref().err()) {
+            let cause = match code {
+                ReasonCode::TopicFilterInvalid => {
+                    Cause::exceeded(Limit::TopicLevels, "the topic filter has too many levels")
+                }
+                _ => Cause::protocol(&ProtocolError::new(
+                    code,
+                    "this type of subscription is switched off",
+                )),
+            };
+            self.record_refused("subscribe", "", code, cause);
+        }
+        if request.entries.len() > self.node.live().limits.filters_per_packet_max as usize {
+            let cause = Cause::exceeded(Limit::FiltersPerPacket, "too many topic filters in one packet");
+            self.record_refused("subscribe", "", ReasonCode::QuotaExceeded, cause);
+        }
+    }
+
+    /// Records invalid TLS records or WebSocket frames, which end the connection.
+    #[cold]
+    pub(super) fn record_read_error(&self, error: &io::Error) {
+        if let Some(cause) = Cause::unreadable(error) {
+            self.node
+                .audit
+                .refusals
+                .note(self.refusal("disconnect", None, cause));
+        }
+    }
+
+    /// Records why the node closes the connection. Traces have their own event for that.
+    pub(super) fn record_end(&self, end: &End, code: ReasonCode) {
+        let cause = match end {
+            End::Left(_) | End::Lost | End::Closed(Close::ShuttingDown) => return,
+            End::Protocol(error) => Cause::protocol(error),
+            End::KeepAlive => Cause::new(
+                Kind::Timeout,
+                format!(
+                    "no packet within 1.5 times the keep alive of {} s",
+                    self.facts.keep_alive
+                ),
+                "check the client's network, and that its event loop is not blocked",
+            ),
+            End::Closed(Close::TakenOver) => {
+                let by = self.attachment.mailbox.taken_by();
+                let from = by.map_or_else(String::new, |by| format!(" from {}", by.ip().to_canonical()));
+                Cause::rejected(
+                    Rejected::Takeover,
+                    format!("a new connection{from} took over the client id"),
+                )
+            }
+            End::Closed(Close::Administrative) => Cause::new(
+                Kind::Operator,
+                "disconnected by an operator",
+                "the audit log shows the request",
+            ),
+            End::Closed(Close::Moving) => Cause::new(
+                Kind::Operator,
+                "disconnected by a drain or a rebalance",
+                "let the client reconnect to another node",
+            ),
+            End::Closed(Close::Fenced) => Cause::rejected(
+                Rejected::Unavailable,
+                "this node lost contact with a majority of the cluster",
+            ),
+            End::Unavailable => unconfirmed(),
+            End::Revoked if self.node.authenticator.still_admits(&self.access.admission) => Cause::new(
+                Kind::Rule,
+                "changed access rules deny a subscription or the will of the client",
+                "check the last change of the access rules",
+            ),
+            End::Revoked => Cause::rejected(
+                Rejected::Credentials,
+                "the client's credentials were changed, removed or revoked",
+            ),
+            End::Expired => Cause::new(
+                Kind::Login,
+                "the client's credentials have expired",
+                "reconnect with a new token or certificate",
+            ),
+        };
+        self.node
+            .audit
+            .refusals
+            .note(self.refusal("disconnect", Some(code), cause));
+    }
+}

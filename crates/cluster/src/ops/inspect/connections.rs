@@ -1,0 +1,169 @@
+//! State that only the node of a connection has: its address, and the subscriptions that end with
+//! it. Nodes of older versions omit shared subscriptions, which are then read from the routing table.
+
+use std::collections::HashMap;
+
+use cluster_proto::inspect::Question;
+use cluster_proto::{
+    AddressesOf, AskConnection, ClientSubscription, ConnectionFacts, SessionFacts, Subscription,
+    SubscriptionQuery, call_request, call_response,
+};
+use futures_util::future::join_all;
+
+use super::share_members::ShareMembers;
+use super::{by_client_and_filter, filter_of};
+use crate::Cluster;
+
+/// Subscriptions that are fetched from a node of an older version to count them.
+const COUNTED_MAX: u64 = 10_000;
+
+/// A connection in a list of clients.
+#[derive(Clone, Debug, Default)]
+pub struct ConnectionSummary {
+    /// The client's address.
+    pub address: String,
+    /// Number of subscriptions that are not stored in a shard.
+    pub subscriptions: u32,
+}
+
+impl Cluster {
+    /// A page of the subscriptions of clients whose sessions are not kept in a shard, with their
+    /// nodes. Also returns the nodes that did not answer.
+    pub async fn connected_subscriptions(
+        &self,
+        query: &SubscriptionQuery,
+    ) -> (Vec<(u64, ClientSubscription)>, Vec<u64>) {
+        let (answers, silent) = self.ask_nodes(&Question::Connected(query.clone())).await;
+        let is_wanted = |client: &str, filter: &str| {
+            (client, filter) > (&query.behind_client, &query.behind_filter)
+                && client.contains(&query.client_part)
+                && filter.contains(&query.filter_part)
+        };
+        let mut found = Vec::new();
+        for (node, mut answer) in answers {
+            if !answer.detailed {
+                answer
+                    .subscriptions
+                    .extend(self.announced_shares(node, is_wanted).await);
+            }
+            found.extend(answer.subscriptions.into_iter().map(|one| (node, one)));
+        }
+        found.sort_by(|(_, a), (_, b)| by_client_and_filter(a, b));
+        // During a takeover, two nodes may report the same client.
+        found.dedup_by(|(_, a), (_, b)| a.client == b.client && filter_of(a) == filter_of(b));
+        found.truncate(query.limit as usize);
+        (found, silent)
+    }
+
+    /// Details of a client's connection. None: the node did not answer, or the client is not
+    /// connected there.
+    pub async fn connection(&self, node: u64, client: &str) -> Option<ConnectionFacts> {
+        let mut facts = if node == self.0.node_id {
+            self.0.observed_connection(client.to_owned()).await
+        } else {
+            let client = client.to_owned();
+            let body = call_request::Body::AskConnection(AskConnection { client });
+            match self.ask(node, body).await? {
+                call_response::Body::Connection(facts) => facts,
+                _ => return None,
+            }
+        };
+        if !facts.connected {
+            return None;
+        }
+        if !facts.with_shared {
+            let shared = self.announced_shares(node, |member, _| member == client).await;
+            facts
+                .subscriptions
+                .extend(shared.into_iter().filter_map(|one| one.subscription));
+        }
+        facts.subscriptions.sort_by(|a, b| a.filter.cmp(&b.filter));
+        Some(facts)
+    }
+
+    /// The connections of these sessions, by client id. Also returns the nodes that did not answer.
+    pub async fn summaries(
+        &self,
+        sessions: &[SessionFacts],
+    ) -> (HashMap<String, ConnectionSummary>, Vec<u64>) {
+        let mut by_node: HashMap<u64, Vec<String>> = HashMap::new();
+        for session in sessions.iter().filter(|session| session.connected) {
+            let node = session.owner.unwrap_or_default().node;
+            by_node.entry(node).or_default().push(session.client.clone());
+        }
+        let asked = by_node
+            .into_iter()
+            .map(async |(node, clients)| self.summaries_at(node, clients).await.ok_or(node));
+        let (mut found, mut silent) = (HashMap::new(), Vec::new());
+        for answer in join_all(asked).await {
+            match answer {
+                Ok(summaries) => found.extend(summaries),
+                Err(node) => silent.push(node),
+            }
+        }
+        (found, silent)
+    }
+
+    async fn summaries_at(
+        &self,
+        node: u64,
+        clients: Vec<String>,
+    ) -> Option<Vec<(String, ConnectionSummary)>> {
+        let question = Question::Addresses(AddressesOf {
+            clients: clients.clone(),
+        });
+        let answer = self.ask_node(node, &question).await?;
+        let counts = match answer.detailed {
+            true => answer.subscription_counts,
+            false => self.count_subscriptions(node, &clients).await?,
+        };
+        let summaries = answer.addresses.into_iter().zip(counts);
+        let summaries = summaries.map(|(address, subscriptions)| ConnectionSummary {
+            address,
+            subscriptions,
+        });
+        let found = clients.into_iter().zip(summaries);
+        Some(found.filter(|(_, summary)| !summary.address.is_empty()).collect())
+    }
+
+    /// Counts the subscriptions of clients on a node that can only list them.
+    async fn count_subscriptions(&self, node: u64, clients: &[String]) -> Option<Vec<u32>> {
+        let question = Question::Connected(SubscriptionQuery {
+            behind_client: clients.iter().min()?.clone(),
+            limit: COUNTED_MAX,
+            ..SubscriptionQuery::default()
+        });
+        let plain = self.ask_node(node, &question).await?.subscriptions;
+        let mut counts: HashMap<&str, u32> = clients.iter().map(|client| (client.as_str(), 0)).collect();
+        let shared = self
+            .announced_shares(node, |client, _| counts.contains_key(client))
+            .await;
+        for one in plain.iter().chain(&shared) {
+            counts.entry(&one.client).and_modify(|count| *count += 1);
+        }
+        Some(clients.iter().map(|client| counts[client.as_str()]).collect())
+    }
+
+    /// Non-persistent shared subscriptions of a node in the routing table, which knows only their
+    /// QoS. `is_wanted` gets the client id and the filter.
+    async fn announced_shares(
+        &self,
+        node: u64,
+        is_wanted: impl Fn(&str, &str) -> bool,
+    ) -> Vec<ClientSubscription> {
+        let (mut members, mut found) = (ShareMembers::after(self, ""), Vec::new());
+        while let Some((filter, member)) = members.next().await {
+            if member.node == node && member.shard.is_none() && is_wanted(&member.client, &filter) {
+                found.push(ClientSubscription {
+                    client: member.client,
+                    subscription: Some(Subscription {
+                        filter,
+                        qos: member.qos,
+                        ..Subscription::default()
+                    }),
+                });
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,53 @@
+//! Reads the members of shared subscriptions in pieces, so that other tasks can run.
+
+use cluster_proto::ShareMember;
+
+use crate::Cluster;
+
+const MEMBERS_AT_ONCE: usize = 1_000;
+
+/// A cursor over the members of shared subscriptions, sorted by filter and client id. On a node that
+/// is alone, it finds only the connected ones.
+pub(super) struct ShareMembers<'a> {
+    cluster: &'a Cluster,
+    /// Filter and client id of the last member that was read.
+    behind: (String, String),
+    piece: std::vec::IntoIter<(String, ShareMember)>,
+}
+
+impl<'a> ShareMembers<'a> {
+    /// Starts after the last member of a filter.
+    pub(super) fn after(cluster: &'a Cluster, filter: &str) -> Self {
+        Self {
+            cluster,
+            behind: (format!("{filter}\0"), String::new()),
+            piece: Vec::new().into_iter(),
+        }
+    }
+
+    /// The next member, with its complete filter.
+    pub(super) async fn next(&mut self) -> Option<(String, ShareMember)> {
+        if self.piece.len() == 0 {
+            tokio::task::yield_now().await;
+            let piece = self.read_piece();
+            let (filter, member) = piece.last()?;
+            self.behind = (filter.clone(), member.client.clone());
+            self.piece = piece.into_iter();
+        }
+        self.piece.next()
+    }
+
+    fn read_piece(&self) -> Vec<(String, ShareMember)> {
+        let node = &self.cluster.0;
+        if self.cluster.is_alone() {
+            return node.announcer.members_after(&self.behind, MEMBERS_AT_ONCE);
+        }
+        node.groups.read_meta(|state| {
+            let names = state.share_members_after(&self.behind.0, &self.behind.1);
+            let members = names.filter_map(|(filter, client)| {
+                Some((filter.to_owned(), state.share_member(filter, client)?))
+            });
+            members.take(MEMBERS_AT_ONCE).collect()
+        })
+    }
+}
