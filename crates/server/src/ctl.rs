@@ -5,15 +5,17 @@ mod backup;
 mod backup_lines;
 mod cluster;
 mod drain;
+pub(crate) mod endpoint;
 pub(crate) mod http;
 mod leave;
 mod list;
 mod progress;
 mod publish;
+mod refusals;
 mod scale_in;
 mod sessions;
 mod show;
-mod table;
+pub(crate) mod table;
 mod trace;
 
 use std::fmt;
@@ -27,9 +29,10 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 
 use arguments::{
-    ClientsCommand, ClusterCommand, ConfigCommand, CtlAbout, CtlArguments, Output, RetainedCommand,
-    SessionsCommand,
+    ClientFlags, ClientsCommand, ClusterCommand, ConfigCommand, CtlAbout, CtlArguments, Noun, Output,
+    RetainedCommand, RetainedFlags, SessionsCommand,
 };
+use endpoint::Endpoint;
 use http::{Request, escaped};
 use progress::Progress;
 
@@ -72,7 +75,9 @@ pub(crate) fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
     let ctl = Ctl::new(arguments)?;
     match &arguments.about {
         CtlAbout::Overview => show::overview(&ctl),
-        CtlAbout::Cluster(command) => cluster_command(&ctl, command),
+        CtlAbout::Cluster { command } => {
+            cluster_command(&ctl, command.as_ref().unwrap_or(&ClusterCommand::Status))
+        }
         CtlAbout::Node => show::node(&ctl),
         CtlAbout::Drain { rate, wait, within } => {
             drain::run(&ctl, *rate, wait.then(|| Duration::from_secs(*within)))
@@ -81,30 +86,18 @@ pub(crate) fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
             drain::rebalance(&ctl, *rate, Progress::new(progress.progress))
         }
         CtlAbout::Undrain => ctl.change("POST", "/api/v1/node/undrain"),
-        CtlAbout::Clients(command) => clients_command(&ctl, command),
-        CtlAbout::Sessions(command) => sessions_command(&ctl, command),
-        CtlAbout::Refusals {
-            client,
-            user,
-            address,
-            limit,
-        } => {
-            let query = [("client", client), ("user", user), ("address", address)];
-            show::refusals(&ctl, &query, *limit)
-        }
-        CtlAbout::Subscriptions {
-            filter,
-            client,
-            paging,
-        } => list::subscriptions(&ctl, filter.as_deref(), client.as_deref(), paging.limit),
-        CtlAbout::Routes { filter, paging } => list::routes(&ctl, filter.as_deref(), paging.limit),
+        CtlAbout::Clients(noun) => clients_command(&ctl, noun),
+        CtlAbout::Sessions(noun) => sessions_command(&ctl, noun),
+        CtlAbout::Refusals(noun) => refusals::list(&ctl, noun.list_flags()),
+        CtlAbout::Subscriptions(noun) => list::subscriptions(&ctl, noun.list_flags()),
+        CtlAbout::Routes(noun) => list::routes(&ctl, noun.list_flags()),
         CtlAbout::Explain {
             topic,
             qos,
             client,
             user,
         } => show::explain(&ctl, topic, *qos, &[("client", client), ("user", user)]),
-        CtlAbout::Retained(command) => retained_command(&ctl, command),
+        CtlAbout::Retained(noun) => retained_command(&ctl, noun),
         CtlAbout::Publish {
             topic,
             message,
@@ -119,12 +112,12 @@ pub(crate) fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
             within,
         } => trace::run(&ctl, client.as_deref(), topic.as_deref(), *within),
         CtlAbout::Log { level } => show::log(&ctl, level.as_deref()),
-        CtlAbout::Config { set, command: None } => show::config(&ctl, *set),
-        CtlAbout::Config {
-            command: Some(ConfigCommand::Reload),
-            ..
-        } => show::reload(&ctl),
-        CtlAbout::Certificates => show::certificates(&ctl),
+        CtlAbout::Config { set, command } => match command {
+            None => show::config(&ctl, *set),
+            Some(ConfigCommand::List { set }) => show::config(&ctl, *set),
+            Some(ConfigCommand::Reload) => show::reload(&ctl),
+        },
+        CtlAbout::Certificates(_) => show::certificates(&ctl),
         CtlAbout::Api => ctl.write_json(&ctl.get("/api/v1/openapi.json")?),
     }
 }
@@ -159,8 +152,12 @@ fn cluster_command(ctl: &Ctl<'_>, command: &ClusterCommand) -> anyhow::Result<Ex
     }
 }
 
-fn sessions_command(ctl: &Ctl<'_>, command: &SessionsCommand) -> anyhow::Result<ExitCode> {
+fn sessions_command(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, SessionsCommand>) -> anyhow::Result<ExitCode> {
+    let Some(command) = noun.command() else {
+        return list::clients(ctl, &noun.flags);
+    };
     match command {
+        SessionsCommand::List(flags) => list::clients(ctl, flags),
         SessionsCommand::Backup { progress, file } => {
             sessions::back_up(ctl, file.as_deref(), Progress::new(progress.progress))
         }
@@ -170,29 +167,12 @@ fn sessions_command(ctl: &Ctl<'_>, command: &SessionsCommand) -> anyhow::Result<
     }
 }
 
-fn clients_command(ctl: &Ctl<'_>, command: &ClientsCommand) -> anyhow::Result<ExitCode> {
+fn clients_command(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> anyhow::Result<ExitCode> {
+    let Some(command) = noun.command() else {
+        return list::clients(ctl, &noun.flags);
+    };
     match command {
-        ClientsCommand::List {
-            filter,
-            user,
-            connected,
-            away,
-            node,
-            paging,
-        } => {
-            let state = match (connected, away) {
-                (true, _) => Some("true"),
-                (false, true) => Some("false"),
-                (false, false) => None,
-            };
-            let query = [
-                ("filter", filter.as_deref()),
-                ("user", user.as_deref()),
-                ("connected", state),
-                ("node", node.as_deref()),
-            ];
-            list::clients(ctl, &query, paging.limit)
-        }
+        ClientsCommand::List(flags) => list::clients(ctl, flags),
         ClientsCommand::Show { client } => show::client(ctl, client),
         ClientsCommand::Disconnect { client, end_session } => {
             let session = if *end_session { "end" } else { "keep" };
@@ -202,9 +182,12 @@ fn clients_command(ctl: &Ctl<'_>, command: &ClientsCommand) -> anyhow::Result<Ex
     }
 }
 
-fn retained_command(ctl: &Ctl<'_>, command: &RetainedCommand) -> anyhow::Result<ExitCode> {
+fn retained_command(ctl: &Ctl<'_>, noun: &Noun<RetainedFlags, RetainedCommand>) -> anyhow::Result<ExitCode> {
+    let Some(command) = noun.command() else {
+        return list::retained(ctl, &noun.flags);
+    };
     match command {
-        RetainedCommand::List { filter, paging } => list::retained(ctl, filter, paging.limit),
+        RetainedCommand::List(flags) => list::retained(ctl, flags),
         RetainedCommand::Show { topic } => show::retained(ctl, topic),
         RetainedCommand::Delete { topic } => ctl.change(
             "DELETE",
@@ -225,6 +208,9 @@ fn retained_command(ctl: &Ctl<'_>, command: &RetainedCommand) -> anyhow::Result<
 pub(crate) struct Ctl<'a> {
     arguments: &'a CtlArguments,
     token: Option<String>,
+    /// The file that the token was read from.
+    token_file: Option<&'a Path>,
+    endpoint: Endpoint,
 }
 
 impl<'a> Ctl<'a> {
@@ -233,12 +219,17 @@ impl<'a> Ctl<'a> {
             .token_file
             .as_deref()
             .filter(|file| !file.as_os_str().is_empty());
-        let token = match (&arguments.token, file) {
-            (Some(token), _) if !token.trim().is_empty() => Some(checked_token(token, "the token")?),
-            (_, Some(file)) => Some(token_of(file)?),
-            _ => None,
+        let (token, token_file) = match (&arguments.token, file) {
+            (Some(token), _) if !token.trim().is_empty() => (Some(checked_token(token, "the token")?), None),
+            (_, Some(file)) => (Some(token_of(file)?), Some(file)),
+            _ => (None, None),
         };
-        Ok(Self { arguments, token })
+        Ok(Self {
+            arguments,
+            token,
+            token_file,
+            endpoint: arguments.admin.parse()?,
+        })
     }
 
     fn is_json(&self) -> bool {
@@ -247,7 +238,7 @@ impl<'a> Ctl<'a> {
 
     fn request<'r>(&'r self, method: &'r str, path: &'r str) -> Request<'r> {
         Request {
-            address: &self.arguments.admin,
+            endpoint: &self.endpoint,
             method,
             path,
             token: self.token.as_deref(),
@@ -257,7 +248,32 @@ impl<'a> Ctl<'a> {
 
     /// Sends a request. Returns the response with any status.
     fn answer(&self, request: &Request<'_>) -> anyhow::Result<http::Answer> {
-        http::ask(request).with_context(|| format!("requesting http://{} (--admin)", self.arguments.admin))
+        http::ask(request).map(|answer| self.explain_token(answer))
+    }
+
+    /// Sends a GET request, and passes each line of the response to `show` as it arrives.
+    fn follow(&self, path: &str, show: impl FnMut(&str) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let answer = http::follow(&self.request("GET", path), show)?;
+        success_body(self.explain_token(answer)).map(drop)
+    }
+
+    /// Replaces the node's message about a missing or wrong token by one that names the flags.
+    fn explain_token(&self, answer: http::Answer) -> http::Answer {
+        if answer.status != 401 {
+            return answer;
+        }
+        let source = self
+            .token_file
+            .map_or("--token or FLOTILLA_TOKEN".into(), Path::to_string_lossy);
+        let body = match self.token {
+            None => "a token is required, and none was sent: use --token-file or FLOTILLA_TOKEN".to_owned(),
+            Some(_) => format!(
+                "the token from {source} is wrong: {} does not know it. Compare it with the tokens in \
+                 [admin] of that node",
+                self.endpoint
+            ),
+        };
+        http::Answer { body, ..answer }
     }
 
     /// Sends a request without a body. Returns the response body, or the node's message as an

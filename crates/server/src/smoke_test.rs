@@ -8,7 +8,7 @@ use anyhow::Context;
 use flotilla_bench::{Refused, SmokeTest};
 
 use crate::arguments::SmokeTestArguments;
-use crate::ctl::arguments::{ClusterCommand, CtlAbout, CtlArguments, Output};
+use crate::ctl::arguments::{CtlAbout, CtlArguments, Output};
 use crate::ctl::{self, EXIT_PROBLEM_FOUND, http};
 
 /// One step of the test. Returns the line to print.
@@ -30,9 +30,13 @@ pub(crate) fn run(arguments: &SmokeTestArguments) -> anyhow::Result<ExitCode> {
 }
 
 fn ready(SmokeTestArguments { admin, .. }: &SmokeTestArguments) -> anyhow::Result<String> {
-    let url = format!("http://{admin}/readyz");
-    let answer = http::ask(&http::Request::get(admin, "/readyz")).with_context(|| url.clone())?;
-    let result = format!("{url} returned {}: {}", answer.status, answer.body.trim());
+    let endpoint = admin.parse()?;
+    let answer = http::ask(&http::Request::get(&endpoint, "/readyz"))?;
+    let result = format!(
+        "{endpoint}/readyz returned {}: {}",
+        answer.status,
+        answer.body.trim()
+    );
     anyhow::ensure!(answer.status == 200, result);
     Ok(result)
 }
@@ -47,7 +51,7 @@ fn members(arguments: &SmokeTestArguments) -> anyhow::Result<String> {
         output: Output::Table,
         token: None,
         token_file: arguments.token_file.clone(),
-        about: CtlAbout::Cluster(ClusterCommand::Status),
+        about: CtlAbout::Cluster { command: None },
     };
     let code = ctl::run(&command).context("cluster status")?;
     anyhow::ensure!(

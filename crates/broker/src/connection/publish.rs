@@ -221,7 +221,7 @@ impl<S: Stream> Connection<S> {
             true => ReasonCode::QuotaExceeded,
             false => result.reason_code,
         };
-        if reason_code as u8 >= 0x80 {
+        if reason_code.is_error() {
             self.record_undelivered(reason_code);
         }
         self.acknowledge_publish(packet_id, reason_code);
@@ -409,7 +409,7 @@ impl<S: Stream> Connection<S> {
         if !has_room && reason_code == ReasonCode::Success && self.session.version() == ProtocolVersion::V5 {
             reason_code = ReasonCode::QuotaExceeded;
         }
-        if reason_code as u8 >= 0x80 {
+        if reason_code.is_error() {
             self.record_undelivered(reason_code);
         }
         self.acknowledge_publish(Some(packet_id), reason_code);

@@ -27,7 +27,6 @@ impl<S: Stream> Connection<S> {
     fn refusal(&self, action: &'static str, reason_code: Option<ReasonCode>, cause: Cause) -> Refused {
         Refused {
             reason_code,
-            listener: self.origin.listener.to_string(),
             ..Refused::action(action, &self.access, cause)
         }
     }

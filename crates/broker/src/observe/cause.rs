@@ -99,7 +99,7 @@ impl Cause {
             }
             (Rejected::Will, ReasonCode::NotAuthorized) => (Kind::Rule, CHECK_RULES),
             (Rejected::Credentials, ReasonCode::ClientIdentifierNotValid) => {
-                (Kind::Login, "use a client id that auth.client_id permits")
+                (Kind::Login, "use a client id that auth.client_ids permits")
             }
             (Rejected::Credentials, ReasonCode::ConnectionRateExceeded) => (
                 Kind::Login,

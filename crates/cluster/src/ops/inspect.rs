@@ -265,9 +265,12 @@ impl Cluster {
 
     /// Asks all live members, including this node. Also returns the nodes that did not answer.
     async fn ask_nodes(&self, question: &Question) -> (Vec<(u64, Inspected)>, Vec<u64>) {
+        // This node is not among the members before it has joined, and after it has left.
         let members = self.members().into_iter();
-        let live = members.filter(|(node, down)| !down || *node == self.0.node_id);
-        let asked = live.map(async |(node, _)| (node, self.ask_node(node, question).await));
+        let others = members.filter_map(|(node, down)| (!down && node != self.0.node_id).then_some(node));
+        let asked = others
+            .chain([self.0.node_id])
+            .map(async |node| (node, self.ask_node(node, question).await));
         let (mut answers, mut silent) = (Vec::new(), Vec::new());
         for (node, answer) in join_all(asked).await {
             match answer {

@@ -40,9 +40,11 @@ impl Cluster {
     /// Progress of this node.
     pub fn leaving(&self) -> LeaveState {
         let status = self.status();
+        let is_retired = || self.0.groups.read_meta(|state| state.is_retired(status.node));
         match status.members.iter().find(|member| member.node == status.node) {
             Some(member) if member.leaving => LeaveState::Leaving,
-            None if !status.members.is_empty() || self.0.membership.is_retired() => LeaveState::Left,
+            // A node that is still joining is not among the members either.
+            None if is_retired() || self.0.membership.is_retired() => LeaveState::Left,
             _ => LeaveState::Staying,
         }
     }

@@ -3,11 +3,16 @@
 use std::path::PathBuf;
 
 use broker::config::TimeSpan;
+use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Subcommand};
+use cluster::RefusalKind;
+
+/// Default of `--limit`.
+const LIMIT: usize = 100;
 
 #[derive(Debug, Args)]
 pub(crate) struct CtlArguments {
-    /// Address of the node's admin listener.
+    /// Address or URL of the node's admin listener.
     #[arg(
         long,
         value_name = "ADDR",
@@ -51,13 +56,16 @@ pub(crate) enum CtlAbout {
     /// critical alarm.
     Overview,
     /// Show the members of the cluster, and remove nodes from it.
-    #[command(subcommand)]
-    Cluster(ClusterCommand),
+    #[command(visible_alias = "nodes")]
+    Cluster {
+        #[command(subcommand)]
+        command: Option<ClusterCommand>,
+    },
     /// Name, version, state and listeners of the node.
     Node,
     /// Take the node out of service for maintenance: it reports not ready, hands its shard
     /// leaderships to other nodes, and disconnects its clients at a limited rate. It keeps running
-    /// and stays a member of the cluster.
+    /// with its replicas and stays a member of the cluster. `undrain` or a restart ends the drain.
     Drain {
         /// Clients to disconnect per second. Default: `drain.connections_per_second` in the node's
         /// configuration.
@@ -71,7 +79,7 @@ pub(crate) enum CtlAbout {
         #[arg(long, value_name = "SECONDS", default_value_t = 3600, requires = "wait")]
         within: u64,
     },
-    /// Put a drained node back into service.
+    /// Put a drained node back into service. Not possible for a node that is leaving or has left.
     Undrain,
     /// Even out the connections: every node with more than its share disconnects the excess at a
     /// limited rate. The load balancer decides where these clients reconnect; use one that prefers
@@ -85,46 +93,16 @@ pub(crate) enum CtlAbout {
         progress: ProgressFlag,
     },
     /// List, show and disconnect clients. Includes offline clients whose session is kept.
-    #[command(subcommand)]
-    Clients(ClientsCommand),
-    /// Back up and restore sessions.
-    #[command(subcommand)]
-    Sessions(SessionsCommand),
-    /// Recent rejections with their reasons, newest first: refused connections, and operations
-    /// denied by access rules.
-    Refusals {
-        /// Exact client id.
-        #[arg(long, value_name = "ID")]
-        client: Option<String>,
-        /// Exact user name.
-        #[arg(long, value_name = "NAME")]
-        user: Option<String>,
-        /// Client address, without a port.
-        #[arg(long, value_name = "ADDRESS")]
-        address: Option<String>,
-        /// Maximum number of entries.
-        #[arg(long, value_name = "COUNT", default_value_t = 100)]
-        limit: usize,
-    },
-    /// List subscriptions.
-    Subscriptions {
-        /// Text that the topic filter contains.
-        #[arg(long, value_name = "TEXT")]
-        filter: Option<String>,
-        /// Text that the client id contains.
-        #[arg(long, value_name = "TEXT")]
-        client: Option<String>,
-        #[command(flatten)]
-        paging: Paging,
-    },
+    Clients(Noun<ClientFlags, ClientsCommand>),
+    /// List, back up and restore sessions.
+    Sessions(Noun<ClientFlags, SessionsCommand>),
+    /// Why was a client refused? Lists refused connections and packets, and connections that a node
+    /// closed, newest first, with the reason and what to do.
+    Refusals(Noun<RefusalFlags>),
+    /// List subscriptions, including shared and non-persistent ones.
+    Subscriptions(Noun<SubscriptionFlags>),
     /// Routing table: the nodes and shards that receive the messages of each topic filter.
-    Routes {
-        /// Text that the topic filter contains.
-        #[arg(long, value_name = "TEXT")]
-        filter: Option<String>,
-        #[command(flatten)]
-        paging: Paging,
-    },
+    Routes(Noun<RouteFlags>),
     /// Show where a message would be delivered if it were published on this node. Publishes
     /// nothing.
     Explain {
@@ -141,8 +119,7 @@ pub(crate) enum CtlAbout {
         user: Option<String>,
     },
     /// List, show, delete, back up and restore retained messages.
-    #[command(subcommand)]
-    Retained(RetainedCommand),
+    Retained(Noun<RetainedFlags, RetainedCommand>),
     /// Publish a message, and wait until every destination has confirmed it. Exit code 3: not all
     /// of them did.
     Publish {
@@ -196,40 +173,143 @@ pub(crate) enum CtlAbout {
     },
     /// List the node's certificates and their expiry. Exit code 3: one has expired or cannot be
     /// read.
-    Certificates,
+    Certificates(Noun<NoFlags>),
     /// Print the OpenAPI description of the node's HTTP API.
     Api,
 }
 
+/// The arguments of a noun. Without a subcommand, it lists its objects.
 #[derive(Debug, Args)]
+pub(crate) struct Noun<F: Args, C: Subcommand = OnlyList<F>> {
+    #[command(flatten)]
+    pub(crate) flags: F,
+    #[command(subcommand)]
+    command: Option<C>,
+}
+
+impl<F: Args + Default + PartialEq, C: Subcommand> Noun<F, C> {
+    /// The subcommand. Exits with a usage error if flags of the list precede it, since they would be
+    /// ignored. The parser's own check would also reject global flags there, such as `--output`.
+    pub(crate) fn command(&self) -> Option<&C> {
+        if self.command.is_some() && self.flags != F::default() {
+            let message = "write the options after the subcommand, as in `list --limit 10`\n";
+            clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, message).exit();
+        }
+        self.command.as_ref()
+    }
+}
+
+impl<F: Args + Default + PartialEq> Noun<F> {
+    /// The flags of a noun that can only list, with or without `list`.
+    pub(crate) fn list_flags(&self) -> &F {
+        self.command().map_or(&self.flags, |OnlyList::List(flags)| flags)
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum OnlyList<F: Args> {
+    /// Print the list. The same as without a subcommand.
+    List(F),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NoFlags;
+
+#[derive(Debug, PartialEq, Args)]
 pub(crate) struct Paging {
     /// Maximum number of entries. 0: all.
-    #[arg(long, value_name = "COUNT", default_value_t = 100)]
+    #[arg(long, value_name = "COUNT", default_value_t = LIMIT)]
     pub(crate) limit: usize,
+}
+
+impl Default for Paging {
+    fn default() -> Self {
+        Self { limit: LIMIT }
+    }
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct ClientFlags {
+    /// Text that the client id contains.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) filter: Option<String>,
+    /// Exact user name.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user: Option<String>,
+    /// Only connected clients.
+    #[arg(long)]
+    pub(crate) connected: bool,
+    /// Only offline clients whose session is kept.
+    #[arg(long, alias = "away", conflicts_with = "connected")]
+    pub(crate) offline: bool,
+    /// Only clients connected to this node, given by name or id.
+    #[arg(long, value_name = "NODE")]
+    pub(crate) node: Option<String>,
+    #[command(flatten)]
+    pub(crate) paging: Paging,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct SubscriptionFlags {
+    /// Text that the topic filter contains.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) filter: Option<String>,
+    /// Text that the client id contains.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) client: Option<String>,
+    #[command(flatten)]
+    pub(crate) paging: Paging,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct RouteFlags {
+    /// Text that the topic filter contains.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) filter: Option<String>,
+    #[command(flatten)]
+    pub(crate) paging: Paging,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct RetainedFlags {
+    /// A topic filter. Default: `#`.
+    #[arg(long, value_name = "FILTER")]
+    pub(crate) filter: Option<String>,
+    #[command(flatten)]
+    pub(crate) paging: Paging,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct RefusalFlags {
+    /// Exact client id.
+    #[arg(long, value_name = "ID")]
+    pub(crate) client: Option<String>,
+    /// Exact user name.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user: Option<String>,
+    /// Client address, without a port.
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) address: Option<String>,
+    /// Text that the client id, the user name or the address contains.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) filter: Option<String>,
+    /// Only refusals of this kind.
+    #[arg(long, value_name = "KIND", value_parser = refusal_kinds())]
+    pub(crate) kind: Option<String>,
+    #[command(flatten)]
+    pub(crate) paging: Paging,
+}
+
+fn refusal_kinds() -> PossibleValuesParser {
+    RefusalKind::ALL
+        .map(|kind| PossibleValue::new(kind.as_str()).help(kind.description()))
+        .into()
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClientsCommand {
     /// List clients, sorted by client id.
-    List {
-        /// Text that the client id contains.
-        #[arg(long, value_name = "TEXT")]
-        filter: Option<String>,
-        /// Exact user name.
-        #[arg(long, value_name = "NAME")]
-        user: Option<String>,
-        /// Only connected clients.
-        #[arg(long)]
-        connected: bool,
-        /// Only offline clients whose session is kept.
-        #[arg(long, conflicts_with = "connected")]
-        away: bool,
-        /// Only clients connected to this node, given by name or id.
-        #[arg(long, value_name = "NODE")]
-        node: Option<String>,
-        #[command(flatten)]
-        paging: Paging,
-    },
+    List(ClientFlags),
     /// Show one client: session, connection, subscriptions, and queued and in-flight messages.
     Show {
         /// Client id.
@@ -248,13 +328,7 @@ pub(crate) enum ClientsCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum RetainedCommand {
     /// List retained messages, sorted by topic.
-    List {
-        /// A topic filter.
-        #[arg(long, value_name = "FILTER", default_value = "#")]
-        filter: String,
-        #[command(flatten)]
-        paging: Paging,
-    },
+    List(RetainedFlags),
     /// Print the payload of a retained message.
     Show {
         /// Topic of the message.
@@ -287,6 +361,8 @@ pub(crate) enum RetainedCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SessionsCommand {
+    /// List sessions. The same as `clients list`.
+    List(ClientFlags),
     /// Back up all persistent sessions, with their subscriptions and queued messages, as JSON
     /// lines.
     Backup {
@@ -319,6 +395,12 @@ pub(crate) struct ProgressFlag {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
+    /// Show the configuration in use. The same as without a subcommand.
+    List {
+        /// Omit keys that have their default value.
+        #[arg(long)]
+        set: bool,
+    },
     /// Reload users, keys, access rules, tokens, certificates and the reloadable configuration
     /// keys, such as limits, queues and the log level. If anything is invalid, nothing changes.
     Reload,
@@ -328,6 +410,7 @@ pub(crate) enum ConfigCommand {
 pub(crate) enum ClusterCommand {
     /// Show the members of the cluster, as this node sees them. Exit code 3: the node is not ready,
     /// or a member is down.
+    #[command(visible_alias = "list")]
     Status,
     /// Remove this node from the cluster for good: it disconnects its clients and hands its data to
     /// the other nodes. Not needed for a restart. An interrupted command can be repeated; the node

@@ -15,17 +15,25 @@ pub(super) fn status(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
         true => ctl.write(&(serde_json::to_string_pretty(&status)? + "\n"))?,
         false => ctl.write(&shown(&status))?,
     };
+    let leave = ctl.get("/api/v1/cluster/leave");
+    let has_left = leave.is_ok_and(|leave| leave["state"] == "left");
+    if has_left {
+        eprintln!(
+            "{} has left the cluster, so this list is out of date: ask another node",
+            status.node
+        );
+    }
     let mut members = status.members.iter();
     let down = members.any(|member| member.state == MemberState::Down);
-    Ok(exit_code(status.ready && !down))
+    Ok(exit_code(status.ready && !down && !has_left))
 }
 
 fn shown(status: &ClusterStatus) -> String {
     let rows = status.members.iter().map(|member| {
         let role = match (member.leader, member.voter) {
             (true, _) => "leader",
-            (false, true) => "voter",
-            (false, false) => "follower",
+            (false, true) => "follower",
+            (false, false) => "learner",
         };
         [
             member.name.clone(),
@@ -82,7 +90,7 @@ mod tests {
             address: String::new(),
             zone: "east".to_owned(),
             state,
-            voter: leader,
+            voter: true,
             leader,
             shards_held: 16,
             shards_led: 5,

@@ -88,7 +88,7 @@ fn watch_drain(ctl: &Ctl<'_>, within: Duration) -> anyhow::Result<ExitCode> {
     loop {
         let node = ctl.get("/api/v1/node")?;
         let drain = node["drain"].clone();
-        let is_drained = node["state"] == "drained";
+        let is_drained = drain["phase"] == "drained";
         let is_over = is_drained || drain.is_null() || Instant::now() >= deadline;
         match ctl.is_json() {
             true if is_over => drop(ctl.write_json(&node)?),

@@ -1,16 +1,18 @@
 //! Minimal HTTP client for the admin listener of a node. Each request has its own connection.
 
 use std::fmt::Write as _;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
-use std::time::Duration;
+use std::io::{BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 
 use anyhow::{Context, bail, ensure};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
-/// Timeout of a response. Long, since some commands take a while.
-const RESPONSE_LIMIT: Duration = Duration::from_secs(600);
+use super::endpoint::{Endpoint, Stream};
+use super::table::plain;
+
+const USE_PRINTED: &str =
+    "set --admin or FLOTILLA_ADMIN to the dashboard address that `flotilla start` printed";
+/// Maximum size of the status line and the headers of a response.
+const HEAD_BYTES_MAX: u64 = 64 * 1024;
 /// Larger than any response of a node.
 const RESPONSE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Enough for the headers of a node and of proxies in front of it.
@@ -23,9 +25,9 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 /// A request to a node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Request<'a> {
-    pub(crate) address: &'a str,
+    pub(crate) endpoint: &'a Endpoint,
     pub(crate) method: &'a str,
     pub(crate) path: &'a str,
     pub(crate) token: Option<&'a str>,
@@ -41,28 +43,27 @@ pub(crate) struct Answer {
 }
 
 impl<'a> Request<'a> {
-    pub(crate) fn get(address: &'a str, path: &'a str) -> Self {
+    pub(crate) fn get(endpoint: &'a Endpoint, path: &'a str) -> Self {
         Self {
-            address,
+            endpoint,
             method: "GET",
             path,
-            ..Self::default()
+            token: None,
+            body: None,
         }
     }
 
     /// Opens a connection and sends the request. With HTTP 1.0, the response is not chunked: its
     /// body ends with the connection.
-    fn send(&self) -> anyhow::Result<TcpStream> {
-        let mut stream = connect(self.address)?;
-        stream.set_write_timeout(Some(CONNECT_LIMIT))?;
-        stream.set_read_timeout(Some(RESPONSE_LIMIT))?;
+    fn send(&self) -> anyhow::Result<Box<dyn Stream>> {
         let Self {
-            address,
+            endpoint,
             method,
             path,
             ..
         } = self;
-        let mut head = format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n");
+        let (prefix, host) = (&endpoint.prefix, endpoint.authority());
+        let mut head = format!("{method} {prefix}{path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n");
         if let Some(token) = self.token {
             ensure!(
                 token.bytes().all(|byte| byte.is_ascii_graphic()),
@@ -75,19 +76,29 @@ impl<'a> Request<'a> {
             head.push_str("Content-Type: application/json\r\n");
         }
         let body = self.body.as_deref().unwrap_or("");
+        let mut stream = BufWriter::new(endpoint.connect()?);
         write!(stream, "{head}Content-Length: {}\r\n\r\n{body}", body.len())?;
-        Ok(stream)
+        stream.flush()?;
+        Ok(stream.into_parts().0)
+    }
+
+    /// Sends the request and reads the head of the response, which has to come from a node.
+    fn open(&self) -> anyhow::Result<(Head, BufReader<Box<dyn Stream>>)> {
+        let mut reader = BufReader::new(self.send()?);
+        let head = Head::read(&mut reader)?;
+        head.check_sender(self.path)?;
+        Ok((head, reader))
+    }
+
+    fn context(&self) -> String {
+        format!("requesting {} (--admin)", self.endpoint)
     }
 }
 
 /// Sends a request and waits for the whole response.
 pub(crate) fn ask(request: &Request<'_>) -> anyhow::Result<Answer> {
-    let mut answer = Vec::new();
-    request
-        .send()?
-        .take(RESPONSE_BYTES_MAX)
-        .read_to_end(&mut answer)?;
-    parse(&answer)
+    let answer = request.open().and_then(|(head, reader)| head.read_body(reader));
+    answer.with_context(|| request.context())
 }
 
 /// Sends a request and passes each line of the response to `show` as it arrives, until the response
@@ -96,74 +107,111 @@ pub(crate) fn follow(
     request: &Request<'_>,
     mut show: impl FnMut(&str) -> anyhow::Result<()>,
 ) -> anyhow::Result<Answer> {
-    let mut reader = BufReader::new(request.send()?);
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        let count = (&mut reader).take(8192).read_until(b'\n', &mut head)?;
-        ensure!(count > 0, "the response is not HTTP");
-    }
-    let status = parse_head(&head)?.status;
-    let mut body = String::new();
-    if status != 200 {
-        reader.take(RESPONSE_BYTES_MAX).read_to_string(&mut body)?;
-        return Ok(Answer { status, body });
+    let (head, reader) = request.open().with_context(|| request.context())?;
+    if head.status != 200 {
+        return head.read_body(reader);
     }
     for line in reader.lines() {
-        show(&line?)?;
-    }
-    Ok(Answer { status, body })
-}
-
-fn connect(address: &str) -> anyhow::Result<TcpStream> {
-    let addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
-    let mut outcome = Err(anyhow::anyhow!("`{address}` does not resolve to any address"));
-    for address in addresses {
-        match TcpStream::connect_timeout(&address, CONNECT_LIMIT) {
-            Ok(stream) => return Ok(stream),
-            Err(error) => outcome = Err(error.into()),
+        match line {
+            Err(error) if is_end_of_tls(&error) => break,
+            line => show(&line?)?,
         }
     }
-    outcome
-}
-
-fn parse(answer: &[u8]) -> anyhow::Result<Answer> {
-    let head = parse_head(answer)?;
-    let body = std::str::from_utf8(&answer[head.bytes..]).context("the response is not UTF-8 text")?;
-    ensure!(
-        head.body_bytes.is_none_or(|bytes| bytes == body.len()),
-        "the response is incomplete: the connection was closed early"
-    );
     Ok(Answer {
         status: head.status,
-        body: body.to_owned(),
+        body: String::new(),
     })
+}
+
+/// Whether a proxy closed a TLS connection without announcing it, as many do.
+fn is_end_of_tls(error: &std::io::Error) -> bool {
+    error.kind() == ErrorKind::UnexpectedEof
 }
 
 /// The status line and the headers of a response.
 struct Head {
     status: u16,
-    /// Value of `Content-Length`, if present.
-    body_bytes: Option<usize>,
-    /// Length of the head itself.
-    bytes: usize,
+    /// Names in lower case, and values.
+    headers: Vec<(String, String)>,
 }
 
-fn parse_head(answer: &[u8]) -> anyhow::Result<Head> {
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut response = httparse::Response::new(&mut headers);
-    let httparse::Status::Complete(bytes) = response.parse(answer).context("the response is not HTTP")?
-    else {
-        bail!("the response is not HTTP");
-    };
-    let length = response
-        .headers
+impl Head {
+    fn read(reader: impl BufRead) -> anyhow::Result<Self> {
+        let (mut reader, mut bytes) = (reader.take(HEAD_BYTES_MAX), Vec::new());
+        loop {
+            let count = reader.read_until(b'\n', &mut bytes)?;
+            let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+            let mut response = httparse::Response::new(&mut headers);
+            match response.parse(&bytes) {
+                Ok(httparse::Status::Complete(_)) => {}
+                Ok(httparse::Status::Partial) if count > 0 => continue,
+                _ => bail!("no HTTP response. If this is an MQTT or TLS port, {USE_PRINTED}"),
+            }
+            let headers = response.headers.iter().map(|header| {
+                let value = String::from_utf8_lossy(header.value);
+                (header.name.to_ascii_lowercase(), plain(value.trim()))
+            });
+            return Ok(Self {
+                status: response.code.context("the response has no status")?,
+                headers: headers.collect(),
+            });
+        }
+    }
+
+    /// The value of a header; empty if it is missing.
+    fn header(&self, wanted: &str) -> &str {
+        let found = self.headers.iter().find(|(name, _)| name == wanted);
+        found.map_or("", |(_, value)| value)
+    }
+
+    /// Fails if another program has answered. The API and the health checks of every version never
+    /// return HTML, and mark their plain text with `no-store`.
+    fn check_sender(&self, path: &str) -> anyhow::Result<()> {
+        let (status, content) = (self.status, self.header("content-type"));
+        let is_data = ["json", "csv", "event-stream"]
+            .iter()
+            .any(|name| content.contains(name));
+        let fits_api = (status == 200 && is_data) || matches!(status, 202 | 204 | 405 | 413);
+        let is_node =
+            self.header("cache-control").contains("no-store") || (path.starts_with("/api/") && fits_api);
+        match status {
+            300..=399 => bail!(
+                "the server redirects to {}: use its address",
+                self.header("location")
+            ),
+            _ if is_node && !content.contains("html") => Ok(()),
+            401 | 403 | 413 => bail!("a proxy or another program refuses the request with HTTP {status}"),
+            502..=504 => bail!("a proxy answers with HTTP {status}: check that it can reach the node"),
+            _ => bail!(
+                "the answer (HTTP {status}) is not from Flotilla's API. Another program may have this \
+                 port, as node_exporter has 9100: {USE_PRINTED}"
+            ),
+        }
+    }
+
+    fn read_body(&self, reader: impl Read) -> anyhow::Result<Answer> {
+        let (length, mut body) = (self.header("content-length").parse::<usize>().ok(), Vec::new());
+        match reader.take(RESPONSE_BYTES_MAX).read_to_end(&mut body) {
+            Err(error) if !(is_end_of_tls(&error) && length.is_some()) => return Err(error.into()),
+            _ => {}
+        }
+        ensure!(
+            length.is_none_or(|length| length == body.len()),
+            "the response is incomplete: the connection was closed early"
+        );
+        Ok(Answer {
+            status: self.status,
+            body: String::from_utf8(body).context("the response is not UTF-8 text")?,
+        })
+    }
+}
+
+/// Formats the parameters that have a value as the query of a URL.
+pub(crate) fn query_string(parameters: &[(&str, Option<&str>)]) -> String {
+    let given = parameters
         .iter()
-        .find(|header| header.name.eq_ignore_ascii_case("content-length"));
-    Ok(Head {
-        status: response.code.context("the response has no status")?,
-        body_bytes: length.and_then(|header| std::str::from_utf8(header.value).ok()?.trim().parse().ok()),
-        bytes,
-    })
+        .filter_map(|(name, value)| Some(format!("{name}={}", escaped((*value)?))));
+    given.collect::<Vec<_>>().join("&")
 }
 
 /// Percent-encodes a part of a path or query (RFC 3986 section 2.1).
@@ -174,6 +222,10 @@ pub(crate) fn escaped(part: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(mut response: &[u8]) -> anyhow::Result<Answer> {
+        Head::read(&mut response)?.read_body(response)
+    }
 
     #[test]
     fn responses_have_status_and_body() {
@@ -197,10 +249,15 @@ mod tests {
 
     #[test]
     fn tokens_with_line_breaks_are_rejected() {
+        let endpoint = "127.0.0.1:1".parse().unwrap();
         let request = Request {
             token: Some("a\r\nX: y"),
-            ..Request::get("127.0.0.1:1", "/")
+            ..Request::get(&endpoint, "/")
         };
-        assert!(request.send().is_err());
+        assert!(
+            request
+                .send()
+                .is_err_and(|error| error.to_string().contains("token"))
+        );
     }
 }

@@ -4,9 +4,10 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
-use super::Ctl;
-use super::http::escaped;
+use super::arguments::{ClientFlags, RetainedFlags, RouteFlags, SubscriptionFlags};
+use super::http::query_string;
 use super::table::{cell, items, plain, span, table};
+use super::{Ctl, refusals};
 
 /// Largest page that the API returns.
 const PAGE: usize = 1000;
@@ -18,6 +19,8 @@ struct Listed {
     more: bool,
     covers: Value,
     notes: Vec<String>,
+    /// Refusals that match a search for clients.
+    refusals: Vec<Value>,
 }
 
 fn fetch_all(
@@ -32,22 +35,23 @@ fn fetch_all(
         more: false,
         covers: Value::Null,
         notes: Vec::new(),
+        refusals: Vec::new(),
     };
     let mut after: Option<String> = None;
     loop {
         let wanted = (limit - listed.items.len()).min(PAGE).to_string();
         let paging = [("limit", Some(wanted.as_str())), ("after", after.as_deref())];
-        let given = query.iter().chain(&paging);
-        let given = given.filter_map(|(name, value)| Some(format!("{name}={}", escaped((*value)?))));
-        let mut page = ctl.get(&format!("/api/v1/{path}?{}", given.collect::<Vec<_>>().join("&")))?;
+        let parameters = query_string(&[query, &paging].concat());
+        let mut page = ctl.get(&format!("/api/v1/{path}?{parameters}"))?;
         if let Value::Array(found) = page["items"].take() {
             listed.items.extend(found);
         }
         listed.covers = page["covers"].take();
-        listed.notes = items(&page, "notes")
-            .iter()
-            .filter_map(|note| Some(note.as_str()?.to_owned()))
-            .collect();
+        for note in items(&page, "notes").iter().filter_map(Value::as_str) {
+            if !listed.notes.iter().any(|known| known == note) {
+                listed.notes.push(note.to_owned());
+            }
+        }
         after = page["next"].as_str().map(str::to_owned);
         if after.is_none() || listed.items.len() >= limit {
             listed.more = after.is_some();
@@ -69,8 +73,13 @@ impl Listed {
                 more,
                 covers,
                 notes,
+                refusals,
             } = self;
-            return ctl.write_json(&json!({"items": items, "more": more, "covers": covers, "notes": notes}));
+            let mut list = json!({"items": items, "more": more, "covers": covers, "notes": notes});
+            if !refusals.is_empty() {
+                list["refusals"] = refusals.into();
+            }
+            return ctl.write_json(&list);
         }
         ctl.write(&table(head, self.items.iter().map(row).collect()))?;
         // On standard error, so that scripts can count the lines of the table.
@@ -89,15 +98,26 @@ impl Listed {
         if self.more {
             eprintln!("list shortened: use --limit 0 to show all");
         }
+        eprint!("{}", refusals::section(&self.refusals));
         Ok(ExitCode::SUCCESS)
     }
 }
 
-pub(super) fn clients(
-    ctl: &Ctl<'_>,
-    query: &[(&str, Option<&str>)],
-    limit: usize,
-) -> anyhow::Result<ExitCode> {
+pub(super) fn clients(ctl: &Ctl<'_>, flags: &ClientFlags) -> anyhow::Result<ExitCode> {
+    let connected = match (flags.connected, flags.offline) {
+        (true, _) => Some("true"),
+        (false, true) => Some("false"),
+        (false, false) => None,
+    };
+    let search = [
+        ("filter", flags.filter.as_deref()),
+        ("user", flags.user.as_deref()),
+    ];
+    let state = [("connected", connected), ("node", flags.node.as_deref())];
+    let mut listed = fetch_all(ctl, "clients", &[search, state].concat(), flags.paging.limit)?;
+    if flags.filter.is_some() || flags.user.is_some() {
+        listed.refusals = refusals::recent(ctl, &search);
+    }
     let head = [
         "CLIENT",
         "STATE",
@@ -109,7 +129,7 @@ pub(super) fn clients(
         "EXPIRES IN",
         "ADDRESS",
     ];
-    fetch_all(ctl, "clients", query, limit)?.print(ctl, head, |one| {
+    listed.print(ctl, head, |one| {
         [
             cell(one, "client_id"),
             if one["connected"] == true {
@@ -129,14 +149,12 @@ pub(super) fn clients(
     })
 }
 
-pub(super) fn subscriptions(
-    ctl: &Ctl<'_>,
-    filter: Option<&str>,
-    client: Option<&str>,
-    limit: usize,
-) -> anyhow::Result<ExitCode> {
-    let query = [("filter", filter), ("client", client)];
-    fetch_all(ctl, "subscriptions", &query, limit)?.print(
+pub(super) fn subscriptions(ctl: &Ctl<'_>, flags: &SubscriptionFlags) -> anyhow::Result<ExitCode> {
+    let query = [
+        ("filter", flags.filter.as_deref()),
+        ("client", flags.client.as_deref()),
+    ];
+    fetch_all(ctl, "subscriptions", &query, flags.paging.limit)?.print(
         ctl,
         ["CLIENT", "FILTER", "QOS", "PERSISTENT", "NODE"],
         |one| {
@@ -151,9 +169,10 @@ pub(super) fn subscriptions(
     )
 }
 
-pub(super) fn routes(ctl: &Ctl<'_>, filter: Option<&str>, limit: usize) -> anyhow::Result<ExitCode> {
+pub(super) fn routes(ctl: &Ctl<'_>, flags: &RouteFlags) -> anyhow::Result<ExitCode> {
     let head = ["FILTER", "NODES", "SHARDS", "LOCAL", "MEMBERS"];
-    fetch_all(ctl, "routes", &[("filter", filter)], limit)?.print(ctl, head, |one| {
+    let query = [("filter", flags.filter.as_deref())];
+    fetch_all(ctl, "routes", &query, flags.paging.limit)?.print(ctl, head, |one| {
         let node = |node: &Value| {
             let only = if node["qos_0_only"] == true { "(QoS 0)" } else { "" };
             cell(node, "name") + only
@@ -177,9 +196,10 @@ pub(super) fn routes(ctl: &Ctl<'_>, filter: Option<&str>, limit: usize) -> anyho
     })
 }
 
-pub(super) fn retained(ctl: &Ctl<'_>, filter: &str, limit: usize) -> anyhow::Result<ExitCode> {
+pub(super) fn retained(ctl: &Ctl<'_>, flags: &RetainedFlags) -> anyhow::Result<ExitCode> {
     let head = ["TOPIC", "QOS", "BYTES", "EXPIRES IN", "PUBLISHER", "MESSAGE"];
-    fetch_all(ctl, "retained", &[("filter", Some(filter))], limit)?.print(ctl, head, |one| {
+    let query = [("filter", flags.filter.as_deref().or(Some("#")))];
+    fetch_all(ctl, "retained", &query, flags.paging.limit)?.print(ctl, head, |one| {
         let text = match one["encoding"].as_str() {
             Some("utf8") => cell(one, "payload"),
             _ => "(binary)".to_owned(),

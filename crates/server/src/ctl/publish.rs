@@ -7,7 +7,7 @@ use admin::encoding;
 use anyhow::Context;
 use serde_json::{Value, json};
 
-use super::http::{escaped, follow};
+use super::http::escaped;
 use super::table::{items, plain};
 use super::{Ctl, exit_code, success_body};
 
@@ -69,7 +69,7 @@ pub(super) fn send(ctl: &Ctl<'_>, path: &str, messages: &Value) -> anyhow::Resul
 
 pub(super) fn watch(ctl: &Ctl<'_>, filter: &str) -> anyhow::Result<ExitCode> {
     let path = format!("/api/v1/watch?filter={}", escaped(filter));
-    let answer = follow(&ctl.request("GET", &path), |line| {
+    ctl.follow(&path, |line| {
         let Some(json) = line.strip_prefix("data: ") else {
             return Ok(());
         };
@@ -81,6 +81,5 @@ pub(super) fn watch(ctl: &Ctl<'_>, filter: &str) -> anyhow::Result<ExitCode> {
         ctl.write(&format!("{}  {}\n", text("topic"), text("payload")))
             .map(drop)
     })?;
-    success_body(answer)?;
     Ok(ExitCode::SUCCESS)
 }

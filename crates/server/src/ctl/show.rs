@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 
 use super::http::escaped;
 use super::table::{cell, facts, items, plain, span, table};
-use super::{Ctl, exit_code, success_body};
+use super::{Ctl, exit_code, refusals, success_body};
 
 pub(super) fn overview(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     let overview = ctl.get("/api/v1/overview")?;
     if ctl.is_json() {
         ctl.write_json(&overview)?;
-    } else {
+    } else if overview["node"]["state"] != "left" {
         let (node, totals) = (&overview["node"], &overview["totals"]);
         let rows = items(&overview, "nodes").iter().map(|one| {
             let figure = |key: &str| {
@@ -34,27 +34,53 @@ pub(super) fn overview(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
                 } else {
                     "?".to_owned()
                 },
+                cell(one, "dashboard_url"),
             ]
         });
-        let head = ["NODE", "CONNECTIONS", "RECEIVED", "SENT", "DROPPED", "UP FOR"];
+        let head = [
+            "NODE",
+            "CONNECTIONS",
+            "RECEIVED",
+            "SENT",
+            "DROPPED",
+            "UP FOR",
+            "DASHBOARD",
+        ];
         ctl.write(&format!(
             "{} is {}, Flotilla {}\n{} sessions, {} subscriptions, {} queued messages, {} retained messages\n\n{}",
             cell(node, "name"),
             cell(node, "state"),
             cell(node, "version"),
             cell(totals, "sessions"),
-            cell(totals, "subscriptions"),
+            subscription_total(&overview),
             cell(totals, "queued_messages"),
             cell(totals, "retained_messages"),
             table(head, rows.collect())
         ))?;
+    }
+    if !ctl.is_json() {
         for alarm in items(&overview, "alarms") {
             let [severity, title, text] = ["severity", "title", "text"].map(|key| cell(alarm, key));
             ctl.write(&format!("\n{severity}: {title}\n  {text}\n"))?;
+            if let Some(path) = alarm["runbook_url"].as_str() {
+                ctl.write(&format!("  runbook: {}{}\n", ctl.endpoint, plain(path)))?;
+            }
         }
     }
     let mut alarms = items(&overview, "alarms").iter();
     Ok(exit_code(!alarms.any(|alarm| alarm["severity"] == "critical")))
+}
+
+/// The number of subscriptions. It is a lower bound if a node did not report its own.
+fn subscription_total(overview: &Value) -> String {
+    let total = cell(&overview["totals"], "subscriptions");
+    match items(overview, "nodes")
+        .iter()
+        .any(|node| node["subscriptions"].is_null())
+    {
+        true => format!("at least {total}"),
+        false => total,
+    }
 }
 
 pub(super) fn node(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
@@ -100,14 +126,24 @@ pub(super) fn reload(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
 /// The state of a node. During a drain, with the number of clients that are still connected.
 fn state(node: &Value) -> String {
     match node["drain"]["remaining_connections"].as_u64() {
+        _ if node["state"] == "left" => "left the cluster for good: stop this node".to_owned(),
         Some(left) => format!("{}, {left} connections left", cell(node, "state")),
         None => cell(node, "state"),
     }
 }
 
 pub(super) fn client(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
-    let detail = ctl.get(&format!("/api/v1/clients/{}", escaped(client)))?;
+    let path = format!("/api/v1/clients/{}", escaped(client));
+    let mut answer = ctl.answer(&ctl.request("GET", &path))?;
+    let refused = refusals::recent(ctl, &[("client", Some(client))]);
+    if answer.status == 404 {
+        answer.body += &refusals::section(&refused);
+    }
+    let mut detail: Value = serde_json::from_str(&success_body(answer)?)?;
     if ctl.is_json() {
+        if let Some(fields) = detail.as_object_mut() {
+            fields.insert("refusals".to_owned(), refused.into());
+        }
         return ctl.write_json(&detail);
     }
     ctl.write(&facts(&client_facts(&detail["session"], &detail["connection"])))?;
@@ -121,9 +157,10 @@ pub(super) fn client(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
     let queue = items(&detail, "queue");
     if !queue.is_empty() {
         let rows = queue.iter().map(queue_row).collect();
-        let head = ["DELIVERY", "QOS", "STATE", "EXPIRES IN"];
+        let head = ["DELIVERY", "QOS", "STATE", "EXPIRES IN", "BYTES", "TOPIC"];
         ctl.write(&format!("\n{}", table(head, rows)))?;
     }
+    ctl.write(&refusals::section(&refused))?;
     print_notes(&detail);
     Ok(ExitCode::SUCCESS)
 }
@@ -163,7 +200,7 @@ fn client_facts(session: &Value, connection: &Value) -> Vec<(&'static str, Strin
     known
 }
 
-fn queue_row(message: &Value) -> [String; 4] {
+fn queue_row(message: &Value) -> [String; 6] {
     let state = match (message["received"] == true, message["sent_before"] == true) {
         // QoS 2: the client has sent PUBREC.
         (true, _) => "received",
@@ -175,12 +212,14 @@ fn queue_row(message: &Value) -> [String; 4] {
         cell(message, "qos"),
         state.to_owned(),
         span(&message["expires_in_s"]),
+        cell(message, "bytes"),
+        cell(message, "topic"),
     ]
 }
 
 /// Prints the notes of a response on standard error, so that scripts can count the lines of the
 /// table.
-fn print_notes(answer: &Value) {
+pub(super) fn print_notes(answer: &Value) {
     for note in items(answer, "notes").iter().filter_map(Value::as_str) {
         eprintln!("{}", plain(note));
     }
@@ -275,44 +314,6 @@ fn destination_lines(explained: &Value) -> Vec<String> {
         ));
     }
     lines
-}
-
-pub(super) fn refusals(
-    ctl: &Ctl<'_>,
-    query: &[(&str, &Option<String>)],
-    limit: usize,
-) -> anyhow::Result<ExitCode> {
-    let mut path = format!("/api/v1/refusals?limit={limit}");
-    for (name, value) in query {
-        if let Some(value) = value {
-            path += &format!("&{name}={}", escaped(value));
-        }
-    }
-    let refusals = ctl.get(&path)?;
-    if ctl.is_json() {
-        return ctl.write_json(&refusals);
-    }
-    let rows = items(&refusals, "items").iter().map(|one| {
-        let code = one["reason_code"].as_u64().map(|code| format!("0x{code:02X}"));
-        [
-            span(&one["ago_s"]),
-            cell(one, "count"),
-            cell(one, "node"),
-            cell(one, "action"),
-            cell(one, "client_id"),
-            cell(one, "user"),
-            cell(one, "address"),
-            cell(one, "topic"),
-            code.unwrap_or_else(|| "-".to_owned()),
-            cell(one, "reason"),
-        ]
-    });
-    let head = [
-        "AGO", "COUNT", "NODE", "ACTION", "CLIENT", "USER", "ADDRESS", "TOPIC", "CODE", "REASON",
-    ];
-    ctl.write(&table(head, rows.collect()))?;
-    print_notes(&refusals);
-    Ok(ExitCode::SUCCESS)
 }
 
 pub(super) fn retained(ctl: &Ctl<'_>, topic: &str) -> anyhow::Result<ExitCode> {

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use serde_json::Value;
 
 /// Formats rows below a header. Columns are as wide as their widest cell, and two spaces apart.
-pub(super) fn table<const COLUMNS: usize>(head: [&str; COLUMNS], rows: Vec<[String; COLUMNS]>) -> String {
+pub(crate) fn table<const COLUMNS: usize>(head: [&str; COLUMNS], rows: Vec<[String; COLUMNS]>) -> String {
     let mut all = vec![head.map(str::to_owned)];
     all.extend(rows);
     let widths: [usize; COLUMNS] = std::array::from_fn(|column| {
@@ -48,7 +48,7 @@ pub(super) fn cell(value: &Value, key: &str) -> String {
 }
 
 /// Replaces control characters, which could manipulate the terminal.
-pub(super) fn plain(text: &str) -> String {
+pub(crate) fn plain(text: &str) -> String {
     text.chars()
         .map(|c| if c.is_control() { '\u{fffd}' } else { c })
         .collect()

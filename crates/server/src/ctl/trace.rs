@@ -7,9 +7,9 @@ use anyhow::{Context, bail};
 use broker::config::TimeSpan;
 use serde_json::Value;
 
-use super::http::{escaped, follow};
+use super::Ctl;
+use super::http::escaped;
 use super::table::plain;
-use super::{Ctl, success_body};
 
 pub(super) fn run(
     ctl: &Ctl<'_>,
@@ -24,7 +24,7 @@ pub(super) fn run(
     };
     let path = format!("/api/v1/trace?{name}={}&seconds={seconds}", escaped(subject));
     let mut is_over = false;
-    let answer = follow(&ctl.request("GET", &path), |line| {
+    ctl.follow(&path, |line| {
         let Some(json) = line.strip_prefix("data: ") else {
             return Ok(());
         };
@@ -35,7 +35,6 @@ pub(super) fn run(
             false => ctl.write(&shown(&line)).map(drop),
         }
     })?;
-    success_body(answer)?;
     if !is_over {
         bail!("the trace ended early: the node closed the connection");
     }

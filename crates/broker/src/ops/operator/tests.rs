@@ -110,9 +110,10 @@ async fn subscriptions_of_connections_are_paged() {
     assert_eq!(
         operator
             .cluster()
-            .filters_here("", 10, |_| true)
+            .route_table("", 10, |_| true)
             .await
             .into_iter()
+            .map(|(filter, route)| (filter, route.connections_here))
             .collect::<Vec<_>>(),
         [("x".to_owned(), 2), ("y".to_owned(), 2)]
     );
