@@ -1,29 +1,22 @@
-//! MQTT client connection: single packets for handshakes, and batched reads and writes under load.
+//! A client of the load generator: a connection with its handshake, subscriptions and limits.
 
-use std::future::poll_fn;
-use std::io::{self, IoSlice};
 use std::num::NonZeroU16;
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll, ready};
+use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use bytestring::ByteString;
+use flotilla_client::net::{Connection, Target};
 use mqtt_codec::{
-    Connect, ConnectProperties, DecodeLimits, Decoder, Disconnect, Packet, PacketId, ProtocolVersion,
-    Publication, PublishHead, QoS, ReasonCode, RetainHandling, Subscribe, SubscribeFilter,
-    SubscriptionOptions, WriteQueue, encode, encode_publish,
+    Connect, ConnectProperties, Disconnect, Packet, PacketId, ProtocolVersion, QoS, ReasonCode,
+    RetainHandling, Subscribe, SubscribeFilter, SubscriptionOptions,
 };
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::smoke::Refused;
-use crate::stream::{Stream, Target};
 
 /// Time limit for CONNECT and SUBSCRIBE.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of buffers written by one system call.
-const SLICES_MAX: usize = 64;
 
 /// Identity and session settings of a client.
 #[derive(Clone, Debug)]
@@ -42,25 +35,36 @@ pub(crate) struct Identity {
 /// A client connection after CONNACK.
 #[derive(Debug)]
 pub(crate) struct Client {
-    stream: Stream,
-    version: ProtocolVersion,
-    decoder: Decoder,
-    input: BytesMut,
-    /// Bytes that are received but not decoded yet.
-    pending: Bytes,
-    read_size: usize,
-    out: WriteQueue,
+    connection: Connection,
     receive_maximum: u16,
     keep_alive: u16,
     session_present: bool,
+}
+
+impl Deref for Client {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        &self.connection
+    }
+}
+
+impl DerefMut for Client {
+    fn deref_mut(&mut self) -> &mut Connection {
+        &mut self.connection
+    }
 }
 
 impl Client {
     /// Opens a connection and waits for CONNACK.
     pub(crate) async fn connect(target: &Target, identity: &Identity) -> anyhow::Result<Self> {
         let handshake = async {
-            let stream = Stream::connect(target).await?;
-            let mut client = Self::new(stream, identity);
+            let mut client = Self {
+                connection: Connection::open(target, identity.version, identity.read_size).await?,
+                receive_maximum: u16::MAX,
+                keep_alive: identity.keep_alive,
+                session_present: false,
+            };
             client
                 .send(&Packet::Connect(Box::new(connect_packet(identity))))
                 .await?;
@@ -70,26 +74,6 @@ impl Client {
         tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
             .context("timeout while waiting for CONNACK")?
-    }
-
-    fn new(stream: Stream, identity: &Identity) -> Self {
-        let limits = DecodeLimits {
-            packet_size_max: 268_435_460,
-            topic_levels_max: u16::MAX,
-            user_properties_max: u16::MAX,
-        };
-        Self {
-            stream,
-            version: identity.version,
-            decoder: Decoder::client(identity.version, limits),
-            input: BytesMut::new(),
-            pending: Bytes::new(),
-            read_size: identity.read_size,
-            out: WriteQueue::new(),
-            receive_maximum: u16::MAX,
-            keep_alive: identity.keep_alive,
-            session_present: false,
-        }
     }
 
     /// Number of unacknowledged QoS 1 and 2 messages that the broker accepts.
@@ -105,37 +89,6 @@ impl Client {
     /// Keep alive in seconds; 0 for none.
     pub(crate) fn keep_alive(&self) -> u16 {
         self.keep_alive
-    }
-
-    /// Number of bytes that are encoded but not written yet.
-    pub(crate) fn unwritten(&self) -> usize {
-        self.out.len()
-    }
-
-    /// Encodes a packet for the next flush.
-    pub(crate) fn queue(&mut self, packet: &Packet) -> anyhow::Result<()> {
-        encode(packet, self.version, &mut self.out).context("cannot encode the packet")
-    }
-
-    /// Encodes a message for the next flush.
-    pub(crate) fn queue_publish(
-        &mut self,
-        publication: &Publication,
-        qos: QoS,
-        retain: bool,
-        packet_id: Option<PacketId>,
-    ) {
-        let head = PublishHead {
-            dup: false,
-            qos,
-            retain,
-            packet_id,
-            subscription_ids: &[],
-            topic_alias: None,
-            omit_topic: false,
-            message_expiry_interval: None,
-        };
-        encode_publish(publication, self.version, &head, &mut self.out);
     }
 
     /// Encodes a SUBSCRIBE for the next flush.
@@ -164,71 +117,6 @@ impl Client {
             user_properties: Vec::new(),
             filters,
         }))
-    }
-
-    /// Writes the queued packets.
-    pub(crate) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.out.has_remaining() {
-            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-            let count = self.out.chunks_vectored(&mut slices);
-            let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, &slices[..count]))?;
-            if written == 0 {
-                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
-            }
-            self.out.advance(written);
-        }
-        match &self.stream {
-            Stream::Tcp(_) => Poll::Ready(Ok(())),
-            Stream::Tls(_) => Pin::new(&mut self.stream).poll_flush(context),
-        }
-    }
-
-    /// Reads available bytes. The end of the stream is an error.
-    pub(crate) fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Stream::Tcp(stream) = &self.stream {
-            // Wait before reserving a buffer, so that idle connections need none.
-            ready!(stream.poll_read_ready(context))?;
-        }
-        let carried = std::mem::take(&mut self.pending);
-        self.input.reserve(self.read_size + carried.len());
-        self.input.extend_from_slice(&carried);
-        drop(carried);
-        let result = pin!(self.stream.read_buf(&mut self.input)).poll(context);
-        self.pending = self.input.split().freeze();
-        match ready!(result)? {
-            0 => Poll::Ready(Err(io::Error::new(
-                io::ErrorKind::UnexpectedEof,
-                "the broker closed the connection",
-            ))),
-            _ => Poll::Ready(Ok(())),
-        }
-    }
-
-    /// Decodes the next packet, if it is complete.
-    pub(crate) fn next_packet(&mut self) -> anyhow::Result<Option<Packet>> {
-        let decoded = self.decoder.decode(&mut self.pending);
-        decoded.map_err(|error| anyhow::anyhow!("cannot decode a packet from the broker: {}", error.detail))
-    }
-
-    /// Sends one packet immediately.
-    pub(crate) async fn send(&mut self, packet: &Packet) -> anyhow::Result<()> {
-        self.queue(packet)?;
-        Ok(self.flush().await?)
-    }
-
-    /// Writes all queued packets.
-    pub(crate) async fn flush(&mut self) -> io::Result<()> {
-        poll_fn(|context| self.poll_flush(context)).await
-    }
-
-    /// Waits for the next packet.
-    pub(crate) async fn receive(&mut self) -> anyhow::Result<Packet> {
-        loop {
-            if let Some(packet) = self.next_packet()? {
-                return Ok(packet);
-            }
-            poll_fn(|context| self.poll_fill(context)).await?;
-        }
     }
 
     /// Subscribes to all filters and waits for SUBACK. No messages may arrive before that.
@@ -262,7 +150,7 @@ impl Client {
         };
         self.send(&Packet::Disconnect(disconnect)).await?;
         // The broker is allowed to close the connection first after DISCONNECT.
-        let _ = self.stream.shutdown().await;
+        let _ = self.shutdown().await;
         Ok(())
     }
 

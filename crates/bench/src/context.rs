@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use flotilla_client::net::{Target, TlsOptions};
 use rand::Rng;
 use rustls::ClientConfig;
 
@@ -11,7 +12,6 @@ use crate::client::{Client, Identity};
 use crate::process::{self, ProcessSample};
 use crate::report::ProcessUse;
 use crate::stats::Stats;
-use crate::stream::{Target, tls_config};
 use crate::workers::Workers;
 
 /// Read size of a connection under load.
@@ -31,10 +31,12 @@ pub(crate) struct Context {
 
 impl Context {
     pub(crate) fn new(args: Args, workers: Workers) -> anyhow::Result<Self> {
-        let tls = args
-            .uses_tls()
-            .then(|| tls_config(args.ca.as_deref()))
-            .transpose()?;
+        let options = TlsOptions {
+            cafile: args.ca.clone(),
+            insecure: args.ca.is_none(),
+            ..TlsOptions::default()
+        };
+        let tls = args.uses_tls().then(|| options.config()).transpose()?;
         let run = format!("{:06x}", rand::rng().random_range(0..0x100_0000));
         Ok(Self {
             args,
@@ -57,6 +59,7 @@ impl Context {
             address: Arc::from(self.args.address[pick(self.args.address.len())].as_str()),
             bind: (!self.args.bind.is_empty()).then(|| self.args.bind[pick(self.args.bind.len())]),
             tls: self.tls.clone(),
+            websocket_path: None,
         }
     }
 

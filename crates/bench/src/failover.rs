@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use bytestring::ByteString;
+use flotilla_client::net::Target;
 use mqtt_codec::{Acknowledgement, Packet, Publication, QoS, ReasonCode};
 use mqtt_topic::TopicName;
 
@@ -17,7 +18,6 @@ use crate::oracle::{Arrival, Tracker};
 use crate::payload::Head;
 use crate::report::{Latency, Report};
 use crate::stats::new_histogram;
-use crate::stream::Target;
 
 /// Default number of messages per second.
 const RATE: f64 = 50.0;

@@ -27,7 +27,6 @@ mod retained;
 mod rounds;
 mod smoke;
 mod stats;
-mod stream;
 mod subscriber;
 mod workers;
 

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use bytestring::ByteString;
+use flotilla_client::net::Target;
 use mqtt_codec::{Acknowledgement, Packet, Publication, QoS, ReasonCode, Unsubscribe};
 use mqtt_topic::TopicName;
 
 use crate::args::{Args, Scenario};
 use crate::client::{Client, Identity, first_packet_id};
 use crate::context::Context;
-use crate::stream::Target;
 
 /// Time limit for each step of a cycle.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);

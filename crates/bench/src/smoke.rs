@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use bytestring::ByteString;
+use flotilla_client::net::Target;
 use mqtt_codec::{Packet, ProtocolVersion, Publication, QoS, ReasonCode};
 use mqtt_topic::TopicName;
 use rand::Rng;
 
 use crate::client::{Client, Identity, first_packet_id};
-use crate::stream::Target;
 
 /// Time limit for the acknowledgement, and for the message after it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -113,6 +113,7 @@ impl SmokeTest {
             address: self.address.as_str().into(),
             bind: None,
             tls: None,
+            websocket_path: None,
         };
         let (username, password) = self.user.clone().unzip();
         let identity = Identity {

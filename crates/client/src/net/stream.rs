@@ -1,44 +1,73 @@
-//! Byte stream of a connection, plain or TLS.
+//! Byte stream of a connection, over TCP, TLS or WebSocket.
 
+use std::fmt;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use anyhow::Context as _;
-use pem_file::PemFile;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::websocket::WebSocket;
+
 /// Address and transport of a connection.
 #[derive(Clone)]
-pub(crate) struct Target {
+pub struct Target {
     /// Address as HOST:PORT.
-    pub(crate) address: Arc<str>,
+    pub address: Arc<str>,
     /// Local address to connect from.
-    pub(crate) bind: Option<IpAddr>,
+    pub bind: Option<IpAddr>,
     /// TLS settings, if TLS is used.
-    pub(crate) tls: Option<Arc<ClientConfig>>,
+    pub tls: Option<Arc<ClientConfig>>,
+    /// Path of the HTTP request, if WebSocket is used.
+    pub websocket_path: Option<Arc<str>>,
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let secure = if self.tls.is_some() { "s" } else { "" };
+        match &self.websocket_path {
+            // The query may hold a token.
+            Some(path) => write!(
+                f,
+                "ws{secure}://{}{}",
+                self.address,
+                path.split('?').next().unwrap_or(path)
+            ),
+            None => write!(f, "mqtt{secure}://{}", self.address),
+        }
+    }
 }
 
 /// An open byte stream.
 #[derive(Debug)]
-pub(crate) enum Stream {
+pub(super) enum Stream {
     Tcp(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
+    WebSocket(Box<WebSocket>),
 }
 
 impl Stream {
-    /// Connects, including the TLS handshake if TLS is used.
-    pub(crate) async fn connect(target: &Target) -> anyhow::Result<Self> {
+    /// Connects, including the handshakes of TLS and WebSocket.
+    pub(super) async fn connect(target: &Target) -> anyhow::Result<Self> {
+        let stream = Self::connect_socket(target).await?;
+        let Some(path) = &target.websocket_path else {
+            return Ok(stream);
+        };
+        let socket = WebSocket::upgrade(stream, &target.address, path)
+            .await
+            .with_context(|| format!("WebSocket handshake with {} failed", target.address))?;
+        Ok(Self::WebSocket(Box::new(socket)))
+    }
+
+    async fn connect_socket(target: &Target) -> anyhow::Result<Self> {
         let address = target.address.as_ref();
         let tcp = connect_tcp(address, target.bind)
             .await
@@ -67,8 +96,8 @@ async fn connect_tcp(address: &str, bind: Option<IpAddr>) -> anyhow::Result<TcpS
     };
     let remote = lookup_host(address)
         .await?
-        .next()
-        .context("the host name has no addresses")?;
+        .find(|remote| remote.is_ipv4() == local.is_ipv4())
+        .context("the host name has no address of the same IP version as the local one")?;
     let socket = if remote.is_ipv4() {
         TcpSocket::new_v4()?
     } else {
@@ -87,6 +116,7 @@ impl AsyncRead for Stream {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
             Self::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
+            Self::WebSocket(stream) => Pin::new(stream).poll_read(context, buffer),
         }
     }
 }
@@ -96,6 +126,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_write(context, bytes),
             Self::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+            Self::WebSocket(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
 
@@ -107,6 +138,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Self::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+            Self::WebSocket(stream) => Pin::new(stream).poll_write_vectored(context, slices),
         }
     }
 
@@ -118,6 +150,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_flush(context),
             Self::Tls(stream) => Pin::new(stream).poll_flush(context),
+            Self::WebSocket(stream) => Pin::new(stream).poll_flush(context),
         }
     }
 
@@ -125,83 +158,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_shutdown(context),
             Self::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+            Self::WebSocket(stream) => Pin::new(stream).poll_shutdown(context),
         }
-    }
-}
-
-/// TLS settings that trust the CA certificates in the file, or any certificate if there is no file.
-pub(crate) fn tls_config(ca: Option<&Path>) -> anyhow::Result<Arc<ClientConfig>> {
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    let builder =
-        ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
-    let config = match ca {
-        Some(path) => builder
-            .with_root_certificates(root_certificates(path)?)
-            .with_no_client_auth(),
-        None => builder
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AcceptAny(provider)))
-            .with_no_client_auth(),
-    };
-    Ok(Arc::new(config))
-}
-
-fn root_certificates(path: &Path) -> anyhow::Result<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    for certificate in PemFile::read(path)?.certificates()? {
-        roots
-            .add(certificate)
-            .with_context(|| path.display().to_string())?;
-    }
-    Ok(roots)
-}
-
-/// Verifier for test brokers with self-signed certificates: it checks the handshake signature, but
-/// not the identity.
-#[derive(Debug)]
-struct AcceptAny(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AcceptAny {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(
-            message,
-            certificate,
-            signature,
-            &self.0.signature_verification_algorithms,
-        )
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(
-            message,
-            certificate,
-            signature,
-            &self.0.signature_verification_algorithms,
-        )
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
     }
 }

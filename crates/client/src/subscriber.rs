@@ -1,0 +1,254 @@
+//! The job of `sub`: selects the messages to print, and runs the receiver's side of the QoS flows.
+
+use std::collections::{HashMap, HashSet};
+use std::future::poll_fn;
+use std::io::{self, IsTerminal};
+use std::num::NonZeroU16;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mqtt_codec::{Packet, PacketId, Publication, Publish, QoS, SubscriptionIds};
+use mqtt_topic::TopicName;
+use time::OffsetDateTime;
+
+use crate::arguments::SubArguments;
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::format::Format;
+use crate::link::{Link, success};
+use crate::outbox::Outbox;
+use crate::output::Output;
+use crate::session::{Job, Start};
+use crate::settings::Settings;
+use crate::stop::Stop;
+use crate::subscriptions::Subscriptions;
+
+/// Most removals of retained messages that wait for their acknowledgement.
+const REMOVAL_WINDOW: u16 = 100;
+/// Most removals that wait to be sent. Reading cannot pause for them: it brings their answers.
+const REMOVALS_MAX: usize = 1_000_000;
+/// Longest wait for standard output after the connection has ended.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) struct Subscriber<'a> {
+    arguments: &'a SubArguments,
+    subscriptions: Subscriptions,
+    format: Format,
+    is_terminal: bool,
+    output: Output,
+    printed: u64,
+    /// Further messages are neither printed nor acknowledged, so a session keeps them.
+    is_ending: bool,
+    /// QoS 2 messages that must not be printed again, until their PUBREL.
+    received: HashSet<PacketId>,
+    aliases: HashMap<NonZeroU16, TopicName>,
+    removals: Outbox,
+}
+
+pub(crate) fn prepare(arguments: &SubArguments) -> anyhow::Result<(Settings, Subscriber<'_>)> {
+    let mut settings = Settings::new(
+        &arguments.common,
+        &["subscribe", "unsubscribe"],
+        !arguments.topic.is_empty(),
+    )?;
+    settings.run_for = arguments.wait;
+    if arguments.retain_as_published {
+        settings.require_v5("--retain-as-published")?;
+    }
+    if arguments.qos != QoS::AtMostOnce {
+        settings.keep_session_for_failover();
+    }
+    let format = match &arguments.format {
+        Some(format) => format.clone(),
+        None if arguments.json => Format::parse("%j")?,
+        None if arguments.verbose => Format::Verbose,
+        None => Format::Payload,
+    };
+    let subscriber = Subscriber {
+        arguments,
+        subscriptions: Subscriptions::new(arguments, &settings)?,
+        format,
+        is_terminal: io::stdout().is_terminal(),
+        output: Output::default(),
+        printed: 0,
+        is_ending: arguments.exit_after_subscribe,
+        received: HashSet::new(),
+        aliases: HashMap::new(),
+        removals: Outbox::new(REMOVAL_WINDOW),
+    };
+    Ok((settings, subscriber))
+}
+
+impl Subscriber<'_> {
+    fn receive_message(&mut self, publish: &Publish) -> Result<(), Failure> {
+        let exactly_once = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce);
+        let is_repeated = exactly_once.is_some_and(|id| publish.dup && self.received.contains(&id));
+        if !is_repeated {
+            self.is_ending |= self.arguments.retained_only && !publish.retain;
+            if self.is_ending {
+                return Ok(());
+            }
+            self.received.extend(exactly_once);
+            self.consume(publish)?;
+        }
+        let answer = if exactly_once.is_some() {
+            Packet::PubRec
+        } else {
+            Packet::PubAck
+        };
+        self.output
+            .acks
+            .extend(publish.packet_id.map(success).map(answer));
+        Ok(())
+    }
+
+    fn consume(&mut self, publish: &Publish) -> Result<(), Failure> {
+        let topic = publish.publication.topic();
+        if self
+            .arguments
+            .filter_out
+            .iter()
+            .any(|filter| filter.matches(topic))
+        {
+            return Ok(());
+        }
+        if self.arguments.remove_retained && publish.retain && publish.publication.payload_len() > 0 {
+            self.remove_retained(topic)?;
+        }
+        if self.arguments.no_retained && publish.retain {
+            return Ok(());
+        }
+        if let Some(text) = self
+            .format
+            .render(publish, OffsetDateTime::now_utc(), self.is_terminal)
+        {
+            self.output.bytes.extend(text);
+            self.output
+                .bytes
+                .extend((!self.arguments.no_newline).then_some(b'\n'));
+        }
+        self.printed += 1;
+        self.is_ending = self.arguments.count == Some(self.printed);
+        Ok(())
+    }
+
+    fn remove_retained(&mut self, topic: &TopicName) -> Result<(), Failure> {
+        if self.removals.unsent() >= REMOVALS_MAX {
+            return Err(Failure::Fatal(
+                "too many retained messages to remove: use a narrower filter".to_owned(),
+            ));
+        }
+        self.removals.push(Publish {
+            dup: false,
+            qos: QoS::AtLeastOnce,
+            retain: true,
+            packet_id: None,
+            topic_alias: None,
+            subscription_ids: SubscriptionIds::default(),
+            publication: Publication::new(topic.compact(), Bytes::new()),
+        });
+        Ok(())
+    }
+
+    fn resolve_alias(&mut self, mut publish: Publish) -> Result<Publish, Failure> {
+        let Some(alias) = publish.topic_alias else {
+            return Ok(publish);
+        };
+        let topic = publish.publication.topic();
+        if !topic.as_str().is_empty() {
+            self.aliases.insert(alias, topic.compact());
+        }
+        let unknown = || Failure::Fatal(format!("the broker used the unknown topic alias {alias}"));
+        let topic = self.aliases.get(&alias).ok_or_else(unknown)?;
+        publish.publication = publish.publication.with_topic(topic.clone());
+        Ok(publish)
+    }
+}
+
+impl Job for Subscriber<'_> {
+    const PRINTS: bool = true;
+
+    fn connected(&mut self, link: &mut Link, start: Start) -> Result<(), Failure> {
+        self.output.forget_acks();
+        self.aliases.clear();
+        self.removals.connected(link, start);
+        if start == Start::SessionLost {
+            self.received.clear();
+            link.console.warn(
+                "the session is new, so messages in between were missed. Keep it with -q 1 and -x or -c",
+            );
+        }
+        // Subscribing again in the same session would repeat the retained messages.
+        if start == Start::First || !link.connack.session_present || self.subscriptions.awaits_answer() {
+            self.subscriptions.send(link)?;
+        }
+        Ok(())
+    }
+
+    fn can_receive(&self, link: &Link) -> bool {
+        self.output.has_room() && link.has_room()
+    }
+
+    fn receive(&mut self, link: &mut Link, packet: Packet) -> Result<(), Failure> {
+        match packet {
+            Packet::Publish(publish) => {
+                let publish = self.resolve_alias(publish)?;
+                self.receive_message(&publish)
+            }
+            Packet::PubRel(release) => {
+                self.received.remove(&release.packet_id);
+                link.send(&Packet::PubComp(success(release.packet_id)))
+            }
+            Packet::SubAck(ack) => self.subscriptions.check_suback(&ack, link.console),
+            Packet::UnsubAck(ack) => self.subscriptions.check_unsuback(&ack),
+            other => self.removals.receive(link, &other),
+        }
+    }
+
+    fn poll(&mut self, link: &mut Link, context: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+        let mut due = Vec::new();
+        let flushed = self.output.poll_flush(context, &mut due);
+        for packet in &due {
+            link.send(packet)?;
+        }
+        match ready!(flushed) {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Poll::Ready(Ok(())),
+            Err(error) => {
+                return Poll::Ready(Err(Failure::Fatal(format!(
+                    "cannot write to standard output: {error}"
+                ))));
+            }
+        }
+        // A retained message is removed only after it is written.
+        self.removals.send(link)?;
+        match self.is_ending && !self.awaits_answer() && self.removals.is_done() {
+            true => Poll::Ready(Ok(())),
+            false => Poll::Pending,
+        }
+    }
+
+    fn awaits_answer(&self) -> bool {
+        let awaits_release = self.is_ending && self.output.is_idle() && !self.received.is_empty();
+        awaits_release || self.subscriptions.awaits_answer() || self.removals.awaits_answer()
+    }
+
+    fn stop(&mut self, stop: Stop) -> Result<(), Failure> {
+        self.is_ending = true;
+        let has_goal = self.arguments.count.is_some() || self.arguments.exit_after_subscribe;
+        match stop {
+            Stop::TimeLimit => Err(Failure::TimedOut),
+            Stop::Signal if has_goal => Err(Failure::Interrupted),
+            Stop::Signal | Stop::OutputClosed => Ok(()),
+        }
+    }
+
+    async fn finish(mut self, result: Result<(), Failure>, console: Console) -> Result<(), Failure> {
+        let flush = poll_fn(|context| self.output.poll_flush(context, &mut Vec::new()));
+        if tokio::time::timeout(FLUSH_TIMEOUT, flush).await.is_err() {
+            console.warn("standard output is not being read: the last messages were not printed");
+        }
+        self.removals.finish(result, console)
+    }
+}
