@@ -36,6 +36,10 @@ pub(crate) enum Command {
     Recover(RecoverArguments),
     /// Inspect and control a running node or its cluster.
     Ctl(CtlArguments),
+    /// Publish messages to an MQTT broker. Takes the options of mosquitto_pub.
+    Pub(Box<flotilla_client::PubArguments>),
+    /// Subscribe to topics and print their messages. Takes the options of mosquitto_sub.
+    Sub(Box<flotilla_client::SubArguments>),
     /// Health check of the node on this machine, for container probes. Exit code 0: the node is
     /// ready; 3: it is not.
     Health(HealthArguments),
@@ -49,6 +53,8 @@ pub(crate) enum Command {
         /// The shell.
         shell: Shell,
     },
+    /// Print the manual page: `flotilla man | man -l -`.
+    Man,
 }
 
 /// A shell with a completion script.

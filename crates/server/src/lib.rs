@@ -13,6 +13,7 @@ pub mod fuzz;
 mod health;
 mod import;
 mod log;
+mod man;
 mod metrics;
 mod notify;
 mod operations;
@@ -54,6 +55,9 @@ pub fn main() -> ExitCode {
         Command::Health(arguments) => health::run(&arguments),
         Command::SmokeTest(arguments) => smoke_test::run(&arguments),
         Command::Completions { shell } => completions::print(shell).map(|()| ExitCode::SUCCESS),
+        Command::Man => man::print().map(|()| ExitCode::SUCCESS),
+        Command::Pub(arguments) => Ok(flotilla_client::publish(&arguments)),
+        Command::Sub(arguments) => Ok(flotilla_client::subscribe(&arguments)),
         Command::Import(arguments) => import::run(&arguments),
         Command::Bench(arguments) => flotilla_bench::run(arguments).map(|()| ExitCode::SUCCESS),
     };

@@ -12,14 +12,14 @@ use harness::wait_for;
 const DAEMON_LIMIT: Duration = Duration::from_secs(30);
 
 /// A running daemon. Dropping it kills it.
-pub(crate) struct Daemon {
+pub struct Daemon {
     child: Child,
     log: PathBuf,
 }
 
 impl Daemon {
     /// Starts the program with its output in a new log file.
-    pub(crate) fn start(command: &mut Command, log: &Path) -> Result<Self> {
+    pub fn start(command: &mut Command, log: &Path) -> Result<Self> {
         let program = command.get_program().to_string_lossy().into_owned();
         let output = File::create(log)?;
         let child = command
@@ -35,19 +35,19 @@ impl Daemon {
     }
 
     /// Output since the start.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
     /// Waits until the log contains this text at least `times` times.
-    pub(crate) async fn logged(&self, text: &str, times: usize) -> Result<()> {
+    pub async fn logged(&self, text: &str, times: usize) -> Result<()> {
         wait_for(async || self.log().matches(text).count() >= times, DAEMON_LIMIT)
             .await
             .with_context(|| format!("the log does not contain {text:?} {times} times:\n{}", self.log()))
     }
 
     /// Stops the process (SIGTERM) and waits for its end.
-    pub(crate) async fn stop(mut self) -> Result<()> {
+    pub async fn stop(mut self) -> Result<()> {
         let id = self.child.id().to_string();
         let sent = Command::new("sh")
             .args(["-c", "kill -TERM \"$1\"", "sh", &id])

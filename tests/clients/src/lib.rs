@@ -10,18 +10,21 @@ mod node_red;
 mod programs;
 mod retained;
 mod scripts;
+mod terminal_client;
 
 use anyhow::Result;
 use harness::{Broker, BrokerOptions};
 
 pub use bridge::MosquittoBridge;
 pub use cluster::{paho_over_nodes, paho_while_nodes_die};
+pub use daemon::Daemon;
 pub use examples::{CodeBlock, code_blocks};
 pub use listener_kind::ListenerKind;
 pub use node_red::NodeRed;
 pub use programs::{mosquitto, output_within, script};
 pub use retained::retained_becomes;
 pub use scripts::{mqttjs, mqttjs_everyday, paho, paho_everyday};
+pub use terminal_client::TerminalClient;
 
 /// A broker with plain, TLS, WebSocket and secure WebSocket listeners.
 pub fn broker() -> Result<Broker> {

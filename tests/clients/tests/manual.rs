@@ -59,6 +59,11 @@ fn ctl_runs() -> Result<()> {
 }
 
 #[test]
+fn pub_sub_runs() -> Result<()> {
+    run("docs/pub-sub.md")
+}
+
+#[test]
 fn api_runs() -> Result<()> {
     run("docs/api.md")
 }
