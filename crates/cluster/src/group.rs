@@ -42,7 +42,7 @@ const ELECTION_MAX_MS: u64 = 800;
 pub(crate) struct Group<M: Machine> {
     pub(crate) id: GroupId,
     node: u64,
-    pub(crate) raft: Raft<TypeConfig, StateMachine<M>>,
+    pub(crate) raft: Raft<TypeConfig, StateMachine>,
     pub(crate) machine: Arc<M>,
     vote_pause: Arc<VotePause>,
     kept_log: Arc<KeptLog>,

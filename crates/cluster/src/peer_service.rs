@@ -222,8 +222,8 @@ impl PeerService for Service {
     }
 }
 
-async fn install<M: Machine>(
-    raft: &Raft<TypeConfig, StateMachine<M>>,
+async fn install(
+    raft: &Raft<TypeConfig, StateMachine>,
     header: &SnapshotHeader,
     data: Bytes,
 ) -> Result<SnapshotAnswer, Failed> {

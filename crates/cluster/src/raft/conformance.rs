@@ -34,10 +34,10 @@ pub(crate) fn open_meta(kv: Arc<SledKv>) -> Meta {
     Meta::open(kv, 0, 1, Arc::new(Nobody), Arc::default()).unwrap()
 }
 
-impl StoreBuilder<TypeConfig, LogStore, StateMachine<Meta>, (tempfile::TempDir, RaftLog)> for Builder {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, (tempfile::TempDir, RaftLog)> for Builder {
     async fn build(
         &self,
-    ) -> Result<((tempfile::TempDir, RaftLog), LogStore, StateMachine<Meta>), StorageError<TypeConfig>> {
+    ) -> Result<((tempfile::TempDir, RaftLog), LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let log = RaftLog::open(&dir.path().join("log"), LogOptions::default()).unwrap();
         let kv = Arc::new(SledKv::open(&dir.path().join("state"), 1 << 20).unwrap());

@@ -101,10 +101,10 @@ impl SnapshotData {
     }
 }
 
-/// Adapter from a machine to openraft.
-pub(crate) struct StateMachine<M>(pub(crate) Arc<M>);
+/// Adapter from a machine to openraft. Not generic, so that openraft is compiled only once.
+pub(crate) struct StateMachine(pub(crate) Arc<dyn Machine>);
 
-impl<M: Machine> StateMachine<M> {
+impl StateMachine {
     fn snapshot(&self, applied: &proto::Applied) -> Snapshot {
         let (last_log_id, last_membership) = state(applied);
         Snapshot {
@@ -144,7 +144,7 @@ async fn blocking<T: Send + 'static>(
     Ok(simulation_env::blocking(work).await.map_err(io::Error::other)??)
 }
 
-impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = Self;
 
@@ -190,7 +190,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
     }
 }
 
-impl<M: Machine> RaftSnapshotBuilder<TypeConfig> for StateMachine<M> {
+impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
