@@ -33,6 +33,21 @@ impl Cidr {
         vec![Self(v4), Self(v6)]
     }
 
+    /// The block with this prefix length that contains an address. `None`: the prefix is longer
+    /// than the address.
+    pub fn around(address: IpAddr, prefix_len: u8) -> Option<Self> {
+        IpNet::new(address.to_canonical(), prefix_len).ok().map(Self)
+    }
+
+    /// A text that is the same for equal blocks: without host bits, and without a prefix length if
+    /// the block is a single address.
+    pub fn canonical(&self) -> String {
+        match self.0.prefix_len() == self.0.max_prefix_len() {
+            true => self.0.addr().to_string(),
+            false => self.0.trunc().to_string(),
+        }
+    }
+
     /// Whether an address belongs to the block. An IPv4-mapped IPv6 address counts as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address.to_canonical())

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::{HeaderMap, Method, header};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::serve::IncomingStream;
+use mqtt_topic::{TopicFilter, TopicName};
 use serde::Serialize;
 use tokio::sync::watch;
 use tracing::info;
@@ -25,6 +26,8 @@ pub const TOKEN_BYTES_MIN: usize = 32;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
+    /// Publish to some topics, and nothing else.
+    Publish,
     /// Read only.
     Read,
     /// Read and change.
@@ -39,14 +42,47 @@ pub struct Access {
     pub read: Vec<String>,
     /// Tokens for reading and changing.
     pub write: Vec<String>,
+    /// Tokens for publishing, each with its topic filters.
+    pub publish: Vec<(String, Vec<TopicFilter>)>,
 }
 
 /// The role granted to a request.
-#[derive(Debug, Clone, Copy, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(crate) struct Granted {
     pub(crate) role: Role,
     /// `token` or `loopback`.
     pub(crate) by: &'static str,
+    /// The topics of the role `Publish`.
+    #[serde(skip)]
+    filters: Vec<TopicFilter>,
+}
+
+impl Granted {
+    /// Checks that the role permits a request.
+    fn permit(&self, method: &Method, path: &str) -> Result<(), AdminError> {
+        let reason = match (self.role, method, path) {
+            (Role::Write, ..)
+            | (Role::Read, &Method::GET | &Method::HEAD, _)
+            | (Role::Publish, &Method::POST, "/api/v1/publish")
+            | (Role::Publish, &Method::GET, "/api/v1/access") => return Ok(()),
+            (Role::Read, ..) => "this token only permits reading",
+            (Role::Publish, ..) => "this token only permits POST /api/v1/publish",
+        };
+        Err(AdminError::Forbidden(reason.to_owned()))
+    }
+
+    /// Checks that the caller may publish to a topic.
+    pub(crate) fn permit_topic(&self, topic: &str) -> Result<(), AdminError> {
+        let is_covered = |name: TopicName| self.filters.iter().any(|filter| filter.matches(&name));
+        if self.role == Role::Write || TopicName::parse(topic.into()).is_ok_and(is_covered) {
+            return Ok(());
+        }
+        let filters: Vec<&str> = self.filters.iter().map(TopicFilter::as_str).collect();
+        Err(AdminError::Forbidden(format!(
+            "this token may not publish to {topic:?}, only to {}: nothing was published",
+            filters.join(", ")
+        )))
+    }
 }
 
 /// The current tokens, shared by all requests.
@@ -85,12 +121,8 @@ impl AccessWatch {
     /// Returns when the tokens have changed and the request would be refused now.
     pub(crate) async fn revoked(&mut self) {
         while self.access.changed().await.is_ok() {
-            if self
-                .access
-                .borrow_and_update()
-                .check(self.peer, &self.headers)
-                .is_err()
-            {
+            let checked = self.access.borrow_and_update().check(self.peer, &self.headers);
+            if !checked.is_ok_and(|granted| granted.role >= Role::Read) {
                 return;
             }
         }
@@ -113,9 +145,10 @@ impl fmt::Debug for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} read tokens, {} write tokens",
+            "{} read tokens, {} write tokens, {} publish tokens",
             self.read.len(),
-            self.write.len()
+            self.write.len(),
+            self.publish.len()
         )
     }
 }
@@ -123,15 +156,18 @@ impl fmt::Debug for Access {
 impl Access {
     /// Whether any token is configured.
     pub fn has_tokens(&self) -> bool {
-        !(self.read.is_empty() && self.write.is_empty())
+        !(self.read.is_empty() && self.write.is_empty() && self.publish.is_empty())
     }
 
     /// Determines the role of a request, or the reason for refusing it.
     fn check(&self, peer: IpAddr, headers: &HeaderMap) -> Result<Granted, AdminError> {
         if self.has_tokens() {
-            let role = bearer(headers).and_then(|token| self.role_of(token));
-            let granted = role.map(|role| Granted { role, by: "token" });
-            return granted.ok_or(AdminError::Unauthorized);
+            let token = bearer(headers).ok_or(AdminError::Unauthorized(
+                "a token is required: Authorization: Bearer TOKEN",
+            ))?;
+            return self
+                .grant(token)
+                .ok_or(AdminError::Unauthorized("this node does not know the token"));
         }
         let refused = |reason: &str| Err(AdminError::Forbidden(reason.to_owned()));
         if !peer.to_canonical().is_loopback() {
@@ -153,25 +189,29 @@ impl Access {
         Ok(Granted {
             role: Role::Write,
             by: "loopback",
+            filters: Vec::new(),
         })
     }
 
     /// Finds the role of a token. Compares all tokens completely, so that the response time reveals
     /// nothing about them.
-    fn role_of(&self, token: &str) -> Option<Role> {
-        let contains = |tokens: &[String]| {
-            let found = tokens
-                .iter()
-                .filter(|known| known.len() >= TOKEN_BYTES_MIN)
-                .map(|known| u8::from(equal(known.as_bytes(), token.as_bytes())));
-            found.fold(0, |any, one| any | one) == 1
+    fn grant(&self, token: &str) -> Option<Granted> {
+        let is_it =
+            |known: &String| known.len() >= TOKEN_BYTES_MIN && equal(known.as_bytes(), token.as_bytes());
+        let contains = |tokens: &[String]| tokens.iter().fold(false, |any, known| any | is_it(known));
+        let publishers = self.publish.iter().filter(|(known, _)| is_it(known));
+        let filters: Vec<_> = publishers.flat_map(|(_, filters)| filters.clone()).collect();
+        let role = match (contains(&self.write), contains(&self.read)) {
+            (true, _) => Role::Write,
+            (false, true) => Role::Read,
+            (false, false) if filters.is_empty() => return None,
+            (false, false) => Role::Publish,
         };
-        let (write, read) = (contains(&self.write), contains(&self.read));
-        match (write, read) {
-            (true, _) => Some(Role::Write),
-            (false, true) => Some(Role::Read),
-            (false, false) => None,
-        }
+        Some(Granted {
+            role,
+            by: "token",
+            filters,
+        })
     }
 }
 
@@ -188,9 +228,10 @@ pub(crate) async fn guard(
         Err(refused) => return refused.into_response(),
     };
     let changes = !matches!(*request.method(), Method::GET | Method::HEAD);
-    if changes && granted.role < Role::Write {
-        return AdminError::Forbidden("this token only permits reading".to_owned()).into_response();
+    if let Err(refused) = granted.permit(request.method(), request.uri().path()) {
+        return refused.into_response();
     }
+    let (role, by) = (granted.role, granted.by);
     request.extensions_mut().insert(granted);
     if !changes {
         let watch = AccessWatch {
@@ -203,8 +244,11 @@ pub(crate) async fn guard(
     }
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let answer = next.run(request).await;
-    info!(target: "audit", event = "operator change", %peer, by = granted.by, %method, path,
-        status = answer.status().as_u16());
+    // The messages of a back end are traffic, like those of clients.
+    if role != Role::Publish || answer.status() == StatusCode::FORBIDDEN {
+        info!(target: "audit", event = "operator change", %peer, by, %method, path,
+            status = answer.status().as_u16());
+    }
     answer
 }
 
@@ -319,6 +363,7 @@ mod tests {
         let access = Access {
             read: vec!["r".repeat(32)],
             write: vec!["w".repeat(32), "short".to_owned()],
+            ..Access::default()
         };
         let with = |value| role_or_status(&access, "10.0.0.7", &[("host", "node"), ("authorization", value)]);
         assert_eq!(with("Bearer rrrrrrrrrrrrrrrrrrrrrrrrrrrrrrrr"), Ok(Role::Read));
@@ -337,9 +382,12 @@ mod tests {
     fn tokens_are_masked_in_debug_output() {
         let access = Access {
             read: vec!["secret".repeat(6)],
-            write: Vec::new(),
+            ..Access::default()
         };
-        assert_eq!(format!("{access:?}"), "1 read tokens, 0 write tokens");
+        assert_eq!(
+            format!("{access:?}"),
+            "1 read tokens, 0 write tokens, 0 publish tokens"
+        );
     }
 
     #[test]

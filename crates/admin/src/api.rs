@@ -29,7 +29,7 @@ use crate::views::{LogLevel, Message, Messages, Outcome, Restore, RestoreResult}
 /// Maximum number of messages in one request.
 const MESSAGES_MAX: usize = 1000;
 /// Maximum size of a request body.
-const BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Interval of keep-alive comments in an idle event stream.
 const STREAM_KEEP_ALIVE: Duration = Duration::from_secs(20);
 /// Default duration of a trace in seconds.
@@ -43,7 +43,7 @@ const OPENAPI: &str = include_str!("openapi.json");
 pub(crate) type OperationsCell = Arc<OnceLock<Arc<dyn Operations>>>;
 
 /// Extractor for the node's operations. Refuses the request while the node is starting.
-struct Node(Arc<dyn Operations>);
+pub(crate) struct Node(pub(crate) Arc<dyn Operations>);
 
 impl FromRequestParts<OperationsCell> for Node {
     type Rejection = AdminError;
@@ -68,7 +68,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Query<T> {
 }
 
 /// Extractor for a JSON body.
-struct JsonBody<T>(T);
+pub(crate) struct JsonBody<T>(pub(crate) T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
     type Rejection = AdminError;
@@ -86,7 +86,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
 }
 
 /// A JSON response that must not be cached.
-struct JsonResponse<T>(T);
+pub(crate) struct JsonResponse<T>(pub(crate) T);
 
 impl<T: Serialize> IntoResponse for JsonResponse<T> {
     fn into_response(self) -> Response {
@@ -207,6 +207,7 @@ pub(crate) fn routes(operations: OperationsCell) -> Router {
         .route("/api/v1/config", get(settings))
         .route("/api/v1/config/reload", post(reload))
         .route("/api/v1/certificates", get(certificates))
+        .merge(crate::access_lists::routes())
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(operations)
 }
@@ -330,8 +331,16 @@ async fn delete_retained(Node(node): Node, Query(query): Query<OfTopic>) -> Resu
     }
 }
 
-async fn publish(Node(node): Node, JsonBody(messages): JsonBody<Messages>) -> Result<Response, AdminError> {
-    node.publish(checked(messages)?).await.map(outcome_response)
+async fn publish(
+    Node(node): Node,
+    Extension(granted): Extension<Granted>,
+    JsonBody(messages): JsonBody<Messages>,
+) -> Result<Response, AdminError> {
+    let messages = checked(messages)?;
+    messages
+        .iter()
+        .try_for_each(|message| granted.permit_topic(&message.topic))?;
+    node.publish(messages).await.map(outcome_response)
 }
 
 async fn retain(Node(node): Node, JsonBody(messages): JsonBody<Messages>) -> Result<Response, AdminError> {

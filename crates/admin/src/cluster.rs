@@ -166,7 +166,7 @@ pub enum AdminError {
     /// The request is invalid.
     Invalid(String),
     /// The token is missing or unknown.
-    Unauthorized,
+    Unauthorized(&'static str),
     /// The caller does not have the permission.
     Forbidden(String),
     /// There is no such node, client or topic.
@@ -297,11 +297,8 @@ impl IntoResponse for AdminError {
         let (status, reason) = match self {
             Self::NotImplemented(reason) => (StatusCode::NOT_IMPLEMENTED, reason),
             Self::Invalid(reason) => (StatusCode::BAD_REQUEST, reason),
-            Self::Unauthorized => {
-                let answer = refusal(
-                    StatusCode::UNAUTHORIZED,
-                    "a valid token is required: Authorization: Bearer TOKEN",
-                );
+            Self::Unauthorized(reason) => {
+                let answer = refusal(StatusCode::UNAUTHORIZED, reason);
                 return ([(header::WWW_AUTHENTICATE, "Bearer")], answer).into_response();
             }
             Self::Forbidden(reason) => (StatusCode::FORBIDDEN, reason),

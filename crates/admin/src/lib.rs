@@ -3,6 +3,7 @@
 //! on the broker, which provides its state and operations through traits.
 
 mod access;
+pub mod access_lists;
 mod api;
 mod cluster;
 mod connection;

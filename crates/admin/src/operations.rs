@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
+use crate::access_lists::AccessLists;
 use crate::cluster::AdminError;
 use crate::views::{
     CertificateView, ClientDetail, ClientView, Explanation, Message, NodeView, Outcome, Overview, Page,
@@ -138,6 +139,9 @@ pub fn limit_of(limit: Option<usize>) -> usize {
 pub trait Operations: Send + Sync + 'static {
     /// State of this node.
     fn node(&self) -> NodeView;
+
+    /// The users, rules and bans that are stored in the cluster.
+    fn access_lists(&self) -> Result<Box<dyn AccessLists>, AdminError>;
 
     /// Overview of the cluster.
     fn overview(&self) -> Answer<'_, Overview>;

@@ -374,6 +374,7 @@ async fn nothing_is_told_without_a_token_where_there_are_tokens() {
     let access = Access {
         read: vec!["r".repeat(TOKEN_BYTES_MIN)],
         write: vec!["w".repeat(TOKEN_BYTES_MIN)],
+        ..Access::default()
     };
     let node = Node::with_access(access).await;
     node.admin.set_cluster(Arc::new(TwoNodes));
@@ -403,7 +404,12 @@ async fn nothing_is_told_without_a_token_where_there_are_tokens() {
 async fn every_route_is_in_the_document_and_every_path_of_it_is_a_route() {
     let document: serde_json::Value = serde_json::from_str(include_str!("openapi.json")).unwrap();
     let described: Vec<&String> = document["paths"].as_object().unwrap().keys().collect();
-    let sources = [include_str!("api.rs"), include_str!("cluster.rs")].concat();
+    let sources = [
+        include_str!("api.rs"),
+        include_str!("access_lists/routes.rs"),
+        include_str!("cluster.rs"),
+    ]
+    .concat();
     let routes: Vec<&str> = sources
         .split('"')
         .filter(|text| text.starts_with("/api/v1/") && !text.contains('*'))

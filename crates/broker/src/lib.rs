@@ -46,7 +46,7 @@ use crate::node::Node;
 use crate::node::drain::DrainPhase;
 use crate::observe::metrics::Metrics;
 use crate::ops::observer::{NodeObserver, OutboxSignal};
-use crate::ops::{drain, outbox, overload, sys_topics};
+use crate::ops::{access_changes, drain, outbox, overload, sys_topics};
 use crate::routing::mailbox::Close;
 use crate::routing::registry::Registry;
 use crate::routing::retained_order;
@@ -57,6 +57,7 @@ use crate::routing::router::Router;
 pub fn file_problems(config: &Config) -> Vec<Problem> {
     let mut problems = gate::file_problems(config);
     problems.extend(config.admin.tokens().err());
+    problems.extend(config.admin.publishers().err());
     for (index, listener) in config.listeners.iter().enumerate() {
         let found = tls::file_problems(listener).into_iter();
         problems
@@ -174,6 +175,7 @@ impl Broker {
             Arc::clone(&node.registry),
             node.stopping.clone(),
         ));
+        tasks.spawn(access_changes::run(Arc::clone(&node)));
         tasks.spawn(drain::run(Arc::clone(&node)));
         tasks.spawn(sys_topics::run(Arc::clone(&node)));
         tasks.spawn(sys_topics::gauges(Arc::clone(&node)));
@@ -276,6 +278,18 @@ impl Broker {
         self.node.cluster.is_ready() && !self.is_draining()
     }
 
+    /// Whether the cluster stores passwords, or has done so.
+    pub fn has_cluster_users(&self) -> bool {
+        self.node.cluster.read_access(|state| state.has_passwords())
+    }
+
+    /// Whether the cluster stores access rules.
+    pub fn has_cluster_rules(&self) -> bool {
+        self.node
+            .cluster
+            .read_access(|state| state.rules().text.is_some())
+    }
+
     /// Whether the node is being taken out of service, or is out of it.
     pub fn is_draining(&self) -> bool {
         self.node.drain.phase() != DrainPhase::Serving
@@ -376,6 +390,7 @@ async fn open_node(
     );
     let quotas = Quotas::new(&config, memory);
     let cluster = open(opened, clock, observer).await?;
+    authenticator.attach(&cluster);
     let node = Arc::new(Node::new(
         config,
         authenticator,

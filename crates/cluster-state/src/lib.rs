@@ -2,6 +2,7 @@
 //! and routes. Commands and timestamps come from the Raft log, so every replica computes the same
 //! state. Message bodies, files and sockets are the caller's business.
 
+pub mod access;
 mod encoding;
 pub mod meta;
 pub mod placement;

@@ -1,6 +1,7 @@
 //! Tests of the replicated state: the effects of its commands, and invariants that hold for any
 //! history.
 
+mod access;
 mod announcements;
 mod backlog;
 mod backup;

@@ -1,5 +1,6 @@
 //! Route barrier: waits until every live node has applied a change of the routes. A SUBACK is sent
-//! only then, so that the client receives every message published after it.
+//! only then, so that the client receives every message published after it. Changes of users, rules
+//! and bans are confirmed in the same way.
 
 use std::sync::Arc;
 use std::time::Duration;

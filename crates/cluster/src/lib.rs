@@ -15,9 +15,11 @@
 //! | replicated state machines and their Raft groups | `shard`, `meta`, `group`, `raft` |
 //! | background work of leaders and replicas | `duties`, `checkpointer` |
 //! | routes, and waiting until all nodes use them | `announcer`, `barrier`, `duties::routes` |
+//! | users, rules and bans | `access` |
 //! | time | `cluster_clock`, `clock_record` |
 //! | requests of operators | `ops` |
 
+pub mod access;
 mod alone;
 mod announcer;
 mod backlog;

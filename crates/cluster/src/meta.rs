@@ -44,6 +44,10 @@ pub(crate) struct Meta {
     applied: watch::Sender<u64>,
     /// Notified when the members or the placement change.
     pub(crate) changed: Notify,
+    /// Counts changes of users, rules and bans.
+    pub(crate) access_generation: AtomicU64,
+    /// Notified after `access_generation` has changed. For one waiter.
+    pub(crate) access_changed: Notify,
     /// Notified when a dead node has routes to remove.
     has_gone: Notify,
     /// Held from a change of the state until the observer has been told, so that it hears of
@@ -85,6 +89,8 @@ impl Meta {
             routes_generation,
             applied: watch::Sender::new(applied),
             changed: Notify::new(),
+            access_generation: AtomicU64::new(0),
+            access_changed: Notify::new(),
             has_gone: Notify::new(),
             telling: Mutex::default(),
         })
@@ -185,6 +191,7 @@ impl Meta {
                 MetaEffect::RoutesChanged { .. } => {
                     self.routes_generation.fetch_add(1, Ordering::AcqRel);
                 }
+                MetaEffect::AccessChanged => self.tell_access_changed(),
                 MetaEffect::ShareMember {
                     filter,
                     member,
@@ -200,6 +207,11 @@ impl Meta {
         if changed {
             self.changed.notify_waiters();
         }
+    }
+
+    fn tell_access_changed(&self) {
+        self.access_generation.fetch_add(1, Ordering::AcqRel);
+        self.access_changed.notify_one();
     }
 
     /// Tells the observer the difference between the members of shared subscriptions before and
@@ -219,6 +231,7 @@ impl Meta {
             self.observer.share_member(filter, member, true);
         }
         self.routes_generation.fetch_add(1, Ordering::AcqRel);
+        self.tell_access_changed();
         self.changed.notify_waiters();
     }
 }
@@ -328,7 +341,8 @@ impl Machine for Meta {
             state: restore(&store)?,
             applied: applied.clone(),
         };
-        *self.memory.write() = memory;
+        // The old state may be large: it is freed at the end, without the lock.
+        let _replaced = std::mem::replace(&mut *self.memory.write(), memory);
         let index = index_of(&applied);
         *self.checkpointed.lock() = Some(applied);
         drop(store);

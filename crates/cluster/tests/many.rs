@@ -551,3 +551,19 @@ async fn a_moved_node_is_found_despite_outdated_name_resolution() {
         connect(&nodes[0].cluster, &client).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn users_are_not_stored_beside_a_node_that_could_not_apply_them() {
+    let fleet = Fleet::new(3);
+    let mut nodes = Vec::new();
+    for (number, protocol) in [(1, 3), (2, 3), (3, 2)] {
+        let dir = tempfile::tempdir().unwrap();
+        nodes.push(fleet.start_as(protocol, number, dir).await.unwrap());
+    }
+    ready(&nodes[0].cluster).await;
+    let changed = nodes[0].cluster.change_access(Default::default()).await;
+    assert!(
+        matches!(changed, Err(cluster::access::ChangeError::OlderMembers)),
+        "{changed:?}"
+    );
+}

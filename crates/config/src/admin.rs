@@ -3,7 +3,8 @@
 
 use std::path::PathBuf;
 
-use super::{Admin, Problem, Token};
+use super::token::read_lines;
+use super::{Admin, Problem, PublishToken, Token};
 
 impl Admin {
     /// The read tokens and the write tokens, including those in files. Blocks while it reads the
@@ -45,6 +46,28 @@ impl Admin {
         }
     }
 
+    /// The tokens that may only publish, including those in a file. Blocks while it reads the file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or a token or topic filter is invalid.
+    pub fn publishers(&self) -> Result<Vec<PublishToken>, Problem> {
+        let mut all = Vec::new();
+        for (index, line) in self.publish_tokens.iter().enumerate() {
+            let key = format!("admin.publish_tokens[{index}]");
+            all.push(PublishToken::parse(line.secret()).map_err(|message| Problem::new(key, message))?);
+        }
+        if let Some(file) = &self.publish_token_file {
+            let read = read_lines(file, PublishToken::parse);
+            all.extend(read.map_err(|message| Problem::new("admin.publish_token_file", message))?);
+        }
+        Ok(all)
+    }
+
+    fn has_operator_tokens(&self) -> bool {
+        let tokens = self.read_tokens.len() + self.write_tokens.len();
+        tokens > 0 || self.read_token_file.is_some() || self.write_token_file.is_some()
+    }
+
     /// Warnings about the admin listener, logged at each start.
     pub fn risks(&self) -> Vec<&'static str> {
         let mut risks = Vec::new();
@@ -52,8 +75,7 @@ impl Admin {
             return risks;
         }
         risks.push("metrics can be read by everyone who reaches this address");
-        let tokens = self.read_tokens.len() + self.write_tokens.len();
-        if tokens > 0 || self.read_token_file.is_some() || self.write_token_file.is_some() {
+        if self.has_operator_tokens() {
             risks.push(
                 "API tokens are sent without encryption, so that others on the network can steal them: use a \
                  private network, or bind to 127.0.0.1 behind a TLS proxy",
@@ -63,6 +85,16 @@ impl Admin {
     }
 
     pub(super) fn check(&self, problems: &mut Vec<Problem>) {
+        for (key, is_set) in [
+            ("admin.publish_tokens", !self.publish_tokens.is_empty()),
+            ("admin.publish_token_file", self.publish_token_file.is_some()),
+        ] {
+            if is_set && !self.has_operator_tokens() {
+                let message = "needs a token for operators as well, since every request then needs a \
+                               token: set `admin.write_token_file`";
+                problems.push(Problem::new(key, message));
+            }
+        }
         for (key, tokens) in [
             ("read_tokens", &self.read_tokens),
             ("write_tokens", &self.write_tokens),

@@ -102,10 +102,11 @@ section! {
 
 section! {
     /// Authorization: the topics that clients may publish and subscribe to; `docs/access-rules.md`
-    /// explains the rules. Without a file, everything is allowed except publishing to `$SYS`,
-    /// `$share` and `$queue`. With a file, everything that no rule allows is denied. Changed rules
-    /// also apply to connected clients: a client whose subscription or will is no longer allowed is
-    /// disconnected with 0x87 (not authorized).
+    /// explains the rules. The rules of `flotilla ctl rules` are checked before the file. Without
+    /// any rules, everything is allowed except publishing to `$SYS`, `$share` and `$queue`. With
+    /// rules, everything that no rule allows is denied. Changed rules also apply to connected
+    /// clients: a client whose subscription or will is no longer allowed is disconnected with 0x87
+    /// (not authorized).
     pub struct Access {
         /// File with access rules, one per line. The first rule that matches decides.
         rules: Option<PathBuf> = None;

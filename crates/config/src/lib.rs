@@ -11,6 +11,7 @@ mod choices;
 mod cluster;
 mod listener;
 mod overload;
+mod publish_token;
 mod tenants;
 mod token;
 mod units;
@@ -30,6 +31,7 @@ pub use choices::{
 pub use cluster::{Cluster, ClusterTls, PEER_PORT};
 pub use listener::Listener;
 pub use overload::Overload;
+pub use publish_token::PublishToken;
 pub use section::{Key, Problem, Section, SectionReference};
 pub use tenants::{TenantQuotas, Tenants};
 pub use token::Token;
@@ -316,6 +318,11 @@ section! {
         read_token_file: Option<PathBuf> = None;
         /// File with further write tokens, one per line.
         write_token_file: Option<PathBuf> = None;
+        /// Tokens that may only publish, for application back ends. Each is followed by the topic
+        /// filters that it may publish to: `"TOKEN commands/# news/+"`.
+        publish_tokens: Vec<Token> = Vec::new();
+        /// File with further publish tokens, one per line with its topic filters.
+        publish_token_file: Option<PathBuf> = None;
     }
 }
 
@@ -411,6 +418,7 @@ impl Config {
             ("limits" | "queues" | "overload", _) => true,
             ("drain", "connections_per_second") | ("log", "level") => true,
             ("admin", "read_tokens" | "write_tokens" | "read_token_file" | "write_token_file") => true,
+            ("admin", "publish_tokens" | "publish_token_file") => true,
             _ => false,
         }
     }

@@ -247,27 +247,13 @@ impl Listener {
             );
             problems.push(Problem::new(format!("{path}.bind"), message));
         }
-        if self.demands_certificates() || self.knows_users(auth) || self.allow_anonymous == Some(true) {
-            return;
-        }
-        if self.proxy_protocol != ProxyProtocol::Off {
-            // The proxy may report client certificates, so `allow_anonymous = false` is valid here:
-            // it accepts only clients with a certificate.
-            if self.allow_anonymous.is_none() {
-                let message = "clients may connect from anywhere through the proxy, and no authentication is \
-                               configured: add `password_file = \"users\"` to [auth] (made by `flotilla \
-                               passwd`), `allow_anonymous = true` to this listener to accept everybody, or \
-                               `allow_anonymous = false` to accept only clients whose certificate the proxy \
-                               reports";
-                problems.push(Problem::new(format!("{path}.allow_anonymous"), message));
-            }
-        } else {
-            let message = format!(
-                "no authentication is configured for {}: add `password_file = \"users\"` to [auth] (made by \
-                 `flotilla passwd`), `client_ca = \"clients.pem\"` to this listener to ask for certificates, \
-                 or `allow_anonymous = true` to accept everybody (flag --insecure)",
-                self.bind
-            );
+        // Any other listener without users refuses all clients until `flotilla ctl users add`.
+        let has_users = self.demands_certificates() || self.knows_users(auth);
+        if self.proxy_protocol != ProxyProtocol::Off && !has_users && self.allow_anonymous.is_none() {
+            let message = "clients may connect from anywhere through the proxy, and no authentication is \
+                           configured: add `allow_anonymous = false` to this listener to accept the users of \
+                           `flotilla ctl users` and clients whose certificate the proxy reports, \
+                           `password_file = \"users\"` to [auth], or `allow_anonymous = true` to accept everybody";
             problems.push(Problem::new(format!("{path}.allow_anonymous"), message));
         }
     }

@@ -26,18 +26,12 @@ impl Token {
     /// # Errors
     /// The file cannot be read, or a token is invalid; the message does not contain the token.
     pub fn read(path: &Path) -> Result<Vec<Self>, String> {
-        let text = text_file::read_regular(path).map_err(|error| error.to_string())?;
-        let lines = text_file::lines(&text).map(|(number, line)| (number, line.trim_start()));
-        let tokens = lines.filter(|(_, line)| !line.starts_with('#'));
-        tokens
-            .map(|(number, line)| {
-                let token = Self(line.to_owned());
-                match token.problem() {
-                    None => Ok(token),
-                    Some(problem) => Err(format!("{}, line {number}: {problem}", path.display())),
-                }
-            })
-            .collect()
+        read_lines(path, Self::parse)
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let token = Self(text.to_owned());
+        token.problem().map_or(Ok(token), Err)
     }
 
     /// The reason why this token is invalid, if it is.
@@ -54,6 +48,18 @@ impl Token {
         let plain = self.0.bytes().all(|byte| byte.is_ascii_graphic());
         (!plain).then(|| "may contain only ASCII letters, digits and punctuation".to_owned())
     }
+}
+
+/// Parses each line of a token file that is neither empty nor a comment.
+pub(super) fn read_lines<T>(path: &Path, parse: fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+    let text = text_file::read_regular(path).map_err(|error| error.to_string())?;
+    text_file::lines(&text)
+        .map(|(number, line)| (number, line.trim_start()))
+        .filter(|(_, line)| !line.starts_with('#'))
+        .map(|(number, line)| {
+            parse(line).map_err(|problem| format!("{}, line {number}: {problem}", path.display()))
+        })
+        .collect()
 }
 
 impl fmt::Debug for Token {

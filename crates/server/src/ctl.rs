@@ -3,6 +3,7 @@
 pub(crate) mod arguments;
 mod backup;
 mod backup_lines;
+mod bans;
 mod cluster;
 mod drain;
 pub(crate) mod endpoint;
@@ -12,11 +13,14 @@ mod list;
 mod progress;
 mod publish;
 mod refusals;
+mod rules;
 mod scale_in;
 mod sessions;
 mod show;
 pub(crate) mod table;
 mod trace;
+mod transfer;
+mod users;
 
 use std::fmt;
 use std::io::{self, Write as _};
@@ -88,6 +92,10 @@ pub(crate) fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
         CtlAbout::Undrain => ctl.change("POST", "/api/v1/node/undrain"),
         CtlAbout::Clients(noun) => clients_command(&ctl, noun),
         CtlAbout::Sessions(noun) => sessions_command(&ctl, noun),
+        CtlAbout::Users(noun) => users::run(&ctl, noun),
+        CtlAbout::Groups(noun) => users::run_groups(&ctl, noun),
+        CtlAbout::Rules { command } => rules::run(&ctl, command.as_ref()),
+        CtlAbout::Bans(noun) => bans::run(&ctl, noun),
         CtlAbout::Refusals(noun) => refusals::list(&ctl, noun.list_flags()),
         CtlAbout::Subscriptions(noun) => list::subscriptions(&ctl, noun.list_flags()),
         CtlAbout::Routes(noun) => list::routes(&ctl, noun.list_flags()),
@@ -280,6 +288,15 @@ impl<'a> Ctl<'a> {
     /// error.
     fn ask(&self, method: &str, path: &str) -> anyhow::Result<String> {
         success_body(self.answer(&self.request(method, path))?)
+    }
+
+    /// Like `ask`, with a JSON body.
+    fn send(&self, method: &str, path: &str, body: &Value) -> anyhow::Result<String> {
+        let request = Request {
+            body: Some(body.to_string()),
+            ..self.request(method, path)
+        };
+        success_body(self.answer(&request)?)
     }
 
     /// Sends a GET request. Returns the JSON of the response.

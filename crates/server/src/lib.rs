@@ -1,5 +1,6 @@
 //! The `flotilla` command line: parses the arguments and runs the module of the command.
 
+mod access_lists;
 mod arguments;
 mod build;
 mod check_config;
@@ -20,6 +21,7 @@ mod operations;
 mod passwd;
 mod recover;
 mod reload;
+mod rows;
 mod smoke_test;
 mod start;
 

@@ -1,6 +1,7 @@
 //! Implements the HTTP API for operators: translates between the types of the API and those of the
 //! broker and the cluster.
 
+mod access_lists;
 mod alarms;
 pub(crate) mod certificates;
 mod clients;
@@ -15,6 +16,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
+use admin::access_lists::AccessLists;
 use admin::views::{
     CertificateView, ClientDetail, ClientView, Covers, DrainCause, DrainView, Explanation, ListenerView,
     Message, NodeView, Outcome, Overview, Page, Refusals, ReloadView, Restore, RestoreOutcome, RetainedView,
@@ -152,6 +154,15 @@ impl Operations for NodeOperations {
             drain,
             listeners: self.listeners.clone(),
         }
+    }
+
+    fn access_lists(&self) -> Result<Box<dyn AccessLists>, AdminError> {
+        let access = &self.config.access;
+        let rules_file = access.rules.as_ref().or(access.mosquitto_acl.as_ref());
+        Ok(Box::new(access_lists::ClusterLists {
+            cluster: self.operator()?.cluster().clone(),
+            rules_file: rules_file.map(|path| path.display().to_string()),
+        }))
     }
 
     fn overview(&self) -> Answer<'_, Overview> {

@@ -40,7 +40,8 @@ pub(crate) fn run(arguments: &PasswdArguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn hashes(password: &str, scram: bool) -> anyhow::Result<Vec<PasswordHash>> {
+/// The hashes to store for a password.
+pub(crate) fn hashes(password: &str, scram: bool) -> anyhow::Result<Vec<PasswordHash>> {
     ensure!(!password.is_empty(), "the password is empty");
     let mut hashes = vec![PasswordHash::argon2id(
         password.as_bytes(),
@@ -62,7 +63,7 @@ fn hashes(password: &str, scram: bool) -> anyhow::Result<Vec<PasswordHash>> {
 }
 
 /// Prompts twice on a terminal, without echo. Otherwise, reads the first line of standard input.
-fn read_password() -> anyhow::Result<String> {
+pub(crate) fn read_password() -> anyhow::Result<String> {
     if !io::stdin().is_terminal() {
         return read_line();
     }
@@ -92,7 +93,8 @@ fn read_line() -> anyhow::Result<String> {
         .lock()
         .read_line(&mut line)
         .context("reading the password")?;
-    let line = line.strip_suffix('\n').unwrap_or(&line);
+    let line = line.trim_start_matches('\u{feff}');
+    let line = line.strip_suffix('\n').unwrap_or(line);
     Ok(line.strip_suffix('\r').unwrap_or(line).to_owned())
 }
 

@@ -288,6 +288,7 @@ fn changed_keys(shown: &[Setting], state: &State, loaded: &Loaded) -> Vec<String
     for (key, differ) in [
         ("admin.read_tokens", old.read_tokens != new.read_tokens),
         ("admin.write_tokens", old.write_tokens != new.write_tokens),
+        ("admin.publish_tokens", old.publish_tokens != new.publish_tokens),
     ] {
         if differ && !changed.iter().any(|known| known == key) {
             changed.push(key.to_owned());

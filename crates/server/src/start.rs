@@ -224,9 +224,13 @@ fn warn_of_risks(config: &Config) {
 pub(crate) fn access(config: &broker_config::Admin) -> anyhow::Result<Access> {
     let (read, write) = config.tokens().map_err(anyhow::Error::msg)?;
     let secrets = |tokens: Vec<Token>| tokens.iter().map(|token| token.secret().to_owned()).collect();
+    let publishers = config.publishers().map_err(anyhow::Error::msg)?.into_iter();
     let access = Access {
         read: secrets(read),
         write: secrets(write),
+        publish: publishers
+            .map(|publisher| (publisher.token.secret().to_owned(), publisher.filters))
+            .collect(),
     };
     Ok(access)
 }

@@ -11,6 +11,7 @@ mod scram;
 mod secrets;
 mod secrets_between_nodes;
 mod service;
+mod stored;
 mod tenants;
 mod tls;
 mod tokens;

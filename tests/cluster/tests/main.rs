@@ -21,6 +21,7 @@ mod rules;
 mod scale_in;
 mod shared;
 mod standing_still;
+mod stored_access;
 mod strangers;
 mod takeover;
 mod wills;

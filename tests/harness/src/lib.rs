@@ -5,6 +5,7 @@ mod broker;
 mod certificate;
 mod client;
 mod cluster;
+mod ctl;
 mod env;
 mod front;
 mod link;
@@ -19,6 +20,7 @@ pub use certificate::{
 };
 pub use client::{Client, LIMIT, Transport, encoded, subscription_options};
 pub use cluster::{Cluster, ClusterOptions};
+pub use ctl::ctl;
 pub use env::number_from_env;
 pub use front::{free_address, known_behind};
 pub use link::{Cut, Link};

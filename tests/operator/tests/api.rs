@@ -54,6 +54,7 @@ fn the_openapi_document_matches_the_api() {
                 }
             }
             let path = path.replace("{client}", "nobody").replace("{node}", "nobody");
+            let path = path.replace("{name}", "nobody").replace("{list}", "users");
             let path = format!("{path}?{}", query.join("&"));
             let body = (!operation["requestBody"].is_null()).then(|| json!({"topic": "a", "level": "info"}));
             let answer = api.ask(&method.to_uppercase(), &path, body.as_ref()).unwrap();

@@ -5,6 +5,7 @@ mod ctl;
 mod dashboard;
 mod drain;
 mod reload;
+mod roles;
 mod systemd;
 mod three_nodes;
 mod trace;

@@ -12,7 +12,7 @@ const FILE_BYTES_MAX: usize = 64 << 20;
 const DEFAULT_SCRAM_ITERATIONS: u32 = 4096;
 /// Number of users whose lines determine the decoy salt of an unknown name. With several, knowing
 /// one user's password is not enough to compute it.
-const NEIGHBOURS: usize = 8;
+pub const NEIGHBOURS: usize = 8;
 
 /// The lines of a user: a hash for passwords, a verifier for SCRAM, or both.
 #[derive(Debug, Clone, Default)]
@@ -75,6 +75,24 @@ impl PasswordFile {
         if !errors.is_empty() {
             return Err(errors);
         }
+        Ok(Self::new(users, secret))
+    }
+
+    /// Builds the same from pairs of a user name and its hashes, which are separated by a blank. A
+    /// user whose hashes are invalid is known, but has no password that matches.
+    pub fn of_users<'a>(users: impl IntoIterator<Item = (&'a str, &'a str)>, secret: [u8; 32]) -> Self {
+        let entry = |hashes: &str| {
+            let mut entry = Entry::default();
+            let added = hashes.split(' ').try_for_each(|hash| entry.add(hash));
+            added.map(|()| entry).unwrap_or_default()
+        };
+        let users = users
+            .into_iter()
+            .map(|(name, hashes)| (name.to_owned(), entry(hashes)));
+        Self::new(users.collect(), secret)
+    }
+
+    fn new(users: HashMap<String, Entry>, secret: [u8; 32]) -> Self {
         let place = |(name, entry): (&String, &Entry)| (place(entry.lines().as_bytes()), name.clone());
         let mut ring: Vec<_> = users.iter().map(place).collect();
         ring.sort_unstable();
@@ -84,12 +102,12 @@ impl PasswordFile {
             .map(Verifier::iterations)
             .max()
             .unwrap_or(DEFAULT_SCRAM_ITERATIONS);
-        Ok(Self {
+        Self {
             users,
             ring,
             scram_iterations,
             key: hmac::Key::new(hmac::HMAC_SHA256, &secret),
-        })
+        }
     }
 
     /// Number of users.
@@ -158,7 +176,11 @@ impl PasswordFile {
     /// that user, each time.
     fn decoy(&self, user: &str) -> PasswordHash {
         let hash = self.behind(user).find_map(Entry::for_password);
-        hash.unwrap_or_else(|| PasswordHash::argon2id(b"", [0; 16], ArgonCost::default()))
+        hash.unwrap_or_else(|| PasswordHash::Argon2id {
+            cost: ArgonCost::default(),
+            salt: vec![0; 16],
+            hash: vec![0; 32],
+        })
     }
 
     fn decoy_salt(&self, user: &str) -> Vec<u8> {
@@ -187,6 +209,17 @@ impl PasswordFile {
 }
 
 impl Entry {
+    fn add(&mut self, hash: &str) -> Result<(), &'static str> {
+        let is_second = match PasswordHash::parse(hash)? {
+            PasswordHash::Scram(verifier) => self.scram.replace(verifier).is_some(),
+            hash => self.hash.replace(hash).is_some(),
+        };
+        match is_second {
+            true => Err("this user already has a hash of this kind"),
+            false => Ok(()),
+        }
+    }
+
     /// The lines of the user without the name.
     fn lines(&self) -> String {
         let text = |line: Option<String>| line.unwrap_or_default() + "\n";
@@ -199,6 +232,15 @@ impl Entry {
             .clone()
             .or_else(|| self.scram.clone().map(PasswordHash::Scram))
     }
+}
+
+/// Checks the hashes of one user for [`PasswordFile::of_users`].
+///
+/// # Errors
+/// A hash is invalid, or there are two for the same purpose.
+pub fn check_hashes(hashes: &str) -> Result<(), &'static str> {
+    let mut entry = Entry::default();
+    hashes.split(' ').try_for_each(|hash| entry.add(hash))
 }
 
 /// Checks that a user name can be written to a password file.
@@ -260,16 +302,7 @@ fn read_line(line: &str, users: &mut HashMap<String, Entry>) -> Result<(), &'sta
     // Blanks around the name are ignored, as in mosquitto.
     let user = user.trim();
     check_user_name(user)?;
-    let hash = PasswordHash::parse(hash.trim())?;
-    let entry = users.entry(user.to_owned()).or_default();
-    let is_second = match hash {
-        PasswordHash::Scram(verifier) => entry.scram.replace(verifier).is_some(),
-        hash => entry.hash.replace(hash).is_some(),
-    };
-    if is_second {
-        return Err("this user already has a hash of this kind");
-    }
-    Ok(())
+    users.entry(user.to_owned()).or_default().add(hash.trim())
 }
 
 #[cfg(test)]

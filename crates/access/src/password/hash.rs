@@ -104,6 +104,29 @@ impl PasswordHash {
         }
     }
 
+    /// Hashes a password with one round of salted SHA-256. This is safe only for long random
+    /// passwords.
+    pub fn sha256(password: &[u8], salt: [u8; 16]) -> Self {
+        let hash = digest::digest(&digest::SHA256, &[&salt, password].concat());
+        Self::Sha256 {
+            salt_first: true,
+            salt: salt.to_vec(),
+            hash: hash.as_ref().to_vec(),
+        }
+    }
+
+    /// The name of the algorithm.
+    pub fn algorithm(&self) -> &'static str {
+        match self {
+            Self::Argon2id { .. } => "argon2id",
+            Self::Pbkdf2Sha512 { .. } => "pbkdf2",
+            Self::Sha512 { .. } => "sha512",
+            Self::Sha256 { .. } => "sha256",
+            Self::Bcrypt(_) => "bcrypt",
+            Self::Scram(_) => "scram",
+        }
+    }
+
     /// Whether `flotilla passwd` would write another kind. The hash is replaced at the user's next
     /// login.
     pub fn is_outdated(&self) -> bool {

@@ -5,6 +5,8 @@ mod file;
 mod hash;
 mod renewal;
 
-pub use file::{PasswordCheck, PasswordFile, check_user_name, with_user, without_user};
+pub use file::{
+    NEIGHBOURS, PasswordCheck, PasswordFile, check_hashes, check_user_name, with_user, without_user,
+};
 pub use hash::{ArgonCost, PasswordHash};
 pub use renewal::{Renewal, with_renewals};

@@ -98,7 +98,13 @@ impl Rules {
     /// name, tenant and client id are known, so this returns `false` only if no address, token or
     /// certificate could change the decision. Used for delayed wills.
     pub fn might_publish(&self, principal: &Principal, topic: &TopicName) -> bool {
-        let groups: Vec<&str> = self.groups_of_user(principal).collect();
+        self.might_allow(principal, topic)
+            .unwrap_or_else(|| topic.is_bridge_state())
+    }
+
+    /// Like `might_publish`, but `None` if no rule decides.
+    pub fn might_allow(&self, principal: &Principal, topic: &TopicName) -> Option<bool> {
+        let groups = self.groups(principal);
         for rule in self
             .about(principal)
             .filter(|rule| rule.action != Action::Subscribe)
@@ -117,18 +123,17 @@ impl Rules {
             let is_certain = is_exact && !held.contains(&None);
             match rule.effect {
                 _ if !filter.matches(topic) => {}
-                Effect::Allow => return true,
-                Effect::Deny if is_certain => return false,
+                Effect::Allow => return Some(true),
+                Effect::Deny if is_certain => return Some(false),
                 Effect::Deny => {}
             }
         }
-        topic.is_bridge_state()
+        None
     }
 
     /// The permissions of a client: the rules that apply to it, with its names filled in.
     pub fn permissions(&self, principal: &Principal) -> Permissions {
-        let own_groups = principal.groups.iter().map(String::as_str);
-        let groups: Vec<&str> = own_groups.chain(self.groups_of_user(principal)).collect();
+        let groups = self.groups(principal);
         let mut permissions = Permissions::default();
         for rule in self.about(principal) {
             if rule
@@ -142,10 +147,11 @@ impl Rules {
         permissions
     }
 
-    /// The client's groups in this file.
-    fn groups_of_user(&self, principal: &Principal) -> impl Iterator<Item = &str> {
+    /// The client's own groups, and its groups in this file.
+    fn groups<'a>(&'a self, principal: &'a Principal) -> Vec<&'a str> {
         let found = principal.user.as_ref().and_then(|user| self.groups_of.get(user));
-        found.into_iter().flatten().map(String::as_str)
+        let all = principal.groups.iter().chain(found.into_iter().flatten());
+        all.map(String::as_str).collect()
     }
 
     /// The rules that may apply to a client, in the order of the file.

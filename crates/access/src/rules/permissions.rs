@@ -12,16 +12,19 @@ pub(super) struct Filled {
     pub(super) effect: Effect,
     /// Line number in the rules file.
     line: u32,
+    in_cluster: bool,
     pub(super) filter: TopicFilter,
 }
 
 /// The decision of the access rules.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// Whether the action is allowed.
     pub is_allowed: bool,
     /// Line number of the deciding rule, counted from 1. `None` if no rule matched.
     pub line: Option<u32>,
+    /// Whether the deciding rule is stored in the cluster, and not in a file.
+    pub in_cluster: bool,
 }
 
 /// The rules that apply to a client. Checking them does not allocate.
@@ -32,6 +35,16 @@ pub struct Permissions {
 }
 
 impl Permissions {
+    /// The permissions by the cluster's rules, followed by those of a file.
+    pub fn joined(mut cluster: Self, file: Self) -> Self {
+        for rule in cluster.publish.iter_mut().chain(&mut cluster.subscribe) {
+            rule.in_cluster = true;
+        }
+        cluster.publish.extend(file.publish);
+        cluster.subscribe.extend(file.subscribe);
+        cluster
+    }
+
     /// Whether the client may publish to a topic.
     pub fn may_publish(&self, topic: &TopicName) -> bool {
         self.publish(topic).is_allowed
@@ -94,6 +107,7 @@ impl Permissions {
         let filled = Filled {
             effect: rule.effect,
             line: rule.line,
+            in_cluster: false,
             filter,
         };
         if rule.action != Action::Subscribe {
@@ -110,6 +124,22 @@ impl Verdict {
         Self {
             is_allowed: rule.is_some_and(|rule| rule.effect == Effect::Allow),
             line: rule.map(|rule| rule.line),
+            in_cluster: rule.is_some_and(|rule| rule.in_cluster),
+        }
+    }
+
+    /// The decision in words, with the rule that made it.
+    pub fn reason(&self) -> String {
+        let rules = if self.in_cluster {
+            "cluster's rules"
+        } else {
+            "access rules"
+        };
+        match (self.line, self.is_allowed) {
+            (Some(line), true) => format!("allowed by line {line} of the {rules}"),
+            (Some(line), false) => format!("denied by line {line} of the {rules}"),
+            (None, true) => "the access rules allow it".to_owned(),
+            (None, false) => "no access rule allows it".to_owned(),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use access::rules::{Coverage, Permissions};
+use access::rules::{Coverage, Permissions, Verdict};
 use config::{Limits, WideSubscriptions};
 use mqtt_topic::{SubscriptionFilter, TopicFilter, TopicName};
 
@@ -164,8 +164,13 @@ impl ClientAccess {
         in_cluster_view.map_or_else(|| text.to_owned(), |in_cluster_view| in_cluster_view.to_string())
     }
 
-    /// Number of the rule that denies an action; `None` if no rule matches.
-    pub(crate) fn line_that_denies(&self, what: Denied, topic: &str) -> Option<u32> {
+    /// Whether the current rules and groups give the client the permissions that it has.
+    pub(crate) fn is_current(&self, authenticator: &dyn Authenticator) -> bool {
+        authenticator.permissions(&self.admission.principal).as_ref() == self.permissions.as_deref()
+    }
+
+    /// The decision of the rules on an action; `None` if there are no rules.
+    pub(crate) fn verdict(&self, what: Denied, topic: &str) -> Option<Verdict> {
         let rules = self.permissions.as_ref()?;
         let name = || TopicName::parse(topic.into()).ok();
         let verdict = match what {
@@ -175,6 +180,6 @@ impl ClientAccess {
                 rules.subscribe(SubscriptionFilter::parse(topic.into()).ok()?.filter())
             }
         };
-        verdict.line
+        Some(verdict)
     }
 }

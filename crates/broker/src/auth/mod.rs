@@ -3,6 +3,7 @@
 //! authenticator that follows the configuration.
 
 pub(crate) mod author;
+pub(crate) mod bans;
 pub(crate) mod client_access;
 pub mod edited_file;
 pub mod gate;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use access::rules::Permissions;
 use access::{Certificate, Principal};
 use bytes::Bytes;
+use cluster::Cluster;
 use mqtt_codec::ReasonCode;
 use mqtt_topic::TopicName;
 
@@ -85,8 +87,8 @@ pub struct Admission {
     pub by: &'static str,
     /// Expiry of the credentials, in milliseconds since 1970.
     pub expires_at_ms: Option<u64>,
-    /// Hash of the password file entry that authenticated the client. If a reload changes the
-    /// entry, the client is disconnected.
+    /// Revision of the password that authenticated the client. If it changes, the client is
+    /// disconnected.
     pub mark: Option<u64>,
 }
 
@@ -113,6 +115,9 @@ pub trait Authenticator: Send + Sync + 'static {
     /// Starts an exchange for an authentication method; `None` if the method is not supported.
     /// [MQTT-4.12.0-1]
     fn exchange(&self, method: &str, login: &Login) -> Option<Box<dyn Exchange>>;
+
+    /// Provides the users and rules that are stored in the cluster. Called before the first login.
+    fn attach(&self, _cluster: &Cluster) {}
 
     /// Permissions of a client; `None` means that everything is allowed.
     fn permissions(&self, _principal: &Principal) -> Option<Permissions> {

@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tracing::{debug, info};
 
 use crate::auth::client_access::{ClientAccess, Denied};
-use crate::auth::{Admission, Login, Secret, Step};
+use crate::auth::{Admission, Login, Secret, Step, bans};
 use crate::limits::connection_slots::{ConnectionSlot, QuotaScope};
 use crate::limits::refusal::Rejected;
 use crate::limits::tenants::Tenant;
@@ -158,6 +158,8 @@ struct Arrival<'a, S> {
     read: Read,
     /// Client id and user name from the CONNECT, for logs of a refusal.
     unverified: (String, String),
+    /// The ban that refuses the client, described for operators.
+    ban: Option<String>,
 }
 
 impl<'a, S: Stream> Arrival<'a, S> {
@@ -179,6 +181,7 @@ impl<'a, S: Stream> Arrival<'a, S> {
             packet_size_max: u32::MAX,
             read: Read::default(),
             unverified: Default::default(),
+            ban: None,
         }
     }
 
@@ -187,10 +190,17 @@ impl<'a, S: Stream> Arrival<'a, S> {
         let mut connect = self.read_connect().await?;
         self.check_node(connect.version)?;
         let handshake = self.negotiate(&connect)?;
+        // Before the login, which is expensive, and again with the verified names.
+        self.check_bans(connect.version, connect.username.as_deref(), None)?;
         // If users or rules are reloaded from here on, `claim` has the connection checked again.
         let generation = self.node.authenticator.generation();
         let (admission, authentication_data) = self.authenticate(&connect, &handshake).await?;
         let (client, tenant) = self.assign_tenant(&admission, &handshake)?;
+        self.check_bans(
+            connect.version,
+            admission.principal.user.as_deref(),
+            Some(&client),
+        )?;
         let access = ClientAccess::new(
             &*self.node.authenticator,
             self.node.config.auth.wide_subscriptions,
@@ -256,6 +266,24 @@ impl<'a, S: Stream> Arrival<'a, S> {
             return Ok(());
         };
         Err(Refusal::new(why, version, reason_code, detail))
+    }
+
+    fn check_bans(
+        &mut self,
+        version: ProtocolVersion,
+        user: Option<&str>,
+        client: Option<&str>,
+    ) -> Result<(), Refusal> {
+        self.ban = bans::find(&self.node.cluster, self.origin.peer.ip(), user, client);
+        match self.ban {
+            Some(_) => Err(Refusal::new(
+                Rejected::Banned,
+                version,
+                ReasonCode::Banned,
+                "the client is banned",
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Checks the CONNECT against the protocol and the limits. A client without a client id gets
@@ -592,7 +620,11 @@ impl<'a, S: Stream> Arrival<'a, S> {
             info!(target: "audit", event = "connect refused", reason = why.as_str(), reason_code = ?error.reason_code,
                 ?client_id, ?user, address = %self.origin.peer, listener = %self.origin.listener, left_out);
         }
-        self.record(Cause::connack(why, error), Some(error.reason_code));
+        let ban = self.ban.clone().map(|ban| Cause::rejected(why, ban));
+        self.record(
+            ban.unwrap_or_else(|| Cause::connack(why, error)),
+            Some(error.reason_code),
+        );
     }
 
     fn record(&self, cause: Cause, reason_code: Option<ReasonCode>) {

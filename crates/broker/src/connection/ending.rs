@@ -42,6 +42,8 @@ pub(super) enum End {
     Unavailable,
     /// The current users or rules no longer admit the client, or one of its subscriptions.
     Revoked,
+    /// A new ban applies to the client. The text describes it for operators.
+    Banned(Box<str>),
     /// The client's credentials have expired.
     Expired,
 }
@@ -65,7 +67,7 @@ impl End {
             End::Closed(Close::Moving) => "moved",
             End::Closed(Close::Fenced) => "fenced",
             End::Unavailable => "unavailable",
-            End::Revoked => "access_revoked",
+            End::Revoked | End::Banned(_) => "access_revoked",
             End::Expired => "credentials_expired",
         }
     }
@@ -308,6 +310,11 @@ impl<S: Stream> Connection<S> {
             End::Unavailable => ReasonCode::ServerUnavailable,
             End::Revoked => {
                 self.audit("access revoked");
+                ReasonCode::NotAuthorized
+            }
+            // DISCONNECT has no reason code for a ban.
+            End::Banned(_) => {
+                self.audit("banned");
                 ReasonCode::NotAuthorized
             }
             End::Expired => {

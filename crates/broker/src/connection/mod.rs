@@ -8,6 +8,7 @@ mod ending;
 mod publish;
 mod read;
 mod reauthentication;
+mod recheck;
 mod refused;
 mod retained;
 mod stored_filters;
@@ -27,7 +28,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use access::rules::Coverage;
 use bytes::Bytes;
 use cluster::proto::{self, shard_command::Command, shard_response::Response};
 use mqtt_codec::{Decoder, PacketCounts, PacketId, ReasonCode, Unsubscribe, WriteQueue};
@@ -156,6 +156,8 @@ struct Connection<S> {
     tally: Tally,
     /// Version of the list of traces when it was last checked.
     traces_version: u32,
+    /// Generation of the cluster's users, rules and bans when they were last checked.
+    access_generation: u64,
     traced: Option<Box<Traced>>,
     /// Memory of messages that wait in the session or for the socket.
     queued: HeldMemory,
@@ -287,6 +289,7 @@ impl<S: Stream> Connection<S> {
                 ..Tally::default()
             },
             traces_version: 0,
+            access_generation: 0,
             traced: None,
         });
         if connection.node.audit.traces.version() > 0 {
@@ -316,6 +319,9 @@ impl<S: Stream> Connection<S> {
         }
         let began = Instant::now();
         loop {
+            if let Err(end) = self.follow_stored_access() {
+                return Poll::Ready(end);
+            }
             let mut progress = match self.poll_operation(cx, now) {
                 Ok(any) => any,
                 Err(end) => return Poll::Ready(end),
@@ -353,7 +359,8 @@ impl<S: Stream> Connection<S> {
                 Ok(any) => progress |= any,
                 Err(end) => return Poll::Ready(end),
             }
-            if !progress {
+            // A change during this turn may have come before the mailbox had a waker.
+            if !progress && self.access_generation == self.node.cluster.access_generation() {
                 return self.poll_timer(cx, now);
             }
             // A single read may bring a thousand messages for a thousand receivers.
@@ -394,43 +401,6 @@ impl<S: Stream> Connection<S> {
             Answer::CaughtUp(action) => self.act(*action, now)?,
         }
         Ok(true)
-    }
-
-    /// Checks the connection against changed users, rules and limits, and ends it if it is no
-    /// longer allowed. Its session is cleaned up when it is resumed.
-    fn recheck(&mut self) -> Result<(), End> {
-        let (messages, bytes) = publish_rates(&self.node);
-        self.throttle.change(messages, bytes, self.steady);
-        let (messages, bytes) = deliver_rates(&self.node);
-        DeliveryLimiter::change(&mut self.delivery_limiter, messages, bytes, self.steady);
-        if !self.node.authenticator.still_admits(&self.access.admission) {
-            return Err(End::Revoked);
-        }
-        self.end_large_unfinished()?;
-        let (admission, tenant) = (self.access.admission.clone(), self.access.tenant.clone());
-        self.access = ClientAccess::new(
-            &*self.node.authenticator,
-            self.node.config.auth.wide_subscriptions,
-            admission,
-            tenant,
-        );
-        let has_will = self.will_topic.as_ref();
-        if has_will.is_some_and(|topic| !self.access.may_publish(topic)) {
-            self.attachment.void_will();
-            return Err(End::Revoked);
-        }
-        let mut is_wide = self.attachment.mailbox.receive_filter.is_set();
-        for entered in self.attachment.subscriptions.values() {
-            match self.access.coverage_of_entered(entered.filter.filter()) {
-                Coverage::Whole => {}
-                Coverage::Part => is_wide = true,
-                Coverage::Nothing => return Err(End::Revoked),
-            }
-        }
-        if is_wide {
-            self.judge_anew();
-        }
-        Ok(())
     }
 
     fn may_read(&self) -> bool {

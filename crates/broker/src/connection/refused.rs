@@ -155,6 +155,7 @@ impl<S: Stream> Connection<S> {
                 Rejected::Credentials,
                 "the client's credentials were changed, removed or revoked",
             ),
+            End::Banned(ban) => Cause::rejected(Rejected::Banned, ban.to_string()),
             End::Expired => Cause::new(
                 Kind::Login,
                 "the client's credentials have expired",

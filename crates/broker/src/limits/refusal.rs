@@ -41,6 +41,8 @@ pub(crate) enum Rejected {
     SessionsPerTenant,
     /// The disk is nearly full, and the client would need a new persistent session.
     Disk,
+    /// The address, the user or the client id is banned.
+    Banned,
 }
 
 impl Rejected {
@@ -49,7 +51,7 @@ impl Rejected {
     }
 
     /// Values of the label `reason`, in the order of the variants.
-    pub(crate) const WORDS: [&'static str; 22] = [
+    pub(crate) const WORDS: [&'static str; 23] = [
         "timeout",
         "closed",
         "handshakes",
@@ -72,6 +74,7 @@ impl Rejected {
         "sessions",
         "sessions_per_tenant",
         "disk",
+        "banned",
     ];
 }
 

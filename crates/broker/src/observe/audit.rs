@@ -59,7 +59,10 @@ impl Audit {
     /// Counts, stores and logs an action that the access rules denied.
     pub(crate) fn denied(&self, client: &ClientAccess, what: Denied, topic: &str) {
         self.metrics.denied(what);
-        let rule_line = client.line_that_denies(what, topic);
+        let verdict = client
+            .verdict(what, topic)
+            .filter(|verdict| !verdict.is_allowed)
+            .unwrap_or_default();
         let (client_id, topic) = (client.client_id_in_cluster_view(), client.in_cluster_view(topic));
         let principal = &client.admission.principal;
         let user = client.user().unwrap_or_default();
@@ -67,15 +70,11 @@ impl Audit {
             info!(target: "audit", event = "denied", action = what.as_str(), ?topic, ?client_id, ?user,
                 address = %principal.address, left_out);
         }
-        let reason = match rule_line {
-            Some(line) => format!("denied by line {line} of the access rules"),
-            None => "no access rule allows it".to_owned(),
-        };
-        let cause = Cause::new(RefusalKind::Rule, reason, CHECK_RULES);
+        let cause = Cause::new(RefusalKind::Rule, verdict.reason(), CHECK_RULES);
         self.refused(Refused {
             topic,
             reason_code: Some(ReasonCode::NotAuthorized),
-            rule_line,
+            rule_line: verdict.line,
             ..Refused::action(what.as_str(), client, cause)
         });
     }

@@ -83,6 +83,10 @@ impl Cause {
                 "compare the client's credentials and id with the section [tenants]",
             ),
             Rejected::Credentials => (Kind::Login, CHECK_CREDENTIALS),
+            Rejected::Banned => (
+                Kind::Ban,
+                "wait for the end that `flotilla ctl bans` shows, or remove the ban",
+            ),
             Rejected::Takeover => (
                 Kind::Takeover,
                 "if this repeats, two clients share a client id: give each its own",
@@ -94,7 +98,7 @@ impl Cause {
     /// A CONNECT that is answered with an error.
     pub(crate) fn connack(why: Rejected, error: &ProtocolError) -> Self {
         let (kind, advice) = match (why, error.reason_code) {
-            (Rejected::Limit | Rejected::Protocol, _) | (_, ReasonCode::Banned) => {
+            (Rejected::Limit | Rejected::Protocol, _) => {
                 return Self::protocol(error);
             }
             (Rejected::Will, ReasonCode::NotAuthorized) => (Kind::Rule, CHECK_RULES),
@@ -123,7 +127,6 @@ impl Cause {
             return Self::exceeded(limit, error.detail);
         }
         let (kind, advice) = match error.reason_code {
-            ReasonCode::Banned => (Kind::Ban, "`flotilla ctl bans` lists the bans with their reasons"),
             ReasonCode::NotAuthorized
             | ReasonCode::BadUserNameOrPassword
             | ReasonCode::BadAuthenticationMethod

@@ -1,5 +1,6 @@
 //! Operator requests and background tasks: drain, rebalancing, outboxes and `$SYS` topics.
 
+pub(crate) mod access_changes;
 pub(crate) mod drain;
 pub(crate) mod observer;
 pub mod operator;

@@ -366,6 +366,11 @@ impl Mailbox {
         self.change(|inner| inner.flags.recheck = true);
     }
 
+    /// Gives an idle connection a turn.
+    pub(crate) fn wake(&self) {
+        self.change(|_| ());
+    }
+
     fn change(&self, change: impl FnOnce(&mut Inner)) {
         let waker = {
             let mut inner = self.inner.lock();

@@ -1,5 +1,5 @@
 //! Checkpoints of the meta state. The first letter of a key is the kind of record: `c` cluster, `n`
-//! member, `p` placement, `f` route, `g` member of a shared subscription.
+//! member, `p` placement, `f` route, `g` member of a shared subscription. `access` has the others.
 
 use bytestring::ByteString;
 use cluster_proto::{Member, MetaRecord, PlacementRecord, RouteRecord, ShareMemberRecord};
@@ -19,8 +19,8 @@ const ROUTE: u8 = b'f';
 const SHARE: u8 = b'g';
 
 impl MetaState {
-    /// Takes a part of the changes since the last checkpoint, with at most `max` routes and members
-    /// of shared subscriptions. No part is the last one before `remove_gone` has removed everything
+    /// Takes a part of the changes since the last checkpoint, with at most `max` of the records
+    /// that `unsaved` counts. No part is the last one before `remove_gone` has removed everything
     /// that belongs to nodes that are down.
     pub fn take_dirty_part(&mut self, max: usize) -> DirtyPart {
         let mut changes = Changes::new();
@@ -39,6 +39,7 @@ impl MetaState {
             changes.insert(share_key(&key), value);
             room -= 1;
         }
+        self.access.take_dirty(room, &mut changes);
         self.take_dirty_members(&mut changes);
         DirtyPart {
             changes,
@@ -67,9 +68,10 @@ impl MetaState {
         }
     }
 
-    /// Number of routes and members of shared subscriptions that changed since the last checkpoint.
+    /// Number of routes, members of shared subscriptions, users and bans that changed since the
+    /// last checkpoint.
     pub fn unsaved(&self) -> usize {
-        self.routes.unsaved() + self.shares.unsaved()
+        self.routes.unsaved() + self.shares.unsaved() + self.access.unsaved()
     }
 
     /// All records, sorted by key.
@@ -94,6 +96,7 @@ impl MetaState {
                 .iter()
                 .map(|(key, share)| (share_key(key), share.encode().encode_to_vec())),
         );
+        records.extend(self.access.records());
         records.sort();
         records
     }
@@ -132,7 +135,7 @@ impl MetaState {
                 Some(&PLACEMENT) => state.restore_placement(key, value)?,
                 Some(&ROUTE) => state.restore_route(key, value)?,
                 Some(&SHARE) => state.restore_share(key, value)?,
-                _ => return Err(fault(key, "unknown kind of record")),
+                _ => state.access.restore(key, value)?,
             }
         }
         state.routes.restored(generation);

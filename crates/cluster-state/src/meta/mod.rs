@@ -1,5 +1,5 @@
-//! The replicated state of the meta group: cluster members, shard placement, and routes (which
-//! nodes and shards want which topics).
+//! The replicated state of the meta group: cluster members, shard placement, routes (which nodes
+//! and shards want which topics), and the users, rules and bans of `access`.
 
 mod change;
 mod check;
@@ -18,6 +18,7 @@ use cluster_proto::{
 pub use routes::{Destination, Destinations, RouteTarget};
 
 use crate::ApplyContext;
+use crate::access::AccessState;
 use routes::Routes;
 use shares::Shares;
 
@@ -58,6 +59,8 @@ pub enum MetaEffect {
         /// The new `MetaState::routes_generation`.
         generation: u64,
     },
+    /// Users, rules or bans changed.
+    AccessChanged,
     /// A member of a shared subscription was added, changed or removed.
     ShareMember {
         /// The complete `$share/name/filter`.
@@ -83,6 +86,7 @@ pub struct MetaState {
     initial: BTreeMap<u16, Vec<u64>>,
     routes: Routes,
     shares: Shares,
+    access: AccessState,
     dirty: Dirty,
 }
 
@@ -118,6 +122,10 @@ impl MetaState {
             Some(Command::Recover(recover)) => self.recover(recover, effects),
             Some(Command::RaiseProtocol(raise)) => self.raise_protocol(&raise),
             Some(Command::ChangeRoutes(change)) => self.change_routes(change, effects),
+            Some(Command::ChangeAccess(change)) => self
+                .access
+                .change(change)
+                .map(|()| effects.push(MetaEffect::AccessChanged)),
             None => Err("the command is empty"),
         };
         if self.routes.generation() != generation {
@@ -194,6 +202,11 @@ impl MetaState {
     /// it. Log entries and peer messages must not use later features.
     pub fn protocol(&self) -> u32 {
         self.protocol.max(1)
+    }
+
+    /// The users, rules and bans.
+    pub fn access(&self) -> &AccessState {
+        &self.access
     }
 
     /// The members, ordered by node id.

@@ -7,6 +7,10 @@ use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Subcommand};
 use cluster::RefusalKind;
 
+use super::bans::{BanFlags, BansCommand};
+use super::rules::RulesCommand;
+use super::users::{GroupsCommand, UserFlags, UsersCommand};
+
 /// Default of `--limit`.
 const LIMIT: usize = 100;
 
@@ -96,6 +100,17 @@ pub(crate) enum CtlAbout {
     Clients(Noun<ClientFlags, ClientsCommand>),
     /// List, back up and restore sessions.
     Sessions(Noun<ClientFlags, SessionsCommand>),
+    /// List, change, import and export the users that are stored in the cluster.
+    Users(Noun<UserFlags, UsersCommand>),
+    /// List the groups of these users, and change their members.
+    Groups(Noun<Paging, GroupsCommand>),
+    /// List, change, import and export the access rules that are stored in the cluster.
+    Rules {
+        #[command(subcommand)]
+        command: Option<RulesCommand>,
+    },
+    /// Ban client ids, users and addresses, and list, lift, import and export bans.
+    Bans(Noun<BanFlags, BansCommand>),
     /// Why was a client refused? Lists refused connections and packets, and connections that a node
     /// closed, newest first, with the reason and what to do.
     Refusals(Noun<RefusalFlags>),

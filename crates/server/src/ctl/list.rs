@@ -13,7 +13,7 @@ use super::{Ctl, refusals};
 const PAGE: usize = 1000;
 
 /// The items of all pages, with the information on the whole list.
-struct Listed {
+pub(super) struct Listed {
     items: Vec<Value>,
     /// Whether the list has more items than the limit.
     more: bool,
@@ -23,7 +23,7 @@ struct Listed {
     refusals: Vec<Value>,
 }
 
-fn fetch_all(
+pub(super) fn fetch_all(
     ctl: &Ctl<'_>,
     path: &str,
     query: &[(&str, Option<&str>)],
@@ -61,7 +61,7 @@ fn fetch_all(
 }
 
 impl Listed {
-    fn print<const COLUMNS: usize>(
+    pub(super) fn print<const COLUMNS: usize>(
         self,
         ctl: &Ctl<'_>,
         head: [&str; COLUMNS],

@@ -16,6 +16,7 @@ pub(super) fn files(file: Option<&Path>, config: &Config) -> Arc<[PathBuf]> {
         &config.access.mosquitto_acl,
         &config.admin.read_token_file,
         &config.admin.write_token_file,
+        &config.admin.publish_token_file,
     ];
     let named = named.into_iter().flatten().chain(&config.auth.jwt_keys);
     let listeners = config.listeners.iter();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use access::Principal;
 use access::rules::Permissions;
-use cluster::Clock;
+use cluster::{Clock, Cluster};
 use config::{Config, Listener, Problem};
 use futures_util::future::join_all;
 use mqtt_topic::TopicName;
@@ -52,7 +52,7 @@ impl Gates {
             let has_same_users = |gate: &&Gate| gate.inner.auth.password_file == config.auth.password_file;
             let mut others = std::iter::once(&common).chain(own.values());
             let neighbour = others.find(has_same_users).unwrap_or(&common);
-            let gate = Gate::open_beside(Some(neighbour), &config, Arc::clone(clock));
+            let gate = Gate::open_beside(Some((neighbour, listener)), &config, Arc::clone(clock));
             let gate = gate.map_err(|problems| of_listener(index, problems).collect::<Vec<_>>())?;
             own.insert(listener.name.clone(), gate);
         }
@@ -108,6 +108,11 @@ impl Authenticator for Gates {
 
     fn exchange(&self, method: &str, login: &Login) -> Option<Box<dyn Exchange>> {
         self.of(&login.listener).exchange(method, login)
+    }
+
+    /// All gates share their view of the cluster.
+    fn attach(&self, cluster: &Cluster) {
+        self.common.attach(cluster);
     }
 
     fn permissions(&self, principal: &Principal) -> Option<Permissions> {

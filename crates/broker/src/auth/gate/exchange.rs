@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use access::password::PasswordFile;
 use access::scram::{ExchangeStep, Server};
 use bytes::Bytes;
 use mqtt_codec::ReasonCode;
@@ -14,23 +13,24 @@ use crate::auth::{Admission, Exchange, Login, Step};
 
 pub(super) struct ScramExchange {
     gate: Arc<Inner>,
-    passwords: Arc<PasswordFile>,
     login: Login,
     server: Server,
     /// User name that the client claims, known from its first message.
     user: Option<String>,
+    /// Revision of the password that the client has to prove.
+    mark: Option<u64>,
 }
 
 impl ScramExchange {
-    pub(super) fn new(gate: Arc<Inner>, passwords: Arc<PasswordFile>, login: Login) -> Self {
+    pub(super) fn new(gate: Arc<Inner>, login: Login) -> Self {
         let mut nonce = [0; 18];
         rand::fill(&mut nonce);
         Self {
             gate,
-            passwords,
             login,
             server: Server::new(nonce),
             user: None,
+            mark: None,
         }
     }
 
@@ -47,9 +47,9 @@ impl ScramExchange {
         if self.user.is_some() {
             failures.check(&LoginKeys::new(address, self.user.as_deref()))?;
         }
-        let (passwords, user) = (&self.passwords, &mut self.user);
         let scram_step = self.server.step(message, |name| {
-            *user = Some(name.to_owned());
+            let passwords = self.gate.passwords(name).file;
+            (self.user, self.mark) = (Some(name.to_owned()), passwords.revision(name));
             passwords.scram(name)
         });
         let keys = LoginKeys::new(address, self.user.as_deref());
@@ -62,7 +62,7 @@ impl ScramExchange {
                 failures.succeeded(&keys);
                 drop(failures);
                 let admission = Admission {
-                    mark: self.passwords.revision(&user),
+                    mark: self.mark,
                     ..Admission::new(self.login.principal(Some(user)), "scram")
                 };
                 self.gate.check_client_id(&admission)?;

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::login_queue::LoginKeys;
 use super::policy::{Policy, Tokens};
 use super::service::ServiceError;
+use super::sources::Passwords;
 use super::{BackendVerdict, Inner, LoginResult, Refusal};
 use crate::auth::{Admission, Judgement, Login, Secret};
 
@@ -50,7 +51,7 @@ impl Inner {
         let has_credentials = login.username.is_some() || login.password.is_some();
         let keys = self.keys(login);
         // The queue slots are held until the login is decided.
-        let _queue_slots = match has_credentials && self.auth.knows_users() {
+        let _queue_slots = match has_credentials && self.knows_users() {
             true => self.login_queue.wait_for_slots(&keys).await?,
             false => Vec::new(),
         };
@@ -60,7 +61,7 @@ impl Inner {
             let started = Instant::now();
             let decision = match method {
                 AuthMethod::Certificate => Ok(self.by_certificate(login)),
-                AuthMethod::Password => self.by_password(&policy, login).await,
+                AuthMethod::Password => self.by_password(login).await,
                 AuthMethod::Jwt => self.by_token(&policy, login).await,
                 AuthMethod::Http => self.by_service(&policy, login).await,
             };
@@ -86,8 +87,8 @@ impl Inner {
             self.login_queue.lock_failures().failed(keys);
         }
         // If no method checks user names, a client that sends one is still anonymous.
-        let claims_identity = is_denied || (has_credentials && self.auth.knows_users());
-        if login.permits_anonymous && !claims_identity {
+        let claims_identity = is_denied || (has_credentials && self.knows_users());
+        if login.permits_anonymous && !claims_identity && !self.is_closed_by_stored_users(&login.listener) {
             return Ok(Admission::new(login.principal(None), "anonymous"));
         }
         Err(Refusal {
@@ -103,7 +104,7 @@ impl Inner {
     fn keys(&self, login: &Login) -> LoginKeys {
         // A user name sent with a token proves nothing, and many clients may use the same, so no
         // failure is counted for it.
-        let is_guess = (self.auth.password_file.is_some() || self.service.is_some())
+        let is_guess = (self.has_passwords() || self.service.is_some())
             && !login.password.as_ref().is_some_and(looks_like_token);
         let address = login.address.ip();
         let user = login.username.as_deref();
@@ -116,6 +117,7 @@ impl Inner {
             password,
             client_id,
             self.generation.load(Ordering::Acquire),
+            user.and_then(|user| self.stored_hashes(user)),
         );
         let mut keys = LoginKeys::new(address, is_guess.then(|| user.unwrap_or_default()));
         keys.credentials = Some(Key::Credentials(self.hasher.hash_one(credentials)));
@@ -135,15 +137,20 @@ impl Inner {
         }
     }
 
-    async fn by_password(&self, policy: &Policy, login: &Login) -> Result<Decision, Refusal> {
-        let (Some(file), Some(user), Some(password)) = (&policy.passwords, &login.username, &login.password)
+    async fn by_password(&self, login: &Login) -> Result<Decision, Refusal> {
+        let (true, Some(user), Some(password)) = (self.has_passwords(), &login.username, &login.password)
         else {
             return Ok(Decision::NotMine);
         };
+        // The first stored user must not add the cost of a password hash to each login by token.
+        if self.auth.password_file.is_none() && self.auth.has_tokens() && looks_like_token(password) {
+            return Ok(Decision::NotMine);
+        }
+        let Passwords { file, is_stored } = self.passwords(user);
         let verified = self.hashing.run(file.check(user), password.clone()).await;
         let is_correct = verified.map_err(|_| busy())?;
-        if let (true, Some(renewals)) = (is_correct, &self.renewals) {
-            renewals.note(file, user, password);
+        if let (true, Some(renewals)) = (is_correct && !is_stored, &self.renewals) {
+            renewals.note(&file, user, password);
         }
         Ok(match (is_correct, file.knows(user)) {
             (true, _) => Decision::known(Admission {

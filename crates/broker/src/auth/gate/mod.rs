@@ -10,6 +10,8 @@ mod login_queue;
 mod policy;
 mod renewal;
 mod service;
+mod sources;
+mod stored;
 
 use std::future::Future;
 use std::hash::RandomState;
@@ -22,8 +24,8 @@ use access::backoff::BackoffPolicy;
 use access::rules::Permissions;
 use access::{ClientIdRule, Principal, scram};
 use arc_swap::ArcSwap;
-use cluster::Clock;
-use config::{Auth, AuthMethod, Config, Problem};
+use cluster::{Clock, Cluster};
+use config::{Auth, AuthMethod, Config, Listener, Problem};
 use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram, histogram};
 use mqtt_codec::ReasonCode;
 use mqtt_topic::TopicName;
@@ -38,6 +40,8 @@ use login_queue::{LoginQueue, TooSoon};
 use policy::Policy;
 use renewal::Renewals;
 use service::Service;
+use sources::StoredScope;
+use stored::Stored;
 
 /// Maximum number of remembered keys with failed logins, for each kind of key: address, user name,
 /// and user name at an address.
@@ -57,6 +61,8 @@ struct Inner {
     auth: Auth,
     access: config::Access,
     policy: ArcSwap<Policy>,
+    stored: Arc<Stored>,
+    scope: StoredScope,
     generation: AtomicU64,
     hashing: Arc<Hashing>,
     service: Option<Arc<Service>>,
@@ -136,12 +142,13 @@ impl Gate {
     /// Like `open`, for a listener with its own settings. The new gate uses the hashing threads of
     /// `other`. If both have the same password file, they also share the upgrade of its hashes.
     fn open_beside(
-        other: Option<&Self>,
+        other: Option<(&Self, &Listener)>,
         config: &Config,
         clock: Arc<dyn Clock>,
     ) -> Result<Self, Vec<Problem>> {
         let (auth, access) = (config.auth.clone(), config.access.clone());
-        let other = other.map(|gate| &gate.inner);
+        let scope = StoredScope::new(config, other.map(|(_, listener)| listener));
+        let other = other.map(|(gate, _)| &gate.inner);
         let secret = other.map_or_else(rand::random, |other| other.secret);
         let hashing = other.map(|other| Arc::clone(&other.hashing));
         let hashing =
@@ -166,6 +173,8 @@ impl Gate {
         let metrics = Metrics::new();
         let inner = Inner {
             policy: ArcSwap::from_pointee(policy),
+            stored: other.map(|other| Arc::clone(&other.stored)).unwrap_or_default(),
+            scope,
             generation: AtomicU64::new(1),
             service: Service::new(config, Arc::clone(&clock), &metrics.from_cache),
             key_sets: KeySets::new(&auth, Arc::clone(&clock), &metrics.key_fetches),
@@ -223,39 +232,58 @@ impl Authenticator for Gate {
     }
 
     fn exchange(&self, method: &str, login: &Login) -> Option<Box<dyn Exchange>> {
-        let policy = self.inner.policy.load();
-        let passwords = policy.passwords.as_ref()?;
-        if !self.inner.auth.scram || method != scram::METHOD {
+        if !self.inner.auth.scram || method != scram::METHOD || !self.inner.has_passwords() {
             return None;
         }
-        let exchange = ScramExchange::new(Arc::clone(&self.inner), Arc::clone(passwords), login.clone());
-        Some(Box::new(exchange))
+        Some(Box::new(ScramExchange::new(
+            Arc::clone(&self.inner),
+            login.clone(),
+        )))
+    }
+
+    fn attach(&self, cluster: &Cluster) {
+        self.inner.stored.attach(cluster);
     }
 
     fn permissions(&self, principal: &Principal) -> Option<Permissions> {
-        let policy = self.inner.policy.load();
-        policy.rules.as_ref().map(|rules| rules.permissions(principal))
+        let (policy, principal) = (self.inner.policy.load(), self.inner.with_stored_groups(principal));
+        let by_file = policy.rules.as_ref().map(|rules| rules.permissions(&principal));
+        let Some(stored) = self.inner.stored_rules() else {
+            return by_file;
+        };
+        Some(Permissions::joined(
+            stored.permissions(&principal),
+            by_file.unwrap_or_default(),
+        ))
     }
 
     fn has_rules(&self) -> bool {
-        self.inner.access.has_rules()
+        self.inner.access.has_rules() || self.inner.has_stored_rules()
     }
 
     fn might_publish(&self, principal: &Principal, topic: &TopicName) -> bool {
-        let policy = self.inner.policy.load();
-        policy
-            .rules
-            .as_ref()
-            .is_none_or(|rules| rules.might_publish(principal, topic))
+        let (policy, principal) = (self.inner.policy.load(), self.inner.with_stored_groups(principal));
+        match (self.inner.stored_rules().as_deref(), policy.rules.as_ref()) {
+            (Some(stored), Some(file)) => stored
+                .might_allow(&principal, topic)
+                .unwrap_or_else(|| file.might_publish(&principal, topic)),
+            (stored, file) => stored
+                .or(file)
+                .is_none_or(|rules| rules.might_publish(&principal, topic)),
+        }
     }
 
     fn still_admits(&self, admission: &Admission) -> bool {
+        let Principal { user, listener, .. } = &admission.principal;
+        if admission.by == "anonymous" {
+            return !self
+                .inner
+                .is_closed_by_stored_users(listener.as_deref().unwrap_or_default());
+        }
         let Some(mark) = admission.mark else { return true };
-        let policy = self.inner.policy.load();
-        let user = admission.principal.user.as_deref().unwrap_or_default();
         let renewals = self.inner.renewals.as_ref();
         let after = renewals.and_then(|renewals| renewals.mark_after(mark));
-        let current = policy.passwords.as_ref().and_then(|file| file.revision(user));
+        let current = self.inner.password_revision(user.as_deref().unwrap_or_default());
         current.is_some_and(|current| current == mark || Some(current) == after)
     }
 
@@ -302,8 +330,7 @@ impl Inner {
     fn check_client_id(&self, admission: &Admission) -> Result<(), Refusal> {
         let principal = &admission.principal;
         let rule = ClientIdRule::from(self.auth.client_ids);
-        let policy = self.policy.load();
-        let is_known = |name: &str| policy.passwords.as_ref().is_some_and(|file| file.knows(name));
+        let is_known = |name: &str| self.password_revision(name).is_some();
         let is_permitted = match self.auth.client_id_by(principal.certificate.as_deref()) {
             Some(name) => name == Some(&principal.client_id),
             None => rule.permits(principal.user.as_deref(), &principal.client_id, is_known),

@@ -164,17 +164,11 @@ impl Operator {
             return Ok(without_rules());
         };
         let verdict = permissions.publish(&name);
-        let reason = match (verdict.line, verdict.is_allowed) {
-            (Some(line), true) => format!("allowed by line {line} of the access rules"),
-            (Some(line), false) => format!("denied by line {line} of the access rules"),
-            (None, true) => "the access rules allow it".to_owned(),
-            (None, false) => "no access rule allows it".to_owned(),
-        };
         Ok(Ruling {
             is_allowed: verdict.is_allowed,
             line: verdict.line,
             is_exact,
-            reason,
+            reason: verdict.reason(),
         })
     }
 

@@ -6,9 +6,10 @@ use std::path::Path;
 
 use access::password::{ArgonCost, PasswordHash, check_user_name};
 use admin::encoding::to_base64;
-use anyhow::{Context, bail};
+use anyhow::Context;
 
-use super::super::findings::{Findings, LineFinder, SourceLine};
+use super::super::findings::{Findings, SourceLine};
+use crate::rows;
 
 /// The text of a password file, and the names of the superusers.
 #[derive(Debug, Default)]
@@ -35,12 +36,8 @@ type Row = BTreeMap<String, String>;
 /// The file cannot be read, or is neither CSV nor JSON with users.
 pub(super) fn read(path: &Path, salt: SaltPosition, findings: &mut Findings) -> anyhow::Result<Users> {
     let text = text_file::read(path)?;
-    let rows = match text.trim_start().starts_with(['[', '{']) {
-        true => from_json(&text),
-        false => from_csv(&text),
-    };
     let mut users = Users::default();
-    for (line, row) in rows.with_context(|| path.display().to_string())? {
+    for (line, row) in read_rows(&text).with_context(|| path.display().to_string())? {
         let name = row.get("user_id").map_or("", String::as_str);
         match hash(&row, salt).and_then(|hash| check_user_name(name).map(|()| hash)) {
             Ok(hash) => {
@@ -102,82 +99,19 @@ fn hash(row: &Row, salt_position: SaltPosition) -> Result<String, &'static str> 
     ))
 }
 
-fn from_json(text: &str) -> anyhow::Result<Vec<(usize, Row)>> {
-    let users: Vec<BTreeMap<String, serde_json::Value>> = serde_json::from_str(text)?;
-    let as_text = |value: serde_json::Value| match value {
-        serde_json::Value::String(text) => text,
-        serde_json::Value::Null => String::new(),
-        other => other.to_string(),
-    };
-    let mut lines = LineFinder::new(text);
-    let rows = users.into_iter().map(|user| {
-        let row: Row = user
-            .into_iter()
-            .map(|(name, value)| (name, as_text(value)))
-            .collect();
-        (lines.find(row.get("user_id").map_or("", String::as_str)), row)
-    });
-    Ok(rows.collect())
-}
-
-/// Parses CSV. The separator is a comma, or a semicolon or tab as written by spreadsheets. The
-/// first line contains the column names.
-fn from_csv(text: &str) -> anyhow::Result<Vec<(usize, Row)>> {
-    // Spreadsheets may declare the separator in a first line, such as `sep=;`.
-    let (first, head) = text_file::lines(text)
-        .find(|(_, line)| !line.starts_with("sep="))
-        .context("the file is empty")?;
-    let separator = [',', ';', '\t']
-        .into_iter()
-        .find(|separator| head.contains(*separator))
-        .unwrap_or(',');
-    let table = text.splitn(first, '\n').last().unwrap_or_default();
-    let table = without_blanks_before_quotes(table, separator);
-    let mut reader = csv::ReaderBuilder::new()
-        .delimiter(separator as u8)
-        .trim(csv::Trim::All)
-        .flexible(true)
-        .from_reader(table.as_bytes());
-    let names: Vec<String> = reader.headers()?.iter().map(str::to_lowercase).collect();
-    if !names.iter().any(|name| name == "user_id") {
-        bail!("line {first}: missing column names, such as `user_id,password_hash,salt,is_superuser`");
-    }
-    let has_odd_quotes = table.matches('"').count() % 2 == 1;
-    let mut rows = Vec::new();
-    for record in reader.records() {
-        let record = record?;
-        if record.len() == 1 && record[0].is_empty() {
-            continue;
+/// The users of a file with their line numbers.
+fn read_rows(text: &str) -> anyhow::Result<Vec<(usize, Row)>> {
+    let mut found = Vec::new();
+    rows::for_each(text, &["user_id"], |mut row| {
+        if row.is_csv {
+            row.values
+                .values_mut()
+                .for_each(|value| *value = value.trim().to_owned());
         }
-        let (byte, line) = record.position().map_or((0, 1), |position| {
-            (position.byte() as usize, position.line() as usize)
-        });
-        // The position is the end of the previous record, which may be followed by empty lines.
-        let empty = table[byte..].lines().take_while(|line| line.is_empty()).count();
-        let line = first - 1 + line + empty;
-        if has_odd_quotes && record.iter().any(|value| value.contains('\n')) {
-            bail!("line {line}: missing closing double quote");
-        }
-        let values = record.iter().map(str::to_owned);
-        rows.push((line, names.iter().cloned().zip(values).collect()));
-    }
-    Ok(rows)
-}
-
-/// Removes blanks between a separator and a quote. Otherwise, the crate `csv` would treat the quote
-/// as part of the value.
-fn without_blanks_before_quotes(text: &str, separator: char) -> String {
-    // Every second piece is quoted text, and is not changed.
-    let pieces = text.split('"').enumerate().map(|(index, piece)| {
-        let trimmed = piece.trim_end_matches(' ');
-        let is_before_value = trimmed.is_empty() || trimmed.ends_with([separator, '\n']);
-        if index % 2 == 0 && is_before_value {
-            trimmed
-        } else {
-            piece
-        }
-    });
-    pieces.collect::<Vec<_>>().join("\"")
+        found.push((row.line, row.values));
+        Ok(())
+    })?;
+    Ok(found)
 }
 
 #[cfg(test)]
@@ -222,7 +156,7 @@ mod tests {
         let expected = import(CSV, SaltPosition::Prefix).0.text;
         let quoted = CSV.replace(',', "\",\"").replace('\n', "\"\n\"");
         let quoted = format!("\"{}", quoted.trim_end_matches('"'));
-        let json: Vec<Row> = from_csv(CSV).unwrap().into_iter().map(|(_, row)| row).collect();
+        let json: Vec<Row> = read_rows(CSV).unwrap().into_iter().map(|(_, row)| row).collect();
         for text in [
             format!("sep=;\n{}", CSV.replace(',', ";")),
             CSV.replace(',', "\t"),
@@ -238,7 +172,7 @@ mod tests {
     #[test]
     fn quoted_values_may_hold_separators_quotes_and_line_breaks() {
         let text = "user_id,password, is_superuser\n\n\"a,b\", \"c\"\"d\", true\n  \n\"two\nlines\",x,\nlast,y,false\n";
-        let rows = from_csv(text).unwrap();
+        let rows = read_rows(text).unwrap();
         let found: Vec<_> = rows
             .iter()
             .map(|(line, row)| (*line, row["user_id"].as_str(), row["password"].as_str()))
@@ -248,7 +182,7 @@ mod tests {
             [(3, "a,b", "c\"d"), (5, "two\nlines", "x"), (7, "last", "y")]
         );
         assert_eq!(rows[0].1["is_superuser"], "true");
-        let error = from_csv("user_id,password\nanna,x\n\"bob,y\ndora,z\n").unwrap_err();
+        let error = read_rows("user_id,password\nanna,x\n\"bob,y\ndora,z\n").unwrap_err();
         assert_eq!(error.to_string(), "line 3: missing closing double quote");
     }
 

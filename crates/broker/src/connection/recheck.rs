@@ -1,0 +1,73 @@
+//! Checks a connection against changed users, rules, bans and limits, and ends it if it is no
+//! longer allowed. Its session is cleaned up when it is resumed.
+
+use access::rules::Coverage;
+
+use super::{Connection, DeliveryLimiter, End, Stream, deliver_rates, publish_rates};
+use crate::auth::bans;
+use crate::auth::client_access::ClientAccess;
+
+impl<S: Stream> Connection<S> {
+    /// Applies reloaded files and limits.
+    pub(super) fn recheck(&mut self) -> Result<(), End> {
+        let (messages, bytes) = publish_rates(&self.node);
+        self.throttle.change(messages, bytes, self.steady);
+        let (messages, bytes) = deliver_rates(&self.node);
+        DeliveryLimiter::change(&mut self.delivery_limiter, messages, bytes, self.steady);
+        self.check_admission()?;
+        self.end_large_unfinished()?;
+        self.renew_permissions()
+    }
+
+    /// Applies changes of the cluster's users, rules and bans. Each turn begins with it, so they
+    /// count from the client's next packet on.
+    pub(super) fn follow_stored_access(&mut self) -> Result<(), End> {
+        let generation = self.node.cluster.access_generation();
+        if std::mem::replace(&mut self.access_generation, generation) == generation {
+            return Ok(());
+        }
+        let (address, client) = (self.origin.peer.ip(), Some(&*self.attachment.client));
+        if let Some(ban) = bans::find(&self.node.cluster, address, self.access.user(), client) {
+            return Err(End::Banned(ban.into()));
+        }
+        self.check_admission()?;
+        match self.access.is_current(&*self.node.authenticator) {
+            true => Ok(()),
+            false => self.renew_permissions(),
+        }
+    }
+
+    fn check_admission(&self) -> Result<(), End> {
+        match self.node.authenticator.still_admits(&self.access.admission) {
+            true => Ok(()),
+            false => Err(End::Revoked),
+        }
+    }
+
+    fn renew_permissions(&mut self) -> Result<(), End> {
+        let (admission, tenant) = (self.access.admission.clone(), self.access.tenant.clone());
+        self.access = ClientAccess::new(
+            &*self.node.authenticator,
+            self.node.config.auth.wide_subscriptions,
+            admission,
+            tenant,
+        );
+        let has_will = self.will_topic.as_ref();
+        if has_will.is_some_and(|topic| !self.access.may_publish(topic)) {
+            self.attachment.void_will();
+            return Err(End::Revoked);
+        }
+        let mut is_wide = self.attachment.mailbox.receive_filter.is_set();
+        for entered in self.attachment.subscriptions.values() {
+            match self.access.coverage_of_entered(entered.filter.filter()) {
+                Coverage::Whole => {}
+                Coverage::Part => is_wide = true,
+                Coverage::Nothing => return Err(End::Revoked),
+            }
+        }
+        if is_wide {
+            self.judge_anew();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,24 @@
+//! Wakes idle connections after the cluster's users, rules or bans have changed, so that they check
+//! themselves. Active connections notice a change without this.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::node::Node;
+
+/// At most 50,000 connections are woken per second, however often the users change.
+const WOKEN_AT_ONCE: usize = 500;
+const PAUSE: Duration = Duration::from_millis(10);
+
+pub(crate) async fn run(node: Arc<Node>) {
+    let waking = async {
+        loop {
+            node.cluster.access_changed().await;
+            for mailboxes in node.registry.newest_first().chunks(WOKEN_AT_ONCE) {
+                mailboxes.iter().for_each(|mailbox| mailbox.wake());
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    };
+    node.stopping.run_until_cancelled(waking).await;
+}

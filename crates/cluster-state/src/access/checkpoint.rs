@@ -1,0 +1,84 @@
+//! Checkpoint records of users (`u`), bans (`b`), rules (`r`) and their summary (`s`). A cluster
+//! that never had any writes none, so that older versions can read its checkpoints.
+
+use cluster_proto::{AccessRecord, UserRecord};
+use prost::Message;
+
+use super::AccessState;
+use crate::encoding::{Changes, RestoreError, decode, fault, name_of, named};
+
+const USER: u8 = b'u';
+const BAN: u8 = b'b';
+const RULES: u8 = b'r';
+const SUMMARY: u8 = b's';
+
+impl AccessState {
+    /// Adds changes since the last checkpoint, with at most `room` users and bans.
+    pub(crate) fn take_dirty(&mut self, mut room: usize, changes: &mut Changes) {
+        while room > 0
+            && let Some(name) = self.users.dirty.pop_first()
+        {
+            let value = self.users.get(&name).map(|user| user.record().encode_to_vec());
+            changes.insert(named(USER, &name), value);
+            room -= 1;
+        }
+        while room > 0
+            && let Some(key) = self.bans.dirty.pop_first()
+        {
+            changes.insert(
+                named(BAN, &key),
+                self.bans.by_key.get(&key).map(Message::encode_to_vec),
+            );
+            room -= 1;
+        }
+        if std::mem::take(&mut self.are_rules_dirty) {
+            changes.insert(vec![RULES], Some(self.rules.encode_to_vec()));
+        }
+        if std::mem::take(&mut self.is_summary_dirty) {
+            changes.insert(vec![SUMMARY], Some(self.encode_summary()));
+        }
+    }
+
+    /// Number of users and bans that changed since the last checkpoint.
+    pub(crate) fn unsaved(&self) -> usize {
+        self.users.dirty.len() + self.bans.dirty.len()
+    }
+
+    /// All records.
+    pub(crate) fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+        let (users, bans) = (self.users.by_name.iter(), self.bans.by_key.iter());
+        let users = users.map(|(name, user)| (named(USER, name), user.record().encode_to_vec()));
+        let bans = bans.map(|(key, ban)| (named(BAN, key), ban.encode_to_vec()));
+        let rules = (self.rules.revision > 0).then(|| (vec![RULES], self.rules.encode_to_vec()));
+        let summary = (!self.requests.is_empty()).then(|| (vec![SUMMARY], self.encode_summary()));
+        users.chain(bans).chain(rules).chain(summary)
+    }
+
+    /// Restores one record.
+    pub(crate) fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), RestoreError> {
+        match key.first() {
+            Some(&USER) => {
+                let user: UserRecord = decode(key, value)?;
+                let groups = user.groups.iter().map(String::as_str);
+                self.users.insert(name_of(key)?, &user.hashes, groups);
+            }
+            Some(&BAN) => self.bans.insert(decode(key, value)?),
+            Some(&RULES) => self.rules = decode(key, value)?,
+            Some(&SUMMARY) => {
+                let summary: AccessRecord = decode(key, value)?;
+                self.has_passwords = summary.has_passwords;
+                self.requests = summary.requests.into();
+            }
+            _ => return Err(fault(key, "unknown kind of record")),
+        }
+        Ok(())
+    }
+
+    fn encode_summary(&self) -> Vec<u8> {
+        let summary = AccessRecord {
+            has_passwords: self.has_passwords,
+            requests: self.requests.iter().copied().collect(),
+        };
+        summary.encode_to_vec()
+    }
+}

@@ -1,0 +1,113 @@
+//! Users, groups, access rules and bans: the part of the meta group's state that operators change.
+//! Hashes and rules are opaque texts here. The proposing node validates them.
+
+mod bans;
+mod checkpoint;
+mod users;
+
+use std::collections::VecDeque;
+
+use cluster_proto::{ChangeAccess, RulesRecord};
+
+pub use bans::Bans;
+pub use users::{User, Users};
+
+/// Reasons for refusing a `ChangeAccess`.
+pub mod refusal {
+    /// A new user has the name of an existing one.
+    pub const USER_EXISTS: &str = "the user exists already";
+    /// A user that should be changed or removed does not exist.
+    pub const NO_USER: &str = "no such user";
+    /// A ban that should be lifted does not exist.
+    pub const NO_BAN: &str = "no such ban";
+    /// The rules have another revision.
+    pub const STALE_RULES: &str = "the rules were changed in the meantime: read them again";
+    /// The limit on users is reached.
+    pub const TOO_MANY_USERS: &str = "a cluster holds at most 2,000,000 users: remove some";
+    /// The limit on the groups of a user is reached.
+    pub const TOO_MANY_GROUPS: &str = "a user can be in at most 16 groups";
+    /// The limit on bans is reached.
+    pub const TOO_MANY_BANS: &str = "a cluster holds at most 100,000 bans: lift some";
+}
+
+/// Maximum number of users. Every node holds all of them in memory.
+pub const USERS_MAX: usize = 2_000_000;
+/// Maximum number of groups of one user.
+pub const GROUPS_MAX: usize = 16;
+/// Maximum number of bans.
+pub const BANS_MAX: usize = 100_000;
+/// Number of accepted requests whose repetition is recognized.
+const REQUESTS_KEPT: usize = 1024;
+
+/// The users, rules and bans of a cluster.
+#[derive(Default, Debug)]
+pub struct AccessState {
+    users: Users,
+    rules: RulesRecord,
+    bans: Bans,
+    has_passwords: bool,
+    requests: VecDeque<u64>,
+    is_summary_dirty: bool,
+    are_rules_dirty: bool,
+}
+
+impl AccessState {
+    /// The users and their groups.
+    pub fn users(&self) -> &Users {
+        &self.users
+    }
+
+    /// The access rules.
+    pub fn rules(&self) -> &RulesRecord {
+        &self.rules
+    }
+
+    /// The bans.
+    pub fn bans(&self) -> &Bans {
+        &self.bans
+    }
+
+    /// Whether a user has ever had a password. It stays true, so that removing the last user does
+    /// not admit anonymous clients.
+    pub fn has_passwords(&self) -> bool {
+        self.has_passwords
+    }
+
+    /// Applies all changes of a command or none.
+    pub(crate) fn change(&mut self, command: ChangeAccess) -> Result<(), &'static str> {
+        if self.requests.contains(&command.request) {
+            return Ok(());
+        }
+        self.check(&command)?;
+        for change in command.users {
+            self.has_passwords |= !change.hashes().is_empty();
+            self.users.change(change);
+        }
+        for name in &command.removed_users {
+            self.users.remove(name);
+        }
+        if let Some(rules) = command.rules {
+            self.rules.text = rules.text;
+            self.rules.revision += 1;
+            self.are_rules_dirty = true;
+        }
+        self.bans
+            .change(command.bans, &command.lifted_bans, command.now_ms);
+        if self.requests.len() >= REQUESTS_KEPT {
+            self.requests.pop_front();
+        }
+        self.requests.push_back(command.request);
+        self.is_summary_dirty = true;
+        Ok(())
+    }
+
+    fn check(&self, command: &ChangeAccess) -> Result<(), &'static str> {
+        self.users.check(&command.users, &command.removed_users)?;
+        self.bans
+            .check(&command.bans, &command.lifted_bans, command.now_ms)?;
+        match command.rules.as_ref().and_then(|rules| rules.revision) {
+            Some(revision) if revision != self.rules.revision => Err(refusal::STALE_RULES),
+            _ => Ok(()),
+        }
+    }
+}

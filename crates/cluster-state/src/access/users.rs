@@ -1,0 +1,144 @@
+//! The users of a cluster by name, and the size of each group.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use cluster_proto::{UserChange, UserRecord};
+
+use super::{GROUPS_MAX, USERS_MAX, refusal};
+
+/// A user. `Debug` does not show the hashes.
+#[derive(Default)]
+pub struct User {
+    hashes: Box<str>,
+    /// Sorted. All members share the name of a group.
+    groups: Box<[Arc<str>]>,
+}
+
+impl User {
+    /// The hashes of the password, separated by a blank. `None`: the user has no password.
+    pub fn hashes(&self) -> Option<&str> {
+        Some(&*self.hashes).filter(|hashes| !hashes.is_empty())
+    }
+
+    /// The user's groups, sorted.
+    pub fn groups(&self) -> impl Iterator<Item = &str> {
+        self.groups.iter().map(|group| &**group)
+    }
+
+    pub(super) fn record(&self) -> UserRecord {
+        UserRecord {
+            hashes: self.hashes.to_string(),
+            groups: self.groups().map(str::to_owned).collect(),
+        }
+    }
+}
+
+impl fmt::Debug for User {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "user in {:?}", self.groups)
+    }
+}
+
+/// All users. A group exists as long as it has a member.
+#[derive(Default, Debug)]
+pub struct Users {
+    pub(super) by_name: BTreeMap<Box<str>, User>,
+    group_sizes: BTreeMap<Arc<str>, usize>,
+    /// Users that changed since the last checkpoint.
+    pub(super) dirty: BTreeSet<String>,
+}
+
+impl Users {
+    /// The user with this name.
+    pub fn get(&self, name: &str) -> Option<&User> {
+        self.by_name.get(name)
+    }
+
+    /// Number of users.
+    pub fn count(&self) -> usize {
+        self.by_name.len()
+    }
+
+    /// Number of groups.
+    pub fn group_count(&self) -> usize {
+        self.group_sizes.len()
+    }
+
+    /// The users whose names follow this one, in order.
+    pub fn after<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a str, &'a User)> + use<'a> {
+        let users = self.by_name.range::<str, _>((Excluded(name), Unbounded));
+        users.map(|(name, user)| (&**name, user))
+    }
+
+    /// The groups whose names follow this one, in order, with their number of members.
+    pub fn groups_after<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a str, usize)> + use<'a> {
+        let groups = self.group_sizes.range::<str, _>((Excluded(name), Unbounded));
+        groups.map(|(name, size)| (&**name, *size))
+    }
+
+    pub(super) fn check(&self, changes: &[UserChange], removed: &[String]) -> Result<(), &'static str> {
+        let mut count = self.count();
+        for change in changes {
+            let user = self.get(&change.name);
+            match (change.exists, user) {
+                (Some(true), None) => return Err(refusal::NO_USER),
+                (Some(false), Some(_)) => return Err(refusal::USER_EXISTS),
+                _ => count += usize::from(user.is_none()),
+            }
+            if changed_groups(user, change).len() > GROUPS_MAX {
+                return Err(refusal::TOO_MANY_GROUPS);
+            }
+        }
+        if count > USERS_MAX {
+            return Err(refusal::TOO_MANY_USERS);
+        }
+        match removed.iter().all(|name| self.get(name).is_some()) {
+            true => Ok(()),
+            false => Err(refusal::NO_USER),
+        }
+    }
+
+    pub(super) fn change(&mut self, change: UserChange) {
+        let old = self.remove(&change.name).unwrap_or_default();
+        let hashes = change.hashes.as_deref().unwrap_or(&old.hashes);
+        self.insert(&change.name, hashes, changed_groups(Some(&old), &change));
+    }
+
+    /// Adds a user that does not exist.
+    pub(super) fn insert<'a>(&mut self, name: &str, hashes: &str, groups: impl IntoIterator<Item = &'a str>) {
+        let join = |group: &str| {
+            let entry = self.group_sizes.entry(group.into());
+            let shared = Arc::clone(entry.key());
+            *entry.or_default() += 1;
+            shared
+        };
+        let user = User {
+            hashes: hashes.into(),
+            groups: groups.into_iter().map(join).collect(),
+        };
+        self.by_name.insert(name.into(), user);
+    }
+
+    /// Removes a user, and marks the name as changed even if there is none.
+    pub(super) fn remove(&mut self, name: &str) -> Option<User> {
+        self.dirty.insert(name.to_owned());
+        let user = self.by_name.remove(name)?;
+        for group in user.groups() {
+            match self.group_sizes.get_mut(group) {
+                Some(size) if *size > 1 => *size -= 1,
+                _ => drop(self.group_sizes.remove(group)),
+            }
+        }
+        Some(user)
+    }
+}
+
+/// The groups of a user after a change.
+fn changed_groups<'a>(user: Option<&'a User>, change: &'a UserChange) -> BTreeSet<&'a str> {
+    let stays = |group: &&str| !change.leaves_all && !change.leaves.iter().any(|left| left == group);
+    let kept = user.into_iter().flat_map(User::groups).filter(stays);
+    kept.chain(change.joins.iter().map(String::as_str)).collect()
+}

@@ -1,0 +1,137 @@
+//! Users, rules and bans in the meta group: atomic commands, repetitions, limits and checkpoints.
+
+use std::collections::BTreeMap;
+
+use cluster_proto::meta_command::Command;
+use cluster_proto::{Ban, BanKind, ChangeAccess, RulesChange, UserChange};
+use cluster_state::access::{BANS_MAX, GROUPS_MAX, refusal};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use crate::common::meta::Meta;
+
+/// Applies a command under a new request number.
+fn change(meta: &mut Meta, fill: impl FnOnce(&mut ChangeAccess)) -> bool {
+    let mut command = ChangeAccess {
+        request: meta.index,
+        ..ChangeAccess::default()
+    };
+    fill(&mut command);
+    meta.apply(Command::ChangeAccess(command))
+}
+
+fn user(name: impl ToString, groups: std::ops::Range<usize>) -> UserChange {
+    UserChange {
+        name: name.to_string(),
+        hashes: Some("hash".into()),
+        joins: groups.map(|group| group.to_string()).collect(),
+        ..UserChange::default()
+    }
+}
+
+fn ban(number: usize, until_ms: u64) -> Ban {
+    Ban {
+        kind: BanKind::Address.into(),
+        value: format!("{number}/{}", number % 2),
+        until_ms: Some(until_ms),
+        ..Ban::default()
+    }
+}
+
+#[test]
+fn repeated_request_does_not_bring_back_a_removed_user() {
+    let mut meta = Meta::new();
+    let add = |command: &mut ChangeAccess| (command.request, command.users) = (77, vec![user("anna", 0..0)]);
+    assert!(change(&mut meta, add));
+    assert!(change(&mut meta, |command| command
+        .removed_users
+        .push("anna".into())));
+    meta.restart();
+    assert!(change(&mut meta, add));
+    assert_eq!(meta.state.access().users().count(), 0);
+    assert!(meta.state.access().has_passwords());
+}
+
+#[test]
+fn stale_revision_refuses_the_whole_command() {
+    let mut meta = Meta::new();
+    for (name, is_accepted) in [("anna", true), ("dora", false)] {
+        let accepted = change(&mut meta, |command| {
+            command.users.push(user(name, 0..0));
+            command.rules = Some(RulesChange {
+                text: Some(name.into()),
+                revision: Some(0),
+            });
+        });
+        assert_eq!(accepted, is_accepted);
+    }
+    assert_eq!(meta.reason, refusal::STALE_RULES);
+    meta.restart();
+    assert_eq!(meta.state.access().rules().text(), "anna");
+    assert_eq!(meta.state.access().users().count(), 1);
+}
+
+#[test]
+fn groups_and_bans_are_limited() {
+    let mut meta = Meta::new();
+    assert!(change(&mut meta, |command| command
+        .users
+        .push(user("anna", 1..GROUPS_MAX + 1))));
+    assert!(!change(&mut meta, |command| command
+        .users
+        .push(user("anna", 0..1))));
+    assert_eq!(meta.reason, refusal::TOO_MANY_GROUPS);
+    assert!(change(&mut meta, |command| command
+        .bans
+        .extend((0..BANS_MAX).map(|number| ban(number, 5)))));
+    for (now_ms, has_room) in [(4, false), (5, true)] {
+        let one_more =
+            |command: &mut ChangeAccess| (command.now_ms, command.bans) = (now_ms, vec![ban(BANS_MAX, 9)]);
+        assert_eq!(change(&mut meta, one_more), has_room);
+    }
+}
+
+/// Compares the sizes of groups and the indexes of bans with the entries themselves.
+fn assert_indexes_match(meta: &Meta, now_ms: u64) {
+    let (users, bans) = (meta.state.access().users(), meta.state.access().bans());
+    let mut sizes = BTreeMap::new();
+    for group in users.after("").flat_map(|(_, user)| user.groups()) {
+        *sizes.entry(group).or_insert(0) += 1;
+    }
+    assert!(users.groups_after("").eq(sizes));
+    assert_eq!(bans.count(now_ms), bans.after("", now_ms).count());
+    for (_, ban) in bans.after("", now_ms) {
+        assert!(
+            bans.prefix_lengths()
+                .any(|length| ban.value.ends_with(&format!("/{length}")))
+        );
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn any_history_survives_checkpoints(steps in prop::collection::vec((0..7, 0..4_usize, 0..4_usize), 1..60)) {
+        let mut meta = Meta::new();
+        for ((step, name, other), now_ms) in steps.into_iter().zip(1..) {
+            change(&mut meta, |command| {
+                command.now_ms = now_ms;
+                match step {
+                    0 => command.users.push(user(name, other..other + 2)),
+                    1 => command.users.push(UserChange { leaves_all: true, ..user(name, 0..other) }),
+                    2 => command.removed_users.push(name.to_string()),
+                    3 => command.lifted_bans.push(ban(name, 0)),
+                    _ => command.bans.push(ban(name, now_ms + 3 * other as u64)),
+                }
+            });
+            match step {
+                5 => drop(meta.save_part(1)),
+                6 => meta.restart(),
+                _ => {}
+            }
+            assert_indexes_match(&meta, now_ms);
+        }
+        meta.restart();
+    }
+}

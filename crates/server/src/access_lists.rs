@@ -1,0 +1,38 @@
+//! Validation, import and export of the users, rules and bans that are stored in the cluster. The
+//! API and `flotilla ctl` share it, so both read and write the same files.
+
+pub(crate) mod bans;
+pub(crate) mod export;
+pub(crate) mod rules;
+#[cfg(test)]
+mod tests;
+pub(crate) mod users;
+
+use anyhow::ensure;
+
+/// Checks a name or a reason. Invisible characters would give an entry that looks right and matches
+/// nothing.
+fn check_text(what: &str, text: &str, bytes_max: usize) -> anyhow::Result<()> {
+    ensure!(!text.is_empty(), "the {what} is missing");
+    ensure!(
+        text.len() <= bytes_max,
+        "the {what} is longer than {bytes_max} bytes"
+    );
+    let is_invisible =
+        |character: char| character.is_control() || ['\u{200b}', '\u{feff}'].contains(&character);
+    ensure!(
+        !text.contains(is_invisible) && text.trim() == text,
+        "the {what} {text:?} has an invisible character, or a blank at an end: remove it"
+    );
+    Ok(())
+}
+
+/// Refuses a serial number that a spreadsheet has rounded, such as `3.5209E+14`.
+fn check_not_rounded(name: &str) -> anyhow::Result<()> {
+    let is_rounded = name.contains("E+") && name.replace(',', ".").parse::<f64>().is_ok();
+    ensure!(
+        !is_rounded,
+        "{name:?} was rounded by a spreadsheet: format the column as text, and fill it again"
+    );
+    Ok(())
+}

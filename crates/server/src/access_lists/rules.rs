@@ -1,0 +1,59 @@
+//! Checks the cluster's rules, and reads them from files.
+
+use access::rules::Rules;
+use anyhow::{anyhow, ensure};
+
+use crate::rows;
+
+/// Maximum size of all rules. They are one log entry, and each node parses them after a change.
+const BYTES_MAX: usize = 1 << 20;
+/// Maximum number of invalid lines named in an error.
+const LINES_NAMED_MAX: usize = 5;
+
+/// Checks rules, and joins them to the text of a rules file.
+pub(crate) fn checked_text(lines: &[String]) -> anyhow::Result<String> {
+    let mut text = String::new();
+    for (line, number) in lines.iter().map(|line| line.trim()).zip(1..) {
+        ensure!(
+            !line.contains(['\n', '\r']),
+            "line {number}: a rule cannot contain a line break"
+        );
+        text.extend([line, "\n"]);
+    }
+    ensure!(
+        text.len() <= BYTES_MAX,
+        "the rules are larger than 1 MiB: use groups and placeholders such as ${{user}}, or a rules file"
+    );
+    Rules::parse(&text).map_err(|errors| {
+        let named: Vec<String> = errors
+            .iter()
+            .take(LINES_NAMED_MAX)
+            .map(ToString::to_string)
+            .collect();
+        anyhow!(named.join("; "))
+    })?;
+    Ok(text)
+}
+
+/// Checks a single rule.
+pub(crate) fn check_one(rule: &str) -> anyhow::Result<()> {
+    Rules::parse(rule)
+        .map(drop)
+        .map_err(|errors| anyhow!("{}", errors[0].message))
+}
+
+/// Reads and checks a rules file, or a table with the column `rule`.
+pub(crate) fn read(text: &str) -> anyhow::Result<Vec<String>> {
+    let mut lines = Vec::new();
+    // A rules file may have the word `rule` in a comment.
+    if Rules::parse(text).is_err() && rows::is_table(text, &["rule"]) {
+        rows::for_each(text, &["rule"], |row| {
+            row.check_columns(&["rule"])?;
+            let rule = row.get("rule").unwrap_or_default();
+            check_one(rule).map(|()| lines.push(rule.to_owned()))
+        })?;
+    } else {
+        lines.extend(text.trim_end().lines().map(str::to_owned));
+    }
+    checked_text(&lines).map(|_| lines)
+}

@@ -1,0 +1,193 @@
+//! Import and export of users, rules and bans. An import checks the whole file before it sends the
+//! first entry.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use admin::access_lists::{Format, List, UserRequest};
+use anyhow::{Context, ensure};
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::Ctl;
+use super::arguments::ProgressFlag;
+use super::backup::backup_out;
+use super::http::escaped;
+use super::progress::Progress;
+use crate::access_lists::export::Export;
+use crate::access_lists::{bans, rules, users};
+
+/// Entries in one request.
+const BATCH: usize = 1000;
+/// Maximum size of a file: more than the largest export.
+const FILE_BYTES_MAX: u64 = 4 << 30;
+
+#[derive(Debug, Args)]
+pub(crate) struct ImportFlags {
+    /// Only check the file.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    progress: ProgressFlag,
+    /// The file. Default: standard input.
+    file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ExportFlags {
+    /// Default: JSON for a file name with `.json` and with `--output json`, otherwise CSV.
+    #[arg(long, value_name = "FORMAT", value_parser = ["csv", "json"])]
+    format: Option<String>,
+    #[command(flatten)]
+    progress: ProgressFlag,
+    /// Output file. Default: standard output.
+    file: Option<PathBuf>,
+}
+
+/// The file, unless it stands for standard input or output.
+fn named(file: Option<&Path>) -> Option<&Path> {
+    file.filter(|path| path.as_os_str() != "-")
+}
+
+impl ImportFlags {
+    /// Reads and parses the file. An error begins with its name.
+    fn read<T>(&self, parse: impl FnOnce(&str) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let file = named(self.file.as_deref());
+        let name = file.unwrap_or(Path::new("standard input")).display();
+        read_text(file)
+            .and_then(|text| parse(&text))
+            .with_context(|| format!("nothing was imported: {name}"))
+    }
+}
+
+fn read_text(file: Option<&Path>) -> anyhow::Result<String> {
+    const TOO_LARGE: &str = "larger than 4 GiB: split the file";
+    let source: Box<dyn Read> = match file {
+        Some(path) => {
+            ensure!(path.metadata()?.len() <= FILE_BYTES_MAX, TOO_LARGE);
+            Box::new(File::open(path)?)
+        }
+        None => Box::new(io::stdin()),
+    };
+    let mut bytes = Vec::new();
+    ensure!(
+        source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 <= FILE_BYTES_MAX,
+        TOO_LARGE
+    );
+    ensure!(
+        !bytes.starts_with(b"PK\x03\x04"),
+        "this is a workbook or a ZIP archive: save the table as CSV"
+    );
+    Ok(text_file::decode(&bytes)?)
+}
+
+pub(super) fn import_users(ctl: &Ctl<'_>, flags: &ImportFlags, fast_hash: bool) -> anyhow::Result<ExitCode> {
+    let mut all = flags.read(|text| users::read(text, fast_hash))?;
+    let count = all.len();
+    let row = |user: &UserRequest| json!({"name": user.name, "password_hash": user.password_hash, "groups": user.groups});
+    let batches = all.chunks_mut(BATCH).map(|batch| {
+        hash_on_all_cores(batch, fast_hash)?;
+        Ok(batch.iter().map(row).collect())
+    });
+    send(ctl, List::Users, flags, count, batches)
+}
+
+fn hash_on_all_cores(batch: &mut [UserRequest], fast: bool) -> anyhow::Result<()> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let hash = |part: &mut [UserRequest]| {
+        part.iter_mut()
+            .try_for_each(|user| users::hash_password(user, fast))
+    };
+    std::thread::scope(|scope| {
+        let parts = batch.chunks_mut(batch.len().div_ceil(cores));
+        let threads: Vec<_> = parts.map(|part| scope.spawn(|| hash(part))).collect();
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().expect("hashing does not panic"))
+    })
+}
+
+pub(super) fn import_rules(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result<ExitCode> {
+    let lines = flags.read(rules::read)?;
+    let rows = lines.iter().map(|rule| json!({"rule": rule})).collect();
+    send(ctl, List::Rules, flags, lines.len(), [Ok(rows)])
+}
+
+pub(super) fn import_bans(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result<ExitCode> {
+    let mut rows: Vec<Value> = Vec::new();
+    // The node gets the rows as they are, since durations count from the cluster's time.
+    flags.read(|text| {
+        bans::read(text, 0, |_, row| {
+            rows.push(
+                row.values
+                    .keys()
+                    .map(|column| (column, row.get(column)))
+                    .collect(),
+            )
+        })
+    })?;
+    send(
+        ctl,
+        List::Bans,
+        flags,
+        rows.len(),
+        rows.chunks(BATCH).map(|batch| Ok(batch.into())),
+    )
+}
+
+/// Sends JSON arrays with `count` entries in total, and prints the result.
+fn send(
+    ctl: &Ctl<'_>,
+    list: List,
+    flags: &ImportFlags,
+    count: usize,
+    batches: impl IntoIterator<Item = anyhow::Result<Value>>,
+) -> anyhow::Result<ExitCode> {
+    let (name, mut imported) = (list.as_str(), 0);
+    if !flags.dry_run {
+        let mut progress = Progress::new(flags.progress.progress);
+        for batch in batches {
+            let sent = ctl.send("POST", &format!("/api/v1/import/{name}"), &batch?);
+            let answer = sent.with_context(|| {
+                format!("the import stopped after {imported} of {count} {name}, and can be repeated")
+            })?;
+            imported += answer.parse::<Value>()?["imported"].as_u64().unwrap_or(0);
+            progress.update(|| format!("importing {name}: {imported} of {count}"));
+        }
+    }
+    match ctl.is_json() {
+        true => ctl.write_json(&json!({"valid": count, "imported": imported})),
+        false => ctl.write(&format!("{name}: {count} valid, {imported} imported\n")),
+    }
+}
+
+pub(super) fn export(ctl: &Ctl<'_>, list: List, flags: &ExportFlags) -> anyhow::Result<ExitCode> {
+    let (name, file) = (list.as_str(), named(flags.file.as_deref()));
+    let extension = file.and_then(|file| file.extension()?.to_str());
+    let is_json = flags
+        .format
+        .as_deref()
+        .or(extension)
+        .map_or(ctl.is_json(), |format| format.eq_ignore_ascii_case("json"));
+    let mut export = Export::new(list, if is_json { Format::Json } else { Format::Csv });
+    let hashes = if list == List::Users { "&hashes=true" } else { "" };
+    let page = |after: &str| {
+        ctl.get(&format!(
+            "/api/v1/{name}?limit={BATCH}&after={}{hashes}",
+            escaped(after)
+        ))
+    };
+    // The file is opened last: a failed export must not replace a complete one.
+    let mut text = Vec::new();
+    let mut progress = Progress::new(flags.progress.progress);
+    while let Some(after) = export.wanted() {
+        text.extend(export.piece(&page(after)?)?);
+        progress.update(|| format!("exporting {name}: {}", export.count));
+    }
+    drop(progress);
+    backup_out(file)?.write_all(&text)?;
+    eprintln!("{name}: {} exported", export.count);
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,202 @@
+//! `flotilla ctl users` and `flotilla ctl groups`. Passwords are hashed here, so that they never
+//! cross the network.
+
+use std::process::ExitCode;
+
+use admin::access_lists::{List, UserRequest};
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::Ctl;
+use super::arguments::{Noun, Paging};
+use super::http::escaped;
+use super::list::fetch_all;
+use super::table::{cell, facts, plain};
+use super::transfer::{self, ExportFlags, ImportFlags};
+use crate::access_lists::users;
+use crate::passwd::read_password;
+use crate::rows::json_text;
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct UserFlags {
+    /// Text that the user name contains.
+    #[arg(long, value_name = "TEXT")]
+    filter: Option<String>,
+    /// Only the members of this group.
+    #[arg(long, value_name = "GROUP")]
+    group: Option<String>,
+    #[command(flatten)]
+    paging: Paging,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UsersCommand {
+    /// List users, sorted by name.
+    List(UserFlags),
+    /// Show one user.
+    Show {
+        /// User name.
+        name: String,
+    },
+    /// Add a user. The password is read from standard input. From the first password on, clients
+    /// have to log in.
+    Add {
+        /// User name.
+        name: String,
+        /// A group of the user (repeatable).
+        #[arg(long, value_name = "GROUP", value_delimiter = ',')]
+        group: Vec<String>,
+        /// Also store a verifier for SCRAM-SHA-256 authentication.
+        #[arg(long)]
+        scram: bool,
+        /// Store only the groups, for a user of a certificate, a token or a password file.
+        #[arg(long, conflicts_with = "scram")]
+        no_password: bool,
+    },
+    /// Change a password, and disconnect the clients that used the old one. The password is read
+    /// from standard input.
+    Passwd {
+        /// User name.
+        name: String,
+        /// Also store a verifier for SCRAM-SHA-256. Default: if the user has one.
+        #[arg(long)]
+        scram: bool,
+    },
+    /// Remove a user, and disconnect the clients that used its password.
+    #[command(visible_alias = "delete")]
+    Remove {
+        /// User name.
+        name: String,
+    },
+    /// Add and change users from a password file, or from CSV or JSON with the columns `name`,
+    /// `password` or `password_hash`, and `groups`. An interrupted import can be repeated.
+    Import {
+        /// Hash plain passwords with salted SHA-256, not argon2id. Only for random passwords of at
+        /// least 20 characters.
+        #[arg(long)]
+        fast_hash: bool,
+        #[command(flatten)]
+        flags: ImportFlags,
+    },
+    /// Write all users with their password hashes and groups.
+    Export(ExportFlags),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum GroupsCommand {
+    /// List groups with their number of members.
+    List(Paging),
+    /// Add users to a group. A group exists as long as it has members.
+    Add(Members),
+    /// Remove users from a group.
+    #[command(visible_alias = "delete")]
+    Remove(Members),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Members {
+    /// Name of the group.
+    group: String,
+    /// User names.
+    #[arg(required = true)]
+    users: Vec<String>,
+}
+
+pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<UserFlags, UsersCommand>) -> anyhow::Result<ExitCode> {
+    match noun.command() {
+        None => list(ctl, &noun.flags),
+        Some(UsersCommand::List(flags)) => list(ctl, flags),
+        Some(UsersCommand::Show { name }) => show(ctl, name),
+        Some(UsersCommand::Add {
+            name,
+            group,
+            scram,
+            no_password,
+        }) => {
+            let hash = (!no_password).then(|| ask_for_hash(*scram)).transpose()?;
+            ctl.send(
+                "POST",
+                "/api/v1/users",
+                &json!({"name": name, "groups": group, "password_hash": hash}),
+            )?;
+            ctl.done()
+        }
+        Some(UsersCommand::Passwd { name, scram }) => {
+            let hash = ask_for_hash(ctl.get(&path(name))?["scram"] == true || *scram)?;
+            ctl.send("PUT", &path(name), &json!({"password_hash": hash}))?;
+            ctl.done()
+        }
+        Some(UsersCommand::Remove { name }) => ctl.change("DELETE", &path(name)),
+        Some(UsersCommand::Import { fast_hash, flags }) => transfer::import_users(ctl, flags, *fast_hash),
+        Some(UsersCommand::Export(flags)) => transfer::export(ctl, List::Users, flags),
+    }
+}
+
+pub(super) fn run_groups(ctl: &Ctl<'_>, noun: &Noun<Paging, GroupsCommand>) -> anyhow::Result<ExitCode> {
+    match noun.command() {
+        None => list_groups(ctl, &noun.flags),
+        Some(GroupsCommand::List(paging)) => list_groups(ctl, paging),
+        Some(GroupsCommand::Add(members)) => change_members(ctl, "add_groups", members),
+        Some(GroupsCommand::Remove(members)) => change_members(ctl, "remove_groups", members),
+    }
+}
+
+fn path(name: &str) -> String {
+    format!("/api/v1/users/{}", escaped(name))
+}
+
+fn ask_for_hash(scram: bool) -> anyhow::Result<String> {
+    let mut user = UserRequest {
+        password: Some(read_password()?),
+        scram: Some(scram),
+        ..UserRequest::default()
+    };
+    users::hash_password(&mut user, false)?;
+    Ok(user.password_hash.unwrap_or_default())
+}
+
+fn cells(user: &Value) -> [String; 4] {
+    [
+        cell(user, "name"),
+        cell(user, "hash"),
+        cell(user, "scram"),
+        plain(&json_text(user["groups"].clone())),
+    ]
+}
+
+fn list(ctl: &Ctl<'_>, flags: &UserFlags) -> anyhow::Result<ExitCode> {
+    let query = [
+        ("filter", flags.filter.as_deref()),
+        ("group", flags.group.as_deref()),
+    ];
+    fetch_all(ctl, "users", &query, flags.paging.limit)?.print(
+        ctl,
+        ["USER", "PASSWORD", "SCRAM", "GROUPS"],
+        cells,
+    )
+}
+
+fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
+    let user = ctl.get(&path(name))?;
+    if ctl.is_json() {
+        return ctl.write_json(&user);
+    }
+    let named: Vec<_> = ["user", "password", "scram", "groups"]
+        .into_iter()
+        .zip(cells(&user))
+        .collect();
+    ctl.write(&facts(&named))
+}
+
+fn list_groups(ctl: &Ctl<'_>, paging: &Paging) -> anyhow::Result<ExitCode> {
+    let row = |group: &Value| [cell(group, "name"), cell(group, "members")];
+    fetch_all(ctl, "groups", &[], paging.limit)?.print(ctl, ["GROUP", "MEMBERS"], row)
+}
+
+fn change_members(ctl: &Ctl<'_>, field: &str, members: &Members) -> anyhow::Result<ExitCode> {
+    for name in &members.users {
+        let sent = ctl.send("PUT", &path(name), &json!({field: [members.group]}));
+        sent.map_err(|error| error.context(format!("user {name:?}")))?;
+    }
+    ctl.done()
+}
