@@ -57,7 +57,7 @@ impl Certificate {
         while !fields.is_empty() {
             let (tag, content) = fields.next()?;
             if tag == EXPLICIT_3 {
-                found.read_extensions(Elements::new(content).expect(SEQUENCE)?)?;
+                found.read_extensions(content)?;
             }
         }
         found.fingerprint = Some(hex::encode(digest::digest(&digest::SHA256, der)));
@@ -106,40 +106,49 @@ impl Certificate {
     }
 
     fn read_extensions(&mut self, extensions: &[u8]) -> Option<()> {
-        let mut extensions = Elements::new(extensions);
-        while !extensions.is_empty() {
-            let mut extension = Elements::new(extensions.expect(SEQUENCE)?);
-            if extension.expect(OBJECT_IDENTIFIER)? != SUBJECT_ALTERNATIVE_NAME {
-                continue;
-            }
-            let (mut tag, mut wrapped) = extension.next()?;
-            if tag == BOOLEAN {
-                (tag, wrapped) = extension.next()?;
-            }
-            if tag != OCTET_STRING {
-                return None;
-            }
-            let mut names = Elements::new(Elements::new(wrapped).expect(SEQUENCE)?);
-            while !names.is_empty() {
-                let (tag, name) = names.next()?;
-                let list = match tag {
-                    0x81 => &mut self.emails,
-                    0x82 => &mut self.dns_names,
-                    0x86 => &mut self.uris,
-                    _ => continue,
-                };
-                list.push(std::str::from_utf8(name).ok()?.to_owned());
-            }
+        for (tag, name) in alternative_names(extensions)? {
+            let list = match tag {
+                0x81 => &mut self.emails,
+                0x82 => &mut self.dns_names,
+                0x86 => &mut self.uris,
+                _ => continue,
+            };
+            list.push(std::str::from_utf8(name).ok()?.to_owned());
         }
         Some(())
     }
+}
+
+/// Tag and content of each subject alternative name in the field `[3]` of a certificate. Returns
+/// `None` if it is malformed.
+pub fn alternative_names(extensions: &[u8]) -> Option<Vec<(u8, &[u8])>> {
+    let mut found = Vec::new();
+    let mut extensions = Elements::new(Elements::new(extensions).expect(SEQUENCE)?);
+    while !extensions.is_empty() {
+        let mut extension = Elements::new(extensions.expect(SEQUENCE)?);
+        if extension.expect(OBJECT_IDENTIFIER)? != SUBJECT_ALTERNATIVE_NAME {
+            continue;
+        }
+        let (mut tag, mut wrapped) = extension.next()?;
+        if tag == BOOLEAN {
+            (tag, wrapped) = extension.next()?;
+        }
+        if tag != OCTET_STRING {
+            return None;
+        }
+        let mut names = Elements::new(Elements::new(wrapped).expect(SEQUENCE)?);
+        while !names.is_empty() {
+            found.push(names.next()?);
+        }
+    }
+    Some(found)
 }
 
 /// 2.5.29.17
 const SUBJECT_ALTERNATIVE_NAME: &[u8] = &[0x55, 0x1D, 0x11];
 
 /// The common names of a subject. Returns `None` if it is malformed.
-fn common_names(subject: &[u8]) -> Option<Vec<String>> {
+pub fn common_names(subject: &[u8]) -> Option<Vec<String>> {
     let (mut names, mut parts) = (Vec::new(), Elements::new(subject));
     while !parts.is_empty() {
         let mut attributes = Elements::new(parts.expect(SET)?);

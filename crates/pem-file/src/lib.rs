@@ -2,6 +2,7 @@
 //! cause and the command that fixes it.
 
 mod blocks;
+mod fields;
 mod other_format;
 mod pair;
 
@@ -13,6 +14,8 @@ use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyD
 use blocks::Block;
 use other_format::{convert, is_encrypted, refuse_binary};
 
+pub use fields::{CertificateFields, Revocation};
+pub use other_format::quoted;
 pub use pair::{certified_key, first_unsigned, is_version_1, version_3_command};
 
 /// A file that cannot be used.
@@ -102,6 +105,19 @@ impl PemFile {
             true => Err(self.wrong(format!("the file has no certificate{}", held(&blocks)))),
             false => Ok(found),
         }
+    }
+
+    /// The fields of all certificates, in the order of the file.
+    ///
+    /// # Errors
+    /// There is no certificate, or one that cannot be read.
+    pub fn certificate_fields(&self) -> Result<Vec<CertificateFields>, PemError> {
+        let fields: Option<_> = self
+            .certificates()?
+            .iter()
+            .map(|der| CertificateFields::parse(der))
+            .collect();
+        fields.ok_or_else(|| self.wrong("the file does not contain a valid certificate".to_owned()))
     }
 
     /// All certificate revocation lists.

@@ -23,7 +23,7 @@ pub(crate) fn convert(tool: &str, options: &str, path: &Path) -> String {
 }
 
 /// Quotes a path for the shell.
-pub(crate) fn quoted(path: &Path) -> String {
+pub fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     let is_plain = |character: char| character.is_alphanumeric() || "/._-+:@%,".contains(character);
     match text.chars().all(is_plain) {
