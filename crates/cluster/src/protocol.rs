@@ -3,7 +3,7 @@
 //! because they would apply the log differently.
 
 use cluster_proto::{RaiseProtocol, meta_command::Command};
-use tracing::info;
+use tracing::{debug, info};
 
 use crate::duties::meta::WITHIN;
 use crate::node::Inner;
@@ -50,6 +50,10 @@ impl Inner {
         if let Ok((_, response)) = self.meta_propose(raise, WITHIN).await
             && response.accepted
         {
+            // A new node without peers has no older version to shut out.
+            if self.peer_config().is_none() && self.identity.incarnation() == 1 {
+                return debug!(version, "protocol version chosen");
+            }
             info!(
                 target: "audit",
                 event = "protocol raised",

@@ -136,7 +136,13 @@ fn filter(level: &str) -> Result<EnvFilter, ParseError> {
     // itself, with a rate limit. To see the libraries' messages, too, add their modules to
     // `log.level`: later directives win.
     let quiet = "openraft=error,rustls=error";
-    EnvFilter::builder().parse(format!("{quiet},{STORE}={},{level}", store_level(level)))
+    // The storage libraries describe each start at `info`, which is a detail for an operator.
+    let storage = match general_level(level) {
+        LevelFilter::INFO => LevelFilter::WARN,
+        other => other,
+    };
+    let store = storage.min(STORE_MAX);
+    EnvFilter::builder().parse(format!("{quiet},raft_engine={storage},{STORE}={store},{level}"))
 }
 
 /// The storage library. At levels more verbose than `STORE_MAX`, it logs the stored data, including
@@ -144,11 +150,11 @@ fn filter(level: &str) -> Result<EnvFilter, ParseError> {
 const STORE: &str = "sled";
 const STORE_MAX: LevelFilter = LevelFilter::INFO;
 
-/// The level for the storage library: the general level, limited to `STORE_MAX`.
-fn store_level(level: &str) -> LevelFilter {
+/// The level for modules that `level` does not name.
+fn general_level(level: &str) -> LevelFilter {
     let words = level.split(',').map(str::trim).filter(|part| !part.contains('='));
     let general = words.filter_map(|word| word.parse().ok()).next_back();
-    general.unwrap_or(LevelFilter::ERROR).min(STORE_MAX)
+    general.unwrap_or(LevelFilter::ERROR)
 }
 
 /// Error text for a `log.level` that is invalid or would log payloads; `None` if it is valid. A

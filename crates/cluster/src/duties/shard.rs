@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cluster_proto::{Retire, ShardCommand, meta_command, shard_command};
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::leadership::Transfers;
 use super::replicas::{Removals, Uninitialized};
@@ -26,6 +26,8 @@ const CATCH_UP_EVERY: Duration = Duration::from_millis(50);
 const ROUTES_EVERY: Duration = Duration::from_secs(2);
 /// Time limit for the command that ends this node's membership.
 const RETIRE_WITHIN: Duration = Duration::from_secs(5);
+/// Elections until this long after the node first became ready are part of its start.
+const START_PERIOD: Duration = Duration::from_secs(10);
 
 /// State of the duties between two rounds.
 #[derive(Default)]
@@ -34,6 +36,7 @@ struct Memory {
     uninitialized: Uninitialized,
     removals: Removals,
     led: BTreeSet<ShardId>,
+    first_ready: Option<Instant>,
     routes_seen: Option<Instant>,
     compared: Compared,
 }
@@ -58,10 +61,16 @@ pub(crate) async fn run(inner: Arc<Inner>) {
             let (uninitialized, removals) = (&mut memory.uninitialized, &mut memory.removals);
             is_behind |= inner.host(slot, uninitialized, removals).await;
         }
+        if inner.membership.lease.is_ready() {
+            memory.first_ready.get_or_insert_with(Instant::now);
+        }
+        let is_starting = memory
+            .first_ready
+            .is_none_or(|ready| ready.elapsed() < START_PERIOD);
         let seen = memory.routes_seen;
         let routes = seen.is_none_or(|seen| seen.elapsed() >= ROUTES_EVERY);
         for slot in inner.groups.slots.iter() {
-            if let Some(group) = led_group(slot, &mut memory.led) {
+            if let Some(group) = led_group(slot, &mut memory.led, is_starting) {
                 is_behind |= inner.lead(slot, &group, routes, &mut memory).await;
             }
         }
@@ -79,7 +88,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
 }
 
 /// The shard's group if this node leads it. Tells the replica when its leadership begins or ends.
-fn led_group(slot: &Slot, led: &mut BTreeSet<ShardId>) -> Option<Arc<Group<Shard>>> {
+fn led_group(slot: &Slot, led: &mut BTreeSet<ShardId>, is_starting: bool) -> Option<Arc<Group<Shard>>> {
     let Some(group) = slot.led_here() else {
         if led.remove(&slot.id)
             && let Some(group) = slot.replica()
@@ -89,7 +98,10 @@ fn led_group(slot: &Slot, led: &mut BTreeSet<ShardId>) -> Option<Arc<Group<Shard
         return None;
     };
     if led.insert(slot.id) {
-        info!(shard = slot.id, "this node leads the shard");
+        match is_starting {
+            true => debug!(shard = slot.id, "this node leads the shard"),
+            false => info!(shard = slot.id, "this node leads the shard"),
+        }
         group.machine.set_leads(true);
         slot.proposer.retry_now();
     }
