@@ -307,7 +307,8 @@ section! {
     /// and the dashboard (`/`) require a token. Without any token configured, they answer requests
     /// from this machine only, and allow everything.
     pub struct Admin {
-        /// Address and port. Port 0: any free port, printed at start.
+        /// Address and port. Port 0: any free port, printed at start. If this key is not set and
+        /// the default port is in use, the node takes the next free one up to 9199.
         bind: SocketAddr = SocketAddr::from((Ipv4Addr::LOCALHOST, 9100));
         /// Tokens with read access, each of at least 32 characters, as `openssl rand -hex 32` makes
         /// them.

@@ -48,6 +48,13 @@ pub struct Key {
     pub bounds: Option<(String, String)>,
 }
 
+impl Key {
+    /// Whether the value is a path or a list of paths.
+    pub fn is_path(&self) -> bool {
+        self.kind == PathBuf::kind() || self.kind == Vec::<PathBuf>::kind()
+    }
+}
+
 /// Reference entry of a section.
 #[derive(Debug, Clone)]
 pub struct SectionReference {

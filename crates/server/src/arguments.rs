@@ -3,8 +3,10 @@
 
 use std::path::PathBuf;
 
+use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, Subcommand};
 
+use crate::certs::arguments::CertsArguments;
 use crate::ctl::arguments::CtlArguments;
 
 #[derive(Debug, Parser)]
@@ -26,6 +28,8 @@ pub(crate) enum Command {
     Start(ConfigFlags),
     /// Check the configuration, and print every value with its source. Takes the flags of `start`.
     CheckConfig(CheckConfigArguments),
+    /// Create, list, renew and revoke TLS certificates for the server, nodes and clients.
+    Certs(CertsArguments),
     /// Add, change or remove a user in a password file. The password is read from standard input.
     Passwd(PasswdArguments),
     /// Convert the configuration of another broker, and list the settings that could not be
@@ -70,7 +74,7 @@ pub(crate) enum Shell {
 
 #[derive(Debug, Args)]
 pub(crate) struct HealthArguments {
-    /// Address of the node's admin listener. `0.0.0.0` and `[::]` stand for this machine.
+    /// Address or URL of the node's admin listener. `0.0.0.0` and `[::]` stand for this machine.
     #[arg(
         long,
         value_name = "ADDR",
@@ -88,7 +92,7 @@ pub(crate) struct HealthArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct SmokeTestArguments {
-    /// Address of a node's admin listener.
+    /// Address or URL of a node's admin listener.
     #[arg(
         long,
         value_name = "ADDR",
@@ -193,9 +197,14 @@ pub(crate) enum ImportFrom {
 /// and the file over the defaults.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ConfigFlags {
-    /// Configuration file (TOML).
+    /// Configuration file (TOML). Default: ./flotilla.toml, or else /etc/flotilla/flotilla.toml, if
+    /// it exists.
     #[arg(long, value_name = "FILE", env = "FLOTILLA_CONFIG")]
     pub(crate) config: Option<PathBuf>,
+    /// Do not search for a configuration file. One named by --config or FLOTILLA_CONFIG is still
+    /// read.
+    #[arg(long, env = "FLOTILLA_NO_CONFIG", value_parser = FalseyValueParser::new())]
+    pub(crate) no_config: bool,
     /// Display name of the node.
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
@@ -221,7 +230,12 @@ pub(crate) struct ConfigFlags {
     /// Private key (PEM) of the certificate.
     #[arg(long, value_name = "FILE")]
     pub(crate) key: Option<String>,
-    /// HTTP address of health checks, metrics, API and dashboard.
+    /// Directory of `flotilla certs`, for TLS listeners and connections between nodes that have no
+    /// certificate of their own. Its clients may log in with their certificates.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) certs: Option<PathBuf>,
+    /// HTTP address of health checks, metrics, API and dashboard. Default: 127.0.0.1:9100, or the
+    /// next free port.
     #[arg(long, value_name = "ADDR")]
     pub(crate) admin: Option<String>,
     /// Listen for connections from other nodes, usually on port 7883.

@@ -33,6 +33,9 @@ pub(crate) fn run(arguments: &CheckConfigArguments) -> anyhow::Result<()> {
         for risk in loaded.config.admin.risks() {
             eprintln!("warning: admin: {risk}");
         }
+        if let (Some(file), None) = (&loaded.file, &arguments.flags.config) {
+            eprintln!("configuration: {}", file.display());
+        }
         loaded.to_string()
     };
     io::stdout().write_all(text.as_bytes())?;

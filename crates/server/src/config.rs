@@ -3,12 +3,15 @@
 //! Every value keeps its origin. All mistakes are collected and reported together. The keys
 //! themselves are defined in `broker::config`.
 
+mod certs;
+mod discovery;
 mod draft;
 mod environment;
 mod file;
 mod finish;
 mod flags;
 mod keys;
+mod paths;
 mod show;
 mod suggest;
 
@@ -54,17 +57,24 @@ pub(crate) struct Mistakes(Vec<Mistake>);
 #[derive(Debug)]
 pub(crate) struct Loaded {
     pub(crate) config: Config,
+    /// The configuration file that was read.
+    pub(crate) file: Option<PathBuf>,
     draft: Draft,
 }
 
 impl Loaded {
-    /// Warnings about environment variables that look like settings but have no effect.
+    /// Whether any source sets a key, even if to its default value.
+    pub(crate) fn is_set(&self, section: &'static str, key: &'static str) -> bool {
+        self.draft.settings.contains_key(&(section, key))
+    }
+
+    /// Warnings about misspelled environment variables and ambiguous paths.
     pub(crate) fn warnings(&self) -> &[String] {
         &self.draft.warnings
     }
 }
 
-/// Loads the configuration from the flags, the file that they name, and the environment.
+/// Loads the configuration from the flags, the environment, and the file that is named or found.
 pub(crate) fn load(flags: &ConfigFlags) -> Result<Loaded, Mistakes> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
@@ -76,12 +86,21 @@ fn load_with(
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Loaded, Mistakes> {
     let mut draft = Draft::default();
-    if let Some(path) = &flags.config {
-        file::read(path, &mut draft);
+    let found = discovery::search(flags);
+    let was_found = found.is_some();
+    let file = found.or_else(|| flags.config.clone());
+    if let Some(path) = &file {
+        file::read(path, was_found, &mut draft);
     }
     environment::apply(variables, &mut draft);
     flags::apply(flags, &mut draft);
-    finish::finish(draft)
+    if let Some(path) = &file {
+        paths::resolve(path, &mut draft);
+        draft
+            .warnings
+            .extend(paths::data_dir_warning(path, was_found, &draft));
+    }
+    finish::finish(draft).map(|loaded| Loaded { file, ..loaded })
 }
 
 /// Parses the text of a configuration file, ignoring flags and environment.

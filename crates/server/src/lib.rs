@@ -3,6 +3,7 @@
 mod access_lists;
 mod arguments;
 mod build;
+mod certs;
 mod check_config;
 mod cluster_admin;
 mod completions;
@@ -44,13 +45,14 @@ pub fn command() -> clap::Command {
 /// Exit codes:
 /// - 1: the command failed
 /// - 2: wrong command line or configuration
-/// - 3: `ctl`, `health` or `smoke-test` found a problem in the cluster
+/// - 3: `ctl`, `health` or `smoke-test` found a problem in the cluster, or `certs list` in a file
 /// - 4: the node, client, topic or other object does not exist
 /// - 5: the API token is missing or not sufficient
 pub fn main() -> ExitCode {
     let result = match Arguments::parse().command {
         Command::Start(flags) => start::run(&flags).map(|()| ExitCode::SUCCESS),
         Command::CheckConfig(arguments) => check_config::run(&arguments).map(|()| ExitCode::SUCCESS),
+        Command::Certs(arguments) => certs::run(&arguments),
         Command::Passwd(arguments) => passwd::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Ctl(arguments) => ctl::run(&arguments),

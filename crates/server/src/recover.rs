@@ -14,6 +14,13 @@ use crate::ctl::EXIT_PROBLEM_FOUND;
 pub(crate) fn run(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
     let loaded = config::load(&arguments.flags)?;
     let path = &loaded.config.node.data_dir;
+    if let Some(file) = &loaded.file {
+        eprintln!("configuration: {}", file.display());
+    }
+    eprintln!("data directory: {}", path.display());
+    for warning in loaded.warnings() {
+        eprintln!("warning: {warning}");
+    }
     let disk = SurvivingDisk::open(path).with_context(|| path.display().to_string())?;
     println!(
         "members of cluster {}, as stored on this disk:",

@@ -1,19 +1,23 @@
 //! `flotilla start`: starts log, admin listener and broker, runs until SIGTERM or SIGINT, and stops
 //! them in reverse order.
 
-use std::io::{self, Write};
-use std::net::SocketAddr;
+mod admin_port;
+mod report;
+mod screen;
+mod security;
+
+use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Instant;
 
-use admin::views::{ListenerView, Setting};
+use admin::views::ListenerView;
 use admin::{Access, Admin, BuildInfo, Health};
 use anyhow::Context;
 use broker::Broker;
 use broker::config::{self as broker_config, Config, Token};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::arguments::ConfigFlags;
 use crate::cluster_admin::{NodeAdmin, SharedBroker};
@@ -22,21 +26,27 @@ use crate::notify::Notifier;
 use crate::operations::NodeOperations;
 use crate::reload::Reloader;
 use crate::{build, config, files_limit, log, metrics};
+use report::StartReport;
 
 pub(crate) fn run(flags: &ConfigFlags) -> anyhow::Result<()> {
     let loaded = config::load(flags)?;
-    let settings = loaded.settings();
-    let warnings = loaded.warnings().to_vec();
-    let config = loaded.config;
-    let log = log::init(&config.log)?;
-    info!(version = build::VERSION, commit = build::COMMIT, "starting");
-    files_limit::raise(config.limits.connections_max);
-    for warning in warnings {
-        warn!("{warning}");
-    }
-    warn_of_risks(&config);
-    let runtime = runtime(config.node.worker_threads)?;
-    let result = runtime.block_on(serve(flags.clone(), config, settings, Arc::new(log)));
+    let log = log::init(&loaded.config.log)?;
+    let report = StartReport::begin(flags, &loaded);
+    // A first try in a terminal does not need room for the default number of connections.
+    let is_trial = report.is_interactive && !loaded.is_set("limits", "connections_max");
+    files_limit::raise(if is_trial {
+        0
+    } else {
+        loaded.config.limits.connections_max
+    });
+    let runtime = runtime(loaded.config.node.worker_threads)?;
+    // A reload reads the same file as this start, whichever files appear later.
+    let flags = ConfigFlags {
+        config: loaded.file.clone(),
+        no_config: true,
+        ..flags.clone()
+    };
+    let result = runtime.block_on(serve(flags, loaded, report, Arc::new(log)));
     // Only connection tasks can be left, and they hold nothing that must be saved.
     runtime.shutdown_background();
     result
@@ -56,8 +66,8 @@ fn runtime(worker_threads: u16) -> anyhow::Result<Runtime> {
 
 async fn serve(
     flags: ConfigFlags,
-    config: Config,
-    settings: Vec<Setting>,
+    loaded: config::Loaded,
+    mut report: StartReport,
     log: Arc<LogControl>,
 ) -> anyhow::Result<()> {
     let systemd = Notifier::from_environment();
@@ -69,7 +79,10 @@ async fn serve(
     // Before the broker: its recovery may take a while, and health checks have to be answered
     // meanwhile.
     let health = Arc::new(Health::new());
-    let admin = start_admin(&config.admin, Arc::clone(&health)).await?;
+    let admin = start_admin(&loaded, &health).await?;
+    report.admin_listens(&admin);
+    let (settings, mut config) = (loaded.settings(), loaded.config);
+    config.admin.bind = admin.address();
     let broker = tokio::select! {
         broker = Broker::start(config.clone()) => broker.context("starting the broker")?,
         name = stop_signals.next() => {
@@ -77,9 +90,9 @@ async fn serve(
             return Ok(());
         }
     };
-    let listeners = announce_listeners(&config, &broker);
+    report.broker_listens(&broker);
+    let listeners = listener_views(&config, &broker);
     let broker: SharedBroker = Arc::new(RwLock::new(Some(broker)));
-    set_health_checks(&health, &broker);
     let reloader = Arc::new(Reloader::new(
         flags,
         (config.clone(), settings),
@@ -102,8 +115,9 @@ async fn serve(
         started,
     }));
     admin.record_history(&data_dir);
+    report.finish(Arc::clone(&broker));
+    set_health_checks(&health, &broker);
     systemd.ready();
-    info!("listening for clients; /readyz reports when the node is ready to serve them");
 
     let name = loop {
         tokio::select! {
@@ -126,30 +140,36 @@ async fn serve(
 }
 
 /// Starts the HTTP listener for health checks, metrics, API and dashboard.
-async fn start_admin(config: &broker_config::Admin, health: Arc<Health>) -> anyhow::Result<Admin> {
+async fn start_admin(loaded: &config::Loaded, health: &Arc<Health>) -> anyhow::Result<Admin> {
     let build = BuildInfo {
         version: build::VERSION,
         commit: build::COMMIT,
         rustc: build::RUSTC,
     };
-    let access = access(config)?;
+    let access = access(&loaded.config.admin)?;
     if access.has_tokens() {
-        info!(?access, "API and dashboard require a token");
+        debug!(?access, "API and dashboard require a token");
     }
-    let admin = Admin::start(config.bind, health, metrics::install()?, build, access)
+    let metrics = metrics::install()?;
+    let listen = async |address| {
+        Admin::start(
+            address,
+            Arc::clone(health),
+            metrics.clone(),
+            build,
+            access.clone(),
+        )
         .await
-        .with_context(|| format!("listening on admin.bind {}", config.bind))?;
-    announce("admin", "http", admin.address());
-    Ok(admin)
+    };
+    admin_port::bind(&loaded.config, !loaded.is_set("admin", "bind"), listen).await
 }
 
-/// Prints the bound MQTT listeners, and returns them for the API.
-fn announce_listeners(config: &Config, broker: &Broker) -> Vec<ListenerView> {
+/// The bound MQTT listeners, for the API.
+fn listener_views(config: &Config, broker: &Broker) -> Vec<ListenerView> {
     let mut listeners = Vec::new();
     for (name, address) in broker.addresses() {
         let listener = config.listeners.iter().find(|listener| listener.name == *name);
         let protocol = listener.map_or("tcp", |listener| listener.protocol.as_str());
-        announce(name, protocol, *address);
         listeners.push(ListenerView {
             name: name.clone(),
             protocol: protocol.to_owned(),
@@ -190,33 +210,6 @@ async fn stop_broker(shared: &SharedBroker) {
     let broker = shared.write().unwrap_or_else(PoisonError::into_inner).take();
     if let Some(broker) = broker {
         broker.shutdown().await;
-    }
-}
-
-/// Prints the bound address of a listener. With port 0, this line is how a calling program learns
-/// the port.
-fn announce(name: &str, protocol: &str, address: SocketAddr) {
-    let mut out = io::stdout().lock();
-    // Best effort: a closed pipe must not stop the node.
-    let _ = writeln!(out, "listening {name} {protocol} {address}").and_then(|()| out.flush());
-}
-
-/// Logs each setting that exposes clients or data to other machines.
-fn warn_of_risks(config: &Config) {
-    for listener in &config.listeners {
-        for risk in listener.risks(&config.auth) {
-            warn!(listener = listener.name, address = %listener.bind, "{risk}");
-        }
-    }
-    let risks = config.auth.risks().into_iter();
-    for risk in risks.chain(config.access.risks(&config.auth, &config.listeners)) {
-        warn!("{risk}");
-    }
-    for risk in config.cluster.risks() {
-        warn!(address = ?config.cluster.listen, "{risk}");
-    }
-    for risk in config.admin.risks() {
-        warn!(address = %config.admin.bind, "{risk}");
     }
 }
 

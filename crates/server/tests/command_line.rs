@@ -1,5 +1,7 @@
 //! Tests of the `flotilla` program: output, exit codes, and shutdown by SIGTERM.
 
+mod configuration_files;
+
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Output, Stdio};
@@ -10,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 fn flotilla(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_flotilla"));
     command.args(arguments).env_remove("FLOTILLA_CONFIG");
+    command.env("FLOTILLA_NO_CONFIG", "1");
     command
 }
 

@@ -9,6 +9,12 @@ ip link set lo up
 echo '127.0.0.1 localhost old.example new.example' > ../hosts
 mount --bind ../hosts /etc/hosts
 
+# Hides the configuration of a Flotilla that is installed on this machine.
+unset "${!FLOTILLA_@}"
+if [ -d /etc/flotilla ]; then
+    mount -t tmpfs tmpfs /etc/flotilla
+fi
+
 # The program is already built.
 cargo() { :; }
 

@@ -49,6 +49,16 @@ fn tls_runs() -> Result<()> {
 }
 
 #[test]
+fn certificates_work_with_other_clients_until_revoked() -> Result<()> {
+    run_scenario("certs.sh")
+}
+
+#[test]
+fn first_screen_is_true_and_its_commands_work() -> Result<()> {
+    run_scenario("first_start.sh")
+}
+
+#[test]
 fn tenants_run() -> Result<()> {
     run("docs/tenants.md")
 }
@@ -76,10 +86,6 @@ fn migrating_runs() -> Result<()> {
 /// Runs the `sh` blocks of a page. Other blocks that start with a file name in a comment are
 /// written to that file.
 fn run(page: &str) -> Result<()> {
-    let Some(mut command) = isolated() else {
-        println!("skipped: this user may not create network namespaces");
-        return Ok(());
-    };
     let mut commands = String::new();
     for block in code_blocks(&read(page)?) {
         if block.language == "sh" {
@@ -89,6 +95,20 @@ fn run(page: &str) -> Result<()> {
         }
     }
     ensure!(!commands.is_empty(), "{page} has no commands");
+    run_commands(page, &commands)
+}
+
+/// Runs a script of `scripts` in the same surroundings as a page.
+fn run_scenario(name: &str) -> Result<()> {
+    let checks = std::fs::read_to_string(script("checks.sh"))?;
+    run_commands(name, &(checks + &std::fs::read_to_string(script(name))?))
+}
+
+fn run_commands(page: &str, commands: &str) -> Result<()> {
+    let Some(mut command) = isolated() else {
+        println!("skipped: this user may not create network namespaces");
+        return Ok(());
+    };
     let files = TempDir::with_prefix("manual-")?;
     let folder = files.path().join("empty");
     std::fs::create_dir(&folder)?;
@@ -151,7 +171,7 @@ fn own_file(key: &str) -> Option<&'static str> {
         "password_file" => "users",
         "rules" => "rules",
         "mosquitto_acl" => "acl",
-        "jwt_keys" | "read_token_file" | "write_token_file" => "secret",
+        "jwt_keys" | "read_token_file" | "write_token_file" | "publish_token_file" => "secret",
         _ => return None,
     })
 }

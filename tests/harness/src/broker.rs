@@ -262,7 +262,8 @@ impl Broker {
 
     fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
-        command.arg("start");
+        // A variable, since upgrade tests also start versions without the flag `--no-config`.
+        command.arg("start").env("FLOTILLA_NO_CONFIG", "1");
         let mut names = vec!["mqtt", "ws", "admin"];
         if let Some(certificate) = &self.certificate {
             names.extend(["mqtts", "wss"]);

@@ -115,6 +115,7 @@ pub fn program() -> Result<PathBuf> {
 pub fn flotilla(admin: SocketAddr) -> Result<Command> {
     let mut command = Command::new(program()?);
     command.env("FLOTILLA_ADMIN", admin.to_string());
+    command.env("FLOTILLA_NO_CONFIG", "1");
     Ok(command)
 }
 

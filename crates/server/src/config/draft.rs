@@ -30,8 +30,10 @@ pub(super) struct Draft {
     pub(super) settings: BTreeMap<(&'static str, &'static str), Setting>,
     pub(super) listeners: Vec<ListenerDraft>,
     pub(super) mistakes: Vec<Mistake>,
-    /// Warnings about environment variables that look like settings but have no effect.
+    /// Warnings about misspelled environment variables and ambiguous paths.
     pub(super) warnings: Vec<String>,
+    /// Additions to the message of a mistake, by the path of its key.
+    pub(super) hints: BTreeMap<String, String>,
 }
 
 /// The section or listener that a key belongs to.

@@ -11,10 +11,15 @@ use super::Origin;
 use super::draft::{Draft, Target};
 use super::keys::{self, LISTENERS};
 
-/// Reads a file into the draft, and records its mistakes there.
-pub(super) fn read(path: &Path, draft: &mut Draft) {
+/// Reads a file into the draft, and records its mistakes there. `was_found`: the user did not name
+/// the file.
+pub(super) fn read(path: &Path, was_found: bool, draft: &mut Draft) {
     match text_file::read(path) {
         Ok(text) => parse(path, &text, draft),
+        Err(error) if was_found => {
+            let message = format!("{error}; name another file with --config, or use none with --no-config");
+            draft.mistake(Origin::Default, "", message);
+        }
         Err(error) => draft.mistake(Origin::Flag("--config"), "", error.to_string()),
     }
 }

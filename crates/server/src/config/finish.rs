@@ -39,7 +39,11 @@ pub(super) fn finish(mut draft: Draft) -> Result<Loaded, Mistakes> {
         add_problem(problem, &mut draft);
     }
     if draft.mistakes.is_empty() {
-        Ok(Loaded { config, draft })
+        Ok(Loaded {
+            config,
+            file: None,
+            draft,
+        })
     } else {
         Err(Mistakes::new(draft.mistakes))
     }
@@ -112,10 +116,16 @@ fn add_problem(problem: Problem, draft: &mut Draft) {
         return;
     }
     let origin = origin_of(&problem.path, draft);
+    // The mistake of a flag as a whole, such as a missing directory, explains those of its keys.
+    let is_cause = |mistake: &Mistake| mistake.path.is_empty() && mistake.origin == origin;
+    if matches!(origin, Origin::Flag(_)) && draft.mistakes.iter().any(is_cause) {
+        return;
+    }
+    let hint = draft.hints.remove(&problem.path).unwrap_or_default();
     draft.mistakes.push(Mistake {
         origin,
         path: problem.path,
-        message: problem.message,
+        message: problem.message + &hint,
     });
 }
 

@@ -39,6 +39,9 @@ pub(super) fn apply(flags: &ConfigFlags, draft: &mut Draft) {
             }
         }
     }
+    if let Some(directory) = &flags.certs {
+        super::certs::apply(directory, draft);
+    }
     if flags.insecure {
         draft.set_text(
             Target::Section("cluster"),

@@ -187,10 +187,32 @@ The first source that sets a key wins:
 | --- | --- |
 | 1. [flags](#flags-of-flotilla-start) | `--mqtt 127.0.0.1:1884` |
 | 2. environment variables | `FLOTILLA__LIMITS__CONNECTIONS_MAX=500` |
-| 3. the TOML file named by `--config` or `FLOTILLA_CONFIG` | `connections_max = 500` below `[limits]` |
+| 3. the [configuration file](#configuration-file) | `connections_max = 500` below `[limits]` |
 | 4. defaults | |
 
 The default listeners exist only as long as no source defines a listener.
+
+### Configuration file
+
+`start`, `check-config` and `recover` read the first of these files:
+
+1. the file named by `--config` or `FLOTILLA_CONFIG`;
+2. `./flotilla.toml`;
+3. `/etc/flotilla/flotilla.toml`.
+
+They print the name of a file that they have found, and fail if it cannot be read. `--no-config` or
+`FLOTILLA_NO_CONFIG=1` skips 2 and 3. A reload reads the same file as the start.
+
+### Relative paths
+
+| path | relative to |
+| --- | --- |
+| a file named in the configuration file | the working directory if the file is there, otherwise the directory of the configuration file |
+| a file named by a flag or variable | the working directory |
+| `node.data_dir` | the working directory; use an absolute path for a service |
+
+The node warns if a file is in both places. It also warns of a data directory that it leaves unused:
+one beside the configuration, or `./flotilla-data` if a file that it has found names another.
 
 ### Environment variables
 
@@ -203,6 +225,28 @@ The default listeners exist only as long as no source defines a listener.
 
 Two underscores separate the parts of a name. A variable that differs from a key only in its
 underscores, such as `FLOTILLA_LIMITS__CONNECTIONS_MAX`, has no effect and causes a warning.
+
+## Output at start
+
+The first screen shows the addresses, commands for a first client, and what is not secured yet.
+`FLOTILLA__LOG__LEVEL=debug` adds the details of the start.
+
+| standard output is | it gets | first screen |
+| --- | --- | --- |
+| a terminal | the first screen | always |
+| a pipe or file | `listening NAME PROTOCOL ADDRESS` for each listener | on standard error, if the log is text and includes `info` |
+
+The log has the [warnings](#unsafe-settings), too, unless it is text on the same terminal.
+
+### Admin port in use
+
+Port 9100 is also the default of Prometheus' node_exporter. If it is in use and `admin.bind` is not
+set, the node takes the next free port and prints it. `flotilla ctl` and `flotilla health` need that
+address in `--admin` or in a variable:
+
+    export FLOTILLA_ADMIN=127.0.0.1:9101
+
+Set `admin.bind` for a service, so that its port is the same at each start.
 
 ## Check a configuration
 
