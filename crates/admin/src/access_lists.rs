@@ -71,6 +71,16 @@ pub struct ListPage<T> {
     pub total: usize,
 }
 
+/// A page of users.
+#[derive(Serialize)]
+pub struct UserPage {
+    /// Whether a user has ever had a password, so that clients have to log in.
+    pub enabled: bool,
+    /// The users.
+    #[serde(flatten)]
+    pub page: ListPage<UserView>,
+}
+
 /// A user.
 #[derive(Serialize)]
 pub struct UserView {
@@ -164,7 +174,7 @@ pub struct BanRequest {
 /// Operations on the stored lists. Changes return when they are in force on all nodes.
 pub trait AccessLists: Send + Sync {
     /// Lists users.
-    fn users(&self, query: &ListQuery) -> ListPage<UserView>;
+    fn users(&self, query: &ListQuery) -> UserPage;
 
     /// One user, without its hashes.
     fn user(&self, name: &str) -> Result<UserView, AdminError>;

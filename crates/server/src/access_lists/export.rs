@@ -37,7 +37,7 @@ impl Export {
         let items = page["items"].as_array().into_iter().flatten();
         let mut rows: Vec<Vec<Value>> = items.map(|item| self.cells(item)).collect();
         // An import ignores a file without entries. An empty list that is enabled has to survive.
-        if rows.is_empty() && page["enabled"] == true {
+        if self.list == List::Rules && rows.is_empty() && page["enabled"] == true {
             rows.push(vec!["# no rule allows anything".into()]);
         }
         match self.format {

@@ -2,8 +2,8 @@
 
 use access::password::PasswordHash;
 use admin::access_lists::{
-    AccessLists, BanRequest, BanView, Format, GroupView, List, ListPage, ListQuery, RulesView, UserRequest,
-    UserView,
+    AccessLists, BanRequest, BanView, Format, GroupView, List, ListPage, ListQuery, RulesView, UserPage,
+    UserRequest, UserView,
 };
 use admin::{AdminError, Answer, limit_of};
 use anyhow::ensure;
@@ -56,13 +56,17 @@ impl ClusterLists {
 }
 
 impl AccessLists for ClusterLists {
-    fn users(&self, query: &ListQuery) -> ListPage<UserView> {
+    fn users(&self, query: &ListQuery) -> UserPage {
         self.cluster.read_access(|state| {
             let users = state.users();
-            page(users.after(&query.after), users.count(), query, |name, user| {
+            let page = page(users.after(&query.after), users.count(), query, |name, user| {
                 let is_member = query.group.is_empty() || user.groups().any(|group| group == query.group);
                 (is_member && name.contains(&query.filter)).then(|| user_view(name, user, query.hashes))
-            })
+            });
+            UserPage {
+                enabled: state.has_passwords(),
+                page,
+            }
         })
     }
 
