@@ -105,13 +105,23 @@ fn of_certificate(error: &CertificateError) -> String {
         UnknownIssuer | BadSignature => "the broker's certificate is not signed by a trusted authority. \
             Pass the certificate of its authority with --cafile"
             .to_owned(),
+        NotValidForNameContext { presented, .. } if presented.is_empty() => {
+            "the broker's certificate has no subject alternative name. \
+             Issue it again with one, or add --insecure to skip the check of the name"
+                .to_owned()
+        }
+        Other(other) if other.0.downcast_ref() == Some(&webpki::Error::UnsupportedCertVersion) => {
+            "the broker's certificate has X.509 version 1, which is not supported. \
+             Issue it again with a subject alternative name"
+                .to_owned()
+        }
         NotValidForNameContext { .. } => {
             format!("{error}. Use a subject alternative name of the certificate with -h, or add --insecure")
         }
         ExpiredContext { .. } => "the broker's certificate has expired. Renew it".to_owned(),
         NotValidYetContext { .. } => "the broker's certificate is not valid yet. Check the clock".to_owned(),
         _ => {
-            format!("the broker's certificate is unusable: {error}. It needs an X.509 v3 server certificate")
+            format!("the broker's certificate is unusable: {error}. Issue a new server certificate")
         }
     }
 }

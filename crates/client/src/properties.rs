@@ -45,6 +45,10 @@ impl Properties {
         while let [packet, name, value, rest @ ..] = words {
             let (packet, name) = (packet.to_lowercase(), name.to_lowercase());
             ensure!(
+                packet != "will" || packets.contains(&"will"),
+                "-D will needs --will-topic"
+            );
+            ensure!(
                 packets.contains(&packet.as_str()),
                 "-D {packet}: this command sends only {}",
                 packets.join(", ")

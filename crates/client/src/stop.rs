@@ -2,10 +2,11 @@
 
 use std::future::pending;
 use std::io;
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
+use tokio::net::unix::pipe;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +42,9 @@ impl Signals {
 /// for a second message.
 pub(crate) async fn output_closed() {
     // Regular files cannot be watched, and need not be.
-    if let Ok(output) = AsyncFd::with_interest(io::stdout(), Interest::ERROR)
+    // "Unchecked" leaves the pipe in blocking mode, as its writers expect.
+    if let Ok(copy) = io::stdout().as_fd().try_clone_to_owned()
+        && let Ok(output) = pipe::Sender::from_owned_fd_unchecked(copy)
         && output.ready(Interest::ERROR).await.is_ok()
     {
         return;

@@ -153,7 +153,7 @@ fn refusals_fail_with_their_cause() -> Result<()> {
     fs::write(files.path().join("password"), "\u{feff}correct-horse\r\n")?;
     fs::write(files.path().join("large"), vec![0; 17 << 20])?;
     let (_broker, host) = started(&format!(
-        "[auth]\npassword_file = '{folder}/users'\nrules = '{folder}/rules'"
+        "[auth]\npassword_file = '{folder}/users'\n[access]\nrules = '{folder}/rules'"
     ))?;
     let mut allowed = Client::start_with(&format!("pub {host} -u anna -t a -n -q 1 -d"), |command| {
         command.env("FLOTILLA_MQTT_PASSWORD", "correct-horse")
@@ -195,13 +195,14 @@ fn wrong_ports_and_flags_are_explained() -> Result<()> {
     for (address, flags, code, error) in [
         (broker.mqtts_addr(), "", 1, "--cafile"),
         (broker.ws_addr(), "", 1, "--ws"),
-        (broker.ws_addr(), "/other --ws", 1, "HTTP 404"),
+        (broker.admin_addr(), "/other --ws", 1, "HTTP 404"),
         (broker.wss_addr(), " --ws", 1, "wss://"),
         (broker.admin_addr(), "", 1, "speaks HTTP"),
         (plain, " --insecure", 1, "not use TLS"),
         (plain, " --ws", 1, "without WebSocket"),
         (plain, " -V 311 -x 5", 2, "needs MQTT 5.0"),
         (plain, " -t a/#", 2, "wildcards"),
+        (plain, " -D will content-type x", 2, "--will-topic"),
         (plain, " -c", 2, "--id"),
         (plain, " -D publish type x", 2, "expected content-type"),
         (plain, " -D publish user-property x", 2, "a name and a value"),

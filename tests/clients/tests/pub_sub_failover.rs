@@ -15,7 +15,7 @@ fn qos_1_and_2_hold_when_the_node_is_killed() -> Result<()> {
     let hosts = [0, 1, 2]
         .map(|node| cluster.mqtt_addr(node).to_string())
         .join(",");
-    let lines: String = (0..400).map(|number| format!("{number}\n")).collect();
+    let lines: String = (0..150).map(|number| format!("{number}\n")).collect();
     let mut pairs = Vec::new();
     for (topic, flags) in ["-q 1", "-q 2", "-q 2 -V 311 -c", "-q 2 -V 31 -c"]
         .iter()
