@@ -129,7 +129,8 @@ pub struct SubArguments {
     pub(crate) json: bool,
     /// Print each message with a template: %t topic, %p payload, %x payload in hex, %l length, %q
     /// QoS, %r retain flag, %I time, %U Unix time, %P user properties, %j JSON.
-    #[arg(short = 'F', long, value_name = "TEMPLATE", value_parser = Format::parse, allow_hyphen_values = true)]
+    #[arg(short = 'F', long, value_name = "TEMPLATE", value_parser = Format::parse)]
+    #[arg(allow_hyphen_values = true)]
     pub(crate) format: Option<Format>,
     #[command(flatten)]
     pub(crate) common: CommonArguments,

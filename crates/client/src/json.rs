@@ -4,7 +4,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use mqtt_codec::Publish;
 use serde_json::{Map, Value, json};
 
-/// With `embed`, a payload that is JSON appears as a value instead of a string.
+/// Formats a message. With `embed`, a payload that is JSON appears as a value instead of a string.
 pub(crate) fn line(publish: &Publish, time: &str, embed: bool) -> String {
     let bytes = publish.publication.payload_slice();
     let (payload, encoding) = match encoded(bytes) {

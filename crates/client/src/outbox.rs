@@ -18,7 +18,7 @@ const PACKET_ID_MIN: u16 = 3;
 struct Flight {
     /// Position among all messages, counted from 1.
     number: u64,
-    /// Its `dup` is set once it has been sent in this session.
+    /// The packet. Its `dup` is set once it has been sent.
     publish: Publish,
     /// Whether PUBREC has arrived.
     is_released: bool,
@@ -100,7 +100,8 @@ impl Outbox {
         for flight in std::mem::take(&mut self.queued) {
             if flight.publish.qos == QoS::ExactlyOnce && flight.publish.dup {
                 let text = format!(
-                    "message {} may be lost: QoS 2 cannot resend it without its session. Keep one with -x or -c",
+                    "message {} may be lost: QoS 2 cannot resend it without its session. \
+                     Keep one with -x or -c",
                     flight.number
                 );
                 self.fail(Failure::Fatal(text), link.console);

@@ -89,7 +89,7 @@ impl Settings {
         Ok(())
     }
 
-    /// With several addresses, asks for a session that outlives a connection but not the command.
+    /// Asks for a session that ends with the command, if there are several addresses.
     pub(crate) fn keep_session_for_failover(&mut self) {
         let expiry = &mut self.connect.properties.session_expiry_interval;
         if self.targets.len() > 1 && expiry.is_none() {
@@ -146,7 +146,7 @@ fn targets(addresses: &[Address], arguments: &CommonArguments) -> Result<Vec<Tar
 }
 
 fn connect_packet(session: &SessionArguments, version: ProtocolVersion, properties: &Properties) -> Connect {
-    // With the default prefix, the id is within the 23 characters of MQTT 3.1.
+    // An id with the default prefix is within the 23 characters of MQTT 3.1.
     let random_id = || format!("{}{}", session.id_prefix, hex::encode(rand::random::<[u8; 6]>()));
     let mut connect = Connect::new(version, session.id.clone().unwrap_or_else(random_id).into());
     connect.clean_start = !session.disable_clean_session;

@@ -61,7 +61,8 @@ impl Stream {
         let Some(path) = &target.websocket_path else {
             return Ok(stream);
         };
-        let socket = WebSocket::upgrade(stream, &target.address, path)
+        // The box keeps the handshake's state out of the many tasks of the load generator.
+        let socket = Box::pin(WebSocket::upgrade(stream, &target.address, path))
             .await
             .with_context(|| format!("WebSocket handshake with {} failed", target.address))?;
         Ok(Self::WebSocket(Box::new(socket)))
