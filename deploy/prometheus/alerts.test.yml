@@ -128,7 +128,7 @@ tests:
             exp_annotations:
               summary: Node a does not respond
               description: Prometheus could not scrape it for two minutes. Its clients use the other nodes.
-              runbook_url: docs/runbooks/FlotillaNodeDown.md
+              runbook_url: http://127.0.0.1:9100/runbooks/FlotillaNodeDown.md
 
   - name: two nodes of three are no majority to do without
     interval: 1m
@@ -657,3 +657,44 @@ tests:
         exp_samples:
           - labels: '{alertname="FlotillaSyncSlow"}'
             value: 1
+
+  - name: the runbook of a dead node comes from a live node, also after all targets are gone
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a:9100"}
+        values: 1x5 0x5
+      - series: up{job="flotilla",instance="b:9100"}
+        values: 1x10
+    alert_rule_test:
+      - alertname: FlotillaNodeDown
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: flotilla, instance: "a:9100"}
+            exp_annotations:
+              summary: Node a:9100 does not respond
+              description: Prometheus could not scrape it for two minutes. Its clients use the other nodes.
+              runbook_url: http://b:9100/runbooks/FlotillaNodeDown.md
+      - alertname: FlotillaAbsent
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: flotilla}
+            exp_annotations:
+              summary: Prometheus has no Flotilla targets
+              description: Nothing is scraped with job="flotilla", so no other alert can fire.
+              runbook_url: http://b:9100/runbooks/FlotillaAbsent.md
+
+  - name: an external label sets the address of the runbooks
+    interval: 1m
+    external_labels: {flotilla_runbooks: "https://wiki.example.org/mqtt"}
+    input_series:
+      - series: up{job="flotilla",instance="a:9100"}
+        values: 0x10
+    alert_rule_test:
+      - alertname: FlotillaNodeDown
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: flotilla, instance: "a:9100"}
+            exp_annotations:
+              summary: Node a:9100 does not respond
+              description: Prometheus could not scrape it for two minutes. Its clients use the other nodes.
+              runbook_url: https://wiki.example.org/mqtt/FlotillaNodeDown.md

@@ -4,6 +4,10 @@
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
+  # Alerts link to their runbook on a live target. If browsers cannot reach the targets, set another
+  # address, without a slash at the end:
+  # external_labels:
+  #   flotilla_runbooks: https://mqtt-admin.example.org/runbooks
 
 rule_files:
   - alerts.yml

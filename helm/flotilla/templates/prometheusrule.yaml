@@ -12,10 +12,13 @@ metadata:
     {{- end }}
   {{- include "flotilla.annotations" (list $ dict) }}
 spec:
-  {{- $rules := $.Files.Get "files/alerts.yml" }}
-  {{- if .runbookUrl }}
-  {{- $rules = $rules | replace "runbook_url: docs/runbooks" (printf "runbook_url: %s" (trimSuffix "/" .runbookUrl)) }}
+  {{- /* Browsers cannot reach pods, so a fixed address replaces the group that selects a node. */}}
+  {{- $rules := $.Files.Get "files/alerts.yml" | splitList "\n  - name: flotilla-runbooks" | first }}
+  {{- $base := `{{ or $externalLabels.flotilla_runbooks "http://127.0.0.1:9100/runbooks" }}` }}
+  {{- with .runbookUrl }}
+  {{- $base = trimSuffix "/" . | replace "'" "%27" }}
   {{- end }}
+  {{- $rules = regexReplaceAllLiteral `runbook_url: '.*}}` $rules (print "runbook_url: '" $base) }}
   {{- $rules | nindent 2 }}
   {{- with .extraGroups }}
   {{- toYaml . | nindent 4 }}

@@ -32,6 +32,7 @@ fn promtool_accepts_the_rules_and_every_alert_fires_when_it_should() -> Result<(
         "config",
         "--syntax-only",
         "deploy/prometheus/prometheus.yml",
+        "deploy/compose/prometheus.yml",
     ];
     let said = run(&promtool, config)?;
     ensure!(said.success, "{}{}", said.out, said.err);
@@ -53,7 +54,7 @@ fn every_alert_has_a_test_and_a_runbook_and_every_runbook_an_alert() -> Result<(
     );
     for alert in &alerts {
         ensure!(
-            rules.contains(&format!("runbook_url: docs/runbooks/{alert}.md\n")),
+            rules.contains(&format!("/{alert}.md'\n")),
             "{alert} does not name its own runbook"
         );
         ensure!(
@@ -100,7 +101,7 @@ fn the_chart_renders_the_rules_and_the_dashboard_unchanged() -> Result<()> {
     let rule = object(&rendered, "PrometheusRule", "flotilla")?;
     let (_, spec) = rule.split_once("\nspec:\n").context("a spec")?;
     ensure!(
-        spec.contains("runbook_url: https://wiki.example.org/runbooks/FlotillaNodeDown.md"),
+        spec.contains("runbook_url: 'https://wiki.example.org/runbooks/FlotillaNodeDown.md'"),
         "{spec}"
     );
     let files = tempfile::tempdir()?;
