@@ -111,6 +111,8 @@ listeners:
 ## `config.auth` and `config.access`.
 
 auth:
+  ## @param auth.clusterUsers Authenticates with the users of `flotilla ctl users`. Anonymous clients are refused even before the first user exists
+  clusterUsers: false
   passwords:
     ## @param auth.passwords.existingSecret Secret with a password file, as created by `flotilla passwd`
     existingSecret: ""
@@ -295,6 +297,8 @@ admin:
     writeKey: write
     ## @param admin.tokens.readKey Key in that secret with tokens for reading. Default: none
     readKey: ""
+    ## @param admin.tokens.publishKey Key in that secret with tokens that may only publish, as lines `TOKEN FILTER...`. Default: none
+    publishKey: ""
   ## @param admin.annotations Annotations of the admin service
   annotations: {}
 metrics:
@@ -335,7 +339,7 @@ metrics:
     labels: {}
     ## @param metrics.prometheusRule.namespace Namespace; empty: that of the release
     namespace: ""
-    ## @param metrics.prometheusRule.runbookUrl URL of your copy of the runbooks; empty: the path `docs/runbooks`
+    ## @param metrics.prometheusRule.runbookUrl URL of `/runbooks` on the admin service, or of a copy of `docs/runbooks`; empty: a port-forward to port 9100
     runbookUrl: ""
     ## @param metrics.prometheusRule.extraGroups Additional groups of rules
     extraGroups: []

@@ -23,6 +23,9 @@
 {{- if and .Values.auth.serviceCa.existingSecret (not (or $auth.jwt_keys_url (and $auth.http $auth.http.url))) -}}
 {{- fail "auth.serviceCa.existingSecret: has no effect without config.auth.jwt_keys_url or config.auth.http.url" -}}
 {{- end -}}
+{{- if and (dig "publishKey" "" .Values.admin.tokens) (not .Values.admin.tokens.existingSecret) -}}
+{{- fail "admin.tokens.publishKey: has no effect without admin.tokens.existingSecret" -}}
+{{- end -}}
 {{- $access := default dict .Values.config.access -}}
 {{- if gt (len (compact (list .Values.access.rules .Values.access.existingSecret $access.rules $access.mosquitto_acl))) 1 -}}
 {{- fail "access.rules, access.existingSecret, config.access.rules and config.access.mosquitto_acl exclude each other" -}}
@@ -50,7 +53,7 @@
 {{- fail (printf "%s.tls: needs a certificate: set existingSecret to a secret with tls.crt and tls.key, or certManager.issuerRef" $path) -}}
 {{- end -}}
 {{- if not (or (and .tls.clientCa.existingSecret (not .tls.clientCa.optional)) .allowAnonymous .insecure (include "flotilla.knowsUsers" $)) -}}
-{{- fail (printf "%s: no authentication is configured: set tls.clientCa.existingSecret to require client certificates, auth.passwords.existingSecret to require passwords, or allowAnonymous to permit anonymous clients" $path) -}}
+{{- fail (printf "%s: no authentication is configured: set tls.clientCa.existingSecret to require client certificates, auth.clusterUsers or auth.passwords.existingSecret to require passwords, or allowAnonymous to permit anonymous clients" $path) -}}
 {{- end -}}
 {{- $clientCa := .tls.clientCa -}}
 {{- range $key := list "crlKey" "optional" -}}

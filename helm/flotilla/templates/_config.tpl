@@ -36,7 +36,7 @@
 {{- with .allowedOrigins -}}{{- $_ := set $table "allowed_origins" . -}}{{- end -}}
 {{- end -}}
 {{- if .insecure -}}{{- $_ := set $table "insecure" true -}}{{- end -}}
-{{- if .allowAnonymous -}}{{- $_ := set $table "allow_anonymous" true -}}{{- end -}}
+{{- if or .allowAnonymous .clusterUsers -}}{{- $_ := set $table "allow_anonymous" .allowAnonymous -}}{{- end -}}
 {{- if ne .proxyProtocol "off" -}}
 {{- $_ := set $table "proxy_protocol" .proxyProtocol -}}
 {{- $_ := set $table "proxy_trusted" .proxyTrusted -}}
@@ -88,7 +88,7 @@
 {{- define "flotilla.knowsUsers" -}}
 {{- $auth := default dict .Values.config.auth -}}
 {{- $http := default dict $auth.http -}}
-{{- if or .Values.auth.passwords.existingSecret .Values.auth.jwt.existingSecret $auth.password_file $auth.jwt_keys $auth.jwt_keys_url $http.url -}}
+{{- if or (dig "clusterUsers" false .Values.auth) .Values.auth.passwords.existingSecret .Values.auth.jwt.existingSecret $auth.password_file $auth.jwt_keys $auth.jwt_keys_url $http.url -}}
 yes
 {{- end -}}
 {{- end -}}
@@ -104,6 +104,7 @@ yes
 {{- $admin := dict "bind" (printf "%s:%d" .Values.bindAddress (int .Values.admin.port)) -}}
 {{- if .Values.admin.tokens.existingSecret -}}
 {{- $_ := set $admin "write_token_file" (printf "/etc/flotilla/admin-tokens/%s" .Values.admin.tokens.writeKey) -}}
+{{- with dig "publishKey" "" .Values.admin.tokens -}}{{- $_ := set $admin "publish_token_file" (printf "/etc/flotilla/admin-tokens/%s" .) -}}{{- end -}}
 {{- with .Values.admin.tokens.readKey -}}{{- $_ := set $admin "read_token_file" (printf "/etc/flotilla/admin-tokens/%s" .) -}}{{- end -}}
 {{- end -}}
 {{- mergeOverwrite $config (dict "node" $node "log" $log "cluster" $cluster "admin" $admin) (include "flotilla.accessFiles" . | fromJson) | toJson -}}
@@ -121,6 +122,7 @@ key = "/etc/flotilla/cluster-tls/tls.key"
 {{- range include "flotilla.listeners" . | fromJsonArray }}
 
 [[listeners]]
+{{- $_ := set . "clusterUsers" (dig "clusterUsers" false $.Values.auth) }}
 {{- include "flotilla.toml.listener" (set . "address" $.Values.bindAddress) }}
 {{- end }}
 {{- end -}}
@@ -183,6 +185,8 @@ admin:
   - write_tokens
   - read_token_file
   - write_token_file
+  - publish_tokens
+  - publish_token_file
 log:
   - level
 {{- end -}}

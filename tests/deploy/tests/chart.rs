@@ -327,6 +327,7 @@ fn contradicting_values_are_refused_with_a_solution() -> Result<()> {
             "no client could connect",
         ),
         ("listeners.ws.port=1883", "1883 is already used by listeners.mqtt"),
+        ("admin.tokens.publishKey=x", "without admin.tokens.existingSecret"),
         ("admin.port=7883", "admin.port and cluster.port have to differ"),
         (tls, "needs a certificate"),
         (unknown_clients.as_str(), "no authentication is configured"),

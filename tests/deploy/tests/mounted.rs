@@ -21,6 +21,7 @@ pub(crate) fn write_files_of(config: &str, folder: &str) -> Result<()> {
             name if name.ends_with(".crt") || name.ends_with(".pem") => {
                 std::fs::read_to_string(&certificate.chain_path)?
             }
+            name if name.ends_with("tokens/publish") => "p".repeat(32) + " commands/#",
             // Secrets have a minimum length.
             name if name.contains("jwt") || name.contains("tokens") => "k".repeat(32),
             // Users and rules may be empty.
