@@ -115,7 +115,7 @@ pub(crate) fn line<'a>(command: &'a str, args: &'a [String]) -> String {
     words.join(" ")
 }
 
-/// The program to measure, which is also the load generator: the given one, or a new release build.
+/// The program to measure, which is also the load generator: the given one, or a new `dist` build.
 pub(crate) fn flotilla(given: Option<&str>) -> Result<PathBuf> {
     if let Some(path) = given {
         return Path::new(path)
@@ -123,10 +123,10 @@ pub(crate) fn flotilla(given: Option<&str>) -> Result<PathBuf> {
             .with_context(|| format!("--flotilla {path}"));
     }
     step::run(
-        "release build",
-        step::cargo().args(["build", "--release", "-p", "flotilla"]),
+        "dist build",
+        step::cargo().args(["build", "--profile", "dist", "-p", "flotilla"]),
     )?;
-    Ok(step::target_dir().join("release/flotilla"))
+    Ok(step::target_dir().join("dist/flotilla"))
 }
 
 /// Measures one case on a newly started broker.

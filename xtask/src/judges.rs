@@ -20,7 +20,17 @@ const PYTHON: [(&str, &str); 4] = [
     ("openapi-spec-validator==0.9.*", "openapi-spec-validator"),
 ];
 
-const PROGRAMS: [Program; 7] = [
+const PROGRAMS: [Program; 9] = [
+    Program {
+        name: "ip",
+        probe: "-V",
+        packages: &["iproute2"],
+    },
+    Program {
+        name: "ps",
+        probe: "--version",
+        packages: &["procps"],
+    },
     Program {
         name: "promtool",
         probe: "--version",

@@ -46,7 +46,9 @@ cargo xtask COMMAND
   growth [--sizes N,N,..] [--only KIND] [--minutes N]
                          measures time, memory and waiting clients for 10,000 to a million sessions, retained
                          messages, filters and queued references
-  release                builds the last commit as a static binary, with its parts list, an archive and checksums
+  release [--only archive,deb,image] [--out FOLDER] [--compression 1..9] [--program FILE [--cross-program FILE]]
+                         builds the last commit as a static archive, a Debian package and a container image, for this
+                         machine and for aarch64; with --program, packages that binary instead
 ";
 
 fn main() -> ExitCode {

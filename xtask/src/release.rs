@@ -1,243 +1,151 @@
-//! `cargo xtask release`: builds a release from the last commit: a static binary, its bill of
-//! materials (CycloneDX), an archive, checksums, and the build context of
-//! `deploy/Dockerfile.binary`.
+//! `cargo xtask release`: builds the last commit as a static binary for each architecture. Each
+//! binary becomes an archive, a Debian package and a container image, with a bill of materials.
+
+mod archive;
+mod binary;
+mod build;
+mod components;
+mod contents;
+mod debian;
+mod files;
+mod image;
+mod trial;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::step::{self, cargo};
-use crate::{tools, verify};
+use crate::{flags, step};
+use binary::Binary;
+pub(crate) use build::export;
+use components::Components;
+use contents::Contents;
+use files::Packer;
 
-/// Tool that lists the dependencies of a Cargo project.
-const PARTS_TOOL: &str = "cargo-cyclonedx";
-const PARTS_TOOL_VERSION: &str = "0.5.9";
+const FLAGS: [&str; 5] = ["--program", "--cross-program", "--only", "--out", "--compression"];
+const FORMATS: [&str; 3] = ["archive", "deb", "image"];
 
-/// Builds a release into `target/dist`.
-pub(crate) fn run(args: &[String]) -> Result<()> {
-    ensure!(args.is_empty(), "`release` takes no arguments");
-    ensure!(
-        step::output("git", &["status", "--porcelain"])?.is_empty(),
-        "a release is built from a commit: first commit or stash the changes in `git status`"
-    );
-    let commit = step::output("git", &["rev-parse", "HEAD"])?;
-    let source = step::target_dir().join("release-source");
-    let dist = step::target_dir().join("dist");
-    for folder in [&source, &dist] {
-        if folder.exists() {
-            std::fs::remove_dir_all(folder)?;
+/// The command line of the task.
+struct Options<'a> {
+    program: Option<&'a str>,
+    cross_program: Option<&'a str>,
+    formats: Vec<&'a str>,
+    out: PathBuf,
+    compression: u64,
+}
+
+impl<'a> Options<'a> {
+    fn parse(args: &'a [String]) -> Result<Self> {
+        let value = |name| flags::value(args, &FLAGS, name);
+        let options = Self {
+            program: value("--program")?,
+            cross_program: value("--cross-program")?,
+            formats: value("--only")?.map_or_else(available_formats, |list| list.split(',').collect()),
+            out: value("--out")?.map_or(step::target_dir().join("dist"), |out| step::root().join(out)),
+            compression: flags::number(args, &FLAGS, "--compression", 9)?,
+        };
+        for format in &options.formats {
+            ensure!(
+                FORMATS.contains(format),
+                "--only {format}: expected one of {}",
+                FORMATS.join(", ")
+            );
         }
-        std::fs::create_dir_all(folder)?;
+        ensure!(
+            (1..=9).contains(&options.compression),
+            "--compression: expected 1 (fast) to 9 (small)"
+        );
+        ensure!(
+            options.program.is_some() || options.cross_program.is_none(),
+            "--cross-program also needs --program, which prints the man page and the completions"
+        );
+        Ok(options)
     }
-    export("HEAD", &source)?;
-    let host = step::host()?;
-    let binary = build(&source, &host, &commit)?;
-    let said = step::output(&binary.to_string_lossy(), &["--version"])?;
-    let version = said
-        .split_whitespace()
-        .nth(1)
-        .context("the binary reports no version")?
-        .to_owned();
-    let name = format!("flotilla-{version}-{host}");
-    parts(&source, &host, &dist.join(format!("{name}.cdx.json")))?;
-    image(&binary, &dist)?;
-    archive(&source, &binary, &dist, &name)?;
-    checksums(&dist, &name)?;
-    try_image(&binary)?;
-    println!("\nrelease: {} is in {}", said, dist.display());
-    Ok(())
 }
 
-/// Exports a commit, so that uncommitted files have no effect.
-pub(crate) fn export(commit: &str, source: &Path) -> Result<()> {
-    let archive = source.join("source.tar");
-    let mut git = Command::new("git");
-    step::run(
-        "export",
-        git.args(["archive", "--output"]).arg(&archive).arg(commit),
-    )?;
-    let mut tar = Command::new("tar");
-    // `--touch` gives the files the current date. If they had the date of the commit, Cargo would
-    // take them for older than its last build and not compile them.
-    tar.args(["--touch", "-xf"]).arg(&archive).arg("-C").arg(source);
-    step::run("unpack", &mut tar)?;
-    std::fs::remove_file(archive)?;
-    Ok(())
+fn available_formats<'a>() -> Vec<&'a str> {
+    let mut formats = FORMATS.to_vec();
+    if !step::exists("dpkg-deb", "--version") {
+        println!("release: Debian package skipped: dpkg-deb is missing; install the package dpkg");
+        formats.retain(|format| *format != "deb");
+    }
+    formats
 }
 
-/// Links glibc statically. The explicit target keeps this flag away from build scripts and macros.
-/// Local paths are removed from the binary.
-fn build(source: &Path, host: &str, commit: &str) -> Result<PathBuf> {
-    let target = step::target_dir().join("static");
-    let home = std::env::var_os("CARGO_HOME")
-        .map(PathBuf::from)
-        .or_else(|| Some(std::env::home_dir()?.join(".cargo")))
-        .context("CARGO_HOME")?;
-    let flags = format!(
-        "-C target-feature=+crt-static --remap-path-prefix={}=flotilla --remap-path-prefix={}=cargo",
-        source.display(),
-        home.display()
+/// Builds or takes the binaries, and packages them.
+pub(crate) fn run(args: &[String]) -> Result<()> {
+    let options = Options::parse(args)?;
+    let packer = Packer::new(options.compression)?;
+    let (source, programs) = match options.program {
+        Some(program) => {
+            let given = [program].into_iter().chain(options.cross_program);
+            (step::root(), given.map(PathBuf::from).collect())
+        }
+        None => build::last_commit()?,
+    };
+    std::fs::create_dir_all(&options.out).with_context(|| options.out.display().to_string())?;
+    let staging = tempfile::TempDir::with_prefix_in(".staging-", &options.out)?;
+    let binaries = programs
+        .iter()
+        .map(|program| Binary::stripped(program, staging.path()));
+    let binaries = binaries.collect::<Result<Vec<_>>>()?;
+    let native = &binaries[0];
+    let contents = Contents::read(source, &native.path)?;
+    trial::run(&native.path)?;
+
+    let mut made = Vec::new();
+    for binary in &binaries {
+        made.extend(package(binary, &contents, &packer, &options.formats)?);
+    }
+    if options.formats.contains(&"image") {
+        image::write_root(native, &options.out.join("image"))?;
+    }
+    println!(
+        "\nrelease: flotilla {} is in {}",
+        contents.version,
+        options.out.display()
     );
-    let mut command = cargo();
-    command
-        .args([
-            "build",
-            "--release",
-            "--locked",
-            "--bin",
-            "flotilla",
-            "--target",
-            host,
-            "--target-dir",
-        ])
-        .arg(&target)
-        .current_dir(source)
-        .env("RUSTFLAGS", flags)
-        .env("FLOTILLA_COMMIT", commit);
-    step::run("static binary", &mut command)?;
-    let binary = target.join(host).join("release/flotilla");
-    let libraries = Command::new("ldd").arg(&binary).output().context("ldd")?;
-    ensure!(
-        !String::from_utf8_lossy(&libraries.stdout).contains("=>"),
-        "{} is not linked statically",
-        binary.display()
-    );
-    Ok(binary)
-}
-
-/// Lists every crate in the binary, with version, licence and checksum.
-fn parts(source: &Path, host: &str, to: &Path) -> Result<()> {
-    let tool = tools::dir().join("bin").join(PARTS_TOOL);
-    if !tool.exists() {
-        let mut install = cargo();
-        install
-            .args([
-                "install",
-                "--locked",
-                "--version",
-                PARTS_TOOL_VERSION,
-                PARTS_TOOL,
-                "--root",
-            ])
-            .arg(tools::dir());
-        step::run(PARTS_TOOL, &mut install)?;
+    publish(&made, &options.out)?;
+    if options.program.is_none()
+        && let Some(missing) = build::missing_cross_tools()
+    {
+        println!("release: aarch64 skipped. To build it: {missing}");
     }
-    let mut command = Command::new(&tool);
-    command
-        .args([
-            "cyclonedx",
-            "--format",
-            "json",
-            "--spec-version",
-            "1.5",
-            "--target",
-            host,
-        ])
-        .args([
-            "--manifest-path",
-            "crates/server/Cargo.toml",
-            "--override-filename",
-            "parts",
-        ])
-        .current_dir(source)
-        .env("SOURCE_DATE_EPOCH", committed_at()?);
-    step::run("parts", &mut command)?;
-    let made = std::fs::read(source.join("crates/server/parts.json")).context("the list of parts")?;
-    let list: serde_json::Value = serde_json::from_slice(&made)?;
-    let count = list["components"].as_array().map_or(0, Vec::len);
-    ensure!(count > 100, "the list of parts has only {count} entries");
-    // The build path does not belong into a release.
-    let made = String::from_utf8(made)?.replace(&source.display().to_string(), "/flotilla");
-    std::fs::write(to, made)?;
     Ok(())
 }
 
-/// Creates the build context of `deploy/Dockerfile.binary`.
-fn image(binary: &Path, dist: &Path) -> Result<()> {
-    let folder = dist.join("image");
-    std::fs::create_dir_all(folder.join("usr/bin"))?;
-    std::fs::create_dir_all(folder.join("var/lib/flotilla"))?;
-    let mut strip = Command::new("strip");
-    strip
-        .arg("--strip-debug")
-        .arg("-o")
-        .arg(folder.join("usr/bin/flotilla"))
-        .arg(binary);
-    step::run("strip", &mut strip)
-}
-
-/// Date of the commit in seconds since 1970.
-fn committed_at() -> Result<String> {
-    step::output("git", &["log", "-1", "--format=%ct"])
-}
-
-/// Creates a reproducible archive: sorted names, the date of the commit, no owners.
-fn archive(source: &Path, binary: &Path, dist: &Path, name: &str) -> Result<()> {
-    let folder = dist.join(name);
-    std::fs::create_dir_all(folder.join("completions"))?;
-    std::fs::copy(dist.join("image/usr/bin/flotilla"), folder.join("flotilla"))?;
-    for file in ["LICENSE", "README.md", "CHANGELOG.md", "SECURITY.md"] {
-        std::fs::copy(source.join(file), folder.join(file))?;
+/// Writes the files of one architecture into the staging folder of its binary.
+fn package(binary: &Binary, contents: &Contents, packer: &Packer, formats: &[&str]) -> Result<Vec<PathBuf>> {
+    let components = Components::read(&contents.source, &binary.target())?;
+    let bill = binary.folder.join(format!("{}.cdx.json", contents.name(binary)));
+    files::write(&bill, format!("{:#}\n", components.cyclonedx(&packer.rfc3339()?)))?;
+    let licenses = components.licenses()?;
+    let mut made = vec![bill];
+    if formats.contains(&"archive") {
+        made.push(archive::make(binary, contents, &licenses, packer)?);
     }
-    for shell in ["bash", "zsh", "fish"] {
-        let text = step::output(&binary.to_string_lossy(), &["completions", shell])?;
-        std::fs::write(
-            folder.join("completions").join(format!("flotilla.{shell}")),
-            text + "\n",
-        )?;
+    if formats.contains(&"deb") {
+        made.push(debian::make(binary, contents, &licenses, packer)?);
     }
-    let mut copy = Command::new("cp");
-    step::run(
-        "systemd",
-        copy.arg("-r").arg(source.join("deploy/systemd")).arg(&folder),
-    )?;
-    let time = committed_at()?;
-    let mut tar = Command::new("tar");
-    tar.args([
-        "--sort=name",
-        "--owner=0",
-        "--group=0",
-        "--numeric-owner",
-        "--mode=go-w",
-    ])
-    .arg(format!("--mtime=@{time}"))
-    .args(["--use-compress-program", "gzip -n -9", "-cf"])
-    .arg(dist.join(format!("{name}.tar.gz")))
-    .arg("-C")
-    .arg(dist)
-    .arg(name);
-    step::run("archive", &mut tar)?;
-    std::fs::remove_dir_all(folder)?;
-    Ok(())
+    if formats.contains(&"image") {
+        made.push(image::make(binary, contents, &licenses, packer)?);
+    }
+    Ok(made)
 }
 
-fn checksums(dist: &Path, name: &str) -> Result<()> {
-    let sums = Command::new("sha256sum")
-        .args([format!("{name}.tar.gz"), format!("{name}.cdx.json")])
-        .current_dir(dist)
-        .output()
-        .context("sha256sum")?;
-    ensure!(sums.status.success(), "{}", String::from_utf8_lossy(&sums.stderr));
-    std::fs::write(dist.join("SHA256SUMS"), sums.stdout)?;
-    Ok(())
-}
-
-/// Runs the test of the image with the binary that goes into it.
-fn try_image(binary: &Path) -> Result<()> {
-    verify::build()?;
-    let mut command = cargo();
-    command
-        .args([
-            "test",
-            "--workspace",
-            "--locked",
-            "--test",
-            "deploy-stories",
-            "image::",
-            "--",
-            "--nocapture",
-        ])
-        .env("FLOTILLA_STATIC", binary);
-    step::run("image", &mut command)
+/// Moves finished files to the output folder, and lists their checksums. Other files there are
+/// kept: Cargo uses `target/dist`, too.
+fn publish(made: &[PathBuf], out: &Path) -> Result<()> {
+    let mut sums = String::new();
+    for file in made {
+        let name = file.file_name().unwrap_or_default();
+        sums += &format!("{}  {}\n", files::sha256(file)?, name.display());
+        println!(
+            "{:7.1} MB  {}",
+            file.metadata()?.len() as f64 / 1e6,
+            name.display()
+        );
+        std::fs::rename(file, out.join(name)).with_context(|| name.display().to_string())?;
+    }
+    files::write(&out.join("SHA256SUMS"), sums)
 }

@@ -46,10 +46,13 @@ pub(crate) fn run(title: &str, command: &mut Command) -> Result<()> {
 
 /// Output of a command without the last newline.
 pub(crate) fn output(program: &str, arguments: &[&str]) -> Result<String> {
-    let output = Command::new(program)
-        .args(arguments)
-        .output()
-        .with_context(|| program.to_owned())?;
+    output_of(Command::new(program).args(arguments))
+}
+
+/// Like `output`, for a prepared command.
+pub(crate) fn output_of(command: &mut Command) -> Result<String> {
+    let program = command.get_program().display().to_string();
+    let output = command.output().with_context(|| program.clone())?;
     if !output.status.success() {
         bail!("{program}: {}", String::from_utf8_lossy(&output.stderr));
     }

@@ -99,7 +99,7 @@ fn the_broker_accepts_its_environment_in_the_compose_file() -> Result<()> {
             "${FLOTILLA_TOKEN:-}" => (*key, token),
             value => (*key, value),
         });
-        let environment: Vec<(&str, &str)> = filled.collect();
+        let environment: Vec<(&str, &str)> = filled.chain([("FLOTILLA_NO_CONFIG", "1")]).collect();
         let said = run_with(&program()?, ["check-config"], &environment)?;
         ensure!(said.success, "{}", said.err);
     }

@@ -1,17 +1,19 @@
-//! The container image, built and run by a separate Docker engine: without root, with a read-only
-//! file system, and without a network.
+//! The container image of a release, run by a separate Docker engine: without root, with a
+//! read-only file system, and without a network.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use deploy::{ToolOutput, run, run_with};
-use harness::{program, wait_for};
+use deploy::{ToolOutput, run_with};
+use harness::wait_for;
+use serde_json::Value;
+
+use crate::packages::Release;
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// Environment variable with the path of a statically linked binary, set by `cargo xtask release`.
-const STATIC_BINARY: &str = "FLOTILLA_STATIC";
+const IMAGE: &str = concat!("flotilla:", env!("CARGO_PKG_VERSION"));
 
 /// Runs the image as restricted as in production.
 const RUN: [&str; 16] = [
@@ -30,7 +32,7 @@ const RUN: [&str; 16] = [
     "no-new-privileges",
     "--volume",
     "data:/var/lib/flotilla",
-    "flotilla:test",
+    IMAGE,
 ];
 
 /// A Docker engine with its files in a temporary folder. It has no network and changes none. It
@@ -103,27 +105,50 @@ impl Drop for Engine {
     }
 }
 
-/// Creates the build context of `deploy/Dockerfile.binary`. A dynamically linked binary gets its
-/// libraries.
-fn context(folder: &Path) -> Result<()> {
-    let given = std::env::var_os(STATIC_BINARY).map(PathBuf::from);
-    let binary = given.clone().map_or_else(program, Ok)?;
-    std::fs::create_dir_all(folder.join("usr/bin"))?;
-    std::fs::create_dir_all(folder.join("var/lib/flotilla"))?;
-    let inside = folder.join("usr/bin/flotilla");
-    let (from, to) = (binary.display().to_string(), inside.display().to_string());
-    let said = run(Path::new("strip"), ["--strip-debug", "-o", &to, &from])?;
-    ensure!(said.success, "{}", said.err);
-    let said = run(Path::new("ldd"), [&from])?;
-    let libraries = said.out.split_whitespace().filter(|word| word.starts_with('/'));
-    let mut count = 0;
-    for library in libraries {
-        let inside = folder.join(library.trim_start_matches('/'));
-        std::fs::create_dir_all(inside.parent().context("a folder")?)?;
-        std::fs::copy(library, inside)?;
-        count += 1;
+/// Follows the OCI descriptors, which Docker may not read, and checks their sizes and digests.
+fn check_oci_layout(release: &Release) -> Result<()> {
+    let blob = |descriptor: &Value| {
+        let digest = descriptor["digest"].as_str().context("a digest")?;
+        let path = format!("blobs/{}", digest.replace(':', "/"));
+        let found = release.shell(&format!("echo $(wc -c < {path}) sha256:$(sha256sum < {path})"))?;
+        ensure!(
+            found.starts_with(&format!("{} {digest}", descriptor["size"])),
+            "{descriptor}: {found}"
+        );
+        Ok(path)
+    };
+    let index: Value = release.shell("tar -xf *.image.tar; cat index.json")?.parse()?;
+    let manifest: Value = release
+        .shell(&format!("cat {}", blob(&index["manifests"][0])?))?
+        .parse()?;
+    blob(&manifest["config"])?;
+    blob(&manifest["layers"][0])?;
+    Ok(())
+}
+
+/// Builds `deploy/Dockerfile.binary`, and checks that the loaded image has the same settings.
+fn compare_with_dockerfile(engine: &Engine, release: &Release) -> Result<()> {
+    let context = release.file("image")?;
+    engine.answer([
+        "build",
+        "--file=deploy/Dockerfile.binary",
+        "--tag=built",
+        &context,
+    ])?;
+    let images: Value = engine.answer(["image", "inspect", IMAGE, "built"])?.parse()?;
+    for key in [
+        "User",
+        "Env",
+        "Entrypoint",
+        "Cmd",
+        "Volumes",
+        "ExposedPorts",
+        "StopSignal",
+        "Healthcheck",
+    ] {
+        let (loaded, built) = (&images[0]["Config"][key], &images[1]["Config"][key]);
+        ensure!(loaded == built, "{key}: {loaded}, but the Dockerfile has {built}");
     }
-    ensure!(given.is_none() || count == 0, "linked dynamically: {}", said.out);
     Ok(())
 }
 
@@ -134,19 +159,11 @@ fn context(folder: &Path) -> Result<()> {
 )]
 async fn the_image_runs_without_root_keeps_its_data_and_stops_cleanly() -> Result<()> {
     let engine = Engine::start().await?;
-    let files = tempfile::tempdir()?;
-    context(files.path())?;
-    let folder = files.path().display().to_string();
-    engine.answer([
-        "build",
-        "--quiet",
-        "--file",
-        "deploy/Dockerfile.binary",
-        "--tag",
-        "flotilla:test",
-        &folder,
-    ])?;
-    let version = engine.docker(["run", "--rm", "--network", "none", "flotilla:test", "--version"])?;
+    let release = Release::make("image")?;
+    check_oci_layout(&release)?;
+    engine.answer(["load", "--input", &release.file(".image.tar")?])?;
+    compare_with_dockerfile(&engine, &release)?;
+    let version = engine.docker(["run", "--rm", "--network", "none", IMAGE, "--version"])?;
     ensure!(version.out.starts_with("flotilla "), "{version:?}");
     engine.answer(RUN)?;
     // The image has no shell, only the binary.

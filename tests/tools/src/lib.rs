@@ -14,11 +14,13 @@ const MOUNT: &str = "mount";
 const DOCKER_ENGINE: &str = "docker-engine";
 
 /// Programs of the system, by their names in the `PATH`.
-const SYSTEM: [&str; 12] = [
+const SYSTEM: [&str; 14] = [
     "chromium",
     "docker-compose",
     "dockerd",
+    "dpkg",
     "haproxy",
+    "ip",
     "mosquitto",
     "mosquitto_pub",
     "nginx",

@@ -180,6 +180,7 @@ fn flotilla_command(
     certificate: Option<(PathBuf, PathBuf)>,
 ) -> Command {
     let mut command = Command::new(flotilla);
+    command.env("FLOTILLA_NO_CONFIG", "1");
     command.arg("start").arg("--data-dir").arg(directory.join("data"));
     match certificate {
         None => command.arg("--mqtt").arg(format!("127.0.0.1:{port}")),

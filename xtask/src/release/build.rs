@@ -1,0 +1,106 @@
+//! Compiles the static binaries of a release, for this machine and for aarch64.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use super::binary;
+use crate::step::{self, cargo};
+
+const CROSS_TARGET: &str = "aarch64-unknown-linux-gnu";
+const CROSS_COMPILER: &str = "aarch64-linux-gnu-gcc";
+
+/// Builds the last commit. Returns its source folder and the binaries, the host's first.
+pub(super) fn last_commit() -> Result<(PathBuf, Vec<PathBuf>)> {
+    ensure!(
+        step::output("git", &["status", "--porcelain"])?.is_empty(),
+        "a release is built from a commit: first commit or stash the changes in `git status`"
+    );
+    let host = step::host()?;
+    ensure!(
+        host.ends_with("-linux-gnu"),
+        "releases are built on Linux with glibc, not on {host}"
+    );
+    let commit = step::output("git", &["rev-parse", "HEAD"])?;
+    let source = step::target_dir().join("release-source");
+    if source.exists() {
+        std::fs::remove_dir_all(&source)?;
+    }
+    std::fs::create_dir_all(&source)?;
+    export(&commit, &source)?;
+    let mut binaries = vec![compile(cargo(), &source, &host, &commit)?];
+    if host != CROSS_TARGET && missing_cross_tools().is_none() {
+        let mut command = cargo();
+        command.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", CROSS_COMPILER);
+        binaries.push(compile(command, &source, CROSS_TARGET, &commit)?);
+    }
+    Ok((source, binaries))
+}
+
+/// The commands that install the missing parts of the aarch64 toolchain, if any.
+pub(super) fn missing_cross_tools() -> Option<String> {
+    if cfg!(target_arch = "aarch64") {
+        return None;
+    }
+    let prints_path = |program, arguments: &[&str]| {
+        step::output(program, arguments).is_ok_and(|path| Path::new(&path).exists())
+    };
+    let mut commands = Vec::new();
+    if !prints_path("rustc", &["--print", "target-libdir", "--target", CROSS_TARGET]) {
+        commands.push(format!("rustup target add {CROSS_TARGET}"));
+    }
+    if !prints_path(CROSS_COMPILER, &["-print-file-name=libc.a"]) {
+        commands.push("sudo apt install gcc-aarch64-linux-gnu libc6-dev-arm64-cross".to_owned());
+    }
+    (!commands.is_empty()).then(|| commands.join(" && "))
+}
+
+/// Exports a commit, so that uncommitted files have no effect.
+pub(crate) fn export(commit: &str, source: &Path) -> Result<()> {
+    let archive = source.join("source.tar");
+    let mut git = Command::new("git");
+    step::run(
+        "export",
+        git.args(["archive", "--output"]).arg(&archive).arg(commit),
+    )?;
+    let mut tar = Command::new("tar");
+    // `--touch` gives the files the current date. If they had the date of the commit, Cargo would
+    // take them for older than its last build and not compile them.
+    tar.args(["--touch", "-xf"]).arg(&archive).arg("-C").arg(source);
+    step::run("unpack", &mut tar)?;
+    std::fs::remove_file(archive)?;
+    Ok(())
+}
+
+/// Links glibc statically. The explicit target keeps this flag away from build scripts and macros.
+/// Local paths are removed from the binary.
+fn compile(mut cargo: Command, source: &Path, target: &str, commit: &str) -> Result<PathBuf> {
+    let folder = step::target_dir().join("static");
+    let home = std::env::var_os("CARGO_HOME")
+        .map(PathBuf::from)
+        .or_else(|| Some(std::env::home_dir()?.join(".cargo")))
+        .context("Cargo's home folder is unknown: set CARGO_HOME")?;
+    let flags = [
+        "-Ctarget-feature=+crt-static".to_owned(),
+        format!("--remap-path-prefix={}=flotilla", source.display()),
+        format!("--remap-path-prefix={}=target", folder.display()),
+        format!("--remap-path-prefix={}=cargo", home.display()),
+    ];
+    cargo
+        .args(["build", "--profile", "dist", "--locked", "--bin", "flotilla"])
+        .args(["--target", target, "--target-dir"])
+        .arg(&folder)
+        .current_dir(source)
+        // Unlike RUSTFLAGS, this variable allows spaces in paths.
+        .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
+        .env("FLOTILLA_COMMIT", commit);
+    step::run(target, &mut cargo)?;
+    let built = folder.join(target).join("dist/flotilla");
+    ensure!(
+        binary::is_static(&built)?,
+        "{} is not linked statically",
+        built.display()
+    );
+    Ok(built)
+}
