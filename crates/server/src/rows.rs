@@ -18,9 +18,12 @@ pub(crate) struct Row {
     /// The line on which the row begins, counted from 1.
     pub(crate) line: usize,
     /// Values by column name. Names are in lower case with `_` between words. Values keep their
-    /// blanks. The items of a JSON list are separated by commas, and `null` is left out.
+    /// blanks, unless the column names are padded, too. The items of a JSON list are separated by
+    /// commas, and `null` is left out.
     pub(crate) values: BTreeMap<String, String>,
     pub(crate) is_csv: bool,
+    /// Whether the row ends before the last named column.
+    is_short: bool,
 }
 
 impl Row {
@@ -43,7 +46,12 @@ impl Row {
     }
 
     /// Refuses values in other columns than these. A mistyped name must not lose data silently.
+    /// Also refuses a short row, which may be a footer or the end of a file that was cut off.
     pub(crate) fn check_columns(&self, known: &[&str]) -> anyhow::Result<()> {
+        ensure!(
+            !self.is_short,
+            "fewer values than column names: complete the line, or remove it"
+        );
         let is_unknown =
             |column: &&String| !known.contains(&column.as_str()) && self.filled(column).is_some();
         match self.values.keys().find(is_unknown) {
@@ -124,6 +132,7 @@ fn from_json(text: &str, visit: Visit<'_>) -> anyhow::Result<()> {
             line,
             values,
             is_csv: false,
+            is_short: false,
         })?;
     }
     Ok(())
@@ -164,6 +173,7 @@ fn from_csv(text: &str, key_columns: &[&str], visit: Visit<'_>) -> anyhow::Resul
         .from_reader(table.as_bytes());
     let head = reader.headers()?.clone();
     let names = column_names(&head).with_context(|| format!("line {first}"))?;
+    let is_padded = head.iter().skip(1).any(|name| name.starts_with(' '));
     let has_odd_quotes = table.matches('"').count() % 2 == 1;
     for record in reader.records() {
         let record = record?;
@@ -187,11 +197,14 @@ fn from_csv(text: &str, key_columns: &[&str], visit: Visit<'_>) -> anyhow::Resul
                 .all(|value| value.trim().is_empty()),
             "line {line}: more values than column names: put values that contain {separator:?} in double quotes"
         );
-        let values = record.iter().chain(std::iter::repeat("")).map(str::to_owned);
+        let values = record
+            .iter()
+            .map(|value| if is_padded { value.trim() } else { value }.to_owned());
         visit(Row {
             line,
             values: names.iter().cloned().zip(values).collect(),
             is_csv: true,
+            is_short: names.iter().skip(record.len()).any(|name| !name.is_empty()),
         })?;
     }
     Ok(())

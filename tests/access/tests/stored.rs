@@ -221,7 +221,7 @@ async fn exports_restore_everything_in_another_cluster() -> Result<()> {
         .collect();
     let file = format!("\u{feff}Name;Password;Groups\r\n{devices}");
     let error = old
-        .ctl_with("users import --fast-hash", &format!("{file}last;short"))
+        .ctl_with("users import --fast-hash", &format!("{file}last;short;"))
         .unwrap_err();
     ensure!(
         error.to_string().contains("line 2502") && !old.ctl("users")?.contains("aa:"),

@@ -42,7 +42,8 @@ fn assert_refused<T>(result: anyhow::Result<T>, expected: &str) {
 fn users_are_the_same_however_the_file_was_saved() {
     for text in [
         "name,password,groups\nanna,pw,\"a,b\"\n007,,\n",
-        "sep=;\nUser Name;Password;Group;\nanna;pw;a, b;\n;;;\n007\n",
+        "sep=;\nUser Name;Password;Group;\nanna;pw;a, b;\n;;;\n007;;\n",
+        "name, password, groups\nanna, pw, \"a, b\"\n007, , \n",
         "Devices\n\ngroups\tusername\tpassword\na;b\t anna \tpw\ngroups\tusername\tpassword\n\t007\t",
         r#"[{"name": "anna", "password": "pw", "groups": ["a", "b"]}, {"name": "007", "groups": []}]"#,
         "{\"user\": \"anna\", \"password\": \"pw\", \"groups\": \"a,b\"}\n{\"user\": \"007\", \"groups\": \"\"}",
@@ -74,6 +75,7 @@ fn mistakes_in_users_are_named_with_their_line() {
             "line 4: the user \"anna\" is also in line 2",
         ),
         ("name,password\nanna,hunter2,x\n", "line 2: more values"),
+        ("name,password,groups\nanna,hunt", "line 2: fewer values"),
         (
             "name,password\nanna, hunter2\n",
             "line 2: the password begins or ends",
