@@ -53,8 +53,9 @@ section! {
         /// browsers do not send an origin and are not checked.
         allowed_origins: Vec<String> = Vec::new();
         /// Whether clients may connect without credentials. Credentials that a client does send are
-        /// always checked. Default: allowed if no users are configured, and the listener either has
-        /// a loopback address without `proxy_protocol`, or is `insecure`.
+        /// always checked. Default: allowed if no users are configured or stored in the cluster,
+        /// and the listener either has a loopback address without `proxy_protocol`, or is
+        /// `insecure`.
         allow_anonymous: Option<bool> = None;
         /// Password file for this listener, in place of `auth.password_file`.
         password_file: Option<PathBuf> = None;
@@ -337,10 +338,7 @@ mod tests {
     #[test]
     fn plain_text_beyond_loopback_needs_insecure() {
         let mut listener = on_all_interfaces(Protocol::Tcp);
-        assert_eq!(
-            problem_paths(&[listener.clone()]),
-            ["listeners[0].bind", "listeners[0].allow_anonymous"]
-        );
+        assert_eq!(problem_paths(&[listener.clone()]), ["listeners[0].bind"]);
         listener.insecure = true;
         assert_eq!(problem_paths(&[listener.clone()]), [""; 0]);
         assert!(listener.permits_anonymous(&Auth::default()));
@@ -350,10 +348,7 @@ mod tests {
     #[test]
     fn anonymous_clients_beyond_loopback_need_permission() {
         let mut listener = on_all_interfaces(Protocol::Tls);
-        assert_eq!(
-            problem_paths(&[listener.clone()]),
-            ["listeners[0].allow_anonymous"]
-        );
+        assert_eq!(problem_paths(&[listener.clone()]), [""; 0]);
         assert!(!listener.permits_anonymous(&Auth::default()));
         listener.allow_anonymous = Some(true);
         assert_eq!(problem_paths(&[listener.clone()]), [""; 0]);
@@ -449,16 +444,13 @@ mod tests {
     }
 
     #[test]
-    fn optional_client_certificates_do_not_satisfy_the_safety_check() {
+    fn optional_client_certificates_do_not_admit_anonymous_clients() {
         let mut listener = Listener {
             client_ca: Some("ca.pem".into()),
             client_certificate: ClientCertificate::Optional,
             ..on_all_interfaces(Protocol::Tls)
         };
-        assert_eq!(
-            problem_paths(std::slice::from_ref(&listener)),
-            ["listeners[0].allow_anonymous"]
-        );
+        assert!(!listener.permits_anonymous(&Auth::default()));
         listener.allow_anonymous = Some(true);
         assert_eq!(problem_paths(std::slice::from_ref(&listener)), [""; 0]);
         assert_eq!(

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 
 use crate::arguments::CheckConfigArguments;
 use crate::config;
+use crate::start::security::needs_cluster_users;
 
 pub(crate) fn run(arguments: &CheckConfigArguments) -> anyhow::Result<()> {
     let text = if arguments.reference {
@@ -17,6 +18,12 @@ pub(crate) fn run(arguments: &CheckConfigArguments) -> anyhow::Result<()> {
         for listener in &loaded.config.listeners {
             for risk in listener.risks(&loaded.config.auth) {
                 eprintln!("warning: listener {} on {}: {risk}", listener.name, listener.bind);
+            }
+            if needs_cluster_users(&loaded.config, listener) {
+                eprintln!(
+                    "note: listener {} on {}: only the users of `flotilla ctl users` can connect",
+                    listener.name, listener.bind
+                );
             }
             if let Some(risk) = broker::certificate_risk(listener) {
                 eprintln!("warning: listener {} on {}: {risk}", listener.name, listener.bind);

@@ -136,13 +136,17 @@ fn filter(level: &str) -> Result<EnvFilter, ParseError> {
     // itself, with a rate limit. To see the libraries' messages, too, add their modules to
     // `log.level`: later directives win.
     let quiet = "openraft=error,rustls=error";
-    // The storage libraries describe each start at `info`, which is a detail for an operator.
-    let storage = match general_level(level) {
-        LevelFilter::INFO => LevelFilter::WARN,
-        other => other,
+    // The storage libraries describe each start at `info`. After a kill, raft-engine also calls the
+    // unfinished end of its log a corruption. `storage` itself refuses a log that lacks synced data.
+    let (storage, recovery) = match general_level(level) {
+        LevelFilter::INFO | LevelFilter::WARN => (LevelFilter::WARN, LevelFilter::ERROR),
+        other => (other, other),
     };
-    let store = storage.min(STORE_MAX);
-    EnvFilter::builder().parse(format!("{quiet},raft_engine={storage},{STORE}={store},{level}"))
+    let engine = format!("raft_engine={storage},raft_engine::file_pipe_log::pipe_builder={recovery}");
+    EnvFilter::builder().parse(format!(
+        "{quiet},{engine},{STORE}={},{level}",
+        storage.min(STORE_MAX)
+    ))
 }
 
 /// The storage library. At levels more verbose than `STORE_MAX`, it logs the stored data, including

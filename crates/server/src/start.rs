@@ -4,7 +4,7 @@
 mod admin_port;
 mod report;
 mod screen;
-mod security;
+pub(crate) mod security;
 
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock};

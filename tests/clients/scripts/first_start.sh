@@ -18,11 +18,11 @@ printf 'listening admin http 127.0.0.1:9101\nlistening mqtt tcp 127.0.0.1:1884\n
 # The commands on the screen close the gaps, and the next start knows it.
 echo PASSWORD | $(grep -o 'flotilla ctl .* users add NAME' text.log)
 eval "$(grep -o 'flotilla ctl .* rules add .*' text.log)"
-kill $!
-wait $!
+kill -9 $!
+fails wait $!
 command flotilla "${second[@]}" 2> secured.log &
 eventually grep -q 'Not secured yet' secured.log
-fails grep -E 'No password|No access rules|\(new\)' secured.log
+fails grep -E 'No password|No access rules|\(new\)|raft_engine' secured.log
 
 # A JSON log stays JSON, and has the warnings.
 export FLOTILLA__LOG__FORMAT=json

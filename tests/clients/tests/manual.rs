@@ -74,6 +74,11 @@ fn pub_sub_runs() -> Result<()> {
 }
 
 #[test]
+fn refusals_run() -> Result<()> {
+    run("docs/refusals.md")
+}
+
+#[test]
 fn api_runs() -> Result<()> {
     run("docs/api.md")
 }

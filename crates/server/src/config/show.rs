@@ -254,7 +254,7 @@ Set `admin.bind` for a service, so that its port is the same at each start.
 
 `flotilla check-config` takes the flags of `flotilla start`. It reports all mistakes at once,
 including unknown keys and unreadable files. Without a mistake it prints the effective value of each
-key and its source.
+key and its source. Its warnings do not consider users and rules that are stored in the cluster.
 
 ## Reload without a restart
 
@@ -278,7 +278,8 @@ them.
 ## Unsafe settings
 
 Settings that expose clients or data beyond this machine have to be confirmed. Without the
-confirmation, the node does not start. With it, each start logs a warning.
+confirmation, the node does not start. With it, each start warns. The exception is a TLS listener
+without users: it starts, and refuses all clients until [a user is added](users.md).
 
 | setting | confirmed by |
 | --- | --- |

@@ -218,13 +218,12 @@ fn insecure_flag_permits_exposed_listeners() {
         ..Sources::default()
     }
     .mistakes();
-    assert_eq!(mistakes.len(), 2, "{mistakes:?}");
+    assert_eq!(mistakes.len(), 1, "{mistakes:?}");
     assert!(
         mistakes[0].starts_with("--mqtt: listeners[0].bind: connections to 0.0.0.0:0 are not encrypted"),
         "{mistakes:?}"
     );
     assert!(mistakes[0].contains("`insecure = true`"), "{mistakes:?}");
-    assert!(mistakes[1].contains("`allow_anonymous = true`"), "{mistakes:?}");
     let config = Sources {
         flags: &["--mqtt", "0.0.0.0:0", "--insecure"],
         ..Sources::default()

@@ -140,7 +140,10 @@ fn cluster_access(broker: &SharedBroker) -> Option<ClusterAccess> {
     broker
         .as_ref()
         .filter(|broker| broker.is_ready())
-        .map(|_| ClusterAccess::default())
+        .map(|broker| ClusterAccess {
+            has_users: broker.has_cluster_users(),
+            has_rules: broker.has_cluster_rules(),
+        })
 }
 
 /// Prints the bound address of a listener for a calling program. With port 0, this line is how it

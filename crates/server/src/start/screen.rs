@@ -262,6 +262,7 @@ mod tests {
     fn next_steps_follow_the_configuration() {
         for (configuration, has_users, expected) in [
             ("", false, "only this machine"),
+            ("auth.order = ['certificate']", true, "No password needed"),
             (
                 "listeners = [{ proxy_protocol = 'optional' }]",
                 true,

@@ -1,7 +1,7 @@
 //! The protection that a node lacks, judged by its configuration and by the users and rules in the
 //! cluster.
 
-use broker::config::{ClientCertificate, Config, Listener, ProxyProtocol};
+use broker::config::{AuthMethod, ClientCertificate, Config, Listener, ProxyProtocol};
 use tracing::warn;
 
 /// Whether the cluster has users and rules of its own. Known once the node is ready.
@@ -29,12 +29,13 @@ pub(super) struct Gap {
 
 impl ClusterAccess {
     pub(super) fn login(self, config: &Config, listener: &Listener) -> Login {
-        let by_default = !self.has_users && listener.permits_anonymous(&config.auth);
+        let has_users = self.has_users && checks_passwords(config, listener);
+        let by_default = !has_users && listener.permits_anonymous(&config.auth);
         if listener.demands_certificates() {
             Login::Certificate
         } else if listener.allow_anonymous.unwrap_or(by_default) {
             Login::Anonymous
-        } else if self.has_users || listener.password_file.is_some() || config.auth.knows_users() {
+        } else if has_users || listener.password_file.is_some() || config.auth.knows_users() {
             Login::Password
         } else if listener.client_certificate == ClientCertificate::Optional || is_proxied(listener) {
             Login::Certificate
@@ -131,6 +132,11 @@ pub(super) fn log_network_risks(config: &Config) {
     }
 }
 
+/// Whether only the users stored in the cluster can log in at a listener.
+pub(crate) fn needs_cluster_users(config: &Config, listener: &Listener) -> bool {
+    ClusterAccess::default().login(config, listener) == Login::Impossible
+}
+
 /// Whether no address of the node can be reached from other machines.
 pub(super) fn serves_only_this_machine(config: &Config) -> bool {
     let mut others = config.cluster.listen.into_iter().chain([config.admin.bind]);
@@ -192,6 +198,13 @@ fn node_gaps(config: &Config, has_tokens: bool) -> impl Iterator<Item = Gap> {
             problem: problem.to_owned(),
             remedy: remedy.to_owned(),
         })
+}
+
+fn checks_passwords(config: &Config, listener: &Listener) -> bool {
+    match listener.auth_order.is_empty() {
+        true => config.auth.order.contains(&AuthMethod::Password),
+        false => listener.auth_order.contains(&AuthMethod::Password),
+    }
 }
 
 fn is_proxied(listener: &Listener) -> bool {

@@ -137,9 +137,9 @@ fn certs_flag_fills_in_only_what_has_no_certificate() {
         &["certs/server.pem", "certs/revoked.pem", "\"optional\""],
     );
     check(
-        "--mqtts 127.0.0.1:0 --cert certs/nodes/a.pem --key certs/nodes/a.key",
+        "--mqtts 0.0.0.0:0 --cert certs/nodes/a.pem --key certs/nodes/a.key",
         0,
-        &["client_ca is not set"],
+        &["client_ca is not set", "only the users of"],
     );
 }
 
