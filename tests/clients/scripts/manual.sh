@@ -22,11 +22,14 @@ node=
 
 # The manual runs `flotilla start` in a terminal of its own. Here it runs in the background and
 # replaces the previous node, and the next command waits until it is ready. If the page starts it
-# with `&`, nothing is changed.
+# with `&`, the node takes the place of the subshell, so that `kill` reaches it.
 flotilla() {
-    if [ "${1-}" != start ] || [ "$BASHPID" != "$$" ]; then
+    if [ "${1-}" != start ]; then
         command flotilla "$@"
         return
+    fi
+    if [ "$BASHPID" != "$$" ]; then
+        exec flotilla "$@"
     fi
     if [ -n "$node" ]; then
         kill "$node" || true

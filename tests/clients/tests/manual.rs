@@ -79,6 +79,11 @@ fn refusals_run() -> Result<()> {
 }
 
 #[test]
+fn users_run() -> Result<()> {
+    run("docs/users.md")
+}
+
+#[test]
 fn api_runs() -> Result<()> {
     run("docs/api.md")
 }
@@ -253,7 +258,11 @@ impl Commands {
                 if help.contains(&format!("{flag} <")) && !word.contains('=') {
                     words.next();
                 }
-            } else if help.contains("<COMMAND>") {
+            } else if help.contains("Commands:\n") {
+                // A shell variable is checked when its page runs.
+                if word.starts_with('$') {
+                    break;
+                }
                 ensure!(has_command(&help, word), "unknown command `{word}`");
                 command.push(word.to_owned());
             }
