@@ -406,6 +406,7 @@ async fn every_route_is_in_the_document_and_every_path_of_it_is_a_route() {
     let described: Vec<&String> = document["paths"].as_object().unwrap().keys().collect();
     let sources = [
         include_str!("api.rs"),
+        include_str!("history.rs"),
         include_str!("access_lists/routes.rs"),
         include_str!("cluster.rs"),
     ]

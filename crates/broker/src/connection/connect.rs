@@ -82,7 +82,10 @@ pub(crate) async fn accept<S: Stream>(
     let checked = match tokio::time::timeout(within, arrival.check_connect()).await {
         Err(_) => Err(Refusal::Silent(
             Rejected::Timeout,
-            "no CONNECT within the time allowed",
+            match arrival.read.packets.is_empty() {
+                true => "no CONNECT within the time allowed",
+                false => "authentication took too long",
+            },
         )),
         Ok(checked) => checked,
     };

@@ -13,6 +13,8 @@ use super::users::{GroupsCommand, UserFlags, UsersCommand};
 
 /// Default of `--limit`.
 const LIMIT: usize = 100;
+/// Heading in the help for the flags that all commands have.
+const GLOBAL: &str = "Global options";
 
 #[derive(Debug, Args)]
 pub(crate) struct CtlArguments {
@@ -22,11 +24,11 @@ pub(crate) struct CtlArguments {
         value_name = "ADDR",
         env = "FLOTILLA_ADMIN",
         default_value = "127.0.0.1:9100",
-        global = true
+        global = true, help_heading = GLOBAL
     )]
     pub(crate) admin: String,
     /// Output format.
-    #[arg(long, value_name = "FORM", value_enum, default_value_t = Output::Table, global = true)]
+    #[arg(long, value_name = "FORM", value_enum, default_value_t = Output::Table, global = true, help_heading = GLOBAL)]
     pub(crate) output: Output,
     /// API token. Prefer FLOTILLA_TOKEN or --token-file: other users of this machine can see the
     /// command line.
@@ -35,11 +37,11 @@ pub(crate) struct CtlArguments {
         value_name = "TOKEN",
         env = "FLOTILLA_TOKEN",
         hide_env_values = true,
-        global = true
+        global = true, help_heading = GLOBAL
     )]
     pub(crate) token: Option<String>,
     /// File with the API token in its first line.
-    #[arg(long, value_name = "FILE", env = "FLOTILLA_TOKEN_FILE", global = true)]
+    #[arg(long, value_name = "FILE", env = "FLOTILLA_TOKEN_FILE", global = true, help_heading = GLOBAL)]
     pub(crate) token_file: Option<PathBuf>,
     #[command(subcommand)]
     pub(crate) about: CtlAbout,

@@ -22,7 +22,11 @@ pub(super) fn run(ctl: &Ctl<'_>, rate: Option<u32>, wait: Option<Duration>) -> a
     ctl.ask("POST", &path)?;
     match wait {
         Some(within) => watch_drain(ctl, within),
-        None => ctl.done(),
+        None if ctl.is_json() => ctl.done(),
+        None => {
+            eprintln!("the drain has started: `flotilla ctl node` shows its progress");
+            ctl.done()
+        }
     }
 }
 

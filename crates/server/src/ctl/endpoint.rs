@@ -4,11 +4,11 @@ use std::fmt;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream, ToSocketAddrs};
 use std::str::FromStr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use flotilla_client::net::TlsOptions;
+use rustls::{ClientConnection, StreamOwned};
 
 /// The port of an address without scheme and port.
 const ADMIN_PORT: u16 = 9100;
@@ -112,12 +112,8 @@ impl Endpoint {
     }
 
     fn handshake(&self, socket: &mut TcpStream) -> anyhow::Result<ClientConnection> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(system_roots()?)
-            .with_no_client_auth();
-        let mut tls = ClientConnection::new(Arc::new(config), self.host.clone().try_into()?)?;
+        let config = TlsOptions::default().config()?;
+        let mut tls = ClientConnection::new(config, self.host.clone().try_into()?)?;
         let Err(error) = tls.complete_io(socket) else {
             return Ok(tls);
         };
@@ -136,14 +132,6 @@ impl fmt::Display for Endpoint {
         let scheme = if self.is_tls { "https" } else { "http" };
         write!(f, "{scheme}://{}{}", self.authority(), self.prefix)
     }
-}
-
-/// The CA certificates in `SSL_CERT_FILE`, or else those of the system.
-fn system_roots() -> anyhow::Result<rustls::RootCertStore> {
-    let file = std::env::var_os("SSL_CERT_FILE").unwrap_or("/etc/ssl/certs/ca-certificates.crt".into());
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(pem_file::PemFile::read(file.as_ref())?.certificates()?);
-    Ok(roots)
 }
 
 /// Replaces an unspecified address, such as `0.0.0.0`, by loopback. It is valid for `admin.bind`,
