@@ -1,6 +1,7 @@
 //! Shared parts of the cluster tests: a ready cluster, clients on its nodes, and load that records
 //! every promise.
 
+mod consumers;
 mod load;
 mod members;
 
@@ -12,6 +13,7 @@ use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, is_audit
 use mqtt_codec::ReasonCode;
 use tokio::task::block_in_place;
 
+pub use consumers::{connect_consumers, expect_consumers};
 pub use load::Load;
 pub use members::{Member, members, wait_complete, wait_member};
 

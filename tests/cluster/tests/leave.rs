@@ -41,11 +41,13 @@ async fn a_node_can_leave_only_while_no_data_is_at_risk() -> Result<()> {
     ensure!(begun.status.code() == Some(3), "{begun:?}");
     ensure!(printed(&begun).starts_with("leaving: node-4 ("), "{begun:?}");
     ensure!(said(&begun).contains("goes on leaving"), "{begun:?}");
+    ensure!(ctl(&cluster, 3, &["undrain"])?.status.code() == Some(1));
     let rest = leave(&cluster, 3, &["--stalled-after", "90"])?;
     ensure!(rest.status.success(), "{rest:?}");
     ensure!(printed(&rest).ends_with("node-4 has left\n"), "{rest:?}");
     let again: Value = serde_json::from_slice(&leave(&cluster, 3, &["--output", "json"])?.stdout)?;
     ensure!(again["state"] == "left" && again["replicas"] == 0, "{again}");
+    check_has_left(&cluster, 3)?;
     let three = wait_for(
         async || members(&cluster, 0).is_ok_and(|members| members.len() == 3),
         RECOVERY,
@@ -63,6 +65,26 @@ async fn a_node_can_leave_only_while_no_data_is_at_risk() -> Result<()> {
     let refused = leave(&cluster, 0, &[])?;
     ensure!(refused.status.code() == Some(1), "{refused:?}");
     ensure!(said(&refused).contains("--fewer-copies"), "{refused:?}");
+    Ok(())
+}
+
+/// Every command about the node has to say that it has left, and must not offer a way back.
+fn check_has_left(cluster: &Cluster, node: usize) -> Result<()> {
+    for (command, code) in [
+        ("node", 0),
+        ("overview", 3),
+        ("cluster", 3),
+        ("drain", 1),
+        ("undrain", 1),
+    ] {
+        let output = ctl(cluster, node, &[command])?;
+        let text = printed(&output) + &said(&output);
+        ensure!(
+            text.contains("left the cluster") && !text.contains("undrain"),
+            "{command}: {text}"
+        );
+        ensure!(output.status.code() == Some(code), "{command}: {output:?}");
+    }
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 mod backup;
 mod blackout;
 mod changed_settings;
+mod consumers;
 mod forming;
 mod full_disk;
 mod joining;

@@ -38,7 +38,12 @@ impl Node for Member<'_> {
     }
 }
 
-/// Standard output and standard error of a command.
+/// Standard error of a command.
+pub fn complained(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// Standard output of a command.
 pub fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }

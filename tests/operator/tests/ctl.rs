@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message};
-use operator::{Node, printed};
+use operator::{Node, complained, printed};
 use serde_json::Value;
 
 const WRITE: &str = "write-0123456789abcdef0123456789a";
@@ -99,6 +99,75 @@ async fn exit_codes_tell_scripts_what_happened() {
     assert_eq!(with(&["publish", "a/+", "hello"]), 3);
     assert_eq!(with(&["clients", "list", "--away", "--connected"]), 2);
     assert_eq!(with(&["--admin", "127.0.0.1:1", "overview"]), 1);
+}
+
+#[test]
+fn every_noun_lists_with_and_without_list() {
+    let broker = Broker::start(BrokerOptions::default()).unwrap();
+    for topic in ["a", "b"] {
+        table(&broker, &["publish", topic, "x", "--retain"]);
+    }
+    let nouns = "clients sessions subscriptions routes refusals retained certificates config cluster nodes";
+    for noun in nouns.split(' ') {
+        assert_eq!(table(&broker, &[noun]), table(&broker, &[noun, "list"]));
+    }
+    let filtered = table(&broker, &["retained", "--filter", "a"]);
+    assert_eq!(filtered.lines().count(), 2);
+    assert_eq!(
+        table(
+            &broker,
+            &["retained", "--output", "table", "list", "--filter", "a"]
+        ),
+        filtered
+    );
+    assert_eq!(code(&broker, &["retained", "--filter", "a", "backup"]), 2);
+}
+
+#[test]
+fn a_wrong_token_is_not_reported_as_missing() {
+    let config = Some(format!("admin.write_tokens = ['{WRITE}']"));
+    let broker = Broker::start(BrokerOptions {
+        config,
+        ..BrokerOptions::default()
+    })
+    .unwrap();
+    for command in [&["clients"][..], &["watch", "#"], &["publish", "a", "b"]] {
+        assert!(complained(&broker.ctl(command).unwrap()).contains("none was sent"));
+        let wrong = broker.ctl(&[command, &["--token", "planted"]].concat()).unwrap();
+        let message = complained(&wrong);
+        assert!(
+            message.contains("is wrong") && !message.contains("planted"),
+            "{message}"
+        );
+        assert_eq!(wrong.status.code(), Some(5));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queued_messages_have_their_topic_and_size_also_after_a_restart() {
+    let mut broker = Broker::start(BrokerOptions::default()).unwrap();
+    let options = ConnectOptions::v5("truck").persistent();
+    let mut client = Client::connect(broker.mqtt_addr(), options).await.unwrap();
+    client.subscribe("fleet/#", 1).await.unwrap();
+    client.disconnect().await.unwrap();
+    table(&broker, &["publish", "fleet/7", "hello"]);
+    assert!(table(&broker, &["clients", "show", "truck"]).contains(" 5      fleet/7"));
+    broker.stop().unwrap();
+    broker.restart().unwrap();
+    let queued = &json(&broker, &["clients", "show", "truck"])["queue"][0];
+    assert!(queued["topic"] == "fleet/7" && queued["bytes"] == 5, "{queued}");
+}
+
+#[test]
+fn the_overview_links_to_dashboard_and_runbook() {
+    let broker = Broker::start(BrokerOptions::default()).unwrap();
+    table(&broker, &["drain"]);
+    let overview = table(&broker, &["overview"]);
+    for path in ["/", "/runbooks/FlotillaDrainStuck"] {
+        let link = format!("http://{}{path}\n", broker.admin_addr());
+        assert!(overview.contains(&link), "{overview}");
+        broker.admin_get(path).unwrap();
+    }
 }
 
 #[test]

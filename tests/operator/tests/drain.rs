@@ -55,7 +55,7 @@ async fn a_drained_node_disconnects_clients_refuses_new_ones_and_can_be_undraine
     let node = in_state(&api, "drained").await?;
     assert_eq!(
         node["drain"],
-        json!({"phase": "drained", "remaining_connections": 0})
+        json!({"phase": "drained", "remaining_connections": 0, "cause": "operator"})
     );
     let ready = api.ask("GET", "/readyz", None)?;
     assert_eq!(ready.status, 503);
@@ -136,6 +136,7 @@ async fn a_stop_keeps_its_timeout_at_any_drain_rate_and_cannot_be_undone() -> Re
         node["drain"]["remaining_connections"], 10,
         "the node refuses clients before load balancers have noticed: {node}"
     );
+    assert_eq!(node["drain"]["cause"], "shutdown");
     assert_eq!(api.ask("POST", "/api/v1/node/undrain", None)?.status, 409);
     for client in &mut clients {
         client.expect_disconnect(ReasonCode::ServerShuttingDown).await?;

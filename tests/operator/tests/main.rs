@@ -1,9 +1,11 @@
 //! Operator tasks on running nodes. One module for each interface or task.
 
+mod admin_address;
 mod api;
 mod ctl;
 mod dashboard;
 mod drain;
+mod refusals;
 mod reload;
 mod roles;
 mod systemd;

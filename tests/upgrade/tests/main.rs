@@ -1,4 +1,5 @@
 //! Compatibility with older versions: their data directories, and clusters in which both run.
 
 mod data;
+mod queries;
 mod rolling;
