@@ -107,7 +107,8 @@ fn every_noun_lists_with_and_without_list() {
     for topic in ["a", "b"] {
         table(&broker, &["publish", topic, "x", "--retain"]);
     }
-    let nouns = "clients sessions subscriptions routes refusals retained certificates config cluster nodes";
+    let nouns = "clients sessions subscriptions routes refusals retained certificates config cluster nodes \
+                 users groups rules bans";
     for noun in nouns.split(' ') {
         assert_eq!(table(&broker, &[noun]), table(&broker, &[noun, "list"]));
     }

@@ -256,6 +256,13 @@ async fn connections_that_the_node_closes_are_listed() -> Result<()> {
     expect(&api, "protocol", &["broken"]).await?;
     expect(&api, "timeout", &["sleepy", "keep alive"]).await?;
     expect(&api, "timeout", &["limits.connect_timeout"]).await?;
+    let _spammer = connect("spammer", 0).await?;
+    broker.ctl(&[
+        "bans", "add", "--client", "spammer", "--for", "1h", "--reason", "floods",
+    ])?;
+    expect(&api, "ban", &["disconnect", "floods"]).await?;
+    ensure!(connect("spammer", 0).await.is_err());
+    expect(&api, "ban", &["\"reason_code\":138", "floods"]).await?;
     broker.ctl(&["drain"])?;
     expect(&api, "operator", &["last", "drain"]).await?;
     ensure!(connect("late", 0).await.is_err());

@@ -79,7 +79,8 @@ impl<S: Stream> Connection<S> {
         ReasonCode::TopicFilterInvalid
     }
 
-    /// Records the first filter of a SUBSCRIBE that the session has refused, and an excess of filters.
+    /// Records the first filter of a SUBSCRIBE that the session has refused, and an excess of
+    /// filters.
     pub(super) fn record_invalid_filters(&self, request: &SubscribeRequest) {
         if let Some(&code) = request.entries.iter().find_map(|entry| entry.as_ref().err()) {
             let cause = match code {

@@ -210,8 +210,8 @@ impl Cause {
         }
     }
 
-    /// A failed WebSocket handshake. `None`: the client only closed the connection, as health checks
-    /// do.
+    /// A failed WebSocket handshake. `None`: the client only closed the connection, as health
+    /// checks do.
     pub(crate) fn websocket(failed: Failed) -> Option<Self> {
         use tokio_tungstenite::tungstenite::error::{Error, ProtocolError};
         let (reason, advice) = match failed {

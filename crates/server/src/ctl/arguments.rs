@@ -205,8 +205,8 @@ pub(crate) struct Noun<F: Args, C: Subcommand = OnlyList<F>> {
 }
 
 impl<F: Args + Default + PartialEq, C: Subcommand> Noun<F, C> {
-    /// The subcommand. Exits with a usage error if flags of the list precede it, since they would be
-    /// ignored. The parser's own check would also reject global flags there, such as `--output`.
+    /// The subcommand. Exits with a usage error if flags of the list precede it, since they would
+    /// be ignored. The parser's own check would also reject global flags there, such as `--output`.
     pub(crate) fn command(&self) -> Option<&C> {
         if self.command.is_some() && self.flags != F::default() {
             let message = "write the options after the subcommand, as in `list --limit 10`\n";

@@ -56,8 +56,8 @@ fn fetch(ctl: &Ctl<'_>, query: &[(&str, Option<&str>)], limit: usize) -> anyhow:
     ctl.get(&format!("/api/v1/refusals?limit={limit}&{}", query_string(query)))
 }
 
-/// The latest refusals that match a query. They only add to another answer, so a failure gives none:
-/// nodes of older versions reject `filter`.
+/// The latest refusals that match a query. They only add to another answer, so a failure gives
+/// none: nodes of older versions reject `filter`.
 pub(super) fn recent(ctl: &Ctl<'_>, query: &[(&str, Option<&str>)]) -> Vec<Value> {
     items(&fetch(ctl, query, RECENT).unwrap_or_default(), "items").to_vec()
 }

@@ -1,5 +1,6 @@
 //! State that only the node of a connection has: its address, and the subscriptions that end with
-//! it. Nodes of older versions omit shared subscriptions, which are then read from the routing table.
+//! it. Nodes of older versions omit shared subscriptions, which are then read from the routing
+//! table.
 
 use std::collections::HashMap;
 

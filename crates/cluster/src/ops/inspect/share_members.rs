@@ -6,8 +6,8 @@ use crate::Cluster;
 
 const MEMBERS_AT_ONCE: usize = 1_000;
 
-/// A cursor over the members of shared subscriptions, sorted by filter and client id. On a node that
-/// is alone, it finds only the connected ones.
+/// A cursor over the members of shared subscriptions, sorted by filter and client id. On a node
+/// that is alone, it finds only the connected ones.
 pub(super) struct ShareMembers<'a> {
     cluster: &'a Cluster,
     /// Filter and client id of the last member that was read.
