@@ -15,7 +15,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} does not respond
           description: Prometheus could not scrape it for two minutes. Its clients use the other nodes.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaNodeDown.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaNodeDown.md'
       - alert: FlotillaNoMajority
         # Kubernetes service discovery forgets pods that are gone, so compare with the number of
         # targets in the last hours.
@@ -28,7 +28,7 @@ groups:
         annotations:
           summary: Half of the nodes or more do not respond
           description: Shards without a majority of their copies are not served until it is back.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaNoMajority.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaNoMajority.md'
       - alert: FlotillaAbsent
         expr: absent(up{job="flotilla"})
         for: 5m
@@ -37,7 +37,7 @@ groups:
         annotations:
           summary: Prometheus has no Flotilla targets
           description: Nothing is scraped with job="flotilla", so no other alert can fire.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaAbsent.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaAbsent.md'
       - alert: FlotillaNodeRestarts
         expr: changes(process_start_time_seconds{job="flotilla"}[30m]) >= 3
         for: 1m
@@ -46,7 +46,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} restarts repeatedly
           description: It started {{ $value | printf "%.0f" }} times within half an hour.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaNodeRestarts.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaNodeRestarts.md'
       - alert: FlotillaVersionsDiffer
         expr: count by (namespace, release) (count by (namespace, release, version) (flotilla_build_info{job="flotilla"})) > 1
         for: 1h
@@ -55,7 +55,7 @@ groups:
         annotations:
           summary: Nodes have run {{ $value | printf "%.0f" }} different versions for an hour
           description: An upgrade was not completed.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaVersionsDiffer.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaVersionsDiffer.md'
       - alert: FlotillaFilesExhausted
         expr: process_open_fds{job="flotilla"} / process_max_fds{job="flotilla"} > 0.85
         for: 5m
@@ -64,7 +64,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors
           description: Each connection needs one. At the limit, no client can connect.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaFilesExhausted.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaFilesExhausted.md'
       - alert: FlotillaOverloadShedding
         expr: flotilla_overload_level{job="flotilla"} >= 2
         for: 1m
@@ -73,7 +73,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} refuses connections to save memory
           description: Level {{ $value | printf "%.0f" }}. New connections are refused with 0x89 (server busy). At level 3, QoS 0 messages are dropped as well.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaOverloadShedding.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaOverloadShedding.md'
       - alert: FlotillaConfigReloadFailed
         expr: flotilla_config_last_reload_successful{job="flotilla"} == 0
         for: 5m
@@ -82,7 +82,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} could not load its changed files
           description: The previous users, rules, tokens, certificates and limits stay in use. The node would not start with the new files.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaConfigReloadFailed.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaConfigReloadFailed.md'
       - alert: FlotillaCertificateExpiresSoon
         expr: flotilla_certificate_not_after_timestamp_seconds{job="flotilla"} - time() < 14 * 86400
         for: 1h
@@ -91,7 +91,7 @@ groups:
         annotations:
           summary: Certificate of {{ $labels.listener }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
           description: The node uses this certificate, even if its files already have a newer one.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaCertificateExpiresSoon.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaCertificateExpiresSoon.md'
       - alert: FlotillaDrainStuck
         expr: flotilla_draining{job="flotilla"} == 1
         for: 30m
@@ -100,7 +100,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has been out of service for half an hour
           description: It was drained, and neither stopped nor taken back into service. Its clients use the other nodes.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaDrainStuck.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaDrainStuck.md'
 
   - name: flotilla-cluster
     rules:
@@ -112,7 +112,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} lost contact to the majority and closed its connections
           description: It was cut off from the other nodes, or paused, for cluster.lease_timeout.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaNodeFenced.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaNodeFenced.md'
       - alert: FlotillaMembersMismatch
         expr: |
           max by (namespace, release) (sum by (namespace, release, instance) (flotilla_cluster_members{job="flotilla"}))
@@ -123,7 +123,7 @@ groups:
         annotations:
           summary: Nodes disagree about the number of members
           description: One of them has not followed the state of the cluster for five minutes.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaMembersMismatch.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaMembersMismatch.md'
       - alert: FlotillaSplitViews
         expr: count by (namespace, release) (count by (namespace, release, cluster_id) (flotilla_cluster_info{job="flotilla"})) > 1
         for: 1m
@@ -132,7 +132,7 @@ groups:
         annotations:
           summary: Nodes of one release belong to {{ $value | printf "%.0f" }} different clusters
           description: Their clients do not reach each other. Nodes never split by themselves.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaSplitViews.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaSplitViews.md'
       - alert: FlotillaPeerLinkDown
         expr: |
           min by (namespace, release, instance, peer) (flotilla_cluster_peer_connected{job="flotilla"}) == 0
@@ -143,7 +143,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} cannot connect to node {{ $labels.peer }}
           description: Both respond to Prometheus, but have not been connected to each other for five minutes.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaPeerLinkDown.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaPeerLinkDown.md'
       - alert: FlotillaClockSkew
         expr: max by (namespace, release, peer) (abs(flotilla_cluster_peer_clock_skew_seconds{job="flotilla"})) > 2
         for: 2m
@@ -152,7 +152,7 @@ groups:
         annotations:
           summary: Clock of {{ $labels.peer }} is off by {{ $value | humanizeDuration }}
           description: Messages and sessions use a time that all nodes share. Tokens and logs are affected.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaClockSkew.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaClockSkew.md'
       - alert: FlotillaForwardingStalled
         expr: |
           sum by (namespace, release) (rate(flotilla_forwarded_messages_total{job="flotilla",direction="in"}[5m]))
@@ -163,7 +163,7 @@ groups:
         annotations:
           summary: Messages between nodes do not arrive
           description: For ten minutes, less than half of the messages that nodes sent to each other were received.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaForwardingStalled.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaForwardingStalled.md'
       - alert: FlotillaForwardingCongested
         expr: rate(flotilla_messages_dropped_total{job="flotilla",reason="peer_congested"}[5m]) > 0
         for: 10m
@@ -172,7 +172,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} drops QoS 0 messages for a slow node
           description: "{{ $value | humanize }} messages per second are lost between nodes."
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaForwardingCongested.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaForwardingCongested.md'
       - alert: FlotillaSubscriptionsUnanswered
         expr: increase(flotilla_subscribe_announcements_total{job="flotilla",outcome="failed"}[10m]) > 0
         for: 5m
@@ -181,7 +181,7 @@ groups:
         annotations:
           summary: Subscriptions on {{ $labels.instance }} fail because other nodes do not confirm them
           description: A SUBACK is sent only when all live nodes route to the subscription.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaSubscriptionsUnanswered.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaSubscriptionsUnanswered.md'
       - alert: FlotillaConnectionsUneven
         expr: |
           max by (namespace, release) (sum by (namespace, release, instance) (flotilla_connections{job="flotilla"}))
@@ -193,7 +193,7 @@ groups:
         annotations:
           summary: One node has more than twice the average number of connections
           description: Connections do not move by themselves after a node was restarted.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaConnectionsUneven.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaConnectionsUneven.md'
 
   - name: flotilla-clients
     rules:
@@ -208,7 +208,7 @@ groups:
         annotations:
           summary: More than a fifth of the clients lose their connection within five minutes
           description: The connections end by errors or timeouts, or because a node cannot serve them.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaConnectionsLost.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaConnectionsLost.md'
       - alert: FlotillaConnectsRejected
         expr: |
           sum by (namespace, release) (rate(flotilla_connects_rejected_total{job="flotilla"}[5m]))
@@ -221,7 +221,7 @@ groups:
         annotations:
           summary: More than a fifth of the connection attempts are refused
           description: They have been refused before or with CONNACK for ten minutes.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaConnectsRejected.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaConnectsRejected.md'
       - alert: FlotillaProxyHeadersRejected
         expr: sum by (namespace, release, instance, reason) (rate(flotilla_proxy_headers_rejected_total{job="flotilla"}[5m])) > 0.1
         for: 10m
@@ -230,7 +230,7 @@ groups:
         annotations:
           summary: "Connections to {{ $labels.instance }} are closed because of their PROXY header: {{ $labels.reason }}"
           description: The load balancer and the listener have different PROXY protocol settings.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaProxyHeadersRejected.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaProxyHeadersRejected.md'
       - alert: FlotillaLoginsRefused
         expr: |
           sum by (namespace, release) (rate(flotilla_logins_total{job="flotilla",result=~"refused|backed_off"}[5m]))
@@ -242,7 +242,7 @@ groups:
         annotations:
           summary: More logins fail than succeed
           description: Somebody guesses passwords, or credentials were changed on one side only.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaLoginsRefused.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaLoginsRefused.md'
       - alert: FlotillaPublishAckSlow
         expr: |
           histogram_quantile(0.99, sum by (namespace, release, le) (rate(flotilla_publish_ack_duration_seconds_bucket{job="flotilla"}[5m]))) > 1
@@ -253,7 +253,7 @@ groups:
         annotations:
           summary: 1 % of the acknowledgements take more than {{ $value | humanizeDuration }}
           description: Publishers with QoS 1 and 2 wait for the disks of a majority, or for another node.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaPublishAckSlow.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaPublishAckSlow.md'
       - alert: FlotillaClientIdsCollide
         expr: |
           sum by (namespace, release) (rate(flotilla_session_takeovers_total{job="flotilla"}[10m]))
@@ -264,7 +264,7 @@ groups:
         annotations:
           summary: Clients take over each other's sessions {{ $value | humanize }} times per second
           description: Two clients have the same client id and disconnect each other.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaClientIdsCollide.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaClientIdsCollide.md'
 
   - name: flotilla-messages
     rules:
@@ -276,7 +276,7 @@ groups:
         annotations:
           summary: "Messages for persistent sessions are lost: {{ $labels.reason }}"
           description: "{{ $value | humanize }} messages per second do not reach their receivers."
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaMessagesDropped.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaMessagesDropped.md'
       - alert: FlotillaSlowConsumers
         expr: sum by (namespace, release, instance) (rate(flotilla_messages_dropped_total{job="flotilla",reason="qos0_congested"}[5m])) > 10
         for: 10m
@@ -285,7 +285,7 @@ groups:
         annotations:
           summary: Clients of {{ $labels.instance }} are too slow for their subscriptions
           description: "{{ $value | humanize }} QoS 0 messages per second are dropped for them."
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaSlowConsumers.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaSlowConsumers.md'
       - alert: FlotillaBacklogGrows
         expr: |
           sum by (namespace, release) (flotilla_queued_messages{job="flotilla"}) > 100000
@@ -296,7 +296,7 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} messages are queued, and the number grows"
           description: Subscribers with persistent sessions are disconnected or too slow. Full queues drop messages.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaBacklogGrows.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaBacklogGrows.md'
       - alert: FlotillaQueueNearLimit
         expr: sum by (namespace, release) (flotilla_queues_near_limit{job="flotilla"}) > 0
         for: 15m
@@ -305,7 +305,7 @@ groups:
         annotations:
           summary: "The queues of {{ $value | printf \"%.0f\" }} sessions are nearly full"
           description: They are more than 80 % full. Messages for a full queue are dropped or refused.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaQueueNearLimit.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaQueueNearLimit.md'
 
   # These rules also use metrics of the kubelet, kube-state-metrics and cert-manager.
   - name: flotilla-kubernetes
@@ -320,7 +320,7 @@ groups:
         annotations:
           summary: 1 % of the syncs to the disk of {{ $labels.instance }} take more than {{ $value | humanizeDuration }}
           description: Acknowledgements wait until a majority of the nodes has synced.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaSyncSlow.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaSyncSlow.md'
       - alert: FlotillaVolumeFills
         expr: |
           kubelet_volume_stats_available_bytes{persistentvolumeclaim=~"data-.*flotilla.*-[0-9]+"}
@@ -331,7 +331,7 @@ groups:
         annotations:
           summary: Volume {{ $labels.persistentvolumeclaim }} has {{ $value | humanizePercentage }} free space
           description: With a full volume, a node of a cluster stops, and a single node refuses new data.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaVolumeFills.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaVolumeFills.md'
       - alert: FlotillaVolumeWillFill
         expr: |
           kubelet_volume_stats_available_bytes{persistentvolumeclaim=~"data-.*flotilla.*-[0-9]+"}
@@ -343,7 +343,7 @@ groups:
         annotations:
           summary: Volume {{ $labels.persistentvolumeclaim }} will be full within two days
           description: "{{ $value | humanizePercentage }} is free. The forecast uses the last six hours."
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaVolumeWillFill.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaVolumeWillFill.md'
       - alert: FlotillaMemoryHigh
         expr: |
           max by (namespace, pod) (container_memory_working_set_bytes{container="flotilla"})
@@ -354,7 +354,7 @@ groups:
         annotations:
           summary: Pod {{ $labels.pod }} uses {{ $value | humanizePercentage }} of its memory limit
           description: Beyond the limit, the kernel kills it.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaMemoryHigh.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaMemoryHigh.md'
       - alert: FlotillaNotReady
         expr: kube_statefulset_status_replicas_ready{statefulset=~".*flotilla.*"} < kube_statefulset_replicas{statefulset=~".*flotilla.*"}
         for: 15m
@@ -363,7 +363,7 @@ groups:
         annotations:
           summary: Only {{ $value | printf "%.0f" }} pods of {{ $labels.statefulset }} are ready
           description: A pod waits for a machine or a volume, cannot join, has lost its lease, or copies data from the others.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaNotReady.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaNotReady.md'
       - alert: FlotillaCertificateExpires
         expr: certmanager_certificate_expiration_timestamp_seconds{name=~".*flotilla.*"} - time() < 14 * 86400
         for: 1h
@@ -372,7 +372,7 @@ groups:
         annotations:
           summary: Certificate {{ $labels.name }} expires in {{ $value | humanizeDuration }}
           description: cert-manager should have renewed it by now.
-          runbook_url: '{{ or $externalLabels.flotilla_runbooks (query "flotilla:runbooks" | first | label "url") }}/FlotillaCertificateExpires.md'
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaCertificateExpires.md'
 
   - name: flotilla-runbooks
     rules:

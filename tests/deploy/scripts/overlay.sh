@@ -25,5 +25,5 @@ cp -a /dev/{null,zero,random,urandom} merged/dev
 mkdir -m 755 merged/run/test
 cp "${files[@]}" merged/run/test
 ip link set lo up
-# Without `exec`, so that this shell reaps orphans.
+# This shell stays process 1, and reaps orphans.
 chroot merged env --ignore-environment --chdir /run/test PATH=/usr/sbin:/usr/bin:/sbin:/bin "$@"
