@@ -20,20 +20,36 @@ macro_rules! files {
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 /// Name, content type and content of each file.
-const FILES: &[(&str, &str, &str)] = files!(
-    "app.js" => JAVASCRIPT,
+pub(crate) const FILES: &[(&str, &str, &str)] = files!(
     "api.js" => JAVASCRIPT,
+    "app.js" => JAVASCRIPT,
+    "bans.js" => JAVASCRIPT,
+    "client.js" => JAVASCRIPT,
     "clients.js" => JAVASCRIPT,
+    "connect.js" => JAVASCRIPT,
     "console.js" => JAVASCRIPT,
+    "dialog.js" => JAVASCRIPT,
     "dom.js" => JAVASCRIPT,
+    "drain.js" => JAVASCRIPT,
+    "explain.js" => JAVASCRIPT,
+    "format.js" => JAVASCRIPT,
+    "groups.js" => JAVASCRIPT,
+    "history.js" => JAVASCRIPT,
+    "list.js" => JAVASCRIPT,
     "live.js" => JAVASCRIPT,
     "mqtt.js" => JAVASCRIPT,
     "node.js" => JAVASCRIPT,
     "overview.js" => JAVASCRIPT,
     "plot.js" => JAVASCRIPT,
+    "refusals.js" => JAVASCRIPT,
     "retained.js" => JAVASCRIPT,
     "routes.js" => JAVASCRIPT,
+    "rules.js" => JAVASCRIPT,
     "theme.js" => JAVASCRIPT,
+    "trace.js" => JAVASCRIPT,
+    "transfer.js" => JAVASCRIPT,
+    "users.js" => JAVASCRIPT,
+    "widgets.js" => JAVASCRIPT,
     "icon.svg" => "image/svg+xml",
     "style.css" => "text/css; charset=utf-8",
 );

@@ -82,14 +82,23 @@ mod tests {
         starts.filter_map(|rest| rest.split('"').next())
     }
 
+    fn assert_served(link: &str, source: &str) {
+        let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let target = find(if path.is_empty() { source } else { path });
+        let has_anchor = |html: &str| anchor.is_empty() || html.contains(&format!("id=\"{anchor}\""));
+        assert!(target.is_some_and(has_anchor), "{source} links to {link}");
+    }
+
     #[test]
     fn every_link_leads_to_a_served_page_and_heading() {
         for (path, html) in PAGES {
             for link in links(html).filter(|link| !link.starts_with("https://")) {
-                let (target, anchor) = link.split_once('#').unwrap_or((link, ""));
-                let target = find(if target.is_empty() { path } else { target });
-                let has_anchor = |html: &str| anchor.is_empty() || html.contains(&format!("id=\"{anchor}\""));
-                assert!(target.is_some_and(has_anchor), "{path} links to {link}");
+                assert_served(link, path);
+            }
+        }
+        for (name, _, script) in dashboard::FILES {
+            for link in script.split('\'').filter(|text| text.starts_with("/docs/")) {
+                assert_served(link, name);
             }
         }
     }

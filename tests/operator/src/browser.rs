@@ -3,6 +3,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -186,6 +187,71 @@ impl Page {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Ok(())
+    }
+
+    /// Waits until a text is visible.
+    pub async fn expect(&mut self, text: &str) -> Result<()> {
+        self.wait(&format!("document.body?.innerText.includes({})", json!(text)))
+            .await
+    }
+
+    /// Waits for a visible button or link with this label, and clicks it.
+    pub async fn click(&mut self, label: &str) -> Result<()> {
+        let has_label = format!("(element.ariaLabel ?? element.textContent) === {}", json!(label));
+        self.operate(&has_label, "element.click()").await
+    }
+
+    /// Waits for a visible field with this name, and enters a value.
+    pub async fn fill(&mut self, name: &str, value: &str) -> Result<()> {
+        self.change(name, &format!("element.value = {}", json!(value)))
+            .await
+    }
+
+    /// Ticks a checkbox.
+    pub async fn tick(&mut self, name: &str) -> Result<()> {
+        self.change(name, "element.checked = true").await
+    }
+
+    /// Chooses a file with this name and content in the field `file`.
+    pub async fn choose_file(&mut self, name: &str, content: &[u8]) -> Result<()> {
+        let file = format!("new File([new Uint8Array({content:?})], {})", json!(name));
+        let choose =
+            format!("const list = new DataTransfer(); list.items.add({file}); element.files = list.files");
+        self.change("file", &choose).await
+    }
+
+    /// Submits the open dialog with this button, and waits until it has closed.
+    pub async fn submit(&mut self, label: &str) -> Result<()> {
+        self.wait("document.querySelector('dialog') !== null").await?;
+        self.click(label).await?;
+        self.wait("document.querySelector('dialog') === null").await
+    }
+
+    /// Saves further downloads in this folder.
+    pub async fn download_to(&mut self, folder: &Path) -> Result<()> {
+        let behavior = json!({"behavior": "allow", "downloadPath": folder});
+        self.call("Browser.setDownloadBehavior", behavior).await.map(drop)
+    }
+
+    async fn change(&mut self, name: &str, statement: &str) -> Result<()> {
+        let notify =
+            "for (const type of ['input', 'change']) element.dispatchEvent(new Event(type, {bubbles: true}))";
+        let has_name = format!("element.name === {}", json!(name));
+        self.operate(&has_name, &format!("{statement}; {notify}")).await
+    }
+
+    /// Runs a statement on the first control that fulfils a condition, and that a user could reach.
+    async fn operate(&mut self, condition: &str, statement: &str) -> Result<()> {
+        let script = format!(
+            "{{
+                const scope = document.querySelector('dialog[open]') ?? document;
+                const element = [...scope.querySelectorAll('a, :enabled')]
+                    .find((element) => element.checkVisibility() && {condition});
+                if (element) {{ {statement} }}
+                element !== undefined
+            }}"
+        );
+        self.wait(&script).await
     }
 }
 

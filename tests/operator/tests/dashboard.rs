@@ -1,6 +1,9 @@
 //! The dashboard in Chromium, at two widths, light and dark. Every page shows its data, fits the
 //! screen and reports no error.
 
+mod access;
+mod operations;
+
 use std::net::SocketAddr;
 
 use anyhow::Result;
@@ -13,9 +16,11 @@ async fn browser() -> Result<Browser> {
     tokio::task::spawn_blocking(Browser::start).await?
 }
 
-/// Expression that tells whether a text is on the page.
-fn shows(text: &str) -> String {
-    format!("document.body?.innerText.includes({text:?}) ?? false")
+/// Opens a page of a node's dashboard on a wide screen.
+async fn open(browser: &Browser, node: SocketAddr, hash: &str) -> Result<Page> {
+    let mut page = browser.page(1440, 900, false).await?;
+    page.open(&format!("http://{node}/#/{hash}")).await?;
+    Ok(page)
 }
 
 async fn fits(page: &mut Page, name: &str) -> Result<()> {
@@ -32,7 +37,7 @@ async fn looks_well(browser: &Browser, node: SocketAddr, pages: &[(&str, &str)])
         let mut page = browser.page(width, 900, dark).await?;
         for (hash, text) in pages {
             page.open(&format!("http://{node}/#/{hash}")).await?;
-            page.wait(&shows(text)).await?;
+            page.expect(text).await?;
             fits(&mut page, hash).await?;
         }
         let theme = page.eval("document.documentElement.dataset.theme").await?;
@@ -69,7 +74,13 @@ async fn every_page_shows_its_data_at_any_width() -> Result<()> {
         ("routes", "fleet/#"),
         ("retained", "fleet/7/position"),
         ("console", "Nothing yet"),
-        ("node", "limits."),
+        ("node", "Only what was set"),
+        ("routes/table", "$share/workers/jobs"),
+        ("refusals", "No refusals"),
+        ("users", "No users in the cluster"),
+        ("groups", "No groups"),
+        ("rules", "No rules in the cluster"),
+        ("bans", "No bans"),
     ];
     looks_well(&browser, broker.admin_addr(), &pages).await
 }
@@ -93,7 +104,7 @@ async fn the_dashboard_of_any_node_shows_the_whole_cluster() -> Result<()> {
     let pages = [
         ("overview", "3 of 3 nodes up"),
         ("overview", first),
-        ("overview", "Nothing to report"),
+        ("overview", "Healthy"),
         ("clients", first),
         // The client is connected to another node, which supplies its details.
         ("clients/truck-7", "MQTT 5.0"),
@@ -101,7 +112,14 @@ async fn the_dashboard_of_any_node_shows_the_whole_cluster() -> Result<()> {
         ("retained", "fleet/7/position"),
         ("node", last),
     ];
-    looks_well(&browser, asked, &pages).await
+    looks_well(&browser, asked, &pages).await?;
+
+    let mut page = open(&browser, asked, "overview").await?;
+    page.click(first).await?;
+    page.wait(&format!(
+        "document.querySelector('h1')?.textContent === '{first}'"
+    ))
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,16 +131,13 @@ async fn the_page_of_a_client_shows_its_live_trace() -> Result<()> {
     let mut page = browser.page(390, 844, false).await?;
     page.open(&format!("http://{}/#/clients/truck-7", broker.admin_addr()))
         .await?;
-    page.wait(&shows("Trace for a minute")).await?;
-    let button =
-        "[...document.querySelectorAll('button')].find((one) => one.textContent.startsWith('Trace')).click()";
-    page.eval(button).await?;
-    page.wait(&shows("connected to")).await?;
+    page.click("Trace for a minute").await?;
+    page.expect("connected to").await?;
     client
         .publish(Message::new("fleet/7", "not to be seen").qos(1))
         .await?;
-    page.wait(&shows("received PUBLISH")).await?;
-    page.wait(&shows("sent PUBACK")).await?;
+    page.expect("received PUBLISH").await?;
+    page.expect("sent PUBACK").await?;
     let text = page.eval("document.body.innerText").await?;
     let text = text.as_str().unwrap_or_default();
     assert!(
@@ -146,15 +161,15 @@ async fn the_mqtt_console_works_with_every_qos() -> Result<()> {
         .await?;
     page.eval("document.querySelectorAll('form')[0].requestSubmit()")
         .await?;
-    page.wait(&shows("Connected as")).await?;
+    page.expect("Connected as").await?;
     page.eval("document.querySelectorAll('form')[1].querySelector('select').value = '2'; document.querySelectorAll('form')[1].requestSubmit()").await?;
-    page.wait(&shows("Subscribed to # with QoS 2")).await?;
+    page.expect("Subscribed to # with QoS 2").await?;
     for qos in 0..3 {
         let publish = format!(
             "const form = document.querySelectorAll('form')[2]; form.querySelector('select').value = '{qos}'; form.requestSubmit()"
         );
         page.eval(&format!("{{ {publish} }}")).await?;
-        page.wait(&shows(&format!("{} received", qos + 1))).await?;
+        page.expect(&format!("{} received", qos + 1)).await?;
     }
     // All handshakes are complete: nothing is in flight.
     let api = Api::at(broker.admin_addr());
@@ -180,16 +195,16 @@ async fn the_dashboard_asks_for_a_token_and_keeps_it_in_the_tab_only() -> Result
     })?;
     let mut page = browser.page(390, 844, false).await?;
     page.open(&format!("http://{}/", broker.admin_addr())).await?;
-    page.wait(&shows("requires an API token")).await?;
+    page.expect("requires an API token").await?;
     let enter = |token: &str| {
         format!(
             "document.querySelector('input').value = {token:?}; document.querySelector('form').requestSubmit()"
         )
     };
     page.eval(&enter("no-such-token-0123456789abcdef012")).await?;
-    page.wait(&shows("Unknown token")).await?;
+    page.expect("Unknown token").await?;
     page.eval(&enter(WRITE)).await?;
-    page.wait(&shows("Nothing to report")).await?;
+    page.expect("Nothing to report").await?;
     assert_eq!(
         page.eval("sessionStorage.getItem('flotilla.token')").await?,
         WRITE
@@ -213,7 +228,7 @@ async fn a_client_id_is_never_interpreted_as_markup() -> Result<()> {
     let mut page = browser.page(1440, 900, false).await?;
     page.open(&format!("http://{}/#/clients", broker.admin_addr()))
         .await?;
-    page.wait(&shows(name)).await?;
+    page.expect(name).await?;
     assert_eq!(
         page.eval("document.querySelectorAll('img[src=x]').length")
             .await?,

@@ -2,6 +2,9 @@
 // of this tab, and only sent in the Authorization header.
 
 const KEY = 'flotilla.token';
+const TIMEOUT_MS = 20_000;
+/// Timeout of imports and exports. Hashing many passwords takes minutes.
+const TRANSFER_TIMEOUT_MS = 30 * 60_000;
 
 export class Refused extends Error {
   constructor(status, text) {
@@ -19,12 +22,39 @@ export function setToken(text) {
   else sessionStorage.removeItem(KEY);
 }
 
+/// Formats query parameters with their `?`. Empty ones are left out.
+export function queryString(query) {
+  const given = Object.entries(query).filter(([, value]) => (value ?? '') !== '');
+  return given.length ? `?${new URLSearchParams(given)}` : '';
+}
+
+async function request(path, { query = {}, headers = {}, ...options }) {
+  if (token()) headers.Authorization = `Bearer ${token()}`;
+  const response = await fetch(`/api/v1/${path}${queryString(query)}`, {
+    ...options,
+    headers,
+    cache: 'no-store',
+    credentials: 'omit',
+    referrerPolicy: 'no-referrer',
+  }).catch((error) => {
+    throw error.name === 'AbortError' ? error : new Error('The node does not respond.');
+  });
+  if (response.ok) return response;
+  throw new Refused(response.status, (await response.text()).trim() || `status ${response.status}`);
+}
+
+/// Sends a request with an optional JSON body. Resolves to the JSON of the response, or null.
+export async function ask(path, { method = 'GET', query, body } = {}) {
+  const headers = body === undefined ? {} : { 'Content-Type': 'application/json' };
+  const signal = AbortSignal.timeout(TIMEOUT_MS);
+  const response = await request(path, { method, query, headers, signal, body: JSON.stringify(body) });
+  return response.headers.get('content-type')?.includes('json') ? response.json() : null;
+}
+
 /// Passes each event of a stream to `tell`, until the stream ends or `signal` aborts it.
-export async function follow(path, { query = {}, signal }, tell) {
-  const headers = token() ? { Authorization: `Bearer ${token()}` } : {};
-  const answer = await fetch(`/api/v1/${path}?${new URLSearchParams(query)}`, { headers, signal, cache: 'no-store', credentials: 'omit', referrerPolicy: 'no-referrer' });
-  if (!answer.ok) throw new Refused(answer.status, (await answer.text()).trim() || `status ${answer.status}`);
-  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+export async function follow(path, { query, signal }, tell) {
+  const response = await request(path, { query, signal });
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = '';
   for (;;) {
     const { done, value } = await reader.read();
@@ -35,19 +65,12 @@ export async function follow(path, { query = {}, signal }, tell) {
   }
 }
 
-export async function ask(path, { method = 'GET', query = {}, body, signal } = {}) {
-  const url = new URL(`/api/v1/${path}`, location.origin);
-  for (const [name, value] of Object.entries(query)) {
-    if (value !== '' && value !== null && value !== undefined) url.searchParams.set(name, value);
-  }
-  const headers = {};
-  if (token()) headers.Authorization = `Bearer ${token()}`;
-  if (body !== undefined) headers['Content-Type'] = 'application/json';
-  const answer = await fetch(url, {
-    method, headers, signal, cache: 'no-store', credentials: 'omit', referrerPolicy: 'no-referrer',
-    body: body === undefined ? undefined : JSON.stringify(body),
-  });
-  const text = await answer.text();
-  if (!answer.ok) throw new Refused(answer.status, text.trim() || `status ${answer.status}`);
-  return text && (answer.headers.get('content-type') ?? '').includes('json') ? JSON.parse(text) : null;
+/// Sends the bytes of a file unchanged: the node detects their encoding.
+export async function upload(path, file) {
+  const signal = AbortSignal.timeout(TRANSFER_TIMEOUT_MS);
+  return (await request(path, { method: 'POST', body: await file.arrayBuffer(), signal })).json();
+}
+
+export async function download(path, query) {
+  return (await request(path, { query, signal: AbortSignal.timeout(TRANSFER_TIMEOUT_MS) })).blob();
 }

@@ -1,63 +1,93 @@
-// Application frame: navigation, login with a token, and colour scheme.
+// Application frame: navigation, and login with a token.
 
-import { Refused, ask, setToken, token } from './api.js';
-import { h, icon, show } from './dom.js';
-import { live, onLive, start, stop } from './live.js';
+import { ask, setToken, token } from './api.js';
+import { bans } from './bans.js';
 import { clients } from './clients.js';
 import { tryout } from './console.js';
+import { h, icon, show, update } from './dom.js';
+import { clock, counted } from './format.js';
+import { groups } from './groups.js';
+import { live, mayWrite, nodeLink, onLive, start, stop } from './live.js';
 import { node } from './node.js';
 import { overview } from './overview.js';
+import { refusals } from './refusals.js';
 import { retained } from './retained.js';
 import { routes } from './routes.js';
+import { rules } from './rules.js';
+import { themeSwitch } from './theme.js';
+import { users } from './users.js';
+import { banner, documentLink, hint, input, prose } from './widgets.js';
 
-const PAGES = [
-  ['overview', 'Overview', overview],
-  ['clients', 'Clients', clients],
-  ['routes', 'Topics', routes],
-  ['retained', 'Retained', retained],
-  ['console', 'Try it', tryout],
-  ['node', 'Node', node],
-];
-const THEME = 'flotilla.theme';
+/// The pages by section, each with its address, label and function. The function gets an element to
+/// fill, the query, and the rest of the address. It may return a function that cleans up.
+const SECTIONS = {
+  Monitor: [
+    ['overview', 'Overview', overview],
+    ['clients', 'Clients', clients],
+    ['refusals', 'Refusals', refusals],
+    ['routes', 'Topics', routes],
+    ['retained', 'Retained', retained],
+  ],
+  Access: [
+    ['users', 'Users', users],
+    ['groups', 'Groups', groups],
+    ['rules', 'Rules', rules],
+    ['bans', 'Bans', bans],
+  ],
+  Tools: [
+    ['console', 'Try it', tryout],
+    ['node', 'Node', node],
+  ],
+};
+const PAGES = Object.values(SECTIONS).flat();
 const app = document.getElementById('app');
-let leave = null;
-
-function theme(choice) {
-  if (choice !== undefined) {
-    if (choice === 'auto') localStorage.removeItem(THEME);
-    else localStorage.setItem(THEME, choice);
-  }
-  const wanted = localStorage.getItem(THEME) ?? 'auto';
-  const dark = wanted === 'dark' || (wanted === 'auto' && matchMedia('(prefers-color-scheme: dark)').matches);
-  document.documentElement.dataset.theme = dark ? 'dark' : 'light';
-  for (const button of document.querySelectorAll('.switch button')) button.classList.toggle('here', button.dataset.theme === wanted);
-}
-
-function themeSwitch() {
-  const one = (name, label, sign) => h('button', { type: 'button', title: label, 'aria-label': label, 'data-theme': name, onclick: () => theme(name) }, icon(sign));
-  return h('div', { class: 'switch' }, one('light', 'Light', 'sun'), one('auto', 'System setting', 'auto'), one('dark', 'Dark', 'moon'));
-}
+let cleanUp = null;
 
 function brand() {
   return h('div', { class: 'brand' }, h('img', { src: '/dashboard/icon.svg', alt: '' }), 'Flotilla');
 }
 
+function leavePage() {
+  cleanUp?.();
+  cleanUp = null;
+  for (const dialog of document.querySelectorAll('dialog')) dialog.close();
+}
+
 function login(reason) {
   stop();
-  leave?.();
-  leave = null;
-  const field = h('input', { type: 'password', autocomplete: 'off', spellcheck: 'false', placeholder: 'Token', 'aria-label': 'Token' });
-  const problem = h('p', { class: 'small', role: 'alert', style: { color: 'var(--bad)' } }, reason ?? '');
-  const enter = async (event) => {
+  leavePage();
+  const field = input('token', { type: 'password', placeholder: 'Token', 'aria-label': 'Token' });
+  const onsubmit = (event) => {
     event.preventDefault();
     setToken(field.value.trim());
-    await open();
+    open();
   };
-  show(app, h('div', { class: 'gate' }, h('form', { class: 'dialog', onsubmit: enter }, brand(),
-    h('p', { class: 'soft' }, 'This node requires an API token from its configuration: ', h('code', {}, 'admin.read_tokens'), ' for reading, ', h('code', {}, 'admin.write_tokens'), ' for reading and changing. The token is only stored in this tab.'),
-    field, problem, h('button', { class: 'act main-act' }, 'Open the dashboard'))));
-  theme();
+  const text =
+    'This node requires an API token from its configuration: `admin.read_tokens` for reading, ' +
+    '`admin.write_tokens` for reading and changing. The token is only stored in this tab.';
+  show(
+    app,
+    h(
+      'div',
+      { class: 'gate' },
+      h(
+        'form',
+        { class: 'dialog stack', onsubmit },
+        brand(),
+        h('p', { class: 'soft' }, prose(text)),
+        field,
+        reason && banner('bad', prose(reason)),
+        h('button', { class: 'act main-act' }, 'Open the dashboard'),
+      ),
+    ),
+  );
   field.focus();
+}
+
+/// Reloads the page, which also ends the connection of the MQTT console and clears its password.
+function logout() {
+  setToken('');
+  location.reload();
 }
 
 /// Requests the role of the caller. Then shows the pages, or the login if a token is required.
@@ -65,53 +95,102 @@ async function open() {
   try {
     live.access = await ask('access');
   } catch (error) {
-    if (!(error instanceof Refused)) return login('The node does not respond. Try again in a moment.');
-    if (error.status === 401) return login(token() ? 'Unknown token.' : '');
-    return login(error.message);
+    return login(error.status === 401 ? token() && 'Unknown token.' : error.message);
   }
+  if (live.access.role === 'publish') return login('This token may only publish. Use a read or write token.');
+  stop();
   frame();
-  start();
+  await start();
   return route();
 }
 
+function navigation(alarmCount) {
+  const entry = ([name, label]) =>
+    h('a', { href: `#/${name}`, 'data-page': name }, icon(name), label, name === 'overview' && alarmCount);
+  const entries = Object.entries(SECTIONS).map(([title, pages]) => [h('h3', {}, title), pages.map(entry)]);
+  // Narrow screens show the first pages, and this button for the others.
+  const more = h('button', { type: 'button', 'aria-expanded': 'false' }, icon('more'), 'More');
+  const onclick = ({ target }) => {
+    more.ariaExpanded = more.contains(target) && more.ariaExpanded === 'false';
+  };
+  return h(
+    'nav',
+    { class: 'nav', 'aria-label': 'Pages', onclick },
+    more,
+    entries,
+    documentLink([icon('manual'), 'Manual'], '/docs'),
+  );
+}
+
 function frame() {
-  const links = PAGES.map(([name, label]) => h('a', { href: `#/${name}`, 'data-page': name }, icon(name), h('span', {}, label)));
-  const who = h('div', { class: 'who small' });
-  const forget = token() && h('button', { class: 'link small', type: 'button', onclick: () => { setToken(''); login(); } }, 'Log out');
-  show(app, h('div', { class: 'frame' },
-    h('aside', { class: 'side' }, brand(), h('nav', { class: 'nav', 'aria-label': 'Pages' }, links), h('div', { class: 'foot' }, who, h('div', { class: 'row' }, themeSwitch(), forget))),
-    h('main', { class: 'main' }, h('div', { class: 'page', id: 'page' }))));
-  theme();
+  const identity = h('div', { class: 'who small' });
+  const alarmCount = h('span', { class: 'count optional' });
+  const outage = h('div', { class: 'page outage optional' });
+  const forget = token() && h('button', { class: 'link small', onclick: logout }, 'Log out');
+  const foot = h('div', { class: 'foot' }, identity, h('div', { class: 'row' }, themeSwitch, forget));
+  show(
+    app,
+    h(
+      'div',
+      { class: 'frame' },
+      h('aside', { class: 'side' }, brand(), navigation(alarmCount), foot),
+      h('main', { class: 'main' }, outage, h('div', { class: 'page', id: 'page' })),
+    ),
+  );
   onLive(({ overview: seen, error }) => {
     if (error?.status === 401) return login('The token is no longer valid.');
+    update(outage, error && outageBanner(error, seen));
     if (!seen) return undefined;
-    show(who, h('strong', { class: 'clip' }, seen.node.name), h('span', { class: 'faint' }, `Flotilla ${seen.node.version}`), h('span', { class: 'faint' }, live.access.role === 'write' ? 'full access' : 'read-only access'));
-    const count = seen.alarms.length;
-    links[0].querySelector('.count')?.remove();
-    if (count) links[0].append(h('span', { class: 'count', title: `${count} alarms` }, String(count)));
-    return undefined;
+    update(
+      identity,
+      h('strong', { class: 'clip' }, seen.node.name),
+      hint(`Flotilla ${seen.node.version}`),
+      hint(mayWrite() ? 'full access' : 'read-only access'),
+    );
+    alarmCount.title = counted(seen.alarms.length, 'alarm');
+    return update(alarmCount, seen.alarms.length || null);
   });
+}
+
+/// Reports that the data is stale, with links to the other nodes.
+function outageBanner(error, seen) {
+  const others = seen?.nodes.filter((one) => one.dashboard_url && one.node_id !== seen.node.node_id) ?? [];
+  return banner(
+    'bad',
+    error.message,
+    seen && ` Last update: ${clock(live.receivedAt)}.`,
+    others.length > 0 &&
+      h(
+        'div',
+        { class: 'row' },
+        'Continue on',
+        others.map((one) => nodeLink(one.node_id, location.hash.slice(2))),
+      ),
+  );
+}
+
+/// Decodes a part of the address. Typed addresses may contain a bare `%`.
+function decoded(text) {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text;
+  }
 }
 
 function route() {
   const target = document.getElementById('page');
   if (!target) return;
-  const [name, ...rest] = location.hash.replace(/^#\/?/, '').split('/');
+  const [, name, rest, query] = location.hash.match(/^#?\/?([^/?]*)\/?([^?]*)(.*)/);
   const [page, label, build] = PAGES.find(([known]) => known === name) ?? PAGES[0];
-  for (const link of document.querySelectorAll('.nav a')) {
-    link.classList.toggle('here', link.dataset.page === page);
-    if (link.dataset.page === page) link.setAttribute('aria-current', 'page');
-    else link.removeAttribute('aria-current');
-  }
+  for (const link of document.querySelectorAll('.nav a'))
+    link.ariaCurrent = link.dataset.page === page ? 'page' : null;
   document.title = `${label} · Flotilla`;
-  leave?.();
-  leave = null;
+  leavePage();
   target.replaceChildren();
-  leave = build(target, rest.map(decodeURIComponent)) ?? null;
+  cleanUp = build(target, Object.fromEntries(new URLSearchParams(query)), decoded(rest));
   window.scrollTo(0, 0);
 }
 
 window.addEventListener('hashchange', route);
-matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => theme());
-theme();
 open();

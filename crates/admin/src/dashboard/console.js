@@ -1,78 +1,192 @@
 // MQTT console: a client in the browser that connects to the node's WebSocket listener, like any
 // other application.
 
-import { confirmed, empty, h, pill, show, toast } from './dom.js';
-import { onLive } from './live.js';
+import { listenerUrl, loadListeners } from './connect.js';
+import { dialog } from './dialog.js';
+import { h, show, update } from './dom.js';
+import { live } from './live.js';
 import { Client, readable, reason } from './mqtt.js';
+import {
+  banner,
+  card,
+  empty,
+  field,
+  heading,
+  hint,
+  input,
+  pill,
+  prose,
+  reporting,
+  select,
+  toast,
+} from './widgets.js';
 
 const FEED_MAX = 200;
+// Checked by the browser, since the node closes the connection after an invalid topic or filter.
+const VALID_TOPIC = { required: true, pattern: '[^+#]+', title: 'A topic cannot contain + or #.' };
+const VALID_FILTER = {
+  required: true,
+  pattern: String.raw`(([^+#\/]*|\+)\/)*([^+#\/]*|\+|#)`,
+  title: '+ and # must fill a whole level, and # must be the last one.',
+};
 // Module state, so that the connection stays open when the user switches pages.
 const state = { client: null, connected: false, subscriptions: new Map(), feed: [], received: 0 };
 let redraw = () => {};
 
 export function tryout(page) {
-  const field = (label, width, input) => h('label', { class: `field ${width}` }, label, input);
-  const text = (value, more = {}) => h('input', { type: 'text', value, spellcheck: 'false', autocapitalize: 'off', autocomplete: 'off', ...more });
-  const url = text('', { placeholder: 'ws://host:8083/mqtt' });
-  const clientId = text(`dashboard-${Math.random().toString(36).slice(2, 8)}`);
-  const [username, password] = [text(''), text('', { type: 'password' })];
-  const clean = h('input', { type: 'checkbox', checked: true });
-  const connect = h('button', { class: 'act main-act w2' });
-  const connecting = h('form', { class: 'body form', onsubmit: (event) => { event.preventDefault(); toggle(); } },
-    field('Address', 'w4', url), field('Client id', 'w2', clientId), field('User name', 'w2', username), field('Password', 'w2', password), connect,
-    h('label', { class: 'check w6' }, clean, 'Clean Start; the session ends with the connection'));
-  const filter = text('#', { placeholder: 'fleet/#' });
-  const [subscribeQos, publishQos] = [levels(), levels()];
-  const chips = h('div', { class: 'chips w6' });
-  const subscribing = h('form', { class: 'body form', onsubmit: (event) => { event.preventDefault(); subscribe(filter.value, Number(subscribeQos.value)); } },
-    field('Topic filter', 'w3', filter), field('QoS', 'w1', subscribeQos), h('button', { class: 'act w2' }, 'Subscribe'), chips);
-  const topic = text('greetings/hello');
-  const payload = h('textarea', { rows: 3, spellcheck: 'false', value: '{"hello": "fleet"}' });
-  const retain = h('input', { type: 'checkbox' });
-  const publishing = h('form', { class: 'body form', onsubmit: (event) => { event.preventDefault(); publish(topic.value, payload.value, Number(publishQos.value), retain.checked); } },
-    field('Topic', 'w4', topic), field('QoS', 'w2', publishQos), field('Message', 'w6', payload), h('label', { class: 'check w4' }, retain, 'Retain'), h('button', { class: 'act main-act w2' }, 'Publish'));
-  const [status, feed, tally] = [h('div', { class: 'row' }), h('div', { class: 'feed' }), h('span', { class: 'faint small' })];
-  const clear = h('button', { class: 'link small', onclick: () => { state.feed = []; state.received = 0; redraw(); } }, 'Clear');
-  const card = (title, extra, ...content) => h('section', { class: 'card' }, h('div', { class: 'title' }, h('h2', {}, title), extra), content);
-  page.append(h('div', { class: 'head' }, h('div', { class: 'grow' }, h('h1', {}, 'Try it'), h('p', { class: 'sub' }, 'An MQTT 5.0 client in this page.')), status),
-    h('div', { class: 'half' },
-      h('div', { class: 'stack' }, card('Connection', null, connecting), card('Subscribe', null, subscribing), card('Publish', null, publishing)),
-      card('Messages', h('div', { class: 'row' }, tally, clear), h('div', { style: { paddingTop: '10px' } }, feed))));
-
-  function toggle() {
-    if (state.client) return state.client.close();
-    try {
-      open({ url: url.value, clientId: clientId.value, username: username.value, password: password.value, cleanStart: clean.checked, expiry: clean.checked ? 0 : 3600 });
-    } catch (error) {
-      toast(error.message, true);
-    }
-    return undefined;
-  }
+  const connecting = connectionForm();
+  const chips = h('div', { class: 'chips w6 optional' });
+  const [subscribing, publishing] = [subscribeForm(chips), publishForm()];
+  const [status, feed, tally] = [h('span'), h('div', { class: 'feed' }), hint()];
+  const clear = h(
+    'button',
+    {
+      class: 'link small',
+      onclick: () => {
+        state.feed = [];
+        state.received = 0;
+        redraw();
+      },
+    },
+    'Clear',
+  );
+  show(
+    page,
+    heading('Try it', 'An MQTT 5.0 client in this page. Users, rules and bans apply to it.', status),
+    live.overview &&
+      !webSocket(live.overview.node.listeners) &&
+      banner(
+        'warn',
+        prose('This node has no WebSocket listener. Add one, or use `flotilla sub` and `flotilla pub`.'),
+      ),
+    h(
+      'div',
+      { class: 'half even' },
+      h(
+        'div',
+        { class: 'stack' },
+        card('Connection', null, connecting),
+        card('Subscribe', null, subscribing),
+        card('Publish', null, publishing),
+      ),
+      card('Messages', h('div', { class: 'row' }, tally, clear), feed),
+    ),
+  );
 
   redraw = () => {
-    show(status, state.connected ? pill('good', 'connected') : state.client ? pill('warn', 'connecting') : pill('', 'not connected'));
-    connect.textContent = state.client ? 'Disconnect' : 'Connect';
-    for (const input of [url, clientId, username, password, clean]) input.disabled = state.client !== null;
-    for (const form of [subscribing, publishing]) for (const button of form.querySelectorAll('button.act')) button.disabled = !state.connected;
-    chips.hidden = !state.subscriptions.size;
-    show(chips, [...state.subscriptions].map(([name, qos]) => h('button', { class: 'pill info mono', type: 'button', title: 'Unsubscribe', onclick: () => unsubscribe(name) }, `${name} · ${qos} ✕`)));
+    show(
+      status,
+      state.connected ? pill('good', 'connected') : pill('', state.client ? 'connecting' : 'not connected'),
+    );
+    update(connecting.querySelector('button'), state.client ? 'Disconnect' : 'Connect');
+    for (const one of connecting.querySelectorAll('input')) one.disabled = state.client !== null;
+    for (const one of [subscribing, publishing]) one.querySelector('button.act').disabled = !state.connected;
+    update(chips, [...state.subscriptions].map(subscriptionChip));
     show(tally, `${state.received} received`);
-    show(feed, state.feed.length ? state.feed.map(entry) : empty('Nothing yet', 'Connect, subscribe to a topic filter, and publish to a matching topic.', 'console'));
+    show(
+      feed,
+      state.feed.length
+        ? state.feed.map(entry)
+        : empty(
+            'Nothing yet',
+            'Connect, subscribe to a topic filter, and publish to a matching topic.',
+            'console',
+          ),
+    );
   };
   redraw();
-  const stopWatching = onLive(({ overview }) => {
-    if (!overview || url.value) return;
-    const secure = location.protocol === 'https:';
-    const found = overview.node.listeners.find((one) => one.protocol === (secure ? 'wss' : 'ws')) ?? overview.node.listeners.find((one) => one.protocol === 'ws' || one.protocol === 'wss');
-    if (found) url.value = `${found.protocol}://${location.hostname}:${found.address.split(':').at(-1)}/mqtt`;
-  });
-  return () => { stopWatching(); redraw = () => {}; };
+  return () => {
+    redraw = () => {};
+  };
+}
+
+function webSocket(listeners) {
+  const preferred = location.protocol === 'https:' ? 'wss' : 'ws';
+  return (
+    listeners.find((one) => one.protocol === preferred) ??
+    listeners.find((one) => one.protocol.startsWith('ws'))
+  );
+}
+
+async function suggestAddress(address) {
+  const listener = webSocket(await loadListeners().catch(() => []));
+  if (listener) address.value ||= listenerUrl(listener, location.hostname);
+}
+
+/// A form that passes the values of its fields to `submit`.
+function form(submit, ...content) {
+  const onsubmit = reporting(() => submit(Object.fromEntries(new FormData(element))));
+  const element = h('form', { class: 'body form', onsubmit }, content);
+  return element;
+}
+
+function connectionForm() {
+  const toggle = ({ clean, ...options }) =>
+    state.client
+      ? state.client.close()
+      : open({ ...options, cleanStart: Boolean(clean), expiry: clean ? 0 : 3600 });
+  // Kept with the connection, so that it still shows its values after a visit to another page.
+  state.form ??= form(
+    toggle,
+    field('Address', 'w4', input('url', { placeholder: 'ws://host:8083/mqtt', required: true })),
+    field(
+      'Client id',
+      'w2',
+      input('clientId', { value: `dashboard-${Math.random().toString(36).slice(2, 8)}` }),
+    ),
+    field('User name', 'w2', input('username')),
+    field('Password', 'w2', input('password', { type: 'password' })),
+    h('button', { class: 'act main-act w2' }),
+    h(
+      'label',
+      { class: 'check w6' },
+      input('clean', { type: 'checkbox', checked: true }),
+      'End the session with the connection',
+    ),
+  );
+  suggestAddress(state.form.elements.url);
+  return state.form;
+}
+
+function subscribeForm(chips) {
+  return form(
+    ({ filter, qos }) => subscribe(filter, Number(qos)),
+    field('Topic filter', 'w3', input('filter', { value: '#', ...VALID_FILTER })),
+    field('QoS', 'w1', levels()),
+    h('button', { class: 'act w2' }, 'Subscribe'),
+    chips,
+  );
+}
+
+function publishForm() {
+  return form(
+    ({ topic, payload, qos, retain }) => publish(topic, payload, Number(qos), Boolean(retain)),
+    field('Topic', 'w4', input('topic', { value: 'greetings/hello', ...VALID_TOPIC })),
+    field('QoS', 'w2', levels()),
+    field(
+      'Message',
+      'w6',
+      h('textarea', { name: 'payload', spellcheck: 'false', value: '{"hello": "fleet"}' }),
+    ),
+    h('label', { class: 'check w4' }, input('retain', { type: 'checkbox' }), 'Retain'),
+    h('button', { class: 'act main-act w2' }, 'Publish'),
+  );
+}
+
+function subscriptionChip([name, qos]) {
+  return h(
+    'button',
+    { class: 'pill info mono', type: 'button', title: 'Unsubscribe', onclick: () => unsubscribe(name) },
+    `${name} · ${qos} ✕`,
+  );
 }
 
 function levels() {
-  const select = h('select', {}, [0, 1, 2].map((level) => h('option', { value: String(level) }, String(level))));
-  select.value = '1';
-  return select;
+  return select(
+    'qos',
+    [0, 1, 2].map((level) => [level, level]),
+    1,
+  );
 }
 
 function note(kind, fields) {
@@ -84,9 +198,20 @@ function note(kind, fields) {
 function open(options) {
   state.subscriptions.clear();
   state.client = new Client(options, {
-    connected: ({ present }) => { state.connected = true; note('note', { text: `Connected as ${options.clientId}${present ? ', resuming its session' : ''}` }); },
-    closed: (why) => { state.client = null; state.connected = false; state.subscriptions.clear(); note('note', { text: why }); },
-    message: (message) => { state.received += 1; note('got', message); },
+    connected: ({ present }) => {
+      state.connected = true;
+      note('note', { text: `Connected as ${options.clientId}${present ? ', resuming its session' : ''}` });
+    },
+    closed: (why) => {
+      state.client = null;
+      state.connected = false;
+      state.subscriptions.clear();
+      note('note', { text: why });
+    },
+    message: (message) => {
+      state.received += 1;
+      note('got', message);
+    },
   });
   redraw();
 }
@@ -112,11 +237,19 @@ async function unsubscribe(name) {
 }
 
 async function publish(topic, text, qos, retain) {
-  if (retain && text === '' && !await confirmed('Delete the retained message?', `An empty payload with the RETAIN flag deletes the retained message of ${topic}.`, 'Delete')) return;
+  const question = {
+    title: 'Delete the retained message?',
+    text: `An empty payload with the RETAIN flag deletes the retained message of ${topic}.`,
+    verb: 'Delete',
+    danger: true,
+  };
+  if (retain && text === '' && !(await dialog(question))) return;
   const began = performance.now();
   try {
     const code = await state.client.publish(topic, text, qos, retain);
-    const took = qos ? `acknowledged after ${(performance.now() - began).toFixed(0)} ms${code ? `: ${reason(code)}` : ''}` : 'sent';
+    const took = qos
+      ? `acknowledged after ${(performance.now() - began).toFixed(0)} ms${code ? `: ${reason(code)}` : ''}`
+      : 'sent';
     note('sent', { topic, payload: new TextEncoder().encode(text), qos, retain, took });
   } catch (error) {
     toast(`${topic}: ${error.message}`, true);
@@ -125,8 +258,18 @@ async function publish(topic, text, qos, retain) {
 
 function entry(one) {
   const time = h('span', { class: 'faint small num' }, one.time.toLocaleTimeString('en-GB'));
-  if (one.kind === 'note') return h('div', { class: 'msg note' }, h('div', { class: 'row' }, h('span', { class: 'grow' }, one.text), time));
+  if (one.kind === 'note')
+    return h(
+      'div',
+      { class: 'msg note' },
+      h('div', { class: 'row' }, h('span', { class: 'grow' }, one.text), time),
+    );
   const flags = [`QoS ${one.qos}`, one.retain && 'retained', one.took].filter(Boolean).join(' · ');
-  return h('div', { class: one.kind === 'sent' ? 'msg sent' : 'msg' }, h('div', { class: 'row' }, h('strong', { class: 'mono grow clip', title: one.topic }, one.topic), time), h('div', { class: 'small faint' }, `${one.kind === 'sent' ? 'out' : 'in'} · ${flags}`),
-    one.payload.length > 0 && h('pre', {}, readable(one.payload)));
+  return h(
+    'div',
+    { class: one.kind === 'sent' ? 'msg sent' : 'msg' },
+    h('div', { class: 'row' }, h('strong', { class: 'mono grow clip', title: one.topic }, one.topic), time),
+    h('div', { class: 'small faint' }, `${one.kind === 'sent' ? 'out' : 'in'} · ${flags}`),
+    one.payload.length > 0 && h('pre', {}, readable(one.payload)),
+  );
 }

@@ -1,5 +1,5 @@
-// Helpers for elements and number formats. Strings are always inserted as text, never as HTML, so
-// that data from clients cannot inject markup.
+// Helpers for elements. Strings are always inserted as text, never as HTML, so that
+// data from clients cannot inject markup.
 
 const SVG = 'http://www.w3.org/2000/svg';
 
@@ -20,13 +20,43 @@ function fill(element, attributes, children) {
     else if (name === 'checked') element.checked = value;
     else element.setAttribute(name, value === true ? '' : String(value));
   }
-  element.append(...children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
+  element.append(...present(children));
   return element;
 }
 
 /// Replaces the content of an element.
 export function show(element, ...children) {
-  element.replaceChildren(...children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
+  element.replaceChildren(...present(children));
+}
+
+/// Like `show`, for periodic updates: leaves unchanged content alone, so that selected text stays
+/// selected, and keeps the keyboard focus.
+export function update(element, ...children) {
+  const next = fill(element.cloneNode(), {}, children);
+  if (next.isEqualNode(element)) return;
+  const focused = element.contains(document.activeElement) && document.activeElement;
+  patchChildren(element, next);
+  if (focused && !focused.isConnected)
+    [...element.querySelectorAll('a, button')]
+      .find((one) => one.isEqualNode(focused))
+      ?.focus({ preventScroll: true });
+}
+
+/// Replaces the children that differ. Buttons are always replaced: their handlers may hold old data.
+function patchChildren(element, next) {
+  const [current, wanted] = [[...element.childNodes], [...next.childNodes]];
+  for (const surplus of current.slice(wanted.length)) surplus.remove();
+  wanted.forEach((child, index) => {
+    const old = current[index];
+    if (!old) element.append(child);
+    else if (old.nodeName !== 'BUTTON' && old.cloneNode().isEqualNode(child.cloneNode()))
+      patchChildren(old, child);
+    else old.replaceWith(child);
+  });
+}
+
+function present(children) {
+  return children.flat(Infinity).filter((child) => child || child === 0);
 }
 
 const ICONS = {
@@ -43,74 +73,34 @@ const ICONS = {
   warn: 'M12 4l9 16H3zM12 10v4.5M12 17.2v.01',
   check: 'M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18zM8 12.3l2.8 2.7L16 9.5',
   inbox: 'M4 13l3-8h10l3 8v6H4zM4 13h5l1 2.5h4l1-2.5h5',
+  refusals: 'M12 3l7.5 3v5.5c0 4.5-3 8-7.5 9.5-4.5-1.5-7.5-5-7.5-9.5V6zM9.5 9.5l5 5M14.5 9.5l-5 5',
+  users: 'M12 4a4 4 0 1 0 0 8 4 4 0 0 0 0-8zM5 20c.5-3.5 3-5 7-5s6.5 1.5 7 5',
+  groups:
+    'M9 5a3 3 0 1 0 0 6 3 3 0 0 0 0-6zM3 19c.5-3.5 2.5-5 6-5s5.5 1.5 6 5M15.5 5a3 3 0 0 1 0 6M18 14.5c2 .5 3 2 3 4.5',
+  rules: 'M4 7l2 2 3-4M13 7h7M4.5 15l4 4M8.5 15l-4 4M13 17h7',
+  bans: 'M12 3.5a8.5 8.5 0 1 0 0 17 8.5 8.5 0 0 0 0-17zM6 6l12 12',
+  manual: 'M12 6c-2-1.5-5-1.5-8-1v13c3-.5 6-.5 8 1 2-1.5 5-1.5 8-1V5c-3-.5-6-.5-8 1zM12 6v13',
+  more: 'M4 7h16M4 12h16M4 17h16',
+  copy: 'M9 9h11v11H9zM5 15H4V4h11v1',
+  edit: 'M4 20l1-4L16 5l3 3L8 19zM14 7l3 3',
+  remove: 'M4 7h16M9 7V4h6v3M6 7l1 13h10l1-13M10 11v5M14 11v5',
+  up: 'M12 19V5M6 11l6-6 6 6',
+  down: 'M12 5v14M6 13l6 6 6-6',
   back: 'M15 5l-7 7 7 7',
 };
 
 export function icon(name) {
-  return s('svg', { viewBox: '0 0 24 24', fill: 'none', stroke: 'currentColor', 'stroke-width': 1.7, 'stroke-linecap': 'round', 'stroke-linejoin': 'round', 'aria-hidden': 'true' }, s('path', { d: ICONS[name] }));
-}
-
-/// Formats 1234567 as 1.23 M.
-export function short(number) {
-  if (number === null || number === undefined || Number.isNaN(number)) return '–';
-  const size = Math.abs(number);
-  if (size < 1000) return Number.isInteger(number) ? String(number) : number.toFixed(size < 10 ? 1 : 0);
-  for (const [limit, sign] of [[1e12, 'T'], [1e9, 'G'], [1e6, 'M'], [1e3, 'k']]) {
-    if (size >= limit) {
-      const value = number / limit;
-      return `${Number(value.toFixed(value < 10 ? 2 : value < 100 ? 1 : 0))} ${sign}`;
-    }
-  }
-  return String(number);
-}
-
-export function whole(number) {
-  return number === null || number === undefined ? '–' : number.toLocaleString('en-US').replaceAll(',', '\u202f');
-}
-
-export function bytes(number) {
-  if (number === null || number === undefined) return '–';
-  const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
-  let unit = 0;
-  while (number >= 1024 && unit < units.length - 1) { number /= 1024; unit += 1; }
-  return `${unit === 0 || number >= 100 ? Math.round(number) : Number(number.toFixed(1))} ${units[unit]}`;
-}
-
-export function span(seconds) {
-  if (seconds === null || seconds === undefined) return '–';
-  const parts = [[86400, 'd'], [3600, 'h'], [60, 'min'], [1, 's']];
-  const first = parts.findIndex(([size]) => seconds >= size);
-  if (first < 0) return '0 s';
-  const count = Math.floor(seconds / parts[first][0]);
-  const rest = parts[first + 1] && first < 2 ? Math.floor((seconds % parts[first][0]) / parts[first + 1][0]) : 0;
-  return rest ? `${count} ${parts[first][1]} ${rest} ${parts[first + 1][1]}` : `${count} ${parts[first][1]}`;
-}
-
-export function pill(kind, text) {
-  return h('span', { class: `pill ${kind}` }, text);
-}
-
-export function empty(title, text, name = 'inbox') {
-  return h('div', { class: 'empty' }, icon(name), h('strong', {}, title), text && h('span', {}, text));
-}
-
-let toasts;
-export function toast(text, bad = false) {
-  toasts ??= document.body.appendChild(h('div', { class: 'toasts', role: 'status' }));
-  const one = h('div', { class: bad ? 'toast bad' : 'toast' }, text);
-  toasts.append(one);
-  setTimeout(() => one.remove(), bad ? 9000 : 4500);
-}
-
-/// Shows a confirmation dialog. Resolves to whether the user confirmed.
-export function confirmed(title, text, verb) {
-  return new Promise((resolve) => {
-    const answer = (value) => { veil.remove(); resolve(value); };
-    const yes = h('button', { class: 'act danger', onclick: () => answer(true) }, verb);
-    const veil = h('div', { class: 'veil', onkeydown: (event) => event.key === 'Escape' && answer(false) },
-      h('div', { class: 'dialog', role: 'dialog', 'aria-modal': 'true' }, h('h2', {}, title), h('p', { class: 'soft' }, text),
-        h('div', { class: 'row' }, h('span', { class: 'grow' }), h('button', { class: 'act', onclick: () => answer(false) }, 'Cancel'), yes)));
-    document.body.append(veil);
-    yes.focus();
-  });
+  return s(
+    'svg',
+    {
+      viewBox: '0 0 24 24',
+      fill: 'none',
+      stroke: 'currentColor',
+      'stroke-width': 1.7,
+      'stroke-linecap': 'round',
+      'stroke-linejoin': 'round',
+      'aria-hidden': 'true',
+    },
+    s('path', { d: ICONS[name] }),
+  );
 }

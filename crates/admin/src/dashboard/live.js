@@ -2,14 +2,16 @@
 // rates computed from it.
 
 import { ask } from './api.js';
+import { h } from './dom.js';
 
 const INTERVAL_MS = 2000;
-/// Number of overviews in the history: five minutes.
-const HISTORY_MAX = 151;
+const COUNTERS = ['messages_received', 'messages_sent', 'bytes_received', 'bytes_sent'];
 
-export const live = { overview: null, error: null, history: [], access: null };
+/// `rates` has the growth of the counters per second, by node id.
+export const live = { overview: null, receivedAt: 0, error: null, rates: {}, access: null };
 const listeners = new Set();
 let timer = null;
+let requesting = false;
 
 /// Calls `callback` after each response. Returns a function that unsubscribes it.
 export function onLive(callback) {
@@ -19,66 +21,46 @@ export function onLive(callback) {
 }
 
 export function start() {
-  stop();
-  document.addEventListener('visibilitychange', onVisibilityChange);
-  tick();
+  timer = setInterval(() => document.hidden || refresh(), INTERVAL_MS);
+  return refresh();
 }
 
 export function stop() {
-  clearTimeout(timer);
-  timer = null;
-  document.removeEventListener('visibilitychange', onVisibilityChange);
+  clearInterval(timer);
+  listeners.clear();
+  live.error = null;
 }
 
-function onVisibilityChange() {
-  clearTimeout(timer);
-  if (!document.hidden) tick();
-}
-
-async function tick() {
-  const began = performance.now();
+/// Requests the overview now.
+export async function refresh() {
+  if (requesting) return;
+  requesting = true;
   try {
-    live.overview = await ask('overview');
-    live.error = null;
-    remember(live.overview);
+    const overview = await ask('overview');
+    Object.assign(live, { rates: ratesOf(overview), overview, receivedAt: Date.now(), error: null });
   } catch (error) {
     live.error = error;
   }
-  for (const listener of [...listeners]) listener(live);
-  if (live.error?.status === 401) return;
-  timer = setTimeout(tick, Math.max(INTERVAL_MS - (performance.now() - began), 250));
+  requesting = false;
+  for (const listener of listeners) listener(live);
 }
 
-/// Adds an overview to the history. Rates are differences to the previous one; after a restart of a
-/// node, its counters start again at 0.
-function remember(overview) {
-  const now = Date.now();
-  const before = live.history.at(-1);
-  const seconds = before ? (now - before.time) / 1000 : 0;
-  const nodes = {};
+/// Rates since the previous overview, for the nodes that have not restarted in between.
+function ratesOf(overview) {
+  const seconds = (Date.now() - live.receivedAt) / 1000;
+  const rates = {};
   for (const node of overview.nodes) {
-    const earlier = before?.counters[node.node_id];
-    if (!node.answered || !earlier || seconds <= 0 || node.uptime_s < earlier.uptime_s) continue;
-    const rate = (name) => Math.max(node[name] - earlier[name], 0) / seconds;
-    nodes[node.node_id] = {
-      received: rate('messages_received'), sent: rate('messages_sent'), dropped: rate('messages_dropped'),
-      bytes_received: rate('bytes_received'), bytes_sent: rate('bytes_sent'),
-    };
+    const before = numbersOf(node.node_id);
+    if (!node.answered || !before || seconds <= 0 || node.uptime_s < before.uptime_s) continue;
+    const rate = (name) => [name, Math.max(node[name] - before[name], 0) / seconds];
+    rates[node.node_id] = Object.fromEntries(COUNTERS.map(rate));
   }
-  const known = Object.values(nodes);
-  const sum = (name) => (known.length ? known.reduce((total, node) => total + node[name], 0) : null);
-  live.history.push({
-    time: now,
-    counters: Object.fromEntries(overview.nodes.filter((node) => node.answered).map((node) => [node.node_id, node])),
-    nodes,
-    received: sum('received'), sent: sum('sent'), dropped: sum('dropped'),
-    bytes_received: sum('bytes_received'), bytes_sent: sum('bytes_sent'),
-    connections: overview.nodes.reduce((total, node) => total + (node.answered ? node.connections : 0), 0),
-    sessions: overview.totals.sessions, queued: overview.totals.queued_messages,
-  });
-  // Older entries only need the totals.
-  if (live.history.length > 1) live.history.at(-2).counters = live.history.length > 2 ? {} : live.history.at(-2).counters;
-  live.history.splice(0, Math.max(live.history.length - HISTORY_MAX, 0));
+  return rates;
+}
+
+/// The counters of a node, if it has responded.
+export function numbersOf(nodeId) {
+  return live.overview?.nodes.find((node) => node.node_id === nodeId && node.answered);
 }
 
 /// The colour of a node, chosen by its position in the list of members.
@@ -89,6 +71,20 @@ export function nodeColour(nodeId) {
 
 export function nodeName(nodeId) {
   return live.overview?.cluster.members.find((member) => member.node_id === nodeId)?.name ?? nodeId;
+}
+
+/// The name of a node with its colour. Links to `page` of its dashboard, if the address is known.
+export function nodeLink(nodeId, page = 'node') {
+  const address = nodeId === live.overview?.node.node_id ? '' : numbersOf(nodeId)?.dashboard_url;
+  const content = [h('i', { class: 'dot', style: { background: nodeColour(nodeId) } }), nodeName(nodeId)];
+  if (address !== '' && !/^https?:/.test(address)) return h('span', { class: 'node-name' }, content);
+  return h('a', { class: 'node-name', href: `${address}#/${page}` }, content);
+}
+
+/// The role of a member in the Raft group that manages the cluster.
+export function roleOf(member) {
+  if (member.leader) return 'leader';
+  return member.voter ? 'follower' : 'learner';
 }
 
 export function mayWrite() {

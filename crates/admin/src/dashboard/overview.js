@@ -1,126 +1,231 @@
-// Overview page: health of the cluster, members, shards and throughput.
+// Overview page: alarms, charts and incidents of the last hour, members and shards.
 
-import { bytes, h, icon, pill, short, show, span, whole } from './dom.js';
-import { nodeColour, nodeName, onLive } from './live.js';
+import { connectCard } from './connect.js';
+import { h, icon, update } from './dom.js';
+import { bytes, clock, counted, short, span, whole } from './format.js';
+import { HOUR_MS, loadHistory, period } from './history.js';
+import { live, nodeColour, nodeLink, nodeName, numbersOf, onLive, roleOf } from './live.js';
 import { plot, spark } from './plot.js';
+import { body, card, documentLink, facts, heading, hint, link, pill, prose, table, tabs } from './widgets.js';
+
+const gauge = (name, colour, key) => ({ name, colour: `var(--${colour})`, value: (sample) => sample[key] });
+const rate = (name, colour, key) => ({ ...gauge(name, colour), value: (sample) => sample.per_second?.[key] });
+const CONNECTIONS = gauge('connections', 'third', 'connections');
+const RECEIVED = rate('in', 'in', 'messages_received');
+const SENT = rate('out', 'out', 'messages_sent');
+const QUEUED = gauge('queued', 'node-1', 'queued_messages');
+const CHARTS = [
+  { title: 'Messages per second', lines: [RECEIVED, SENT, rate('dropped', 'bad', 'messages_dropped')] },
+  { title: 'Clients', lines: [CONNECTIONS, gauge('sessions', 'node-6', 'sessions')] },
+  {
+    title: 'Bytes per second',
+    lines: [rate('in', 'in', 'bytes_received'), rate('out', 'out', 'bytes_sent')],
+    format: bytes,
+    base: 2,
+  },
+  { title: 'Queued messages', lines: [QUEUED] },
+  { title: 'Memory', lines: [gauge('largest node', 'node-5', 'resident_bytes_max')], format: bytes, base: 2 },
+];
+const PERIODS = [
+  [HOUR_MS / 12, '5 min'],
+  [HOUR_MS / 4, '15 min'],
+  [HOUR_MS, '1 hour'],
+];
+
+let periodMs = HOUR_MS;
 
 export function overview(page) {
-  const tiles = [
-    tile('Connections', 'var(--third)', (now) => short(now.connections), (seen) => `${whole(seen.totals.sessions)} sessions`, 'connections'),
-    tile('Messages in', 'var(--in)', (now) => rate(now.received), (seen, now) => `${now.bytes_received === null ? '–' : bytes(now.bytes_received)}/s from clients`, 'received'),
-    tile('Messages out', 'var(--out)', (now) => rate(now.sent), (seen, now) => `${now.bytes_sent === null ? '–' : bytes(now.bytes_sent)}/s to clients`, 'sent'),
-    tile('Queued messages', 'var(--warn)', (now) => short(now.queued), (seen) => `${bytes(seen.totals.queued_bytes)} in queues`, 'queued'),
-  ];
-  const messages = plot({ unit: '/s' });
-  const traffic = plot({ unit: '/s', show: bytes, base: 2 });
-  const [head, banner, alarms, nodes, shards, facts] = [h('div', { class: 'head' }), h('div'), h('div'), h('div', { class: 'nodes' }), h('div'), h('dl', { class: 'facts' })];
-  // Alarms are at the top of the page. Without any, the card is at the bottom.
-  const [urgent, quiet] = [h('div', { hidden: true }), h('div')];
-  const alarmCard = card('Alarms', null, h('div', { style: { paddingTop: '6px' } }, alarms));
-  page.append(head, banner, urgent, h('div', { class: 'tiles' }, tiles.map((one) => one.element)),
-    h('div', { class: 'half' },
-      card('Messages per second', legend([['in', 'var(--in)'], ['out', 'var(--out)']]), h('div', { class: 'body' }, messages.element)),
-      card('Bytes per second', legend([['in', 'var(--in)'], ['out', 'var(--out)']]), h('div', { class: 'body' }, traffic.element))),
-    h('div', { class: 'two' },
-      h('div', { class: 'stack' }, card('Nodes', null, h('div', { style: { paddingTop: '6px' } }, nodes)), quiet),
-      h('div', { class: 'stack' }, card('Shard leaders', null, h('div', { class: 'body' }, shards)), card('Totals', null, h('div', { class: 'body' }, facts)))));
-
-  return onLive(({ overview: seen, error, history }) => {
-    show(banner, error && h('div', { class: 'banner', role: 'alert' }, icon('warn'), `The node does not respond: ${error.message}`));
-    banner.hidden = !error;
-    if (!seen) return;
-    const now = history.at(-1);
-    header(head, seen);
-    for (const one of tiles) one.set(seen, now, history);
-    const times = history.map((point) => point.time);
-    const values = (name) => history.map((point) => point[name]);
-    messages.set(times, [{ name: 'in', colour: 'var(--in)', values: values('received') }, { name: 'out', colour: 'var(--out)', values: values('sent') }]);
-    traffic.set(times, [{ name: 'in', colour: 'var(--in)', values: values('bytes_received') }, { name: 'out', colour: 'var(--out)', values: values('bytes_sent') }]);
-    show(nodes, seen.cluster.members.map((member) => nodeRow(member, seen, now)));
-    show(shards, shardMap(seen));
-    show(alarms, alarmList(seen.alarms));
-    const place = seen.alarms.length ? urgent : quiet;
-    if (alarmCard.parentElement !== place) place.append(alarmCard);
-    urgent.hidden = place !== urgent;
-    showTotals(facts, seen);
+  const [subtitle, health] = [h('span'), h('span')];
+  const [alarms, welcome] = [h('div', { class: 'optional' }), h('div', { class: 'optional' })];
+  const [nodes, shards, totals, incidents] = [h('div'), body(), body(), h('div', { class: 'incidents' })];
+  const [tiles, charts] = [tileRow(), CHARTS.map(plot)];
+  const chartCards = CHARTS.map(({ title, lines }, index) =>
+    card(title, legend(lines), body(charts[index].element)),
+  );
+  const periods = tabs(PERIODS, periodMs, (chosen) => {
+    periodMs = chosen;
+    drawHistory();
   });
-}
+  page.append(
+    heading('Overview', subtitle, health, periods),
+    alarms,
+    welcome,
+    tiles.element,
+    h('div', { class: 'half' }, chartCards.slice(0, 2)),
+    h('div', { class: 'two even' }, card('Nodes', null, nodes), card('Shard leaders', null, shards)),
+    h(
+      'div',
+      { class: 'two even' },
+      card('Incidents', hint('last hour'), incidents),
+      card('Totals', null, totals),
+    ),
+    h('div', { class: 'thirds' }, chartCards.slice(2)),
+  );
 
-function rate(value) {
-  return value === null ? '–' : [short(Math.round(value * 10) / 10), h('small', {}, '/s')];
-}
+  function drawHistory() {
+    if (!live.overview) return;
+    const [data, hour] = [period(periodMs), period(HOUR_MS)];
+    for (const chart of [tiles, ...charts]) chart.set(data);
+    update(incidents, incidentList(hour));
+  }
 
-function card(title, extra, ...content) {
-  return h('section', { class: 'card' }, h('div', { class: 'title' }, h('h2', {}, title), extra), content);
+  return onLive(({ overview: seen, error }) => {
+    if (!seen) return;
+    update(subtitle, summary(seen));
+    update(health, error ? pill('bad', 'No response') : healthPill(seen.alarms));
+    update(alarms, seen.alarms.length > 0 && card('Alarms', null, h('div', {}, seen.alarms.map(alarmRow))));
+    // The card stays when its first command connects a client: the second one is still needed.
+    if (!welcome.firstChild && seen.node.state === 'ready' && !seen.totals.sessions)
+      welcome.append(connectCard());
+    update(nodes, nodeTable(seen));
+    update(shards, shardMap(seen));
+    update(totals, totalFacts(seen));
+    // The frame reports a node that does not respond; the charts keep their last samples.
+    loadHistory().then(drawHistory, drawHistory);
+  });
 }
 
 function legend(lines) {
-  return h('div', { class: 'legend' }, lines.map(([name, colour]) => h('span', {}, h('i', { style: { background: colour } }), name)));
+  return h(
+    'div',
+    { class: 'legend' },
+    lines.map(({ name, colour }) => h('span', {}, h('i', { style: { background: colour } }), name)),
+  );
 }
 
-function tile(label, colour, value, note, name) {
-  const [figure, below, line] = [h('div', { class: 'value' }), h('div', { class: 'note clip' }), spark(colour)];
-  return {
-    element: h('section', { class: 'card tile' }, h('div', { class: 'label' }, label), figure, below, line.element),
-    set(seen, now, history) {
-      show(figure, value(now));
-      show(below, note(seen, now));
-      line.set(history.map((point) => point[name]));
-    },
-  };
-}
-
-function header(head, seen) {
-  const { cluster, node } = seen;
-  const up = cluster.members.filter((member) => member.state === 'up').length;
-  const worst = seen.alarms.some((alarm) => alarm.severity === 'critical') ? ['bad', 'Needs attention']
-    : seen.alarms.length ? ['warn', 'Warnings'] : ['good', 'Healthy'];
-  show(head, h('div', { class: 'grow' }, h('h1', {}, 'Overview'),
-    h('p', { class: 'sub' }, `${up} of ${cluster.members.length} node${cluster.members.length === 1 ? '' : 's'} up · ${cluster.shards} shards · seen from ${node.name}, up for ${span(node.uptime_s)}`)),
-    h('div', { class: 'row' }, pill(worst[0], worst[1])));
-}
-
-function nodeRow(member, seen, now) {
-  const numbers = seen.nodes.find((node) => node.node_id === member.node_id);
-  const rates = now?.nodes[member.node_id];
-  const state = { up: 'good', leaving: 'warn', down: 'bad' }[member.state];
-  const role = member.leader ? 'cluster leader' : member.voter ? 'voter' : 'follower';
-  const share = (100 * member.shards_led) / Math.max(seen.cluster.shards, 1);
-  const figure = (value, label) => h('div', { class: 'fig' }, h('span', {}, value), h('small', {}, label));
-  const colour = nodeColour(member.node_id);
-  return h('div', { class: 'node' },
-    h('div', { class: 'name row', style: { flexWrap: 'nowrap' } }, h('span', { class: 'dot', style: { background: colour } }),
-      h('div', { class: 'grow' }, h('div', { class: 'row', style: { gap: '7px' } }, h('strong', { class: 'clip' }, member.name), member.state !== 'up' && pill(state, member.state)),
-        h('div', { class: 'small faint clip', title: member.address }, member.zone ? `${role} · ${member.zone}` : role))),
-    h('div', { class: 'load' }, h('div', { class: 'bar', title: `leader of ${member.shards_led} shards, replicas of ${member.shards_held}` }, h('i', { style: { width: `${share}%`, background: colour } })),
-      h('div', { class: 'small faint', style: { marginTop: '4px' } }, `leads ${member.shards_led} of ${seen.cluster.shards} shards, ${member.shards_held} replicas`)),
-    figure(numbers?.answered ? short(numbers.connections) : '–', 'connections'),
-    figure(rates ? short(Math.round(rates.received * 10) / 10) : '–', 'in/s'),
-    figure(rates ? short(Math.round(rates.sent * 10) / 10) : '–', 'out/s'));
-}
-
-function shardMap(seen) {
-  const tiles = seen.shards.map((shard) => {
-    const leader = shard.leader ? nodeName(shard.leader) : 'none';
-    const title = `Shard ${shard.shard}: leader ${leader}, replicas on ${shard.replicas.map(nodeName).join(', ')}${shard.complete ? '' : '; some replicas are not in use yet'}`;
-    return h('div', { class: `shard${shard.leader ? '' : ' none'}${shard.complete ? '' : ' thin'}`, title, style: shard.leader ? { background: nodeColour(shard.leader) } : {} }, String(shard.shard));
-  });
-  return [h('div', { class: 'shards' }, tiles),
-    h('div', { class: 'legend', style: { marginTop: '12px' } }, seen.cluster.members.map((member) => h('span', {}, h('i', { style: { background: nodeColour(member.node_id) } }), member.name)))];
-}
-
-function alarmList(alarms) {
-  if (!alarms.length) {
-    return h('div', { class: 'alarm fine' }, icon('check'), h('div', {}, h('strong', {}, 'Nothing to report'), h('div', { class: 'small soft' }, 'Every member is up, every shard has a leader and all its replicas.')));
+function tileRow() {
+  const sparks = [CONNECTIONS, RECEIVED, SENT, QUEUED].map(spark);
+  const texts = sparks.map(() => h('div'));
+  function set(data) {
+    tileTexts(data.samples.at(-1)).forEach(([label, value, note], index) => {
+      update(
+        texts[index],
+        h('div', { class: 'label' }, label),
+        h('div', { class: 'value' }, value),
+        h('div', { class: 'note clip' }, note),
+      );
+      sparks[index].set(data);
+    });
   }
-  return alarms.map((alarm) => h('div', { class: `alarm ${alarm.severity}` }, icon('warn'),
-    h('div', { class: 'grow' }, h('strong', {}, alarm.title), h('div', { class: 'small soft' }, alarm.text))));
+  const tiles = sparks.map((line, index) => h('section', { class: 'card tile' }, texts[index], line.element));
+  return { element: h('div', { class: 'tiles' }, tiles), set };
 }
 
-function showTotals(facts, seen) {
-  const { totals, covers } = seen;
-  const fact = (name, value) => [h('dt', {}, name), h('dd', { class: 'num' }, value)];
-  show(facts, fact('Sessions', `${whole(totals.sessions)}, ${whole(totals.connected)} connected`), fact('Subscriptions of persistent sessions', whole(totals.subscriptions)),
-    fact('Queued messages', `${whole(totals.queued_messages)}, ${bytes(totals.queued_bytes)}`), fact('Retained messages', `${whole(totals.retained_messages)}, ${bytes(totals.retained_bytes)}`),
-    covers.shards < covers.of && fact('Incomplete', `only ${covers.shards} of ${covers.of} shards responded`));
+/// Label, value and note of each tile. Until the second overview, rates are those of `sample`.
+function tileTexts(sample) {
+  const { totals, nodes } = live.overview;
+  const sum = (items, key) => items.reduce((total, item) => total + item[key], 0);
+  const rates = Object.values(live.rates);
+  const current = (key) => (rates.length ? sum(rates, key) : sample?.per_second?.[key]);
+  const perSecond = (key) => [short(current(key)), h('small', {}, '/s')];
+  return [
+    ['Connections', short(sum(nodes, 'connections')), counted(totals.sessions, 'session')],
+    ['Messages in', perSecond('messages_received'), `${bytes(current('bytes_received'))}/s`],
+    ['Messages out', perSecond('messages_sent'), `${bytes(current('bytes_sent'))}/s`],
+    ['Queued messages', short(totals.queued_messages), bytes(totals.queued_bytes)],
+  ];
+}
+
+function summary({ cluster, node }) {
+  const up = cluster.members.filter((member) => member.state !== 'down' && numbersOf(member.node_id)).length;
+  return `${up} of ${counted(cluster.members.length, 'node')} up · seen from ${node.name}`;
+}
+
+function healthPill(alarms) {
+  if (alarms.some((alarm) => alarm.severity === 'critical')) return pill('bad', 'Needs attention');
+  return alarms.length ? pill('warn', 'Warnings') : pill('good', 'Healthy');
+}
+
+function alarmRow({ severity, title, text, runbook_url }) {
+  return h(
+    'div',
+    { class: `alarm ${severity}` },
+    icon({ fine: 'check', notice: 'node' }[severity] ?? 'warn'),
+    h('div', { class: 'grow' }, h('strong', {}, title), h('div', { class: 'small soft' }, prose(text))),
+    runbook_url && documentLink('Runbook', runbook_url),
+  );
+}
+
+function incidentList({ incidents, samples, to }) {
+  if (incidents.length)
+    return incidents.map((incident) => alarmRow({ ...incident, text: duration(incident) }));
+  return alarmRow({
+    severity: 'fine',
+    title: 'Nothing to report',
+    text: `No alarm or restart was recorded since ${clock(samples[0]?.at_ms ?? to)}.`,
+  });
+}
+
+function duration({ since_ms, until_ms }) {
+  if (until_ms === null) return `Since ${clock(since_ms)}, ongoing`;
+  if (until_ms === since_ms) return clock(since_ms);
+  return `${clock(since_ms)} to ${clock(until_ms)}, resolved after ${span(Math.round((until_ms - since_ms) / 1000))}`;
+}
+
+function nodeTable({ cluster }) {
+  const rateOf = (key) => (member) => short(live.rates[member.node_id]?.[key]);
+  return table(
+    [
+      ['Node', (member) => [nodeLink(member.node_id), member.zone && hint(` ${member.zone}`)]],
+      ['State', memberState, 'side-cell'],
+      ['Role', (member) => member.state !== 'down' && roleOf(member), 'soft'],
+      ['Shards led', (member) => `${member.shards_led} of ${member.shards_held}`, 'num'],
+      ['Connections', (member) => short(numbersOf(member.node_id)?.connections), 'num'],
+      ['In/s', rateOf('messages_received'), 'num'],
+      ['Out/s', rateOf('messages_sent'), 'num'],
+    ],
+    cluster.members,
+  );
+}
+
+function memberState({ state, node_id }) {
+  if (state === 'up' && !numbersOf(node_id)) return pill('warn', 'no response');
+  return pill({ up: 'good', down: 'bad' }[state] ?? 'warn', state);
+}
+
+function shardMap({ shards, cluster }) {
+  const tiles = shards.map(({ shard, leader, replicas, complete }) => {
+    const title = [
+      `Shard ${shard}`,
+      `Leader: ${nodeName(leader) ?? 'none'}`,
+      `Followers: ${
+        replicas
+          .filter((id) => id !== leader)
+          .map(nodeName)
+          .join(', ') || 'none'
+      }`,
+    ];
+    if (!complete) title.push('Some replicas are not in use yet');
+    return h(
+      'div',
+      {
+        class: `shard${leader ? '' : ' none'}${complete ? '' : ' thin'}`,
+        title: title.join('\n'),
+        style: leader && { background: nodeColour(leader) },
+      },
+      shard,
+    );
+  });
+  return [
+    h('div', { class: 'shards' }, tiles),
+    legend(cluster.members.map(({ name, node_id }) => ({ name, colour: nodeColour(node_id) }))),
+  ];
+}
+
+function totalFacts({ totals, covers, nodes }) {
+  const atLeast = nodes.some((node) => node.subscriptions === null) && 'at least ';
+  return facts({
+    Sessions: [link(whole(totals.sessions), 'clients'), ` (${whole(totals.connected)} connected)`],
+    Subscriptions: [
+      atLeast,
+      link(whole(totals.subscriptions), 'routes'),
+      ` (${whole(totals.persistent_subscriptions)} persistent)`,
+    ],
+    'Queued messages': `${whole(totals.queued_messages)} (${bytes(totals.queued_bytes)})`,
+    'Retained messages': [
+      link(whole(totals.retained_messages), 'retained'),
+      ` (${bytes(totals.retained_bytes)})`,
+    ],
+    Incomplete: covers.shards < covers.of && `only ${covers.shards} of ${covers.of} shards responded`,
+  });
 }

@@ -1,122 +1,150 @@
 // Line charts over time as SVG: a large one with axes and a cursor, and a small one for tiles.
 
-import { h, s, short } from './dom.js';
+import { h, s, show } from './dom.js';
+import { clock, short } from './format.js';
 
-const WIDTH = 720;
-const LEFT = 46;
-const BOTTOM = 22;
+const [LEFT, TOP, BOTTOM] = [54, 8, 22];
+/// Possible distances of the labels on the time axis, in seconds.
+const TIME_STEPS = [15, 30, 60, 120, 300, 600, 900, 1200, 1800, 3600];
 
-/// The distance of grid lines for about `lines` of them: 1, 2 or 5 times a power of ten, or a power
-/// of two for bytes.
-function stepFor(top, lines, base) {
-  const rough = Math.max(top, 1) / lines;
-  if (base === 2) return 2 ** Math.max(Math.ceil(Math.log2(rough)), 0);
-  const power = 10 ** Math.floor(Math.log10(rough));
-  return Math.max([1, 2, 5, 10].map((factor) => factor * power).find((step) => step >= rough), 1);
-}
-
-function path(points) {
-  return points.map(([x, y], index) => `${index ? 'L' : 'M'}${x.toFixed(1)} ${y.toFixed(1)}`).join('');
-}
-
-/// Creates a chart. Each line has a name, a colour, and one value per time, with null for gaps.
-/// Times are in milliseconds.
-export function plot({ unit = '', show = short, base = 10 }) {
-  let data = { times: [], lines: [] };
-  let at = null;
-  const svg = s('svg', { role: 'img' });
+/// Creates a chart. Each line has a `name`, a `colour`, and `value(sample)`, which returns undefined
+/// for a gap. `set` takes samples, incidents, and the period `from` and `to` in milliseconds.
+export function plot({ title, lines, format = short, base = 10 }) {
+  let [data, pointerX] = [null, null];
+  const svg = s('svg', { role: 'img', 'aria-label': title });
   const tip = h('div', { class: 'tip', hidden: true });
-  const box = h('div', { class: 'plot' }, svg, tip);
+  const element = h('div', { class: 'plot' }, svg, tip);
 
   function draw() {
-    const width = box.clientWidth || WIDTH;
-    const height = svg.clientHeight || 208;
-    svg.setAttribute('viewBox', `0 0 ${width} ${height}`);
-    const { times, lines } = data;
-    const all = lines.flatMap((line) => line.values).filter((value) => value !== null);
-    const most = Math.max(...all, 0);
-    const step = stepFor(most, 4, base);
-    const top = Math.max(step, Math.ceil(most / step) * step);
-    const right = width - 4;
-    const x = (index) => LEFT + ((right - LEFT) * index) / Math.max(times.length - 1, 1);
-    const y = (value) => 8 + (height - BOTTOM - 8) * (1 - value / top);
-    const parts = [];
-    for (let value = 0; value <= top + step / 2; value += step) {
-      parts.push(s('line', { class: 'grid', x1: LEFT, x2: right, y1: y(value), y2: y(value) }));
-      parts.push(s('text', { x: LEFT - 8, y: y(value) + 4, 'text-anchor': 'end' }, show(value)));
-    }
-    const marks = times.length < 9 ? 2 : width < 480 ? 3 : 5;
-    for (let mark = 0; mark < marks && times.length > 1; mark += 1) {
-      const index = Math.round(((times.length - 1) * mark) / (marks - 1));
-      const anchor = mark === 0 ? 'start' : mark === marks - 1 ? 'end' : 'middle';
-      parts.push(s('text', { x: x(index), y: height - 4, 'text-anchor': anchor }, clock(times[index])));
-    }
-    for (const line of lines) {
-      for (const run of segments(line.values)) {
-        const points = run.map(([index, value]) => [x(index), y(value)]);
-        const area = `${path(points)}L${points.at(-1)[0].toFixed(1)} ${y(0)}L${points[0][0].toFixed(1)} ${y(0)}Z`;
-        parts.push(s('path', { d: area, fill: line.colour, opacity: 0.09 }));
-        parts.push(s('path', { d: path(points), fill: 'none', stroke: line.colour, 'stroke-width': 2, 'stroke-linejoin': 'round', 'stroke-linecap': 'round' }));
-      }
-    }
-    if (at !== null && at < times.length) {
-      parts.push(s('line', { class: 'cursor', x1: x(at), x2: x(at), y1: 8, y2: height - BOTTOM }));
-      for (const line of lines) {
-        if (line.values[at] !== null && line.values[at] !== undefined) parts.push(s('circle', { cx: x(at), cy: y(line.values[at]), r: 3.5, fill: line.colour }));
-      }
-      tip.hidden = false;
-      tip.style.left = `${Math.min(Math.max(x(at), 90), width - 90)}px`;
-      tip.textContent = `${clock(times[at])}   ${lines.map((line) => `${line.name} ${show(line.values[at])}${unit}`).join('   ')}`;
-    } else {
-      tip.hidden = true;
-    }
-    svg.replaceChildren(...parts);
+    if (!data || svg.clientWidth <= LEFT) return;
+    const scale = scaleOf(svg, data, lines, base);
+    const distance = (sample) => Math.abs(scale.x(sample.at_ms) - pointerX);
+    const nearest = pointerX !== null && data.samples.toSorted((a, b) => distance(a) - distance(b))[0];
+    show(
+      svg,
+      data.incidents.map((incident) => band(incident, data, scale)),
+      valueAxis(scale, format),
+      timeAxis(data, scale),
+      lines.toReversed().map((line) => curve(line, data.samples, scale)),
+      nearest && cursor(nearest, lines, scale),
+    );
+    tip.hidden = !nearest;
+    if (!nearest) return;
+    const values = lines.map((line) => `${line.name} ${format(line.value(nearest))}`);
+    show(
+      tip,
+      h('strong', {}, clock(nearest.at_ms)),
+      [...values, ...nearest.alarms.map((alarm) => alarm.title)].map((text) => h('div', {}, text)),
+    );
+    const x = scale.x(nearest.at_ms);
+    tip.style.left = `${Math.max(x > scale.width / 2 ? x - tip.offsetWidth - 10 : x + 10, 0)}px`;
   }
 
-  svg.addEventListener('pointermove', (event) => {
-    const place = svg.getBoundingClientRect();
-    const share = (event.clientX - place.left - LEFT) / Math.max(place.width - LEFT - 4, 1);
-    at = Math.round(Math.min(Math.max(share, 0), 1) * Math.max(data.times.length - 1, 0));
-    draw();
-  });
-  svg.addEventListener('pointerleave', () => { at = null; draw(); });
-  new ResizeObserver(draw).observe(box);
-  return { element: box, set(times, lines) { data = { times, lines }; draw(); } };
-}
-
-/// Splits values at gaps. Returns the segments as lists of [index, value].
-function segments(values) {
-  const found = [];
-  let run = [];
-  values.forEach((value, index) => {
-    if (value === null || value === undefined) {
-      if (run.length) found.push(run);
-      run = [];
-    } else {
-      run.push([index, value]);
-    }
-  });
-  if (run.length) found.push(run);
-  return found;
-}
-
-function clock(time) {
-  return new Date(time).toLocaleTimeString('en-GB');
-}
-
-/// Creates a small chart without axes, for a tile.
-export function spark(colour) {
-  const svg = s('svg', { class: 'spark', viewBox: '0 0 100 40', preserveAspectRatio: 'none', 'aria-hidden': 'true' });
+  for (const type of ['pointerdown', 'pointermove', 'pointerleave']) {
+    element.addEventListener(type, (event) => {
+      pointerX = type === 'pointerleave' ? null : event.clientX - svg.getBoundingClientRect().left;
+      draw();
+    });
+  }
+  new ResizeObserver(draw).observe(element);
   return {
-    element: svg,
-    set(values) {
-      const known = values.filter((value) => value !== null && value !== undefined);
-      const top = Math.max(...known, 0) * 1.15 || 1;
-      const points = known.map((value, index) => [(100 * index) / Math.max(known.length - 1, 1), 38 - (34 * value) / top]);
-      if (points.length < 2) return svg.replaceChildren();
-      return svg.replaceChildren(
-        s('path', { d: `${path(points)}L100 40L0 40Z`, fill: colour, opacity: 0.12 }),
-        s('path', { d: path(points), fill: 'none', stroke: colour, 'stroke-width': 1.8, 'vector-effect': 'non-scaling-stroke', 'stroke-linejoin': 'round' }));
+    element,
+    set(next) {
+      data = next;
+      draw();
     },
   };
+}
+
+/// Creates a small chart of one line without axes, for a tile.
+export function spark(line) {
+  const element = s('svg', {
+    class: 'spark',
+    viewBox: '0 0 1000 40',
+    preserveAspectRatio: 'none',
+    'aria-hidden': 'true',
+  });
+  function set({ samples }) {
+    if (samples.length < 2) return;
+    const [from, to, top] = [samples[0].at_ms, samples.at(-1).at_ms, highest(samples, [line])];
+    const scale = {
+      x: (time) => (1000 * (time - from)) / (to - from),
+      y: (value) => 39 - (32 * value) / top,
+    };
+    show(element, curve(line, samples, scale));
+  }
+  return { element, set };
+}
+
+function highest(samples, lines) {
+  return Math.max(1, ...lines.flatMap((line) => samples.map((sample) => line.value(sample) ?? 0)));
+}
+
+function scaleOf({ clientWidth: width, clientHeight: height }, { samples, from, to }, lines, base) {
+  const most = highest(samples, lines);
+  const step = roundStep(most / 4, base);
+  const top = Math.ceil(most / step) * step;
+  const x = (time) => LEFT + ((width - LEFT) * Math.max(time - from, 0)) / (to - from);
+  const y = (value) => TOP + (height - BOTTOM - TOP) * (1 - value / top);
+  return { width, height, step, top, x, y };
+}
+
+/// Rounds up to 1, 2 or 5 times a power of ten, or to a power of two for bytes.
+function roundStep(rough, base) {
+  if (base === 2) return 2 ** Math.max(Math.ceil(Math.log2(rough)), 0);
+  const power = 10 ** Math.floor(Math.log10(rough));
+  return Math.max(power * [1, 2, 5, 10].find((factor) => factor * power >= rough), 1);
+}
+
+function valueAxis({ width, step, top, y }, format) {
+  const values = Array.from({ length: top / step + 1 }, (_, index) => index * step);
+  return values.map((value) => [
+    s('line', { class: 'grid', x1: LEFT, x2: width, y1: y(value), y2: y(value) }),
+    s('text', { x: LEFT - 8, y: y(value) + 4, 'text-anchor': 'end' }, format(value)),
+  ]);
+}
+
+function timeAxis({ from, to }, { width, height, x }) {
+  const step = 1000 * (TIME_STEPS.find((seconds) => x(from + seconds * 1000) - LEFT >= 64) ?? 3600);
+  const labels = [];
+  for (let time = Math.ceil(from / step) * step; time <= to && x(time) < width - 12; time += step) {
+    labels.push(
+      s(
+        'text',
+        { x: x(time), y: height - 4, 'text-anchor': 'middle' },
+        clock(time).slice(0, step < 60_000 ? 8 : 5),
+      ),
+    );
+  }
+  return labels;
+}
+
+/// Shades the period of an incident.
+function band({ severity, since_ms, until_ms }, { to }, { x, y }) {
+  const width = Math.max(x(until_ms ?? to) - x(since_ms), 2);
+  return s('rect', { class: `band ${severity}`, x: x(since_ms), y: TOP, width, height: y(0) - TOP });
+}
+
+function curve({ value, colour }, samples, { x, y }) {
+  const segments = [[]];
+  for (const sample of samples) {
+    if (value(sample) === undefined) segments.push([]);
+    else segments.at(-1).push([x(sample.at_ms).toFixed(1), y(value(sample)).toFixed(1)]);
+  }
+  return segments
+    .filter((points) => points.length)
+    .map((points) => {
+      const path = `M${points[0]}L${points.join('L')}`;
+      return [
+        s('path', { d: `${path}V${y(0)}H${points[0][0]}Z`, fill: colour, opacity: 0.08 }),
+        s('path', { class: 'curve', d: path, stroke: colour }),
+      ];
+    });
+}
+
+function cursor(sample, lines, { x, y }) {
+  const at = x(sample.at_ms);
+  const dot = ({ value, colour }) =>
+    value(sample) !== undefined && s('circle', { cx: at, cy: y(value(sample)), r: 3.5, fill: colour });
+  return [s('line', { class: 'cursor', x1: at, x2: at, y1: TOP, y2: y(0) }), lines.map(dot)];
 }

@@ -1,73 +1,102 @@
 // Page of retained messages: list, show and delete.
 
 import { ask } from './api.js';
-import { bytes, confirmed, empty, h, icon, pill, show, span, toast, whole } from './dom.js';
+import { dialog } from './dialog.js';
+import { h, show } from './dom.js';
+import { bytes, expiry } from './format.js';
+import { List } from './list.js';
 import { mayWrite } from './live.js';
+import {
+  button,
+  card,
+  clientLink,
+  empty,
+  facts,
+  heading,
+  mono,
+  pill,
+  reporting,
+  searchField,
+} from './widgets.js';
 
-const PAGE = 50;
+export function retained(page, query) {
+  const placeholder = h(
+    'section',
+    { class: 'card placeholder' },
+    empty('Choose a message', 'Its complete payload is shown here.', 'retained'),
+  );
+  const side = h('div', { class: 'stack sticky' }, placeholder);
+  const list = new List({
+    path: 'retained',
+    controls: searchField('Topic filter, such as fleet/#', query.filter),
+    columns: [
+      [
+        'Topic',
+        ({ topic }) => h('button', { class: 'link mono', onclick: reporting(() => open(topic)) }, topic),
+        'text',
+      ],
+      [
+        'Message',
+        ({ encoding, payload }) =>
+          h('span', { class: 'clip mono soft' }, encoding === 'utf8' ? payload : 'binary'),
+        'wide',
+      ],
+      ['Size', (message) => bytes(message.bytes), 'num side-cell'],
+    ],
+    nothing: (isSearch) =>
+      empty(
+        'No retained messages',
+        isSearch ? 'No topic matches this filter.' : 'Messages with the RETAIN flag appear here.',
+        'retained',
+      ),
+  });
 
-export function retained(page) {
-  const filter = h('input', { type: 'search', placeholder: 'Topic filter, such as fleet/+/position or fleet/#', 'aria-label': 'Topic filter', spellcheck: 'false', autocapitalize: 'off', oninput: () => { clearTimeout(waiting); waiting = setTimeout(() => load(null), 300); } });
-  const [rows, box, note, side] = [h('tbody'), h('div', { class: 'scroll' }), h('div', { class: 'foot-note' }), h('div', { class: 'stack' })];
-  let [cursor, count, waiting, asked] = [null, 0, null, 0];
-  const more = h('button', { class: 'act', onclick: () => load(cursor) }, 'Show more');
-  page.append(h('div', { class: 'head' }, h('div', { class: 'grow' }, h('h1', {}, 'Retained messages'), h('p', { class: 'sub' }, 'The last retained message of each topic in the cluster.'))),
-    h('div', { class: 'two' }, h('section', { class: 'card' }, h('div', { class: 'title', style: { paddingBottom: '12px' } }, h('div', { class: 'search grow' }, icon('search'), filter)), box, note), side));
-  show(side, hint());
-
-  async function load(after) {
-    const number = ++asked;
-    try {
-      const answer = await ask('retained', { query: { filter: filter.value.trim() || '#', limit: PAGE, after } });
-      if (number !== asked) return;
-      if (!after) { rows.replaceChildren(); count = 0; }
-      count += answer.items.length;
-      cursor = answer.next;
-      rows.append(...answer.items.map(row));
-      show(box, count ? h('table', { class: 'fold' }, h('thead', {}, h('tr', {}, h('th', {}, 'Topic'), h('th', {}, 'Message'), h('th', { class: 'num' }, 'Size'))), rows) : empty('No retained messages', filter.value ? 'No topic matches this filter.' : 'No client has published a message with the RETAIN flag yet.', 'retained'));
-      show(note, h('span', {}, `${whole(count)} shown`), cursor && more);
-    } catch (error) {
-      show(box, empty('Invalid topic filter', error.message, 'retained'));
-      show(note);
-    }
+  async function open(topic) {
+    const message = await ask('retained/message', { query: { topic } });
+    show(
+      side,
+      messageCard(message, async () => {
+        if (!(await deleteMessage(topic))) return;
+        show(side, placeholder);
+        list.reload();
+      }),
+    );
+    side.scrollIntoView({ behavior: 'smooth', block: 'nearest' });
   }
 
-  function row(message) {
-    const open = () => detail(message.topic);
-    return h('tr', { class: 'goes', onclick: open }, h('td', {}, h('button', { class: 'link mono clip', onclick: (event) => { event.stopPropagation(); open(); }, title: message.topic }, message.topic)),
-      h('td', { class: 'wide' }, h('span', { class: 'clip mono soft' }, message.encoding === 'utf8' ? message.payload : 'binary')), h('td', { class: 'num side-cell' }, bytes(message.bytes)));
-  }
-
-  async function detail(topic) {
-    try {
-      const message = await ask('retained/message', { query: { topic } });
-      const fact = (name, value) => value !== null && value !== '' && [h('dt', {}, name), h('dd', {}, value)];
-      const remove = h('button', { class: 'act danger', onclick: async () => {
-        if (!await confirmed('Delete this retained message?', `This deletes the retained message of ${topic} in the whole cluster. Current subscribers are not notified.`, 'Delete')) return;
-        try {
-          await ask('retained/message', { method: 'DELETE', query: { topic } });
-          toast('Deleted');
-          show(side, hint());
-          load(null);
-        } catch (error) {
-          toast(error.message, true);
-        }
-      } }, 'Delete');
-      show(side, h('section', { class: 'card' }, h('div', { class: 'title' }, h('h2', { class: 'mono clip grow', title: topic }, topic), pill('info', `QoS ${message.qos}`)), h('div', { class: 'body stack' },
-        h('pre', {}, message.encoding === 'utf8' ? pretty(message.payload) : message.payload),
-        h('dl', { class: 'facts' }, fact('Size', bytes(message.bytes)), fact('Publisher', message.publisher), fact('Expires', message.expires_in_s === null ? 'never' : `in ${span(message.expires_in_s)}`), fact('Shard', String(message.shard))),
-        mayWrite() && h('div', { class: 'row' }, remove))));
-      if (matchMedia('(max-width: 1080px)').matches) side.scrollIntoView({ behavior: 'smooth', block: 'nearest' });
-    } catch (error) {
-      toast(error.message, true);
-    }
-  }
-  load(null);
-  return () => clearTimeout(waiting);
+  page.append(
+    heading('Retained messages', 'The last retained message of each topic in the cluster.'),
+    h('div', { class: 'two' }, list.element, side),
+  );
 }
 
-function hint() {
-  return h('section', { class: 'card' }, empty('Choose a message', 'Its complete payload is shown here.', 'retained'));
+function messageCard(message, remove) {
+  return card(
+    mono(message.topic),
+    pill('info', `QoS ${message.qos}`),
+    h(
+      'div',
+      { class: 'body stack' },
+      h('pre', {}, message.encoding === 'utf8' ? pretty(message.payload) : message.payload),
+      facts({
+        Size: bytes(message.bytes),
+        Publisher: message.publisher && clientLink(message.publisher),
+        Expires: expiry(message.expires_in_s),
+        Shard: message.shard,
+      }),
+      mayWrite() && h('div', { class: 'row' }, button('Delete', remove, 'danger')),
+    ),
+  );
+}
+
+function deleteMessage(topic) {
+  return dialog({
+    title: 'Delete this retained message?',
+    text: `This deletes the retained message of ${topic} on all nodes. Subscribers are not notified.`,
+    verb: 'Delete',
+    danger: true,
+    submit: () => ask('retained/message', { method: 'DELETE', query: { topic } }).then(() => 'Deleted'),
+  });
 }
 
 function pretty(text) {

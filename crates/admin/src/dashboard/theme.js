@@ -4,10 +4,17 @@ import { h, icon } from './dom.js';
 
 const KEY = 'flotilla.theme';
 const systemIsDark = matchMedia('(prefers-color-scheme: dark)');
-const buttons = [['light', 'Light', 'sun'], ['auto', 'System setting', 'auto'], ['dark', 'Dark', 'moon']]
-  .map(([name, label, sign]) => h('button',
+const buttons = [
+  ['light', 'Light', 'sun'],
+  ['auto', 'System setting', 'auto'],
+  ['dark', 'Dark', 'moon'],
+].map(([name, label, sign]) =>
+  h(
+    'button',
     { type: 'button', title: label, 'aria-label': label, 'data-theme': name, onclick: () => choose(name) },
-    icon(sign)));
+    icon(sign),
+  ),
+);
 
 export const themeSwitch = h('div', { class: 'switch' }, buttons);
 

@@ -60,7 +60,7 @@ impl From<Alarm> for SampledAlarm {
             severity: severity.to_owned(),
             name: alarm.name.to_owned(),
             title: alarm.title,
-            runbook_url: "/runbooks".to_owned(),
+            runbook_url: alarm.runbook_url,
         }
     }
 }

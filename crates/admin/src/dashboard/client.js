@@ -1,0 +1,194 @@
+// Page of one client: session, connection, subscriptions, queued messages and refusals.
+
+import { ask } from './api.js';
+import { addBan, liftBan } from './bans.js';
+import { dialog } from './dialog.js';
+import { h, icon, update } from './dom.js';
+import { bytes, counted, expiry, span, whole } from './format.js';
+import { mayWrite, nodeLink, onLive, refresh } from './live.js';
+import { refusalCard } from './refusals.js';
+import { SUBSCRIPTION_COLUMNS } from './routes.js';
+import { traceCard } from './trace.js';
+import {
+  banner,
+  body,
+  button,
+  card,
+  empty,
+  facts,
+  heading,
+  hint,
+  link,
+  mono,
+  pill,
+  table,
+} from './widgets.js';
+
+const QUEUE_COLUMNS = [
+  ['Topic', (message) => message.topic && mono(message.topic), 'text'],
+  ['Size', (message) => bytes(message.bytes), 'num side-cell'],
+  ['QoS', (message) => message.qos],
+  ['State', deliveryState, 'soft'],
+  ['Expires', (message) => expiry(message.expires_in_s), 'soft'],
+  ['Sequence', (message) => message.sequence, 'num soft'],
+];
+
+export function clientPage(page, id) {
+  const path = `clients/${encodeURIComponent(id)}`;
+  const [state, actions, trace] = [h('span'), h('div', { class: 'row' }), traceCard(id)];
+  const sections = Array.from({ length: 5 }, () => h('div', { class: 'optional' }));
+  page.append(
+    h('a', { href: '#/clients', class: 'back small' }, icon('back'), 'All clients'),
+    heading(mono(id), state, actions),
+    ...sections.toSpliced(-1, 0, trace.element),
+  );
+  let identity = { client: id };
+
+  async function load() {
+    const itemsOf = (list, query) =>
+      ask(list, { query }).then(
+        ({ items }) => items,
+        () => [],
+      );
+    const [client, refusals, bans] = await Promise.all([
+      ask(path).catch((error) => ({ error })),
+      itemsOf('refusals', { client: id, limit: 20 }),
+      itemsOf('bans', { filter: id }),
+    ]);
+    const { session, connection, error } = client;
+    const address = connection?.address.replace(/^\[|\]?:\d+$/g, '') ?? refusals[0]?.address;
+    identity = { client: id, user: session?.user, address };
+    const ban = bans.find(({ kind, value }) => kind === 'client' && value === id);
+    const content = [
+      ban && banNotice(ban),
+      error ? unavailable(error) : summary(client),
+      refusalCard(refusals, id),
+      session && subscriptionCard(client),
+      session && queueCard(client),
+    ];
+    sections.forEach((section, index) => update(section, content[index]));
+    update(state, session && statePill(session));
+    update(
+      actions,
+      mayWrite() && [
+        session?.connected && button('Disconnect', () => disconnect(path)),
+        session && button('Delete session', () => deleteSession(path), 'danger'),
+        ban
+          ? button('Lift ban', () => liftBan(ban).then(refresh))
+          : button('Ban', () => addBan(identity).then(refresh), 'danger'),
+      ],
+    );
+  }
+
+  const stopLoading = onLive(({ error }) => error || load());
+  return () => {
+    stopLoading();
+    trace.stop();
+  };
+}
+
+export function statePill({ connected, expires_in_s }) {
+  if (connected) return pill('good', 'connected');
+  return h('span', { class: 'pill', title: `The session expires ${expiry(expires_in_s)}` }, 'offline');
+}
+
+export function userLink(user) {
+  return user ? link(user, 'clients', { user }) : h('span', { class: 'faint' }, 'anonymous');
+}
+
+function disconnect(path) {
+  return dialog({
+    title: 'Disconnect this client?',
+    text: 'This closes its connection. A persistent session is kept, and the client may reconnect at once.',
+    verb: 'Disconnect',
+    danger: true,
+    submit: () => ask(`${path}/disconnect`, { method: 'POST' }).then(() => 'Disconnected'),
+  }).then(refresh);
+}
+
+function deleteSession(path) {
+  return dialog({
+    title: 'Delete this session?',
+    text: 'This deletes its subscriptions and queued messages, and disconnects the client. It cannot be undone.',
+    verb: 'Delete session',
+    danger: true,
+    submit: () =>
+      ask(`${path}/disconnect`, { method: 'POST', query: { session: 'end' } }).then(() => 'Session deleted'),
+  }).then(refresh);
+}
+
+function banNotice({ value, reason, expires_in_s }) {
+  const length = expires_in_s === null ? 'permanently' : `for another ${span(expires_in_s)}`;
+  return banner(
+    'bad',
+    h('strong', {}, `This client is banned ${length}`),
+    h('p', {}, reason),
+    link('Show the ban', 'bans', { filter: value }),
+  );
+}
+
+function unavailable(error) {
+  if (error.status !== 404) return banner('bad', error.message);
+  return h(
+    'section',
+    { class: 'card' },
+    empty('No session', 'This client is not connected, and has no persistent session.', 'clients'),
+  );
+}
+
+function summary({ session, connection }) {
+  const stored = facts({
+    User: userLink(session.user),
+    Persistent: session.persistent ? 'yes' : 'no, ends with the connection',
+    Expires: !session.connected && expiry(session.expires_in_s),
+    Queued: `${counted(session.queued_messages, 'message')} (${bytes(session.queued_bytes)})`,
+    Shard: session.shard,
+    Epoch: mono(session.epoch),
+  });
+  const connected =
+    session.connected &&
+    facts({
+      Node: [
+        nodeLink(session.node_id, `clients/${encodeURIComponent(session.client_id)}`),
+        !connection && hint(' sent no details'),
+      ],
+      ...(connection && {
+        Address: connection.address,
+        Protocol: `${connection.protocol}, listener ${connection.listener}`,
+        'Keep alive': connection.keep_alive_s ? `${connection.keep_alive_s} s` : 'off',
+        'Connected for': span(connection.connected_for_s),
+        'In flight': whole(connection.in_flight),
+      }),
+    });
+  return h(
+    'div',
+    { class: 'half even' },
+    card('Session', null, body(stored)),
+    card(
+      'Connection',
+      null,
+      connected
+        ? body(connected)
+        : empty('Offline', 'Messages with QoS 1 and 2 are queued for this client.', 'clients'),
+    ),
+  );
+}
+
+function subscriptionCard({ subscriptions, notes }) {
+  return card(
+    'Subscriptions',
+    hint(whole(subscriptions.length)),
+    subscriptions.length ? table(SUBSCRIPTION_COLUMNS, subscriptions) : body(hint('None')),
+    h('div', { class: 'foot-note optional' }, notes.join(' ')),
+  );
+}
+
+function queueCard({ queue, session }) {
+  const count = `${queue.length < session.queued_messages ? `first ${queue.length} of ` : ''}${whole(session.queued_messages)}`;
+  return queue.length > 0 && card('Queued messages', hint(count), table(QUEUE_COLUMNS, queue));
+}
+
+function deliveryState({ received, sent_before }) {
+  if (received) return 'received, PUBREL pending';
+  return sent_before ? 'may have been sent' : 'queued';
+}

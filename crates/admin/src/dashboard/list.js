@@ -1,0 +1,110 @@
+// A card with a searchable list from the API. It loads further pages on request, refreshes itself,
+// and keeps its search in the address of the page.
+
+import { ask, queryString } from './api.js';
+import { h, show, update } from './dom.js';
+import { whole } from './format.js';
+import { button, empty, prose, table } from './widgets.js';
+
+const PAGE = 50;
+const TYPING_PAUSE_MS = 250;
+const REFRESH_MS = 3000;
+/// Maximum number of requests for one page. A search may return few items with each.
+const REQUESTS_MAX = 50;
+
+export class List {
+  #options;
+  #rows = h('div', {}, h('div', { class: 'empty' }, 'Loading…'));
+  #footer = h('div', { class: 'foot-note optional' });
+  #timer;
+  /// Number of the latest load. Responses to earlier ones are ignored.
+  #generation = 0;
+  #items = [];
+  #next = null;
+
+  /// Options: `path` in the API; `controls`, whose named fields become query parameters; `columns`
+  /// as for `table`; `nothing(isSearch)`, the content of an empty list; and optionally `limit` and
+  /// `loaded(response, query)`.
+  constructor(options) {
+    this.#options = options;
+    const oninput = () => {
+      history.replaceState(null, '', location.hash.split('?')[0] + queryString(this.#query()));
+      this.#generation += 1;
+      this.#reloadAfter(TYPING_PAUSE_MS);
+    };
+    this.form = h(
+      'form',
+      { class: 'toolbar optional', oninput, onsubmit: (event) => event.preventDefault() },
+      options.controls,
+    );
+    this.element = h('section', { class: 'card' }, this.form, this.#rows, this.#footer);
+    this.reload();
+  }
+
+  /// Loads the first page again.
+  reload = () => this.#load(null);
+
+  #query() {
+    const query = Object.fromEntries(new FormData(this.form));
+    return { ...query, filter: query.filter?.trim() };
+  }
+
+  #reloadAfter(delay) {
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => {
+      if (!this.element.isConnected) return;
+      if (document.hidden) this.#reloadAfter(REFRESH_MS);
+      else this.reload();
+    }, delay);
+  }
+
+  async #load(after) {
+    clearTimeout(this.#timer);
+    const [generation, began, query] = [++this.#generation, performance.now(), this.#query()];
+    const page = await this.#fetchPage(query, after, generation).catch((error) => ({ error }));
+    if (generation !== this.#generation) return;
+    if (page.error) {
+      show(this.#rows, empty('Cannot load the list', prose(page.error.message), 'warn'));
+      show(this.#footer);
+    } else {
+      this.#items = after ? [...this.#items, ...page.items] : page.items;
+      this.#next = page.next;
+      this.#draw(page, Object.values(query).some(Boolean));
+      this.#options.loaded?.(page, query);
+    }
+    // Slow searches are repeated less often, so that an open page does not load the cluster.
+    if (!after || page.error)
+      this.#reloadAfter(REFRESH_MS + Math.min(10 * (performance.now() - began), 60_000));
+  }
+
+  async #fetchPage(query, after, generation) {
+    const { path, limit = PAGE } = this.#options;
+    const items = [];
+    for (let requests = 1; ; requests += 1) {
+      const response = await ask(path, { query: { ...query, after, limit } });
+      items.push(...response.items);
+      after = response.next;
+      const isDone = !after || items.length >= limit || requests === REQUESTS_MAX;
+      if (isDone || generation !== this.#generation) return { ...response, items };
+    }
+  }
+
+  #draw({ total, covers, more, notes = [] }, isSearch) {
+    const { columns, nothing } = this.#options;
+    const count = this.#items.length;
+    update(this.#rows, count || this.#next ? table(columns, this.#items) : nothing(isSearch));
+    const summary = [
+      count > 0 && `${whole(count)}${total > count ? ` of ${whole(total)}` : ''} shown.`,
+      more && 'Narrow the search to see older ones.',
+      covers?.shards < covers?.of && `Incomplete: only ${covers.shards} of ${covers.of} shards responded.`,
+      ...notes,
+    ]
+      .filter(Boolean)
+      .join(' ');
+    update(
+      this.#footer,
+      summary && h('span', {}, prose(summary)),
+      this.#next && button(count ? 'Show more' : 'Continue the search', () => this.#load(this.#next)),
+    );
+  }
+}

@@ -1,0 +1,346 @@
+// Page of the access rules that are stored in the cluster. Each change replaces the whole list, and
+// fails if somebody else has changed it in between.
+
+import { ask } from './api.js';
+import { dialog, lockoutWarning } from './dialog.js';
+import { h, show } from './dom.js';
+import { counted, whole } from './format.js';
+import { live, mayWrite } from './live.js';
+import { exportFile, importFile } from './transfer.js';
+import {
+  banner,
+  button,
+  card,
+  documentLink,
+  empty,
+  field,
+  heading,
+  iconButton,
+  input,
+  mono,
+  pill,
+  prose,
+  reporting,
+  searchField,
+  select,
+  table,
+} from './widgets.js';
+
+/// Maximum number of lines in the table. The search finds the others.
+const LINES_MAX = 500;
+
+export function rules(page, query) {
+  const [rows, footer] = [h('div'), h('div', { class: 'foot-note optional' })];
+  const [actions, state] = [h('div', { class: 'row' }), h('div', { class: 'row end grow' })];
+  const toolbar = h(
+    'div',
+    { class: 'toolbar', oninput: draw },
+    searchField('Topic, user or group', query.filter),
+    state,
+  );
+  let current = null;
+  const load = async () => {
+    current = await ask('rules');
+    draw();
+  };
+  const change =
+    (action, ...more) =>
+    () =>
+      action(current, ...more).finally(load);
+
+  function draw() {
+    if (!current) return;
+    const { items, enabled, file } = current;
+    const search = toolbar.querySelector('input').value.trim().toLowerCase();
+    const lines = items
+      .map((text, index) => ({ text, index }))
+      .filter(({ text }) => text.trim() && text.toLowerCase().includes(search));
+    show(
+      rows,
+      lines.length
+        ? ruleTable(lines.slice(0, LINES_MAX), items.length, change)
+        : empty(
+            search ? 'No rule matches' : 'No rules in the cluster',
+            !search && 'Rules limit each client to its own topics.',
+            'rules',
+          ),
+    );
+    show(
+      footer,
+      h(
+        'span',
+        {},
+        lines.length > LINES_MAX && `${LINES_MAX} of ${whole(lines.length)} lines shown. `,
+        file && ['The rules in ', mono(file), ' are checked next. '],
+        enabled || file
+          ? 'Everything that no rule allows is denied.'
+          : 'Clients may publish and subscribe to any topic.',
+      ),
+    );
+    show(
+      state,
+      enabled ? pill('good', 'enforced') : pill('warn', 'off'),
+      mayWrite() && [
+        button('Edit as text', change(editAll)),
+        enabled && button('Switch off', change(switchOff), 'danger'),
+      ],
+    );
+    show(
+      actions,
+      mayWrite() && button('Import', change(importRules)),
+      button('Export', () => exportFile('rules')),
+      mayWrite() && button('Add rule', change(addRule), 'main-act'),
+    );
+  }
+
+  page.append(
+    heading(
+      'Rules',
+      ['The first matching rule decides whether a client may use a topic. ', syntaxLink()],
+      actions,
+    ),
+    h('section', { class: 'card' }, toolbar, rows, footer),
+    testCard(),
+  );
+  load().catch((error) => show(rows, empty('Cannot load the rules', error.message, 'warn')));
+}
+
+function syntaxLink() {
+  return documentLink('Rule syntax', '/docs/access-rules#rule-syntax');
+}
+
+function ruleTable(lines, count, change) {
+  const buttons = ({ index }) => [
+    iconButton('up', `Move line ${index + 1} up`, change(swap, index, index - 1), index === 0),
+    iconButton('down', `Move line ${index + 1} down`, change(swap, index, index + 1), index === count - 1),
+    iconButton('edit', `Edit line ${index + 1}`, change(editRule, index)),
+    iconButton('remove', `Delete line ${index + 1}`, change(deleteRule, index)),
+  ];
+  return table(
+    [
+      ['Line', ({ index }) => index + 1, 'faint narrow'],
+      ['Rule', ({ text }) => highlighted(text), 'text wide'],
+      mayWrite() && ['', buttons, 'side-cell actions'],
+    ],
+    lines,
+  );
+}
+
+function highlighted(text) {
+  const [, effect, action, filter, conditions] =
+    text.match(/^\s*(allow|deny)\s+(\S+)\s+("[^"]*"|\S+)\s*(.*)/) ?? [];
+  if (!effect) return h('span', { class: 'mono faint' }, text);
+  return h(
+    'div',
+    { class: 'rule' },
+    pill(effect === 'allow' ? 'good' : 'bad', effect),
+    h('span', { class: 'soft' }, action),
+    mono(filter),
+    conditions && h('span', { class: 'mono soft' }, conditions),
+  );
+}
+
+async function save({ revision }, items) {
+  await ask('rules', { method: 'PUT', body: { items, revision } }).catch((error) => {
+    if (error.status !== 409) throw error;
+    throw new Error(
+      `Nothing was saved: ${error.message}\nCopy your change, and repeat it on the current rules.`,
+    );
+  });
+  return 'Rules saved';
+}
+
+function firstRuleWarning({ enabled, file }) {
+  const connected = counted(live.overview?.totals.connected ?? 0, 'client');
+  const text =
+    'Everything that no rule allows is then denied, and clients that lose a subscription are ' +
+    `disconnected. Connected now: ${connected}.`;
+  return !enabled && !file && lockoutWarning('The first rule switches access control on', text);
+}
+
+function addRule(current) {
+  const choice = (name, ...words) =>
+    select(
+      name,
+      words.map((word) => [word, word]),
+    );
+  const [effects, positions] = [choice('effect', 'allow', 'deny'), choice('position', 'last', 'first')];
+  // A denial after the rule that allows its topic would have no effect.
+  effects.addEventListener('change', () => {
+    positions.value = effects.value === 'deny' ? 'first' : 'last';
+  });
+  return dialog({
+    title: 'Add a rule',
+    content: [
+      field('Effect', 'w2', effects),
+      field('Action', 'w2', choice('action', 'all', 'publish', 'subscribe')),
+      field('Position', 'w2', positions),
+      field(
+        'Topic filter',
+        'w6',
+        input('topic', { required: true, autofocus: true }),
+        prose('Such as `fleet/+/position`, `devices/${client}/#` or `users/${user}/#`.'),
+      ),
+      field(
+        'Conditions',
+        'w6',
+        input('conditions'),
+        prose('Such as `user=anna` or `group=sensors`. Empty: all clients.'),
+      ),
+      firstRuleWarning(current),
+    ],
+    verb: 'Add rule',
+    submit({ effect, action, position, topic, conditions }) {
+      const filter = topic.trim().replace(/^[^"]*[\s,][^"]*$/, '"$&"');
+      const line = `${effect} ${action} ${filter} ${conditions}`.trim();
+      return save(current, position === 'first' ? [line, ...current.items] : [...current.items, line]);
+    },
+  });
+}
+
+function editRule(current, index) {
+  return dialog({
+    title: `Edit line ${index + 1}`,
+    content: field(
+      'Rule',
+      'w6',
+      input('line', { class: 'mono', required: true, value: current.items[index] }),
+      syntaxLink(),
+    ),
+    verb: 'Save',
+    wide: true,
+    submit: ({ line }) => save(current, current.items.with(index, line)),
+  });
+}
+
+function swap(current, one, other) {
+  const { items } = current;
+  return save(current, items.with(one, items[other]).with(other, items[one]));
+}
+
+function allowsAnything(items) {
+  return items.some((line) => /^\s*allow\s/i.test(line));
+}
+
+function lastRuleWarning(current, items) {
+  const locksOut = !current.file && allowsAnything(current.items) && !allowsAnything(items);
+  return (
+    locksOut &&
+    lockoutWarning(
+      'No rule that allows anything is left',
+      'Clients can then neither publish nor subscribe. To allow everything, switch the rules off.',
+    )
+  );
+}
+
+function deleteRule(current, index) {
+  const items = current.items.toSpliced(index, 1);
+  return dialog({
+    title: `Delete line ${index + 1}?`,
+    content: [h('pre', { class: 'w6' }, current.items[index]), lastRuleWarning(current, items)],
+    verb: 'Delete',
+    danger: true,
+    submit: () => save(current, items),
+  });
+}
+
+function editAll(current) {
+  const [numbers, warning] = [h('pre', { 'aria-hidden': 'true' }), h('div', { class: 'w6 optional' })];
+  const lines = () => (editor.value.trim() ? editor.value.trimEnd().split('\n') : []);
+  const onscroll = () => {
+    numbers.scrollTop = editor.scrollTop;
+  };
+  const oninput = () => {
+    show(
+      numbers,
+      editor.value
+        .split('\n')
+        .map((_, index) => index + 1)
+        .join('\n'),
+    );
+    show(warning, lastRuleWarning(current, lines()));
+  };
+  const editor = h('textarea', {
+    name: 'rules',
+    wrap: 'off',
+    spellcheck: 'false',
+    autocapitalize: 'off',
+    value: current.items.join('\n'),
+    autofocus: true,
+    oninput,
+    onscroll,
+  });
+  oninput();
+  return dialog({
+    title: 'Edit the rules',
+    content: [
+      field('One rule on each line', 'w6', h('div', { class: 'editor' }, numbers, editor), syntaxLink()),
+      firstRuleWarning(current),
+      warning,
+    ],
+    verb: 'Save',
+    wide: true,
+    submit: () => save(current, lines()),
+  });
+}
+
+function switchOff({ file }) {
+  return dialog({
+    title: 'Switch the rules off?',
+    text: [
+      'This deletes all rules of the cluster. ',
+      file
+        ? `Only the rules in ${file} remain.`
+        : 'Every client may then publish and subscribe to any topic.',
+    ],
+    verb: 'Delete all rules',
+    danger: true,
+    submit: () => ask('rules', { method: 'DELETE' }).then(() => 'Rules switched off'),
+  });
+}
+
+function importRules(current) {
+  return importFile('rules', {
+    text: 'Replaces all rules of the cluster by those of the file.',
+    example: 'rule\nallow all devices/${client}/#',
+    warning: firstRuleWarning(current),
+  });
+}
+
+/// A form that asks the node whether a user or client may publish to a topic.
+function testCard() {
+  const kind = select('kind', [
+    ['user', 'User'],
+    ['client', 'Client id'],
+  ]);
+  const [name, topic] = [input('publisher', { required: true }), input('topic', { required: true })];
+  const result = h('div', { class: 'row w6 optional', role: 'status' });
+  const onsubmit = reporting(async () => {
+    show(result);
+    const { access, problem } = await ask('explain', {
+      query: { topic: topic.value, [kind.value]: name.value },
+    });
+    show(
+      result,
+      problem
+        ? banner('bad', problem)
+        : [
+            access.allowed ? pill('good', 'allowed') : pill('bad', 'denied'),
+            h('span', {}, prose(access.reason)),
+          ],
+    );
+  });
+  return card(
+    'Test a publish',
+    null,
+    h(
+      'form',
+      { class: 'body form', onsubmit },
+      field('Publisher', 'w1', kind),
+      field('Name', 'w1', name),
+      field('Topic', 'w3', topic),
+      h('button', { class: 'act w1' }, 'Test'),
+      result,
+    ),
+  );
+}

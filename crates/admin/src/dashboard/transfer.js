@@ -1,0 +1,61 @@
+// Import and export of users, rules and bans as CSV or JSON files.
+
+import { download, upload } from './api.js';
+import { dialog } from './dialog.js';
+import { h } from './dom.js';
+import { bytes, whole } from './format.js';
+import { documentLink, field, input, select } from './widgets.js';
+
+const FILE_BYTES_MAX = 8 * 1024 * 1024;
+/// Time for the browser to save a file before its memory is released.
+const SAVE_MS = 60_000;
+
+/// Asks for a file of `users`, `rules` or `bans`, and imports it.
+export function importFile(kind, { text, example, warning }) {
+  return dialog({
+    title: `Import ${kind}`,
+    text,
+    content: [
+      field('CSV or JSON file', 'w6', input('file', { type: 'file', required: true })),
+      h(
+        'div',
+        { class: 'field w6' },
+        h('span', {}, 'Example, see ', documentLink('all formats', '/docs/users#import-and-export')),
+        h('pre', {}, example),
+      ),
+      warning,
+    ],
+    verb: 'Import',
+    async submit({ file }) {
+      if (file.size > FILE_BYTES_MAX)
+        throw new Error(
+          `${file.name} is larger than ${bytes(FILE_BYTES_MAX)}: use \`flotilla ctl ${kind} import\`.`,
+        );
+      const { imported } = await upload(`import/${kind}`, file).catch((error) => {
+        throw new Error(`${file.name}: ${error.message}`);
+      });
+      return `Imported ${kind}: ${whole(imported)}`;
+    },
+  });
+}
+
+export function exportFile(kind, text) {
+  return dialog({
+    title: `Export all ${kind}`,
+    text,
+    content: field(
+      'Format',
+      'w6',
+      select('format', [
+        ['csv', 'CSV'],
+        ['json', 'JSON'],
+      ]),
+    ),
+    verb: 'Download',
+    async submit({ format }) {
+      const href = URL.createObjectURL(await download(`export/${kind}`, { format }));
+      h('a', { href, download: `flotilla-${kind}.${format}` }).click();
+      setTimeout(() => URL.revokeObjectURL(href), SAVE_MS);
+    },
+  });
+}

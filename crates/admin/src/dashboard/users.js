@@ -1,0 +1,181 @@
+// Page of the users that are stored in the cluster: list, add, change, delete, import and export.
+
+import { ask, queryString } from './api.js';
+import { dialog, lockoutWarning } from './dialog.js';
+import { h } from './dom.js';
+import { counted } from './format.js';
+import { List } from './list.js';
+import { live, mayWrite } from './live.js';
+import { exportFile, importFile } from './transfer.js';
+import {
+  button,
+  empty,
+  field,
+  heading,
+  hint,
+  iconButton,
+  input,
+  link,
+  mono,
+  searchField,
+} from './widgets.js';
+
+export function users(page, query) {
+  const change = (action, user) => () => action(user).then((done) => done && list.reload());
+  const list = new List({
+    path: 'users',
+    controls: [
+      searchField('Part of a user name', query.filter),
+      input('group', {
+        type: 'search',
+        placeholder: 'Group',
+        'aria-label': 'Exact group name',
+        value: query.group,
+      }),
+    ],
+    columns: [
+      ['User', (user) => mono(user.name), 'text'],
+      [
+        'Groups',
+        (user) => user.groups.length > 0 && h('span', { class: 'chips' }, user.groups.map(groupChip)),
+        'wide',
+      ],
+      ['Password', (user) => [user.hash, user.scram && 'SCRAM'].filter(Boolean).join(', ') || 'none', 'soft'],
+      [
+        '',
+        (user) => [
+          link('Clients', 'clients', { user: user.name }),
+          mayWrite() && [
+            iconButton('edit', `Edit ${user.name}`, change(editUser, user)),
+            iconButton('remove', `Delete ${user.name}`, change(deleteUser, user)),
+          ],
+        ],
+        'side-cell actions',
+      ],
+    ],
+    nothing: (isSearch) =>
+      isSearch
+        ? empty('No user matches', null, 'search')
+        : empty(
+            'No users in the cluster',
+            'Add a user with a password, or import many from a file.',
+            'users',
+          ),
+  });
+  const actions = mayWrite() && [
+    button('Import', change(importUsers)),
+    button('Export', () => exportFile('users', 'The file contains password hashes. Keep it secret.')),
+    button('Add user', change(addUser), 'main-act'),
+  ];
+  page.append(
+    heading(
+      'Users',
+      'Valid on every node at once. Users from password files also work, but are not listed.',
+      actions,
+    ),
+    list.element,
+  );
+}
+
+export function userPath(name) {
+  return `users/${encodeURIComponent(name)}`;
+}
+
+function groupChip(group) {
+  return h('a', { class: 'pill info', href: `#/users${queryString({ group })}` }, group);
+}
+
+async function firstPasswordWarning() {
+  const { enabled } = await ask('users', { query: { limit: 1 } });
+  const connected = counted(live.overview?.totals.connected ?? 0, 'client');
+  const text =
+    'Every node then disconnects and refuses clients without valid credentials. ' +
+    `Deleting the user does not undo this. Connected now: ${connected}.`;
+  return !enabled && lockoutWarning('The first password ends anonymous access', text);
+}
+
+function userFields({ groups = [], scram = false }, passwordHelp) {
+  const password = input('password', { type: 'password', autocomplete: 'new-password' });
+  const generate = button('Generate', () => {
+    const random = String.fromCharCode(...crypto.getRandomValues(new Uint8Array(21)));
+    Object.assign(password, { type: 'text', value: btoa(random).replace(/[+/]/g, '') });
+    password.select();
+  });
+  return [
+    field('Password', 'w6', h('span', { class: 'joined' }, password, generate), passwordHelp),
+    field('Groups', 'w6', input('groups', { value: groups.join(', ') }), 'Separated by commas.'),
+    h(
+      'label',
+      { class: 'check w6' },
+      input('scram', { type: 'checkbox', checked: scram }),
+      'Allow SCRAM logins',
+      hint('MQTT 5.0'),
+    ),
+  ];
+}
+
+/// The request for the fields that differ from `user`. The node keeps the others.
+function changesOf({ password, groups, scram }, user) {
+  const changes = {};
+  if (password) changes.password = password;
+  if (password || Boolean(scram) !== user.scram) changes.scram = Boolean(scram);
+  if (groups !== user.groups.join(', '))
+    changes.groups = groups
+      .split(',')
+      .map((name) => name.trim())
+      .filter(Boolean);
+  return changes;
+}
+
+async function addUser() {
+  const blank = { groups: [], scram: false };
+  return dialog({
+    title: 'Add a user',
+    content: [
+      field('User name', 'w6', input('name', { required: true })),
+      userFields(blank, 'It cannot be shown later. Leave it empty for a user with a certificate or token.'),
+      await firstPasswordWarning(),
+    ],
+    verb: 'Add user',
+    async submit(values) {
+      const name = values.name.trim();
+      await ask('users', { method: 'POST', body: { name, ...changesOf(values, blank) } });
+      return `Added ${name}`;
+    },
+  });
+}
+
+async function editUser(user) {
+  return dialog({
+    title: `Edit ${user.name}`,
+    content: [
+      userFields(user, 'Leave it empty for no change. A new password disconnects clients with the old one.'),
+      await firstPasswordWarning(),
+    ],
+    verb: 'Save',
+    submit: (values) =>
+      ask(userPath(user.name), { method: 'PUT', body: changesOf(values, user) }).then(
+        () => `Saved ${user.name}`,
+      ),
+  });
+}
+
+function deleteUser({ name }) {
+  return dialog({
+    title: `Delete ${name}?`,
+    text:
+      'Clients that logged in with its password are disconnected, and their sessions are kept. ' +
+      'To stop logins with a certificate or token too, ban the user.',
+    verb: 'Delete',
+    danger: true,
+    submit: () => ask(userPath(name), { method: 'DELETE' }).then(() => `Deleted ${name}`),
+  });
+}
+
+async function importUsers() {
+  return importFile('users', {
+    text: 'Adds new users and updates existing ones. A password file works, too.',
+    example: 'name,password,groups\nsensor-1,PASSWORD,sensors',
+    warning: await firstPasswordWarning(),
+  });
+}

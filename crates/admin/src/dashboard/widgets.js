@@ -1,0 +1,199 @@
+// Building blocks of the pages: headings, cards, tables, fields and notifications.
+
+import { queryString } from './api.js';
+import { h, icon } from './dom.js';
+
+export function heading(title, subtitle, ...actions) {
+  return h(
+    'div',
+    { class: 'head' },
+    h('div', { class: 'grow' }, h('h1', {}, title), h('p', { class: 'sub' }, subtitle)),
+    h('div', { class: 'row' }, actions),
+  );
+}
+
+/// A card with a title, and `extra` to the right of it.
+export function card(title, extra, ...content) {
+  return h('section', { class: 'card' }, h('div', { class: 'title' }, h('h2', {}, title), extra), content);
+}
+
+export function body(...content) {
+  return h('div', { class: 'body' }, content);
+}
+
+export function hint(...text) {
+  return h('span', { class: 'small faint' }, text);
+}
+
+export function mono(text) {
+  return h('span', { class: 'mono' }, text);
+}
+
+export function pill(kind, text) {
+  return h('span', { class: `pill ${kind}` }, text);
+}
+
+/// Text in which `backticks` mark code, as in the messages of the node.
+export function prose(text) {
+  return text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h('code', {}, part) : part));
+}
+
+export function empty(title, text, name = 'inbox') {
+  return h('div', { class: 'empty' }, icon(name), h('strong', {}, title), text && h('span', {}, text));
+}
+
+/// A highlighted message. `kind` is `bad` or `warn`.
+export function banner(kind, ...content) {
+  return h(
+    'div',
+    { class: `banner ${kind}`, role: 'alert' },
+    icon('warn'),
+    h('div', { class: 'grow' }, content),
+  );
+}
+
+/// A link to a page of the dashboard.
+export function link(text, page, query = {}) {
+  return h('a', { href: `#/${page}${queryString(query)}` }, text);
+}
+
+export function clientLink(id) {
+  return link(mono(id), `clients/${encodeURIComponent(id)}`);
+}
+
+/// A link to a runbook or the manual. It opens a new tab, so that open forms are kept.
+export function documentLink(text, href) {
+  return h('a', { href, target: '_blank' }, text);
+}
+
+/// A list of names and values. Entries without a value are left out.
+export function facts(values) {
+  const entries = Object.entries(values).filter(([, value]) => value || value === 0);
+  return h(
+    'dl',
+    { class: 'facts' },
+    entries.map(([name, value]) => [h('dt', {}, name), h('dd', {}, value)]),
+  );
+}
+
+/// A table. Each column is [title, function from item to content, classes]. On a narrow screen, a
+/// row becomes a block: `side-cell` is at its top right, and `wide` cells have their own line.
+export function table(columns, items) {
+  const shown = columns.filter(Boolean);
+  const row = (item) =>
+    h(
+      'tr',
+      {},
+      shown.map(([title, content, classes]) =>
+        h('td', { class: classes, 'data-label': title }, content(item)),
+      ),
+    );
+  const titles = shown.map(([title, , classes]) =>
+    h('th', { class: classes?.includes('num') && 'num' }, title),
+  );
+  return h(
+    'div',
+    { class: 'scroll' },
+    h('table', {}, h('thead', {}, h('tr', {}, titles)), h('tbody', {}, items.map(row))),
+  );
+}
+
+/// An event handler that shows a failure of `action` as a notification.
+export function reporting(action) {
+  return async (event) => {
+    event?.preventDefault();
+    try {
+      await action();
+    } catch (error) {
+      toast(error.message, true);
+    }
+  };
+}
+
+export function button(label, action, kind = '') {
+  return h('button', { type: 'button', class: `act ${kind}`, onclick: reporting(action) }, label);
+}
+
+export function iconButton(name, label, action, disabled = false) {
+  return h(
+    'button',
+    {
+      type: 'button',
+      class: `icon ${name}`,
+      title: label,
+      'aria-label': label,
+      disabled,
+      onclick: reporting(action),
+    },
+    icon(name),
+  );
+}
+
+export function input(name, attributes = {}) {
+  return h('input', {
+    type: 'text',
+    name,
+    spellcheck: 'false',
+    autocapitalize: 'off',
+    autocomplete: 'off',
+    ...attributes,
+  });
+}
+
+/// A drop-down list. Each option is [value, label].
+export function select(name, options, chosen) {
+  return h(
+    'select',
+    { name, 'aria-label': name },
+    options.map(([value, label]) => h('option', { value, selected: value === chosen }, label)),
+  );
+}
+
+/// A control with its label. `width` is `w1` to `w6`, in sixths of a form.
+export function field(label, width, control, help) {
+  return h('label', { class: `field ${width}` }, label, control, help && hint(help));
+}
+
+export function searchField(placeholder, value = '') {
+  return h(
+    'div',
+    { class: 'search' },
+    icon('search'),
+    input('filter', { type: 'search', placeholder, 'aria-label': placeholder, value }),
+  );
+}
+
+/// Buttons of which one is selected. Each option is [value, label].
+export function tabs(options, chosen, choose) {
+  const buttons = options.map(([value, label]) => {
+    const onclick = ({ currentTarget }) => {
+      for (const one of buttons) one.ariaPressed = one === currentTarget;
+      choose(value);
+    };
+    return h('button', { type: 'button', 'aria-pressed': String(value === chosen), onclick }, label);
+  });
+  return h('div', { class: 'tabs' }, buttons);
+}
+
+/// A shell command with a button that copies it.
+export function command(text) {
+  const code = h(
+    'pre',
+    {},
+    text.split(/( )/).map((word) => (word.startsWith('-') ? h('span', {}, word) : word)),
+  );
+  const copy = () => {
+    // `navigator.clipboard` is missing on plain HTTP, except on localhost.
+    getSelection().selectAllChildren(code);
+    if (document.execCommand('copy')) toast('Copied');
+  };
+  return h('div', { class: 'command' }, code, iconButton('copy', 'Copy', copy));
+}
+
+let toasts;
+export function toast(text, bad = false) {
+  toasts ??= document.body.appendChild(h('div', { class: 'toasts', role: 'status' }));
+  const one = h('div', { class: bad ? 'toast bad' : 'toast' }, text);
+  toasts.append(one);
+  setTimeout(() => one.remove(), bad ? 9000 : 4500);
+}

@@ -1,0 +1,204 @@
+//! Users, groups, rules and bans, changed in the dashboard and checked with MQTT clients.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message};
+use mqtt_codec::ReasonCode;
+use operator::Api;
+use serde_json::json;
+
+use super::{WRITE, browser, fits, open};
+
+const READ: &str = "read-0123456789abcdef0123456789ab";
+
+async fn accepts(broker: &Broker, user: &str, password: &str) -> bool {
+    let options = ConnectOptions::v5("phone").credentials(user, password.as_bytes());
+    Client::connect(broker.mqtt_addr(), options).await.is_ok()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn users_are_added_after_a_warning_then_grouped_changed_and_deleted() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let mut page = open(&browser, broker.admin_addr(), "users").await?;
+    let name = "a/b?<i>%";
+    page.click("Add user").await?;
+    page.fill("name", name).await?;
+    page.fill("password", "first secret").await?;
+    assert_eq!(
+        page.eval("document.querySelector('dialog form').checkValidity()")
+            .await?,
+        false
+    );
+    page.tick("consent").await?;
+    page.submit("Add user").await?;
+
+    page.click("Groups").await?;
+    page.click("Add group").await?;
+    page.fill("group", "family").await?;
+    page.fill("members", name).await?;
+    page.submit("Save").await?;
+    assert!(accepts(&broker, name, "first secret").await);
+
+    page.click("1 user").await?;
+    page.click(&format!("Edit {name}")).await?;
+    page.fill("password", "second secret").await?;
+    page.submit("Save").await?;
+    assert!(accepts(&broker, name, "second secret").await);
+    let api = Api::at(broker.admin_addr());
+    assert_eq!(api.get("/api/v1/users")?["items"][0]["groups"], json!(["family"]));
+
+    page.click(&format!("Delete {name}")).await?;
+    page.submit("Delete").await?;
+    assert!(!accepts(&broker, name, "second secret").await);
+    assert!(page.complaints.is_empty(), "{:?}", page.complaints);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn users_are_imported_paged_searched_and_exported() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let mut page = open(&browser, broker.admin_addr(), "users").await?;
+    page.click("Import").await?;
+    page.tick("consent").await?;
+    page.choose_file("broken.json", b"[{\"name\":").await?;
+    page.click("Import").await?;
+    page.expect("broken.json: ").await?;
+
+    let rows: String = (10..70)
+        .map(|number| format!("zähler-{number},meters\r\n"))
+        .collect();
+    page.choose_file("fleet.csv", format!("\u{feff}name,groups\r\n{rows}").as_bytes())
+        .await?;
+    page.submit("Import").await?;
+    page.expect("50 of 60 shown").await?;
+    page.click("Show more").await?;
+    page.expect("zähler-69").await?;
+    page.fill("filter", "-65").await?;
+    page.wait("document.querySelectorAll('tbody tr').length === 1")
+        .await?;
+
+    let folder = tempfile::tempdir()?;
+    page.download_to(folder.path()).await?;
+    page.click("Export").await?;
+    page.submit("Download").await?;
+    let file = folder.path().join("flotilla-users.csv");
+    let is_saved =
+        async || std::fs::read_to_string(&file).is_ok_and(|text| text.matches("zähler-").count() == 60);
+    harness::wait_for(is_saved, Duration::from_secs(20)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn rules_apply_in_their_order_and_concurrent_changes_are_kept() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let mut page = open(&browser, broker.admin_addr(), "rules").await?;
+    page.click("Add rule").await?;
+    page.tick("consent").await?;
+    page.fill("topic", "my house/#").await?;
+    page.submit("Add rule").await?;
+    page.expect("enforced").await?;
+
+    page.click("Edit as text").await?;
+    page.fill("rules", "allow all house/#\nforbid all house/safe")
+        .await?;
+    page.click("Save").await?;
+    page.expect("line 2").await?;
+    page.fill("rules", "allow all house/#\ndeny all house/safe")
+        .await?;
+    page.submit("Save").await?;
+    page.click("Move line 2 up").await?;
+    page.wait("document.querySelector('tbody tr').innerText.includes('deny')")
+        .await?;
+    let mut client = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("phone")).await?;
+    assert_eq!(
+        client.publish(Message::new("house/safe", "").qos(1)).await?,
+        ReasonCode::NotAuthorized
+    );
+
+    page.click("Delete line 2").await?;
+    page.expect("No rule that allows anything is left").await?;
+    page.tick("consent").await?;
+    let theirs = json!({"items": ["allow all garden/#"]});
+    Api::at(broker.admin_addr())
+        .ask("PUT", "/api/v1/rules", Some(&theirs))?
+        .good()?;
+    page.click("Delete").await?;
+    page.expect("Nothing was saved").await?;
+    page.click("Cancel").await?;
+    page.expect("garden/#").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn client_is_banned_from_its_page_and_found_without_a_session() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let connect = async || Client::connect(broker.mqtt_addr(), ConnectOptions::v5("truck/7")).await;
+    let mut client = connect().await?;
+    let mut page = open(&browser, broker.admin_addr(), "clients").await?;
+    page.click("truck/7").await?;
+    page.click("Ban").await?;
+    page.fill("reason", "stolen").await?;
+    page.submit("Ban").await?;
+    client.drain_until_closed().await?;
+    assert!(connect().await.is_err());
+
+    page.click("Refusals").await?;
+    page.expect("Kinds and remedies").await?;
+    page.expect("0x8A").await?;
+    page.click("Clients").await?;
+    page.expect("No clients").await?;
+    page.fill("filter", "truck").await?;
+    page.expect("0x8A").await?;
+    page.click("truck/7").await?;
+    page.expect("This client is banned for another").await?;
+    page.click("Show the ban").await?;
+    page.click("Lift the ban of truck/7").await?;
+    page.submit("Lift ban").await?;
+    connect().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn a_read_token_on_a_phone_sees_long_names_as_text_and_cannot_change_them() -> Result<()> {
+    let browser = browser().await?;
+    let config = format!("[admin]\nwrite_tokens = [\"{WRITE}\"]\nread_tokens = [\"{READ}\"]\n");
+    let broker = Broker::start(BrokerOptions {
+        config: Some(config),
+        ..BrokerOptions::default()
+    })?;
+    let api = Api::at(broker.admin_addr()).token(WRITE);
+    let name = format!("<b>{}", "w".repeat(60));
+    api.post("/api/v1/users", &json!({"name": name, "groups": [name]}))?;
+    api.post(
+        "/api/v1/bans",
+        &json!({"kind": "user", "value": name, "reason": name}),
+    )?;
+    api.ask(
+        "PUT",
+        "/api/v1/rules",
+        Some(&json!({"items": [format!("allow all {name}")]})),
+    )?
+    .good()?;
+    assert!(!accepts(&broker, &name, "wrong").await);
+
+    let mut page = browser.page(390, 844, false).await?;
+    page.open(&format!("http://{}/", broker.admin_addr())).await?;
+    page.fill("token", READ).await?;
+    page.click("Open the dashboard").await?;
+    for title in ["Refusals", "Bans", "Rules", "Groups", "Users"] {
+        page.click("More").await?;
+        page.click(title).await?;
+        page.wait(&format!("document.title.startsWith('{title}')"))
+            .await?;
+        page.expect(&name).await?;
+        fits(&mut page, title).await?;
+        let buttons = page
+            .eval("document.querySelectorAll('.main-act, .danger, .icon').length")
+            .await?;
+        assert_eq!(buttons, 0, "{title}");
+    }
+    Ok(())
+}

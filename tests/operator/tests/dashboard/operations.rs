@@ -1,0 +1,124 @@
+//! Daily work in the dashboard: first steps, queues, drain, history and runbooks.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message};
+use operator::Api;
+
+use super::{WRITE, browser, fits, open};
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn an_empty_broker_shows_a_command_that_works() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let mut page = open(&browser, broker.admin_addr(), "overview").await?;
+    page.expect(&format!(
+        "flotilla pub -h 127.0.0.1 -p {}",
+        broker.mqtt_addr().port()
+    ))
+    .await?;
+    let command = page
+        .eval("document.querySelectorAll('pre')[1].textContent")
+        .await?;
+    let mut client = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("first")).await?;
+    client.subscribe("$share/workers/hello/#", 0).await?;
+    let arguments = command.as_str().unwrap_or_default().split(' ').skip(1);
+    assert!(
+        harness::flotilla(broker.admin_addr())?
+            .args(arguments)
+            .status()?
+            .success()
+    );
+    client.receive().await?;
+
+    page.click("Clients").await?;
+    page.wait("document.querySelector('[data-label=Subscriptions]')?.textContent === '1'")
+        .await?;
+    page.click("first").await?;
+    page.expect("$share/workers/hello/#").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn queued_messages_have_topic_and_size_and_default_settings_are_hidden() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let mut client = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("archive").persistent()).await?;
+    client.subscribe("logs/#", 1).await?;
+    client
+        .publish(Message::new("logs/boiler", [0; 700]).qos(1))
+        .await?;
+    let mut page = open(&browser, broker.admin_addr(), "clients/archive").await?;
+    page.expect("logs/boiler\t700 B").await?;
+
+    page.click("Node").await?;
+    page.expect("node.data_dir").await?;
+    assert_eq!(
+        page.eval("document.body.innerText.includes('queues.messages_max')")
+            .await?,
+        false
+    );
+    page.eval("document.querySelector('.toolbar .tabs').lastChild.click()")
+        .await?;
+    page.expect("queues.messages_max").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn a_drain_can_be_undone_and_stays_in_the_history_after_a_crash() -> Result<()> {
+    let (browser, mut broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let mut page = open(&browser, broker.admin_addr(), "node").await?;
+    page.click("Drain").await?;
+    page.expect("No other node is in service").await?;
+    page.submit("Drain").await?;
+    page.expect("This node is drained").await?;
+    let file = broker.data_dir().join("history.jsonl");
+    let is_saved = async || std::fs::read_to_string(&file).is_ok_and(|text| text.contains("node_draining"));
+    harness::wait_for(is_saved, Duration::from_secs(30)).await?;
+    page.click("Return to service").await?;
+    page.expect("Back in service").await?;
+    Client::connect(broker.mqtt_addr(), ConnectOptions::v5("back")).await?;
+
+    broker.kill9();
+    page.expect("The node does not respond").await?;
+    broker.restart()?;
+    let mut page = open(&browser, broker.admin_addr(), "overview").await?;
+    for text in ["is out of service", "resolved after", "restarted"] {
+        page.expect(text).await?;
+    }
+    let runbook = page.eval("document.querySelector('.incidents a').href").await?;
+    let mut page = browser.page(390, 844, true).await?;
+    page.open(runbook.as_str().unwrap_or_default()).await?;
+    page.expect("flotilla ctl undrain").await?;
+    fits(&mut page, "a runbook").await?;
+    assert!(page.complaints.is_empty(), "{:?}", page.complaints);
+    Ok(())
+}
+
+#[test]
+fn runbooks_need_no_token_but_the_history_does() -> Result<()> {
+    let broker = Broker::start(BrokerOptions {
+        config: Some(format!("[admin]\nwrite_tokens = [\"{WRITE}\"]\n")),
+        ..BrokerOptions::default()
+    })?;
+    let api = Api::at(broker.admin_addr()).with("Host: mqtt.example");
+    for (path, status, text) in [
+        (
+            "/runbooks/FlotillaNodeDown",
+            200,
+            "/docs/operations#replace-a-node",
+        ),
+        ("/runbooks/FlotillaNodeDown.md", 200, "<title>FlotillaNodeDown"),
+        ("/docs/operations", 200, "id=\"replace-a-node\""),
+        ("/runbooks/", 200, "/runbooks/FlotillaNodeDown"),
+        ("/runbooks/Unknown", 404, "/runbooks/FlotillaNodeDown"),
+        ("/api/v1/history", 401, "token"),
+    ] {
+        let answer = api.ask("GET", path, None)?;
+        assert!(
+            answer.status == status && answer.body.contains(text),
+            "{path}: {answer:?}"
+        );
+    }
+    Ok(())
+}
