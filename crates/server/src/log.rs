@@ -137,7 +137,7 @@ fn filter(level: &str) -> Result<EnvFilter, ParseError> {
     // `log.level`: later directives win.
     let quiet = "openraft=error,rustls=error";
     // The storage libraries describe each start at `info`. After a kill, raft-engine also calls the
-    // unfinished end of its log a corruption. `storage` itself refuses a log that lacks synced data.
+    // unfinished end of its log a corruption. `storage` refuses a log that lacks synced data.
     let (storage, recovery) = match general_level(level) {
         LevelFilter::INFO | LevelFilter::WARN => (LevelFilter::WARN, LevelFilter::ERROR),
         other => (other, other),
