@@ -157,10 +157,16 @@ impl Operations for NodeOperations {
     }
 
     fn access_lists(&self) -> Result<Box<dyn AccessLists>, AdminError> {
+        let cluster = self.operator()?.cluster().clone();
+        if !cluster.is_ready() {
+            let reason =
+                "this node is not ready, so its users, rules and bans may be out of date: ask another node";
+            return Err(AdminError::Unavailable(reason.to_owned()));
+        }
         let access = &self.config.access;
         let rules_file = access.rules.as_ref().or(access.mosquitto_acl.as_ref());
         Ok(Box::new(access_lists::ClusterLists {
-            cluster: self.operator()?.cluster().clone(),
+            cluster,
             rules_file: rules_file.map(|path| path.display().to_string()),
         }))
     }

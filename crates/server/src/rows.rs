@@ -33,11 +33,8 @@ impl Row {
         if !self.is_csv {
             return Some(value);
         }
-        let value = value.trim();
-        let unmarked = value
-            .strip_prefix('\'')
-            .filter(|rest| rest.starts_with(FORMULA_STARTS));
-        Some(unmarked.unwrap_or(value))
+        let unmarked = value.strip_prefix('\'').filter(|rest| needs_mark(rest));
+        Some(unmarked.unwrap_or(value.trim()))
     }
 
     /// Like `get`, for a value that is not empty.
@@ -54,7 +51,16 @@ impl Row {
         );
         let is_unknown =
             |column: &&String| !known.contains(&column.as_str()) && self.filled(column).is_some();
+        let known_count = known
+            .iter()
+            .filter(|column| self.values.contains_key(**column))
+            .count();
         match self.values.keys().find(is_unknown) {
+            // The supposed column names may be a user with the name `user`, and its password.
+            Some(_) if self.is_csv && known_count == 1 => bail!(
+                "unknown column: begin the file with names out of {}",
+                known.join(", ")
+            ),
             Some(column) => bail!(
                 "unknown column {column:?}: remove it, or name it one of {}",
                 known.join(", ")
@@ -64,12 +70,17 @@ impl Row {
     }
 }
 
-/// Marks a CSV value as text if a spreadsheet would run it as a formula.
+/// Marks a CSV value as text if a spreadsheet would run it as a formula, or if blanks at its ends
+/// belong to it.
 pub(crate) fn csv_text(value: String) -> String {
-    match value.starts_with(FORMULA_STARTS) {
+    match needs_mark(&value) {
         true => format!("'{value}"),
         false => value,
     }
+}
+
+fn needs_mark(value: &str) -> bool {
+    value.starts_with(FORMULA_STARTS) || value.trim() != value
 }
 
 /// Whether a text is JSON, or CSV with one of these columns.

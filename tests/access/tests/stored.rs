@@ -247,3 +247,44 @@ async fn exports_restore_everything_in_another_cluster() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn wide_subscription_gets_everything_once_rules_are_disabled() -> Result<()> {
+    let world = world(&[], "[auth]\nwide_subscriptions = 'filter'\n")?;
+    let mut client = Client::connect(world.broker.mqtt_addr(), ConnectOptions::v5("c")).await?;
+    client.subscribe("#", 1).await?;
+    for (change, topic) in [
+        ("rules add 'allow all a'", "denied"),
+        ("rules disable", "allowed"),
+    ] {
+        world.ctl(change)?;
+        client.ping().await?;
+        world.ctl(&format!("publish {topic} x"))?;
+    }
+    ensure!(client.receive().await?.publication.topic().as_str() == "allowed");
+    Ok(())
+}
+
+#[tokio::test]
+async fn first_rule_applies_to_a_will_that_is_waiting() -> Result<()> {
+    let world = with_users()?;
+    let options = ConnectOptions::v5("a")
+        .persistent()
+        .delayed_will(Message::new("will", "x").qos(1), 600);
+    drop(world.client(ANNA, options).await?);
+    let is_away = async || {
+        world
+            .ctl("clients --away")
+            .is_ok_and(|clients| clients.contains("anna"))
+    };
+    wait_for(is_away, Duration::from_secs(20)).await?;
+    world.ctl("rules add 'deny all will user=anna' 'allow all #'")?;
+    // A clean start ends the session, which makes the will due.
+    let _anna = world.client(ANNA, ConnectOptions::v5("a")).await?;
+    let is_denied = async || {
+        world
+            .counter("flotilla_access_denied_total{action=\"will\"}")
+            .is_ok_and(|count| count == 1)
+    };
+    wait_for(is_denied, Duration::from_secs(20)).await
+}

@@ -131,6 +131,8 @@ impl ClientAccess {
                 permissions: Arc::clone(permissions),
                 tenant: self.tenant.clone(),
             });
+        } else {
+            filter.clear();
         }
     }
 

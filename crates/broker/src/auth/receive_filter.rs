@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock};
 
 use access::rules::Permissions;
-use arc_swap::ArcSwap;
+use arc_swap::ArcSwapOption;
 use mqtt_topic::TopicName;
 
 use crate::limits::tenants::Tenant;
@@ -30,24 +30,27 @@ impl ReadableTopics {
 
 /// Filter of a connection; not set if the rules allow all of its subscriptions completely.
 #[derive(Default, Debug)]
-pub(crate) struct ReceiveFilter(OnceLock<ArcSwap<ReadableTopics>>);
+pub(crate) struct ReceiveFilter(OnceLock<ArcSwapOption<ReadableTopics>>);
 
 impl ReceiveFilter {
     /// Sets or replaces the readable topics. Existing routes are not updated.
     pub(crate) fn set(&self, topics: ReadableTopics) {
-        let topics = Arc::new(topics);
-        self.0
-            .get_or_init(|| ArcSwap::new(Arc::clone(&topics)))
-            .store(topics);
+        self.0.get_or_init(Default::default).store(Some(Arc::new(topics)));
+    }
+
+    /// Admits all topics again. Existing routes are not updated.
+    pub(crate) fn clear(&self) {
+        self.0.get_or_init(Default::default).store(None);
     }
 
     pub(crate) fn is_set(&self) -> bool {
-        self.0.get().is_some()
+        self.0.get().is_some_and(|topics| topics.load().is_some())
     }
 
     /// Whether the connection may receive messages on a topic.
     pub(crate) fn admits(&self, topic: &TopicName) -> bool {
-        self.0.get().is_none_or(|topics| topics.load().contains(topic))
+        let Some(topics) = self.0.get() else { return true };
+        topics.load().as_ref().is_none_or(|topics| topics.contains(topic))
     }
 }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use mqtt_codec::{Auth, Packet, ReasonCode, encode};
 use mqtt_session::ProtocolError;
 
-use crate::auth::client_access::ClientAccess;
 use crate::auth::{Admission, Login, Step};
 use crate::limits::tenants::Tenant;
 
@@ -66,12 +65,7 @@ impl<S: Stream> Connection<S> {
         if !self.node.authenticator.still_admits(&admission) {
             return Err(End::Revoked);
         }
-        self.access = ClientAccess::new(
-            &*self.node.authenticator,
-            self.node.config.auth.wide_subscriptions,
-            admission,
-            self.access.tenant.clone(),
-        );
-        Ok(())
+        self.access.admission = admission;
+        self.renew_permissions()
     }
 }

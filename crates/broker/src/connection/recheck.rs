@@ -44,7 +44,8 @@ impl<S: Stream> Connection<S> {
         }
     }
 
-    fn renew_permissions(&mut self) -> Result<(), End> {
+    /// Takes the current permissions, and checks the will and the subscriptions against them.
+    pub(super) fn renew_permissions(&mut self) -> Result<(), End> {
         let (admission, tenant) = (self.access.admission.clone(), self.access.tenant.clone());
         self.access = ClientAccess::new(
             &*self.node.authenticator,

@@ -64,8 +64,10 @@ fn users_are_the_same_however_the_file_was_saved() {
 fn mistakes_in_users_are_named_with_their_line() {
     for (text, expected) in [
         ("anna,hunter2\n", "line 1: missing column names"),
+        ("user,hunter2\nanna,x\n", "line 2: unknown column: begin"),
+        ("name,group,groups\nanna,a,\n", "line 2: keep only one"),
         (
-            "name,pasword\nanna,hunter2\n",
+            "name,pasword,groups\nanna,hunter2,\n",
             "line 2: unknown column \"pasword\"",
         ),
         ("name,password,password\na,b,c\n", "line 1: two columns"),
@@ -154,6 +156,9 @@ fn bans_keep_their_end_through_an_export() {
         "since_ms": NOW_MS, "until_ms": NOW_MS + 3_600_000});
     for file in exported(List::Bans, &[item]) {
         assert_eq!(bans_of(&file).unwrap(), typed);
+    }
+    for file in exported(List::Bans, &[json!({"kind": "client", "value": " x "})]) {
+        assert_eq!(bans_of(&file).unwrap()[0].value, " x ");
     }
     assert_refused(
         bans_of("kind,value,until\nuser,a,01/02/2027\n"),

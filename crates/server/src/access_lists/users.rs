@@ -128,6 +128,10 @@ fn from_row(row: &Row, fast_hash: bool) -> anyhow::Result<UserRequest> {
             "a fast hash needs a random password of at least {FAST_HASH_CHARACTERS_MIN} characters"
         );
     }
+    ensure!(
+        row.get("groups").and(row.get("group")).is_none(),
+        "keep only one of `groups` and `group`"
+    );
     let split = |groups: &str| {
         let groups = groups.split([',', ';']).map(str::trim);
         groups

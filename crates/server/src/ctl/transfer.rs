@@ -83,8 +83,22 @@ fn read_text(file: Option<&Path>) -> anyhow::Result<String> {
     Ok(text_file::decode(&bytes)?)
 }
 
-pub(super) fn import_users(ctl: &Ctl<'_>, flags: &ImportFlags, fast_hash: bool) -> anyhow::Result<ExitCode> {
+pub(super) fn import_users(
+    ctl: &Ctl<'_>,
+    flags: &ImportFlags,
+    fast_hash: bool,
+    scram: bool,
+) -> anyhow::Result<ExitCode> {
     let mut all = flags.read(|text| users::read(text, fast_hash))?;
+    for user in all.iter_mut().filter(|_| scram) {
+        let is_ascii = user.password.as_deref().is_none_or(str::is_ascii);
+        ensure!(
+            is_ascii,
+            "nothing was imported: --scram needs an ASCII password for {:?}",
+            user.name
+        );
+        user.scram = Some(true);
+    }
     let count = all.len();
     let row = |user: &UserRequest| json!({"name": user.name, "password_hash": user.password_hash, "groups": user.groups});
     let batches = all.chunks_mut(BATCH).map(|batch| {

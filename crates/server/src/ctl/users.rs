@@ -62,7 +62,8 @@ pub(crate) enum UsersCommand {
         #[arg(long)]
         scram: bool,
     },
-    /// Remove a user, and disconnect the clients that used its password.
+    /// Remove a user, and disconnect the clients that used its password. A password file may
+    /// still have an entry for the name.
     #[command(visible_alias = "delete")]
     Remove {
         /// User name.
@@ -75,6 +76,9 @@ pub(crate) enum UsersCommand {
         /// least 20 characters.
         #[arg(long)]
         fast_hash: bool,
+        /// Also store a verifier for SCRAM-SHA-256 for each plain password.
+        #[arg(long, conflicts_with = "fast_hash")]
+        scram: bool,
         #[command(flatten)]
         flags: ImportFlags,
     },
@@ -127,7 +131,11 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<UserFlags, UsersCommand>) -> anyhow
             ctl.done()
         }
         Some(UsersCommand::Remove { name }) => ctl.change("DELETE", &path(name)),
-        Some(UsersCommand::Import { fast_hash, flags }) => transfer::import_users(ctl, flags, *fast_hash),
+        Some(UsersCommand::Import {
+            fast_hash,
+            scram,
+            flags,
+        }) => transfer::import_users(ctl, flags, *fast_hash, *scram),
         Some(UsersCommand::Export(flags)) => transfer::export(ctl, List::Users, flags),
     }
 }

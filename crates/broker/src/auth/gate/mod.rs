@@ -330,7 +330,7 @@ impl Inner {
     fn check_client_id(&self, admission: &Admission) -> Result<(), Refusal> {
         let principal = &admission.principal;
         let rule = ClientIdRule::from(self.auth.client_ids);
-        let is_known = |name: &str| self.password_revision(name).is_some();
+        let is_known = |name: &str| self.is_user(name);
         let is_permitted = match self.auth.client_id_by(principal.certificate.as_deref()) {
             Some(name) => name == Some(&principal.client_id),
             None => rule.permits(principal.user.as_deref(), &principal.client_id, is_known),

@@ -14,7 +14,7 @@ use super::Inner;
 
 /// The stored parts that apply to a gate. A listener with a file of its own uses only that file.
 pub(super) struct StoredScope {
-    groups: bool,
+    users: bool,
     passwords: bool,
     rules: bool,
     /// Listeners with `allow_anonymous = true`.
@@ -30,7 +30,7 @@ impl StoredScope {
             .iter()
             .filter(|listener| listener.allow_anonymous == Some(true));
         Self {
-            groups: shares_users,
+            users: shares_users,
             passwords: shares_users && config.auth.order.contains(&AuthMethod::Password),
             rules: !listener.is_some_and(Listener::has_own_rules),
             open_listeners: open.map(|listener| listener.name.clone()).collect(),
@@ -85,6 +85,17 @@ impl Inner {
         }
     }
 
+    /// Whether a user exists, with or without a password.
+    pub(super) fn is_user(&self, name: &str) -> bool {
+        let is_in_file = self
+            .policy
+            .load()
+            .passwords
+            .as_ref()
+            .is_some_and(|file| file.knows(name));
+        is_in_file || (self.scope.users && self.stored.has_user(name))
+    }
+
     pub(super) fn stored_hashes(&self, user: &str) -> Option<String> {
         self.scope.passwords.then(|| self.stored.hashes(user))?
     }
@@ -106,7 +117,7 @@ impl Inner {
     }
 
     pub(super) fn with_stored_groups<'a>(&self, principal: &'a Principal) -> Cow<'a, Principal> {
-        match self.scope.groups {
+        match self.scope.users {
             true => self.stored.with_groups(principal),
             false => Cow::Borrowed(principal),
         }

@@ -11,7 +11,7 @@ use cluster::access::AccessState;
 use parking_lot::Mutex;
 use tracing::error;
 
-/// Number of users that are searched for neighbours with a password.
+/// Maximum number of users that are searched for decoy hashes.
 const SEARCHED_MAX: usize = 64;
 
 /// This node's view of the stored users and rules. Empty until the cluster is attached.
@@ -40,6 +40,10 @@ impl Stored {
 
     pub(super) fn has_rules(&self) -> bool {
         self.read(|state| state.rules().text.is_some())
+    }
+
+    pub(super) fn has_user(&self, name: &str) -> bool {
+        self.read(|state| state.users().get(name).is_some())
     }
 
     /// The hashes of a user that has a password.

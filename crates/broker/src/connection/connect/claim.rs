@@ -365,7 +365,7 @@ impl<S: Stream> Arrival<'_, S> {
             incarnation: cluster.incarnation(),
             clean_start: handshake.clean_start,
             session_expiry_s: handshake.session_expiry_interval,
-            will: will.map(|will| to_stored_will(will, client, access, self.node, &self.live)),
+            will: will.map(|will| to_stored_will(will, client, access, &self.live)),
             user: access.user().unwrap_or_default().to_owned(),
             queue_messages_max: queues.queue_messages_max as u64,
             queue_bytes_max: queues.queue_bytes_max as u64,
@@ -400,7 +400,7 @@ fn unopened(version: ProtocolVersion) -> Refusal {
     )
 }
 
-fn to_stored_will(will: &Will, client: &str, access: &ClientAccess, node: &Node, live: &Live) -> proto::Will {
+fn to_stored_will(will: &Will, client: &str, access: &ClientAccess, live: &Live) -> proto::Will {
     let message = LiveMessage {
         publication: will.publication.clone(),
         qos: will.qos,
@@ -411,10 +411,8 @@ fn to_stored_will(will: &Will, client: &str, access: &ClientAccess, node: &Node,
         publication: Some(to_owned(&message, client, &access.owner(&live.limits))),
         delay_s: will.delay_interval.min(live.session.will_delay_max),
         message_expiry_s: will.publication.message_expiry_interval().unwrap_or(0),
-        author: match node.authenticator.has_rules() {
-            true => author::of(&access.admission.principal).map(Box::new),
-            false => None,
-        },
+        // Also without rules: the first one may be added before the will is published.
+        author: author::of(&access.admission.principal).map(Box::new),
     }
 }
 
