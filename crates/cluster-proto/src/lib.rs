@@ -2,12 +2,12 @@
 #![allow(missing_docs, reason = "the comments are in the .proto files")]
 
 mod v1 {
-    include!(concat!(env!("OUT_DIR"), "/flotilla.v1.rs"));
+    include!("../../../proto/generated/messages.rs");
 }
 
 /// Records on a node's own disk.
 pub mod raft {
-    include!(concat!(env!("OUT_DIR"), "/flotilla.raft.v1.rs"));
+    include!("../../../proto/generated/raft.rs");
 
     /// The path that generated code of other packages uses.
     pub mod v1 {

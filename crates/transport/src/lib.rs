@@ -33,7 +33,7 @@ mod generated {
         clippy::all,
         reason = "generated; the comments are in the .proto files"
     )]
-    include!(concat!(env!("OUT_DIR"), "/flotilla.v1.rs"));
+    include!("../../../proto/generated/service.rs");
 }
 
 pub use answers::Reply;

@@ -1,0 +1,42 @@
+//! Checks that `proto/generated` matches the `.proto` files. The code is committed, so that building
+//! Flotilla does not first have to build a compiler for Protocol Buffers.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+
+#[test]
+fn generated_code_matches_the_proto_files() -> Result<()> {
+    let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");
+    let mut files = tidy::files(&proto, "proto");
+    files.sort();
+    let descriptors = protox::compile(files, [&proto])?;
+    let (messages, service) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    prost_build::Config::new()
+        .out_dir(messages.path())
+        .bytes(["."])
+        // Rarely set. Without a box, every command would have the size of one with an author.
+        .boxed(".flotilla.v1.Will.author")
+        .boxed(".flotilla.v1.OutboxRecord.author")
+        .compile_fds(descriptors.clone())?;
+    tonic_prost_build::configure()
+        .out_dir(service.path())
+        .extern_path(".flotilla.v1", "::cluster_proto")
+        .extern_path(".flotilla.raft.v1", "::cluster_proto::raft")
+        .compile_fds(descriptors)?;
+    for (fresh, name) in [
+        (messages.path().join("flotilla.v1.rs"), "messages.rs"),
+        (messages.path().join("flotilla.raft.v1.rs"), "raft.rs"),
+        (service.path().join("flotilla.v1.rs"), "service.rs"),
+    ] {
+        let committed = proto.join("generated").join(name);
+        if std::env::var_os("FLOTILLA_UPDATE").is_some() {
+            std::fs::copy(&fresh, &committed)?;
+        }
+        ensure!(
+            std::fs::read(fresh)? == std::fs::read(committed)?,
+            "proto/generated/{name} is out of date: FLOTILLA_UPDATE=1 cargo test -p tidy --test generated"
+        );
+    }
+    Ok(())
+}
