@@ -55,6 +55,12 @@ export function groups(page, query) {
   );
 }
 
+function readUser(name) {
+  return ask(userPath(name)).catch((error) => {
+    throw new Error(`${name}: ${error.message}`);
+  });
+}
+
 /// Adds users to a group or removes them. Without a name, asks for that of a new group.
 function changeMembers(name) {
   return dialog({
@@ -88,7 +94,7 @@ function changeMembers(name) {
       );
       // All users are read first, so that a mistyped name changes nothing.
       const users = [];
-      for (const member of names) users.push(await ask(userPath(member)));
+      for (const member of names) users.push(await readUser(member));
       for (const user of users) {
         const others = user.groups.filter((one) => one !== group);
         await ask(userPath(user.name), {

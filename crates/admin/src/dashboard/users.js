@@ -117,8 +117,8 @@ function userFields({ groups = [], scram = false }, passwordHelp) {
 /// The request for the fields that differ from `user`. The node keeps the others.
 function changesOf({ password, groups, scram }, user) {
   const changes = {};
-  if (password) changes.password = password;
-  if (password || Boolean(scram) !== user.scram) changes.scram = Boolean(scram);
+  if (password) Object.assign(changes, { password, scram: Boolean(scram) });
+  else if (Boolean(scram) !== user.scram) throw new Error('Enter a password to switch SCRAM on or off.');
   if (groups !== user.groups.join(', '))
     changes.groups = groups
       .split(',')

@@ -37,6 +37,11 @@ async fn users_are_added_after_a_warning_then_grouped_changed_and_deleted() -> R
     page.click("Groups").await?;
     page.click("Add group").await?;
     page.fill("group", "family").await?;
+    page.fill("members", "mistyped").await?;
+    page.click("Save").await?;
+    page.expect("mistyped: ").await?;
+    page.complaints
+        .retain(|complaint| !complaint.contains("mistyped"));
     page.fill("members", name).await?;
     page.submit("Save").await?;
     assert!(accepts(&broker, name, "first secret").await);
