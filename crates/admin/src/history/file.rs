@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use tokio::fs::{self, File};
+use tokio::fs::{self, File, OpenOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tracing::warn;
@@ -66,12 +66,10 @@ impl Writer {
         let after_ms = if appends_left > 0 { saved_until_ms } else { 0 };
         let (lines, saved_until_ms) = lines_after(&samples.borrow(), after_ms)?;
         if appends_left > 0 {
-            let mut file = File::options().append(true).open(path).await?;
-            file.write_all(&lines).await?;
-            file.flush().await?;
+            write(File::options().append(true), path, &lines).await?;
         } else {
             let temporary = path.with_extension("new");
-            fs::write(&temporary, lines).await?;
+            write(File::options().create(true).truncate(true), &temporary, &lines).await?;
             fs::rename(temporary, path).await?;
         }
         *self = Self {
@@ -80,6 +78,13 @@ impl Writer {
         };
         Ok(())
     }
+}
+
+/// Writes to a file that only its owner can read, like all others in the data directory.
+async fn write(options: &mut OpenOptions, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = options.write(true).mode(0o600).open(path).await?;
+    file.write_all(bytes).await?;
+    file.flush().await
 }
 
 /// The lines for the samples after a time, and the time of the newest sample.
@@ -94,6 +99,8 @@ fn lines_after(samples: &Samples, after_ms: u64) -> io::Result<(Vec<u8>, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use super::super::add;
     use super::*;
 
@@ -130,6 +137,7 @@ mod tests {
         writer.save(&path, &samples).await.unwrap_err();
         writer.save(&path, &samples).await.unwrap();
         assert_eq!(times(&path).await, last_hour);
+        assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600);
     }
 
     #[tokio::test]
