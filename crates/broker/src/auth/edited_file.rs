@@ -46,10 +46,7 @@ pub(crate) fn edit(path: &Path, change: impl FnOnce(&str) -> Option<String>) -> 
         return Ok(());
     };
     let prepare = |new: &File| {
-        let found = new.metadata()?;
-        if (found.uid(), found.gid()) != (before.uid(), before.gid()) {
-            fchown(new, Some(before.uid()), Some(before.gid()))?;
-        }
+        copy_owner(new, &before)?;
         new.set_permissions(before.permissions())
     };
     // An editor may have changed the file without a lock.
@@ -61,6 +58,7 @@ pub(crate) fn edit(path: &Path, change: impl FnOnce(&str) -> Option<String>) -> 
 }
 
 /// Writes a whole file. A new file is readable only by its owner; an existing one keeps its mode.
+/// It also keeps its owner, so that the service can still read it after `sudo`.
 ///
 /// # Errors
 /// The file cannot be written.
@@ -68,10 +66,22 @@ pub fn replace(path: &Path, text: &str) -> io::Result<()> {
     // Replace the target of a symbolic link, not the link.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let prepare = |new: &File| match fs::metadata(&path) {
-        Ok(old) => new.set_permissions(old.permissions()),
+        Ok(old) => {
+            // Best effort: only root may give a file away.
+            let _ = copy_owner(new, &old);
+            new.set_permissions(old.permissions())
+        }
         Err(_) => Ok(()),
     };
     write_beside(&path, text, prepare, || Ok(()))
+}
+
+fn copy_owner(new: &File, old: &fs::Metadata) -> io::Result<()> {
+    let found = new.metadata()?;
+    match (found.uid(), found.gid()) == (old.uid(), old.gid()) {
+        true => Ok(()),
+        false => fchown(new, Some(old.uid()), Some(old.gid())),
+    }
 }
 
 /// Writes `text` to a new file in the same folder, and renames that to `path`. `prepare` is called
