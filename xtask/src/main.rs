@@ -17,6 +17,7 @@ mod storm;
 mod test;
 mod tools;
 mod upgrade;
+mod users;
 mod verify;
 
 use std::process::ExitCode;
@@ -46,6 +47,8 @@ cargo xtask COMMAND
   growth [--sizes N,N,..] [--only KIND] [--minutes N]
                          measures time, memory and waiting clients for 10,000 to a million sessions, retained
                          messages, filters and queued references
+  users [--flotilla FILE]
+                         imports a million users into three nodes, exports them, and replaces a node
   release [--only archive,deb,image] [--out FOLDER] [--compression 1..9] [--program FILE [--cross-program FILE]]
                          builds the last commit as a static archive, a Debian package and a container image, for this
                          machine and for aarch64; with --program, packages that binary instead
@@ -86,6 +89,7 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
         "cluster" => cluster::run(rest),
         "compare" => compare::run(rest),
         "growth" => growth::run(rest),
+        "users" => users::run(rest),
         "release" => release::run(rest),
         "help" | "-h" | "--help" => {
             print!("{HELP}");

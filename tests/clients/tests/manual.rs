@@ -30,7 +30,18 @@ fn readme_runs() -> Result<()> {
 
 #[test]
 fn getting_started_runs() -> Result<()> {
-    run("docs/getting-started.md")
+    let Some(mut command) = isolated() else {
+        println!("skipped: this user may not create network namespaces");
+        return Ok(());
+    };
+    command.arg("bash").arg(root().join("tests/getting-started.sh"));
+    let ended = output_within(command.arg("--installed"), LIMIT)?;
+    ensure!(
+        ended.status.success(),
+        "{}",
+        String::from_utf8_lossy(&ended.stderr)
+    );
+    Ok(())
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod joining;
 mod killed;
 mod leave;
 mod leaving;
+mod many_users;
 mod metrics;
 mod moved;
 mod partition;
