@@ -11,6 +11,7 @@ mod entry;
 mod list;
 mod renew;
 mod revoke;
+mod staged;
 
 use std::io::{self, Write};
 use std::process::ExitCode;

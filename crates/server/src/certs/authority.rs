@@ -84,8 +84,7 @@ impl<'a> Authority<'a> {
             days,
         };
         let certificate = parameters(entry, &request, now)?.self_signed(&key)?;
-        directory.write_key(entry, &key)?;
-        write_public(&directory.certificate(entry), &certificate.pem())
+        directory.write_pair(entry, &key, &certificate.pem())
     }
 
     /// Reads an authority that `create` has made.
@@ -129,7 +128,7 @@ impl<'a> Authority<'a> {
         Ok(fields)
     }
 
-    /// Signs a certificate and writes it, after its key if that is new.
+    /// Signs a certificate and writes it, with its key if that is new.
     pub(super) fn issue(
         &mut self,
         entry: &Entry,
@@ -143,10 +142,10 @@ impl<'a> Authority<'a> {
             false => self.check_expiry(not_after_s)?,
         }
         let certificate = parameters.signed_by(request, &self.issuer)?;
-        if let Some(key) = new_key {
-            self.directory.write_key(entry, key)?;
+        match new_key {
+            Some(key) => self.directory.write_pair(entry, key, &certificate.pem()),
+            None => write_public(&self.directory.certificate(entry), &certificate.pem()),
         }
-        write_public(&self.directory.certificate(entry), &certificate.pem())
     }
 
     /// Fails if the authority has expired, and warns once if it expires before a new certificate.

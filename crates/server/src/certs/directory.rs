@@ -1,18 +1,18 @@
 //! The files in a directory of certificates. Each is replaced atomically, since running nodes read
 //! them.
 
-use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use broker::edited_file;
 use pem_file::{CertificateFields, PemFile};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 
 use super::entry::{CLIENTS, Entry, NODES};
+use super::staged::StagedFile;
 
 const KEY_MODE: u32 = 0o600;
 const PUBLIC_MODE: u32 = 0o644;
@@ -132,8 +132,13 @@ impl<'a> Directory<'a> {
             .with_context(|| format!("{} is not a P-256 key of `flotilla certs`", path.display()))
     }
 
-    pub(super) fn write_key(&self, entry: &Entry, key: &KeyPair) -> Result<()> {
-        write(&self.key(entry), &key.serialize_pem(), KEY_MODE)
+    /// Writes a key and its certificate. Both are staged first, so that a failed write leaves the
+    /// old pair.
+    pub(super) fn write_pair(&self, entry: &Entry, key: &KeyPair, certificate: &str) -> Result<()> {
+        let key = stage(&self.key(entry), &key.serialize_pem(), KEY_MODE)?;
+        let certificate = stage(&self.certificate(entry), certificate, PUBLIC_MODE)?;
+        key.commit()?;
+        certificate.commit()
     }
 }
 
@@ -150,18 +155,10 @@ pub(super) fn create_folder(path: &Path) -> Result<()> {
 
 /// Writes a file that everybody may read.
 pub(super) fn write_public(path: &Path, text: &str) -> Result<()> {
-    write(path, text, PUBLIC_MODE)
+    stage(path, text, PUBLIC_MODE)?.commit()
 }
 
-/// Writes a file. An existing one keeps its mode and owner, so that a service can still read it
-/// after a renewal by root.
-fn write(path: &Path, text: &str, new_mode: u32) -> Result<()> {
+fn stage(path: &Path, text: &str, new_mode: u32) -> Result<StagedFile> {
     path.parent().map(create_folder).transpose()?;
-    let old = fs::metadata(path);
-    edited_file::replace(path, text).with_context(|| format!("writing {}", path.display()))?;
-    match old {
-        Ok(old) => chown(path, Some(old.uid()), Some(old.gid())),
-        Err(_) => fs::set_permissions(path, Permissions::from_mode(new_mode)),
-    }
-    .with_context(|| format!("setting owner and mode of {}", path.display()))
+    StagedFile::new(path, text, new_mode)
 }

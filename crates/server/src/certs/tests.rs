@@ -277,3 +277,18 @@ fn revocation_covers_earlier_certificates_and_lasts() {
     fs::remove_file(certs.path("revoked.pem")).unwrap();
     certs.assert_refused("revoke a", "restore the revocation list");
 }
+
+#[test]
+fn renewal_that_cannot_write_one_file_keeps_the_old_pair() {
+    for file in ["server.key", "server.pem"] {
+        let certs = Fixture::new();
+        // The temporary name beside this one is too long, even for root.
+        let target = certs.path(&"x".repeat(255));
+        fs::rename(certs.path(file), &target).unwrap();
+        std::os::unix::fs::symlink(target, certs.path(file)).unwrap();
+        certs.assert_refused(
+            "renew server --new-keys",
+            &format!("writing {}", certs.path(file).display()),
+        );
+    }
+}
