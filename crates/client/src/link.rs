@@ -38,7 +38,8 @@ pub(crate) struct Link {
     pub(crate) pings_answered: u64,
     /// The last time at which the broker made progress, or owed nothing.
     last_progress: Instant,
-    /// Whether the broker has sent something for the job.
+    /// Whether the broker has answered a request. Deliveries do not count, since a resumed session
+    /// repeats them on every connection.
     pub(crate) has_answered: bool,
 }
 
@@ -125,6 +126,7 @@ impl Link {
             .map_err(|error| Failure::Fatal(error.to_string()))?
         {
             self.console.trace("received", &packet);
+            let is_delivery = matches!(packet, Packet::Publish(_) | Packet::PubRel(_));
             match packet {
                 Packet::Disconnect(disconnect) => {
                     return Err(refusal::of_disconnect(&self.target, &disconnect));
@@ -137,7 +139,7 @@ impl Link {
                 }
                 packet => job.receive(self, packet)?,
             }
-            self.has_answered = true;
+            self.has_answered |= !is_delivery;
             self.last_progress = Instant::now();
         }
         Ok(())

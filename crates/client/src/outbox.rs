@@ -151,13 +151,18 @@ impl Outbox {
 
     /// Follows QoS 0 messages with a ping, whose answer shows that the broker has read them.
     fn confirm(&mut self, link: &mut Link) -> Result<(), Failure> {
-        if let Some((_, count)) = self.confirming.take_if(|(ping, _)| *ping <= link.pings_answered) {
-            self.accepted += count;
-        }
+        self.count_confirmed(link);
         if self.confirming.is_none() && self.unconfirmed > 0 {
             self.confirming = Some((link.ping()?, std::mem::take(&mut self.unconfirmed)));
         }
         Ok(())
+    }
+
+    /// Counts QoS 0 messages as accepted once their ping is answered.
+    pub(crate) fn count_confirmed(&mut self, link: &Link) {
+        if let Some((_, count)) = self.confirming.take_if(|(ping, _)| *ping <= link.pings_answered) {
+            self.accepted += count;
+        }
     }
 
     fn free_id(&mut self) -> Option<PacketId> {

@@ -67,6 +67,14 @@ pub(crate) fn prepare(arguments: &PubArguments) -> anyhow::Result<(Settings, Pub
 }
 
 impl Publisher {
+    /// Ready when the input has ended and every message is answered.
+    fn result(&self) -> Poll<Result<(), Failure>> {
+        match &self.input_result {
+            Some(result) if self.outbox.is_done() => Poll::Ready(result.clone()),
+            _ => Poll::Pending,
+        }
+    }
+
     /// Moves one payload to the outbox, or notes the end of the input.
     fn poll_input(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.next.is_none() {
@@ -130,10 +138,19 @@ impl Job for Publisher {
             ready!(self.poll_input(context));
             self.outbox.send(link)?;
         }
-        match &self.input_result {
-            Some(result) if self.outbox.is_done() => Poll::Ready(result.clone()),
-            _ => Poll::Pending,
+        self.result()
+    }
+
+    fn disconnected(&mut self, link: &Link) -> bool {
+        self.outbox.count_confirmed(link);
+        self.result().is_pending()
+    }
+
+    fn poll_offline(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+        if self.input_result.is_none() && self.outbox.is_done() {
+            ready!(self.poll_input(context));
         }
+        self.result()
     }
 
     fn awaits_answer(&self) -> bool {

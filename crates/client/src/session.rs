@@ -1,5 +1,6 @@
 //! Runs a job over as many connections as it takes: failover, back-off and orderly shutdown.
 
+use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -33,6 +34,10 @@ pub(crate) trait Job {
     fn receive(&mut self, link: &mut Link, packet: Packet) -> Result<(), Failure>;
     /// Queues the packets that are due. Ready when the job is done.
     fn poll(&mut self, link: &mut Link, context: &mut Context<'_>) -> Poll<Result<(), Failure>>;
+    /// Notes the loss of a connection. Returns whether the job may need another one.
+    fn disconnected(&mut self, link: &Link) -> bool;
+    /// Does the work that needs no connection. Ready when the job is done.
+    fn poll_offline(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Failure>>;
     /// Whether the broker owes an acknowledgement.
     fn awaits_answer(&self) -> bool;
     /// Takes on no more messages. Returns the result of a command that ends this way.
@@ -110,13 +115,18 @@ impl Session {
             } else {
                 0
             };
+            let needs_broker = job.disconnected(link);
             self.link = None;
-            if unanswered == UNANSWERED_CONNECTIONS_MAX {
+            if needs_broker && unanswered == UNANSWERED_CONNECTIONS_MAX {
                 return Err(Failure::Fatal(format!(
                     "{lost}, {unanswered} times in a row. The broker may refuse the packet: see its log"
                 )));
             }
-            next = self.reconnect(lost).await?;
+            next = tokio::select! {
+                biased;
+                result = poll_fn(|context| job.poll_offline(context)) => return result,
+                link = self.reconnect(lost), if needs_broker => link?,
+            };
             // The CONNACK of MQTT 3.1 does not tell whether the session exists.
             let is_assumed = next.version == ProtocolVersion::V3_1 && !self.settings.connect.clean_start;
             start = match next.connack.session_present || is_assumed {

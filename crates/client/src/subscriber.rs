@@ -42,6 +42,8 @@ pub(crate) struct Subscriber<'a> {
     is_ending: bool,
     /// QoS 2 messages that must not be printed again, until their PUBREL.
     received: HashSet<PacketId>,
+    /// Whether the user has asked for a session that outlives the command.
+    keeps_session: bool,
     aliases: HashMap<NonZeroU16, TopicName>,
     removals: Outbox,
 }
@@ -56,6 +58,8 @@ pub(crate) fn prepare(arguments: &SubArguments) -> anyhow::Result<(Settings, Sub
     if arguments.retain_as_published {
         settings.require_v5("--retain-as-published")?;
     }
+    let connect = &settings.connect;
+    let keeps_session = !connect.clean_start || connect.properties.session_expiry_interval > Some(0);
     if arguments.qos != QoS::AtMostOnce {
         settings.keep_session_for_failover();
     }
@@ -74,13 +78,33 @@ pub(crate) fn prepare(arguments: &SubArguments) -> anyhow::Result<(Settings, Sub
         printed: 0,
         is_ending: arguments.exit_after_subscribe,
         received: HashSet::new(),
+        keeps_session,
         aliases: HashMap::new(),
         removals: Outbox::new(REMOVAL_WINDOW),
     };
     Ok((settings, subscriber))
 }
 
+/// The result of the command after a failed write. A reader that has left is no failure.
+fn output_ended(error: &io::Error) -> Result<(), Failure> {
+    match error.kind() {
+        io::ErrorKind::BrokenPipe => Ok(()),
+        _ => Err(Failure::Fatal(format!(
+            "cannot write to standard output: {error}"
+        ))),
+    }
+}
+
 impl Subscriber<'_> {
+    /// Whether more is left than printing. An open QoS 2 flow counts in a kept session, whose next
+    /// subscriber would print the message again.
+    fn needs_broker(&self) -> bool {
+        !self.is_ending
+            || self.subscriptions.awaits_answer()
+            || !self.removals.is_done()
+            || (self.keeps_session && !self.received.is_empty())
+    }
+
     fn receive_message(&mut self, publish: &Publish) -> Result<(), Failure> {
         let exactly_once = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce);
         let is_repeated = exactly_once.is_some_and(|id| publish.dup && self.received.contains(&id));
@@ -212,20 +236,26 @@ impl Job for Subscriber<'_> {
         for packet in &due {
             link.send(packet)?;
         }
-        match ready!(flushed) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Poll::Ready(Ok(())),
-            Err(error) => {
-                return Poll::Ready(Err(Failure::Fatal(format!(
-                    "cannot write to standard output: {error}"
-                ))));
-            }
+        if let Err(error) = ready!(flushed) {
+            return Poll::Ready(output_ended(&error));
         }
         // A retained message is removed only after it is written.
         self.removals.send(link)?;
         match self.is_ending && !self.awaits_answer() && self.removals.is_done() {
             true => Poll::Ready(Ok(())),
             false => Poll::Pending,
+        }
+    }
+
+    fn disconnected(&mut self, _: &Link) -> bool {
+        self.needs_broker()
+    }
+
+    fn poll_offline(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+        match ready!(self.output.poll_flush(context, &mut Vec::new())) {
+            Err(error) => Poll::Ready(output_ended(&error)),
+            Ok(()) if self.needs_broker() => Poll::Pending,
+            Ok(()) => Poll::Ready(Ok(())),
         }
     }
 

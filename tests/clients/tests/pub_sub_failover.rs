@@ -55,6 +55,7 @@ fn qos_1_and_2_hold_when_the_node_is_killed() -> Result<()> {
 
 // First bytes of the client's packets.
 const CONNECT: u8 = 0x10;
+const PUBLISH_0: u8 = 0x30;
 const PUBLISH_1: u8 = 0x32;
 const PUBLISH_2: u8 = 0x34;
 const DUP: u8 = 0x08;
@@ -145,7 +146,7 @@ fn subscriber_prints_a_repeated_qos_2_message_once() -> Result<()> {
 
 #[test]
 fn subscriber_leaves_a_silent_broker_and_subscribes_again() -> Result<()> {
-    let (broker, mut client) = ScriptedBroker::with_client("sub -k 1 --timeout 1")?;
+    let (broker, mut client) = ScriptedBroker::with_client("sub -k 1 --timeout 3")?;
     let _silent = broker.serve(&[NEW, SUBSCRIBED, (PINGREQ, &[])])?;
     broker.serve(&[NEW, SUBSCRIBED])?;
     client.reports("messages in between were missed")
@@ -168,4 +169,51 @@ fn mqtt_3_1_1_is_the_fallback_unless_an_option_needs_5() -> Result<()> {
     let (broker, mut client) = ScriptedBroker::with_client("pub -n -D publish content-type x")?;
     broker.serve(&[unknown_version])?;
     client.exits(1, "does not support this MQTT version").map(drop)
+}
+
+/// SUBACK, the message `x`, and DISCONNECT with "server shutting down", in one write.
+const X_AND_SHUTDOWN: Step = (SUBSCRIBE, b"\x90\x04\0\x01\0\0\x30\x05\0\x01a\0x\xe0\x01\x8b");
+
+#[test]
+fn last_packet_finishes_the_command_even_if_the_connection_ends() -> Result<()> {
+    let qos_2_x = b"\x90\x04\0\x01\0\x02\x34\x07\0\x01a\0\x09\0x";
+    let cases: [(&str, &[Step], &str); 5] = [
+        ("sub -C 1", &[NEW, X_AND_SHUTDOWN], "x\n"),
+        ("sub -C 1 --reconnect-for 0", &[NEW, X_AND_SHUTDOWN], "x\n"),
+        ("sub -C 1 -q 2", &[NEW, (SUBSCRIBE, qos_2_x)], "x\n"),
+        (
+            "pub -n -q 1",
+            &[NEW, (PUBLISH_1, b"\x40\x02\0\x03\xe0\x01\x8b")],
+            "",
+        ),
+        (
+            "pub -n",
+            &[NEW, (PUBLISH_0, &[]), (PINGREQ, b"\xd0\0\xe0\x01\x8b")],
+            "",
+        ),
+    ];
+    for (line, steps, output) in cases {
+        let (broker, mut client) = ScriptedBroker::with_client(line)?;
+        broker.serve(steps)?;
+        assert_eq!(client.exits(0, "")?, output, "{line}");
+    }
+    Ok(())
+}
+
+#[test]
+fn subscriber_prints_received_messages_during_an_outage() -> Result<()> {
+    let (broker, mut client) = ScriptedBroker::with_client("sub")?;
+    broker.serve(&[NEW, X_AND_SHUTDOWN])?;
+    client.reports("reconnecting")?;
+    client.prints("x\n")
+}
+
+#[test]
+fn refused_publisher_gives_up_despite_redeliveries() -> Result<()> {
+    let (broker, mut client) = ScriptedBroker::with_client("pub -n -V 311 -c -i id -q 1")?;
+    let connack_publish_and_pubrel = b"\x20\x02\x01\0\x3a\x06\0\x01a\0\x09x\x62\x02\0\x08";
+    for dup in [0, DUP, DUP, DUP, DUP] {
+        broker.serve(&[(CONNECT, connack_publish_and_pubrel), (PUBLISH_1 | dup, &[])])?;
+    }
+    client.exits(1, "5 times in a row").map(drop)
 }
