@@ -24,6 +24,7 @@ use broker::config::Config;
 use crate::arguments::ConfigFlags;
 use draft::Draft;
 
+pub(crate) use discovery::system_file_hint;
 pub(crate) use show::reference;
 
 /// The source of a value. Mistakes are listed in this order.

@@ -29,6 +29,14 @@ use crate::{build, config, files_limit, log, metrics};
 use report::StartReport;
 
 pub(crate) fn run(flags: &ConfigFlags) -> anyhow::Result<()> {
+    run_node(flags).inspect_err(|_| {
+        if let Some(hint) = config::system_file_hint(flags) {
+            eprintln!("flotilla: {hint}");
+        }
+    })
+}
+
+fn run_node(flags: &ConfigFlags) -> anyhow::Result<()> {
     let loaded = config::load(flags)?;
     let log = log::init(&loaded.config.log)?;
     let report = StartReport::begin(flags, &loaded);

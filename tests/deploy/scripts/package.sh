@@ -29,6 +29,12 @@ zgrep -i '^\.TH "\?flotilla' /usr/share/man/man1/flotilla.1.gz
 bash -c '. /usr/share/bash-completion/completions/flotilla && complete -p flotilla'
 [ -f "$(sed -n 's|^Documentation=file://||p' /lib/systemd/system/flotilla.service)" ]
 
+: "Commands find the service's data, and an ordinary user learns how to start without it"
+flotilla check-config >output 2>&1
+grep /var/lib/flotilla output
+not timeout 20 setpriv --reuid nobody --regid nogroup --clear-groups flotilla start >output 2>&1
+grep -e 'add --no-config to start' output
+
 : "An upgrade restarts the service, and keeps data and configuration"
 dpkg-deb --raw-extract flotilla_*.deb newer
 sed -i 's/^Version: .*/&.1/' newer/DEBIAN/control

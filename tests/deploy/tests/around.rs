@@ -10,8 +10,6 @@ use anyhow::{Context, Result, ensure};
 use deploy::{read, run, run_with, tool};
 use harness::{Broker, BrokerOptions, Certificate, free_address, known_behind, program, wait_for};
 
-use crate::mounted::write_files_of;
-
 const LIMIT: Duration = Duration::from_secs(20);
 /// Listener of the broker behind nginx, for both nginx configurations.
 const LISTENER: &str = "[[listeners]]\nname = \"mqtt\"\nbind = \"127.0.0.1:0\"\nproxy_protocol = \"required\"\nallow_anonymous = true\n";
@@ -136,7 +134,12 @@ fn the_broker_accepts_the_configuration_for_systemd() -> Result<()> {
     let files = tempfile::tempdir()?;
     let folder = files.path().display().to_string();
     let text = read("deploy/systemd/flotilla.toml")?.replace("/etc/flotilla", &folder);
-    write_files_of(&text, &folder)?;
+    let (certs, node) = (
+        format!("--dir={folder}/certs"),
+        "--node=node-1=node-1.example.org",
+    );
+    let said = run(&program()?, ["certs", "create", &certs, node])?;
+    ensure!(said.success, "{}", said.err);
     let file = files.path().join("flotilla.toml");
     std::fs::write(&file, &text)?;
     let said = run(

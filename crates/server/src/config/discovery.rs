@@ -16,6 +16,12 @@ pub(super) fn search(flags: &ConfigFlags) -> Option<PathBuf> {
     first_present(Path::new(LOCAL), Path::new(SYSTEM)).map(Path::to_owned)
 }
 
+/// A hint for a failed start, if it uses the file of the service without having named it.
+pub(crate) fn system_file_hint(flags: &ConfigFlags) -> Option<String> {
+    (search(flags)? == Path::new(SYSTEM))
+        .then(|| format!("using {SYSTEM} (add --no-config to start without it)"))
+}
+
 /// A file that cannot be read counts as present: ignoring it would start a node without its users
 /// and rules. Only a working directory without access is skipped, which is common under `sudo -u`.
 fn first_present<'a>(local: &'a Path, system: &'a Path) -> Option<&'a Path> {

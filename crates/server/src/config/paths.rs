@@ -41,9 +41,9 @@ pub(super) fn resolve(file: &Path, draft: &mut Draft) {
                 )),
                 (true, _) => {}
                 (false, false) => {
-let hint = format!("; {} was not found either", beside.display());
-draft.hints.insert(path.clone(), hint);
-}
+                    let hint = format!("; {} was not found either", beside.display());
+                    draft.hints.insert(path.clone(), hint);
+                }
             }
         }
     }
