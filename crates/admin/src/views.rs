@@ -4,7 +4,7 @@
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::cluster::ClusterStatus;
+use crate::cluster::{ClusterStatus, LeaveState};
 use crate::encoding::Encoding;
 
 /// The node that answered, and how much of the cluster's data the response includes.
@@ -63,8 +63,10 @@ pub struct NodeView {
     pub commit: String,
     /// Seconds since the start of the process.
     pub uptime_s: u64,
-    /// `ready`, `not ready`, `draining`, `drained`, `leaving`, `left` or `stopping`.
+    /// `ready`, `not ready`, `draining`, `drained` or `stopping`.
     pub state: String,
+    /// Whether the node is leaving the cluster, or has left it.
+    pub membership: LeaveState,
     /// Reaction to a lack of memory. 0: none, 1: heavy publishers are throttled, 2: new connections
     /// are refused, 3: QoS 0 messages are dropped.
     pub overload_level: u8,

@@ -28,6 +28,8 @@ pub struct SubscribeRequest {
     pub entries: Vec<Result<Subscription, ReasonCode>>,
     /// Number of filters with too many levels.
     pub too_deep: usize,
+    /// The first refused filter, with its reason code.
+    pub first_refused: Option<(ByteString, ReasonCode)>,
 }
 
 /// The reason for refusing a valid filter.
@@ -51,6 +53,7 @@ pub(crate) fn check(
     let subscription_id = packet.subscription_id.unwrap_or(0);
     let mut entries = Vec::with_capacity(packet.filters.len());
     let mut too_deep = 0;
+    let mut first_refused = None;
     for SubscribeFilter {
         filter: name,
         options,
@@ -62,9 +65,13 @@ pub(crate) fn check(
             return Err(ProtocolError::violation("No Local on a shared subscription"));
         }
         entries.push(match check_filter(&filter, limits) {
-            Err(Refused::Unavailable(reason_code)) => Err(reason_code),
+            Err(Refused::Unavailable(reason_code)) => {
+                first_refused.get_or_insert((name, reason_code));
+                Err(reason_code)
+            }
             Err(Refused::TooDeep) => {
                 too_deep += 1;
+                first_refused.get_or_insert((name, ReasonCode::TopicFilterInvalid));
                 Err(ReasonCode::TopicFilterInvalid)
             }
             Ok(()) => Ok(Subscription {
@@ -79,6 +86,7 @@ pub(crate) fn check(
         packet_id: packet.packet_id,
         entries,
         too_deep,
+        first_refused,
     })
 }
 

@@ -44,11 +44,7 @@ impl NodeAdmin {
         Ok(Leave {
             node: self.name.clone(),
             node_id: format_node_id(status.node),
-            state: match cluster.leaving() {
-                cluster::LeaveState::Staying => LeaveState::Staying,
-                cluster::LeaveState::Leaving => LeaveState::Leaving,
-                cluster::LeaveState::Left => LeaveState::Left,
-            },
+            state: leave_state(cluster.leaving()),
             replicas: own.map_or(0, |member| member.replicas as u32),
             connections: operator.drain_progress().1 as u64,
         })
@@ -83,6 +79,15 @@ impl NodeAdmin {
                 "no node has the name or id `{wanted}`"
             ))),
         }
+    }
+}
+
+/// Converts the state for the API.
+pub(crate) fn leave_state(state: cluster::LeaveState) -> LeaveState {
+    match state {
+        cluster::LeaveState::Staying => LeaveState::Staying,
+        cluster::LeaveState::Leaving => LeaveState::Leaving,
+        cluster::LeaveState::Left => LeaveState::Left,
     }
 }
 

@@ -33,6 +33,7 @@ use cluster::LeaveState;
 use tokio::sync::mpsc;
 
 use crate::build;
+use crate::cluster_admin::leave_state;
 use crate::cluster_admin::{NodeAdmin, SharedBroker, format_node_id};
 use crate::log::LogControl;
 use crate::reload::Reloader;
@@ -103,7 +104,6 @@ impl NodeOperations {
 }
 
 const DRAINED: &str = "drained";
-const LEFT: &str = "left";
 const HAS_LEFT: &str = "the node has left the cluster for good: stop it. To add its machine again, start it with \
                         an empty data directory";
 
@@ -136,8 +136,6 @@ impl Operations for NodeOperations {
         let leave = broker.as_ref().map(|broker| broker.cluster().leaving());
         let state = match (broker.as_ref(), &drain) {
             (None, _) => "stopping",
-            _ if leave == Some(LeaveState::Left) => LEFT,
-            _ if leave == Some(LeaveState::Leaving) => "leaving",
             (Some(_), Some(drain)) if drain.phase == DRAINED => DRAINED,
             (Some(_), Some(_)) => "draining",
             (Some(broker), None) if broker.is_ready() => "ready",
@@ -150,6 +148,7 @@ impl Operations for NodeOperations {
             commit: build::COMMIT.to_owned(),
             uptime_s: self.started.elapsed().as_secs(),
             state: state.to_owned(),
+            membership: leave_state(leave.unwrap_or(LeaveState::Staying)),
             overload_level: broker.as_ref().map_or(0, |broker| broker.overload_level()),
             drain,
             listeners: self.listeners.clone(),
@@ -236,11 +235,7 @@ impl Operations for NodeOperations {
     }
 
     fn drain(&self, connections_per_second: Option<u32>) -> Result<(), AdminError> {
-        let operator = self.operator()?;
-        if operator.cluster().leaving() == LeaveState::Left {
-            return Err(AdminError::Conflict(HAS_LEFT.to_owned()));
-        }
-        operator.drain(connections_per_second);
+        self.operator()?.drain(connections_per_second);
         Ok(())
     }
 

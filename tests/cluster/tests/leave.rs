@@ -42,6 +42,11 @@ async fn a_node_can_leave_only_while_no_data_is_at_risk() -> Result<()> {
     ensure!(printed(&begun).starts_with("leaving: node-4 ("), "{begun:?}");
     ensure!(said(&begun).contains("goes on leaving"), "{begun:?}");
     ensure!(ctl(&cluster, 3, &["undrain"])?.status.code() == Some(1));
+    let node = node_view(&cluster, 3)?;
+    ensure!(
+        node["membership"] != "staying" && node["state"] != node["membership"],
+        "{node}"
+    );
     let rest = leave(&cluster, 3, &["--stalled-after", "90"])?;
     ensure!(rest.status.success(), "{rest:?}");
     ensure!(printed(&rest).ends_with("node-4 has left\n"), "{rest:?}");
@@ -68,13 +73,18 @@ async fn a_node_can_leave_only_while_no_data_is_at_risk() -> Result<()> {
     Ok(())
 }
 
+fn node_view(cluster: &Cluster, node: usize) -> Result<Value> {
+    let output = ctl(cluster, node, &["node", "--output", "json"])?;
+    Ok(serde_json::from_slice(&output.stdout)?)
+}
+
 /// Every command about the node has to say that it has left, and must not offer a way back.
 fn check_has_left(cluster: &Cluster, node: usize) -> Result<()> {
     for (command, code) in [
         ("node", 0),
         ("overview", 3),
         ("cluster", 3),
-        ("drain", 1),
+        ("drain", 0),
         ("undrain", 1),
     ] {
         let output = ctl(cluster, node, &[command])?;
@@ -85,6 +95,13 @@ fn check_has_left(cluster: &Cluster, node: usize) -> Result<()> {
         );
         ensure!(output.status.code() == Some(code), "{command}: {output:?}");
     }
+    // Scripts and older versions of `ctl` wait for the state `drained`.
+    ensure!(ctl(cluster, node, &["drain", "--wait"])?.status.success());
+    let view = node_view(cluster, node)?;
+    ensure!(
+        view["state"] == "drained" && view["membership"] == "left",
+        "{view}"
+    );
     Ok(())
 }
 

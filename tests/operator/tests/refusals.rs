@@ -212,14 +212,19 @@ async fn limits_are_listed_with_their_keys() -> Result<()> {
         client.subscribe(filter, 1).await?;
     }
     expect(&api, "limit", &["second", "limits.subscriptions_per_client_max"]).await?;
-    expect(&api, "limit", &["limits.topic_levels_max"]).await?;
-    expect(&api, "protocol", &["[mqtt]"]).await?;
+    expect(&api, "limit", &["a/b/c/d", "limits.topic_levels_max"]).await?;
+    expect(&api, "protocol", &["$share/g/a", "[mqtt]"]).await?;
     client
         .send_publish(Message::new("state", [0; 300]).retain())
         .await?;
     expect(&api, "limit", &["state", "limits.retained_bytes_max"]).await?;
     client.send_publish(Message::new("a", [0; 300])).await?;
-    expect(&api, "oversized", &["deliver", "Maximum Packet Size"]).await?;
+    expect(
+        &api,
+        "oversized",
+        &["deliver", r#""topic":"a""#, "Maximum Packet Size"],
+    )
+    .await?;
     for _ in 0..2 {
         client.send_publish(Message::new("a", "x").qos(1)).await?;
     }
@@ -233,6 +238,50 @@ async fn limits_are_listed_with_their_keys() -> Result<()> {
         &["meter", "disconnect", "limits.packet_size_max"],
     )
     .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_queues_are_listed_for_mqtt_3_publishers() -> Result<()> {
+    let (broker, api) = broker("queues.messages_max = 1\nqueues.when_full = 'drop-new'")?;
+    let mut away = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("away").persistent()).await?;
+    away.subscribe("jobs", 1).await?;
+    away.disconnect().await?;
+    let mut old = Client::connect(broker.mqtt_addr(), ConnectOptions::v311("legacy")).await?;
+    for _ in 0..2 {
+        old.send_publish(Message::new("jobs", "x").qos(1)).await?;
+    }
+    expect(&api, "limit", &["legacy", "queues.messages_max"]).await?;
+    old.send_publish(Message::new("jobs", "x").qos(1).retain())
+        .await?;
+    expect(&api, "limit", &["legacy", "jobs", "queues.messages_max"]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flood_of_refused_messages_is_counted_exactly_in_few_entries() -> Result<()> {
+    let (broker, api) = broker("")?;
+    for id in ["stays", "leaves"] {
+        let mut client = Client::connect(broker.mqtt_addr(), ConnectOptions::v5(id).keep_alive(0)).await?;
+        for number in 0..900 {
+            client
+                .send_publish(Message::new(&format!("$SYS/{number}"), "x"))
+                .await?;
+        }
+        if id == "leaves" {
+            client.disconnect().await?;
+        }
+        let counts = || -> Vec<u64> {
+            let answer = api
+                .get(&format!("/api/v1/refusals?client={id}&limit=1000"))
+                .unwrap();
+            let items = answer["items"].as_array().unwrap();
+            items.iter().map(|one| one["count"].as_u64().unwrap()).collect()
+        };
+        let counted = wait_for(async || counts().iter().sum::<u64>() == 900, LIMIT).await;
+        counted.with_context(|| format!("{id}: {:?}", counts()))?;
+        ensure!(counts().len() < 100, "{id}: {:?}", counts());
+        expect(&api, "rule", &[id, "$SYS/0"]).await?;
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -23,15 +23,19 @@ const FINAL_STATES = {
   left: ['This node has left the cluster', 'Stop it. To join again, start it with an empty data directory.'],
 };
 
+/// The state to show. Leaving the cluster takes precedence over the drain that is part of it.
+export const stateOf = ({ state, membership }) => (FINAL_STATES[membership] ? membership : state);
+
 /// The buttons that fit the state of the node.
 export function serviceButtons({ node, cluster }) {
-  if (FINAL_STATES[node.state]) return null;
+  if (FINAL_STATES[stateOf(node)]) return null;
   if (node.drain) return node.drain.cause === 'operator' && button('Return to service', undrain, 'main-act');
   return [cluster.members.length > 1 && button('Rebalance', rebalance), button('Drain', drain, 'danger')];
 }
 
 /// Describes a node that is out of service.
-export function serviceNotice({ state, drain: progress }) {
+export function serviceNotice(node) {
+  const [state, progress] = [stateOf(node), node.drain];
   if (!progress && !FINAL_STATES[state]) return null;
   const [title, text] = FINAL_STATES[state] ?? [
     PHASES[progress.phase],

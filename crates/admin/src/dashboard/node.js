@@ -2,7 +2,7 @@
 
 import { ask } from './api.js';
 import { h, show, update } from './dom.js';
-import { serviceButtons, serviceNotice } from './drain.js';
+import { serviceButtons, serviceNotice, stateOf } from './drain.js';
 import { bytes, counted, expiry, span, whole } from './format.js';
 import { mayWrite, nodeLink, numbersOf, onLive, roleOf } from './live.js';
 import {
@@ -92,7 +92,7 @@ function processFacts({ node: own, cluster }) {
   const member = cluster.members.find(({ node_id }) => node_id === own.node_id);
   const numbers = numbersOf(own.node_id);
   return facts({
-    State: pill({ ready: 'good', 'not ready': 'bad' }[own.state] ?? 'warn', own.state),
+    State: pill({ ready: 'good', 'not ready': 'bad' }[stateOf(own)] ?? 'warn', stateOf(own)),
     Role: member && roleOf(member),
     Shards: member && `${counted(member.shards_held, 'replica')}, leader of ${member.shards_led}`,
     Connections: numbers && link(whole(numbers.connections), 'clients', { node: own.name }),

@@ -25,7 +25,7 @@ use crate::limits::refusal::Rejected;
 use crate::limits::tenants::Tenant;
 use crate::net::{Origin, Stream, handshakes};
 use crate::node::{Live, Node};
-use crate::observe::cause::Cause;
+use crate::observe::cause::{Cause, SLOW_LOGIN};
 use crate::observe::refusals::Refused;
 use crate::observe::trace::{Event, TracedPacket};
 use crate::routing::registry::Facts;
@@ -84,7 +84,7 @@ pub(crate) async fn accept<S: Stream>(
             Rejected::Timeout,
             match arrival.read.packets.is_empty() {
                 true => "no CONNECT within the time allowed",
-                false => "authentication took too long",
+                false => SLOW_LOGIN,
             },
         )),
         Ok(checked) => checked,
@@ -649,6 +649,7 @@ impl<'a, S: Stream> Arrival<'a, S> {
             match refusal {
                 // Health checks close the connection without sending a byte.
                 Refusal::Silent(Rejected::Closed, _) if self.read.bytes == 0 => {}
+                Refusal::Silent(_, SLOW_LOGIN) => self.record(Cause::slow_login(), None),
                 Refusal::Silent(_, detail) => self.record(Cause::rejected(why, detail), None),
                 Refusal::Unreadable(_, cause) => self.record(cause, None),
                 Refusal::Answer(_, version, error) => {

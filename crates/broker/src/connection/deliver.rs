@@ -12,6 +12,7 @@ use crate::auth::client_access::Denied;
 use crate::routing::mailbox::{Batch, Close, DeliveryOptions, Event, LiveMessage};
 use crate::routing::message::{from_stored, qos_of};
 
+use super::refused_messages::Failure;
 use super::{Connection, End, OUT_MAX, OUT_SHORT_MAX, Stream};
 
 /// Messages and bytes fetched from the replicated queue at once.
@@ -175,10 +176,11 @@ impl<S: Stream> Connection<S> {
                     expires_at: *expires_at,
                 };
                 let outcome = self.session.send_now(sending, now, &mut self.out);
-                self.note(outcome, qos, publication.payload_len(), publication.size());
+                let topic = publication.topic().as_str();
+                self.note(outcome, topic, qos, publication.payload_len(), publication.size());
                 if is_value && outcome == DeliveryOutcome::Sent {
                     let payload = publication.payload_slice();
-                    self.superseded.note(publication.topic().as_str(), payload);
+                    self.superseded.note(topic, payload);
                 }
                 continue;
             }
@@ -228,7 +230,7 @@ impl<S: Stream> Connection<S> {
             true => self.session.deliver_later(delivery),
             false => self.session.deliver(delivery, now, &mut self.out),
         };
-        self.note(outcome, qos, payload, size);
+        self.note(outcome, "", qos, payload, size);
         matches!(outcome, DeliveryOutcome::Sent | DeliveryOutcome::Queued)
     }
 
@@ -258,8 +260,8 @@ impl<S: Stream> Connection<S> {
         self.pull || self.session.queued().0 > 0 || !self.retained.is_empty()
     }
 
-    /// Counts the outcome of a delivery.
-    fn note(&mut self, outcome: DeliveryOutcome, qos: QoS, payload: usize, size: usize) {
+    /// Counts the outcome of a delivery. `topic` is empty if the session has taken the message.
+    fn note(&mut self, outcome: DeliveryOutcome, topic: &str, qos: QoS, payload: usize, size: usize) {
         let metrics = &self.node.metrics;
         match outcome {
             DeliveryOutcome::Sent => {
@@ -274,7 +276,7 @@ impl<S: Stream> Connection<S> {
             DeliveryOutcome::Queued => {}
             DeliveryOutcome::TooLarge => {
                 metrics.dropped_too_large.increment(1);
-                self.record_oversized_delivery();
+                self.record_message(Failure::OversizedDelivery, topic);
             }
             DeliveryOutcome::Expired => metrics.dropped_expired.increment(1),
             DeliveryOutcome::QueueFull(dropped) => metrics.dropped_queue_full.increment(dropped as u64),
@@ -288,7 +290,7 @@ impl<S: Stream> Connection<S> {
             let Some((outcome, qos, payload, size)) = self.session.send_next(now, &mut self.out) else {
                 break;
             };
-            self.note(outcome, qos, payload, size);
+            self.note(outcome, "", qos, payload, size);
         }
         while self.out.len() < out_max && self.session.queued().0 == 0 && self.paced_until().is_none() {
             let Some(next) = self.retained.front() else {
@@ -393,7 +395,7 @@ impl<S: Stream> Connection<S> {
         let outcome = self
             .session
             .send_durable(queued.sequence, &delivery, now, &mut self.out);
-        self.note(outcome, qos, payload, size);
+        self.note(outcome, topic, qos, payload, size);
         if is_value && outcome == DeliveryOutcome::Sent {
             self.superseded.note(topic, &queued.publication.payload);
         }

@@ -225,6 +225,7 @@ impl<S: Stream> Connection<S> {
     pub(super) async fn finish(mut self: Box<Self>, end: End) {
         self.node.metrics.closed(end.metric());
         self.carry_rates_over();
+        self.report_repeats();
         // A fenced node must not acknowledge anything. The output may be cut off within a packet,
         // so nothing can follow it.
         let withheld = !self.out.is_empty() && !self.node.cluster.may_acknowledge();

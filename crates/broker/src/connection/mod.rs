@@ -10,6 +10,7 @@ mod read;
 mod reauthentication;
 mod recheck;
 mod refused;
+mod refused_messages;
 mod retained;
 mod stored_filters;
 mod subscribe;
@@ -50,6 +51,7 @@ use attachment::Attachment;
 pub(crate) use connect::{Accepted, accept};
 use ending::End;
 use publish::{HeldPublish, PartialAck, RetainedRun};
+use refused_messages::Repeats;
 use subscribe::{AnnounceResult, Judged, PendingSubscribe, Stored};
 use superseded_topics::SupersededTopics;
 use throttle::{DeliveryLimiter, Throttle};
@@ -159,6 +161,8 @@ struct Connection<S> {
     /// Generation of the cluster's users, rules and bans when they were last checked.
     access_generation: u64,
     traced: Option<Box<Traced>>,
+    /// `None`: no message was refused or dropped recently.
+    repeats: Option<Box<Repeats>>,
     /// Memory of messages that wait in the session or for the socket.
     queued: HeldMemory,
     /// Messages that were waiting when the connection began to end.
@@ -291,6 +295,7 @@ impl<S: Stream> Connection<S> {
             traces_version: 0,
             access_generation: 0,
             traced: None,
+            repeats: None,
         });
         if connection.node.audit.traces.version() > 0 {
             connection.trace_anew(0);
@@ -305,6 +310,13 @@ impl<S: Stream> Connection<S> {
         self.steady = self.node.steady_ms();
         if self.traces_version != self.node.audit.traces.version() {
             self.trace_anew(self.out.len());
+        }
+        if self
+            .repeats
+            .as_ref()
+            .is_some_and(|repeats| repeats.report_at <= self.steady)
+        {
+            self.report_repeats();
         }
         let result = self.turns(cx, now);
         self.count();
@@ -445,7 +457,8 @@ impl<S: Stream> Connection<S> {
         let expiry = self.access.admission.expires_at_ms;
         let expiry = expiry.map(|at| steady + at.saturating_sub(now).min(LONGEST_SLEEP_MS));
         let paced = self.paced_until().filter(|_| self.has_waiting());
-        let deadlines = [keep_alive, self.acknowledge_at, expiry, throttled, paced];
+        let report = self.repeats.as_ref().map(|repeats| repeats.report_at);
+        let deadlines = [keep_alive, self.acknowledge_at, expiry, throttled, paced, report];
         let Some(deadline) = deadlines.into_iter().flatten().min() else {
             return Poll::Pending;
         };

@@ -10,6 +10,7 @@ use cluster::ProposeError;
 use cluster::proto::{self, ShardResponse, shard_command::Command};
 use mqtt_codec::{PacketId, ProtocolVersion, Publication, QoS, ReasonCode};
 use mqtt_session::ProtocolError;
+use mqtt_topic::TopicName;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use tracing::debug;
@@ -17,7 +18,6 @@ use tracing::debug;
 use crate::auth::client_access::Denied;
 use crate::limits::refusal::{Limited, SHORT_OF_DISK};
 use crate::limits::retained_quota::Owner;
-use crate::observe::cause::Cause;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::distribute::{self, PublishedMessage, RoutingResult};
 use crate::routing::mailbox::{Event, LiveMessage, Mailbox};
@@ -26,6 +26,7 @@ use crate::routing::proposal::AckTracker;
 use crate::routing::publisher::{Outgoing, Routed};
 use crate::routing::retained_order::{self, RetainedPublish};
 
+use super::refused_messages::Failure;
 use super::{Connection, End, Stream};
 
 /// A PUBLISH that waits for earlier messages of the same client.
@@ -38,7 +39,7 @@ pub(super) struct HeldPublish {
 
 /// Retained messages that are being published. Without messages, it only waits for the outbox.
 pub(super) struct RetainedRun {
-    messages: Vec<(Option<PacketId>, QoS, usize)>,
+    messages: Vec<(Option<PacketId>, QoS, usize, TopicName)>,
     published: Pin<Box<dyn Future<Output = Vec<RoutingResult>> + Send>>,
 }
 
@@ -63,7 +64,7 @@ impl<S: Stream> Connection<S> {
         now: u64,
     ) -> Result<(), End> {
         if publication.topic().is_reserved() {
-            self.record_reserved_topic(publication.topic().as_str());
+            self.record_message(Failure::ReservedTopic, publication.topic().as_str());
             self.acknowledge_publish(packet_id, ReasonCode::NotAuthorized);
             return Ok(());
         }
@@ -172,7 +173,15 @@ impl<S: Stream> Connection<S> {
     /// Publishes retained messages once the outbox has sent the client's messages up to `behind`.
     fn publish_run(&mut self, run: Vec<HeldPublish>, behind: u64) {
         let client: Arc<str> = (&*self.attachment.client).into();
-        let of = |held: &HeldPublish| (held.packet_id, held.message.qos, held.message.publication.size());
+        let of = |held: &HeldPublish| {
+            let LiveMessage { publication, qos, .. } = &held.message;
+            (
+                held.packet_id,
+                *qos,
+                publication.size(),
+                publication.topic().clone(),
+            )
+        };
         let messages = run.iter().map(of).collect();
         let retained = run.into_iter().map(|held| RetainedPublish {
             stored: self.stored(&held.message, held.owner.as_ref()),
@@ -203,7 +212,7 @@ impl<S: Stream> Connection<S> {
     /// Acknowledges a retained message after its destinations have answered.
     fn retained_published(
         &mut self,
-        (packet_id, qos, size): (Option<PacketId>, QoS, usize),
+        (packet_id, qos, size, topic): (Option<PacketId>, QoS, usize, TopicName),
         result: RoutingResult,
     ) -> Result<(), End> {
         let is_v5 = self.session.version() == ProtocolVersion::V5;
@@ -217,12 +226,13 @@ impl<S: Stream> Connection<S> {
         if result.destinations > 0 {
             self.charge_stored(size * result.destinations);
         }
-        let reason_code = match result.without_room && !result.is_failed() && is_v5 && qos > QoS::AtMostOnce {
+        let is_full = result.without_room && !result.is_failed() && qos > QoS::AtMostOnce;
+        let reason_code = match is_full && is_v5 {
             true => ReasonCode::QuotaExceeded,
             false => result.reason_code,
         };
-        if reason_code.is_error() {
-            self.record_undelivered(reason_code);
+        if let Some(failure) = Failure::of_answer(reason_code, !is_full) {
+            self.record_message(failure, topic.as_str());
         }
         self.acknowledge_publish(packet_id, reason_code);
         Ok(())
@@ -253,12 +263,7 @@ impl<S: Stream> Connection<S> {
     ) -> Result<(), End> {
         self.node.metrics.limited(limited);
         let topic = message.publication.topic().as_str();
-        self.record_refused(
-            "publish",
-            topic,
-            ReasonCode::QuotaExceeded,
-            Cause::limited(limited),
-        );
+        self.record_message(Failure::NotStored(limited), topic);
         if packet_id.is_some() && self.session.version() != ProtocolVersion::V5 {
             // An acknowledgement of this version would mean that it is stored.
             let detail = match limited {
@@ -406,11 +411,12 @@ impl<S: Stream> Connection<S> {
             (reason_code, has_room) = (part.worst, part.has_room);
             self.parts.swap_remove(place);
         }
-        if !has_room && reason_code == ReasonCode::Success && self.session.version() == ProtocolVersion::V5 {
+        let is_full = !has_room && reason_code == ReasonCode::Success;
+        if is_full && self.session.version() == ProtocolVersion::V5 {
             reason_code = ReasonCode::QuotaExceeded;
         }
-        if reason_code.is_error() {
-            self.record_undelivered(reason_code);
+        if let Some(failure) = Failure::of_answer(reason_code, !is_full) {
+            self.record_message(failure, "");
         }
         self.acknowledge_publish(Some(packet_id), reason_code);
         Ok(())

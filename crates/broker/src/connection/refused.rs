@@ -40,37 +40,6 @@ impl<S: Stream> Connection<S> {
         });
     }
 
-    #[cold]
-    pub(super) fn record_reserved_topic(&self, topic: &str) {
-        let advice = "publish outside of $SYS, $share and $queue; shared subscribers get the plain topic";
-        let cause = Cause::new(Kind::Rule, "the topic is reserved", advice);
-        self.record_refused("publish", topic, ReasonCode::NotAuthorized, cause);
-    }
-
-    /// Records a publish that its destinations did not take.
-    #[cold]
-    pub(super) fn record_undelivered(&self, code: ReasonCode) {
-        let cause = match code {
-            ReasonCode::QuotaExceeded => Cause::new(
-                Kind::Limit,
-                "the queues of the subscribers are full",
-                "find them with `flotilla ctl clients`, or raise queues.messages_max and queues.bytes_max",
-            ),
-            _ => unconfirmed(),
-        };
-        self.record_refused("publish", "", code, cause);
-    }
-
-    #[cold]
-    pub(super) fn record_oversized_delivery(&self) {
-        let cause = Cause::new(
-            Kind::Oversized,
-            "a message is larger than the client's Maximum Packet Size",
-            "raise the Maximum Packet Size in the client, or publish smaller messages",
-        );
-        self.node.audit.refused(self.refusal("deliver", None, cause));
-    }
-
     /// Counts and records a filter that is too long or too deep. Returns its reason code.
     pub(super) fn refuse_long_filter(&self, filter: &str, limit: Limit) -> ReasonCode {
         self.node.metrics.exceeded(limit);
@@ -82,7 +51,7 @@ impl<S: Stream> Connection<S> {
     /// Records the first filter of a SUBSCRIBE that the session has refused, and an excess of
     /// filters.
     pub(super) fn record_invalid_filters(&self, request: &SubscribeRequest) {
-        if let Some(&code) = request.entries.iter().find_map(|entry| entry.as_ref().err()) {
+        if let Some((filter, code)) = request.first_refused.clone() {
             let cause = match code {
                 ReasonCode::TopicFilterInvalid => {
                     Cause::exceeded(Limit::TopicLevels, "the topic filter has too many levels")
@@ -92,11 +61,16 @@ impl<S: Stream> Connection<S> {
                     "this type of subscription is switched off",
                 )),
             };
-            self.record_refused("subscribe", "", code, cause);
+            self.record_refused("subscribe", &self.access.in_cluster_view(&filter), code, cause);
         }
-        if request.entries.len() > self.node.live().limits.filters_per_packet_max as usize {
+        let filters_max = self.node.live().limits.filters_per_packet_max as usize;
+        if let Some(excess) = request.entries.get(filters_max) {
+            let filter = excess
+                .as_ref()
+                .map(|one| self.access.in_cluster_view(&one.name))
+                .unwrap_or_default();
             let cause = Cause::exceeded(Limit::FiltersPerPacket, "too many topic filters in one packet");
-            self.record_refused("subscribe", "", ReasonCode::QuotaExceeded, cause);
+            self.record_refused("subscribe", &filter, ReasonCode::QuotaExceeded, cause);
         }
     }
 

@@ -219,7 +219,13 @@ impl<S: Stream> Connection<S> {
         // Messages that the client published before are not for the new subscriptions.
         self.flush_publishes();
         let Some(stored) = stored else {
-            self.record_refused("subscribe", "", ReasonCode::UnspecifiedError, unconfirmed());
+            let filter = request
+                .entries
+                .iter()
+                .flatten()
+                .next()
+                .map_or("", |first| &first.name);
+            self.record_refused("subscribe", filter, ReasonCode::UnspecifiedError, unconfirmed());
             let codes = vec![ReasonCode::UnspecifiedError; request.entries.len()];
             self.session.subscribed(request.packet_id, codes, &mut self.out);
             self.superseded.end_reading();

@@ -15,6 +15,7 @@ use crate::net::{handshakes, tls};
 pub(crate) const CHECK_CLUSTER: &str =
     "check `flotilla ctl cluster status`: a majority of the nodes has to be up";
 pub(crate) const CHECK_RULES: &str = "correct the client's topic, or allow it in the access rules";
+pub(crate) const SLOW_LOGIN: &str = "authentication took too long";
 const CHECK_CREDENTIALS: &str = "check the client's user name and its password, token or certificate";
 const FREE_MEMORY: &str = "give the node more memory (overload.memory_max), or add nodes";
 const FREE_DISK: &str = "enlarge the disk, or delete sessions and retained messages";
@@ -95,6 +96,13 @@ impl Cause {
         Self::new(kind, reason, advice)
     }
 
+    /// A CONNECT whose authentication did not finish in time.
+    pub(crate) fn slow_login() -> Self {
+        let advice = "check the authentication service, the node's CPU load and that the client answers \
+                      AUTH packets, or raise limits.connect_timeout";
+        Self::new(Kind::Timeout, SLOW_LOGIN, advice)
+    }
+
     /// A CONNECT that is answered with an error.
     pub(crate) fn connack(why: Rejected, error: &ProtocolError) -> Self {
         let (kind, advice) = match (why, error.reason_code) {
@@ -134,7 +142,8 @@ impl Cause {
             ReasonCode::ServerBusy => (Kind::Unavailable, FREE_MEMORY),
             ReasonCode::QuotaExceeded => (
                 Kind::Limit,
-                "see the refused publish: before MQTT 5.0, it closes the connection",
+                "free disk space or raise the limits for retained messages; MQTT 3 clients are \
+                 disconnected if their message cannot be stored",
             ),
             ReasonCode::RetainNotSupported
             | ReasonCode::QoSNotSupported

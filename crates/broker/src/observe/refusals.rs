@@ -101,8 +101,13 @@ impl Refusals {
 
     /// Adds a refusal at the current time, or counts it with an equal one.
     pub(crate) fn note(&self, refused: Refused) {
+        self.note_times(refused, 1);
+    }
+
+    /// Like `note`, for several occurrences.
+    pub(crate) fn note_times(&self, refused: Refused, count: u64) {
         let list = &self.by_kind[refused.cause.kind as usize];
-        let mut new = to_proto(refused, self.clock.now_ms());
+        let mut new = to_proto(refused, count, self.clock.now_ms());
         let mut recent = list.lock();
         let found = recent
             .iter()
@@ -120,6 +125,7 @@ impl Refusals {
         let mut page = RefusalPage::default();
         for list in &self.by_kind {
             page.search(query, list.lock().iter());
+            page.keep_newest(query);
         }
         page
     }
@@ -140,10 +146,10 @@ fn is_repeated(old: &Refusal, new: &Refusal) -> bool {
     (old.reason_code, old.rule_line) == (new.reason_code, new.rule_line) && texts(old) == texts(new)
 }
 
-fn to_proto(refused: Refused, at_ms: u64) -> Refusal {
+fn to_proto(refused: Refused, count: u64, at_ms: u64) -> Refusal {
     Refusal {
         at_ms,
-        count: 1,
+        count,
         action: refused.action.to_owned(),
         client: shortened(refused.client_id),
         user: shortened(refused.user),

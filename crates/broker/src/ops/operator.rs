@@ -190,11 +190,14 @@ pub(crate) fn subscriptions(node: &Node, query: &SubscriptionQuery) -> Vec<Clien
         if client.is_empty() || (client, filter) <= behind || !is_wanted {
             return;
         }
-        let key = (client.to_owned(), filter.to_owned());
-        if found.len() >= limit && found.last_key_value().is_some_and(|(last, _)| *last < key) {
+        let last = found.last_key_value().map(|(last, _)| (&*last.0, &*last.1));
+        if found.len() >= limit && last.is_some_and(|last| last < (client, filter)) {
             return;
         }
-        found.insert(key, subscription(filter, grant));
+        found.insert(
+            (client.to_owned(), filter.to_owned()),
+            subscription(filter, grant),
+        );
         if found.len() > limit {
             found.pop_last();
         }

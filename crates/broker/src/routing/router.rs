@@ -269,9 +269,7 @@ impl Router {
                 visit(filter, &subscriber.mailbox, &subscriber.grant);
             }
             for group in &entry.groups {
-                for member in group.non_persistent_here() {
-                    visit(&group.name, &member.mailbox, &member.grant);
-                }
+                group.for_each_non_persistent(|member| visit(&group.name, &member.mailbox, &member.grant));
             }
         });
     }

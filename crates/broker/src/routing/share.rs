@@ -247,11 +247,11 @@ impl ShareGroup {
         members.list[place.ok()?].here.clone()
     }
 
-    /// The members on this node whose sessions end with their connections.
-    pub(crate) fn non_persistent_here(&self) -> Vec<LocalMember> {
+    /// Visits the members on this node whose sessions end with their connections.
+    pub(crate) fn for_each_non_persistent(&self, visit: impl FnMut(&LocalMember)) {
         let members = self.members.lock();
         let here = members.list.iter().filter_map(|member| member.here.as_ref());
-        here.filter(|here| here.shard.is_none()).cloned().collect()
+        here.filter(|here| here.shard.is_none()).for_each(visit);
     }
 
     /// Members that were announced as connected, but have disconnected as this shard knows, which

@@ -20,7 +20,7 @@ use crate::{Fetch, Outboxed, Queued};
 const LOAD_MESSAGES_MAX: usize = 256;
 
 /// Payload bytes that are read to describe a queue. Later messages lack their topic and size.
-const DESCRIBED_BYTES_MAX: usize = 64 << 20;
+const DESCRIBED_BYTES_MAX: usize = 4 << 20;
 
 /// Pause before a message is read again after an error.
 const READ_AGAIN_AFTER: Duration = Duration::from_secs(1);

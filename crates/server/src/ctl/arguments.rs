@@ -297,6 +297,7 @@ pub(crate) struct RetainedFlags {
 }
 
 #[derive(Debug, Default, PartialEq, Args)]
+#[command(mut_arg("limit", |limit| limit.help("Maximum number of entries, up to 1,000. 0: 1,000")))]
 pub(crate) struct RefusalFlags {
     /// Exact client id.
     #[arg(long, value_name = "ID")]

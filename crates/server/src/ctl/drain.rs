@@ -24,7 +24,13 @@ pub(super) fn run(ctl: &Ctl<'_>, rate: Option<u32>, wait: Option<Duration>) -> a
         Some(within) => watch_drain(ctl, within),
         None if ctl.is_json() => ctl.done(),
         None => {
-            eprintln!("the drain has started: `flotilla ctl node` shows its progress");
+            match ctl
+                .get("/api/v1/node")
+                .is_ok_and(|node| node["membership"] == "left")
+            {
+                true => eprintln!("the node has left the cluster for good: stop it"),
+                false => eprintln!("the drain has started: `flotilla ctl node` shows its progress"),
+            }
             ctl.done()
         }
     }

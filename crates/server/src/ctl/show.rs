@@ -13,7 +13,7 @@ pub(super) fn overview(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     let overview = ctl.get("/api/v1/overview")?;
     if ctl.is_json() {
         ctl.write_json(&overview)?;
-    } else if overview["node"]["state"] != "left" {
+    } else if overview["node"]["membership"] != "left" {
         let (node, totals) = (&overview["node"], &overview["totals"]);
         let rows = items(&overview, "nodes").iter().map(|one| {
             let figure = |key: &str| {
@@ -49,7 +49,7 @@ pub(super) fn overview(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
         ctl.write(&format!(
             "{} is {}, Flotilla {}\n{} sessions, {} subscriptions, {} queued messages, {} retained messages\n\n{}",
             cell(node, "name"),
-            cell(node, "state"),
+            state_name(node),
             cell(node, "version"),
             cell(totals, "sessions"),
             subscription_total(&overview),
@@ -123,12 +123,20 @@ pub(super) fn reload(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     ctl.write(if text.is_empty() { "no changes\n" } else { &text })
 }
 
+/// Leaving the cluster takes precedence over the drain that is part of it.
+fn state_name(node: &Value) -> String {
+    match node["membership"].as_str() {
+        Some(name @ ("leaving" | "left")) => name.to_owned(),
+        _ => cell(node, "state"),
+    }
+}
+
 /// The state of a node. During a drain, with the number of clients that are still connected.
 fn state(node: &Value) -> String {
     match node["drain"]["remaining_connections"].as_u64() {
-        _ if node["state"] == "left" => "left the cluster for good: stop this node".to_owned(),
-        Some(left) => format!("{}, {left} connections left", cell(node, "state")),
-        None => cell(node, "state"),
+        _ if node["membership"] == "left" => "left the cluster for good: stop this node".to_owned(),
+        Some(left) => format!("{}, {left} connections left", state_name(node)),
+        None => state_name(node),
     }
 }
 

@@ -2,7 +2,7 @@
 //! Prometheus alert rules cover more, since they also see changes over time.
 
 use admin::views::{Alarm, DrainCause, DrainView, NodeNumbers, NodeView, Severity, ShardView};
-use admin::{ClusterStatus, MemberState, MemberStatus};
+use admin::{ClusterStatus, LeaveState, MemberState, MemberStatus};
 
 /// Returns the current alarms, the most severe first.
 pub(super) fn of(
@@ -12,7 +12,7 @@ pub(super) fn of(
     numbers: &[NodeNumbers],
 ) -> Vec<Alarm> {
     // A node that has left gets no more updates, so its view of the others is stale.
-    if node.state == super::LEFT {
+    if node.membership == LeaveState::Left {
         return vec![left_alarm(node)];
     }
     let mut alarms = node_alarms(node);
@@ -37,7 +37,7 @@ fn node_alarms(node: &NodeView) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     if let Some(drain) = &node.drain {
         alarms.extend(drain_alarm(node, drain));
-    } else if node.state != "ready" && node.state != "leaving" {
+    } else if node.state != "ready" && node.membership == LeaveState::Staying {
         alarms.push(alarm(
             Severity::Critical,
             "node_not_ready",
@@ -254,6 +254,10 @@ mod tests {
             commit: String::new(),
             uptime_s: 1,
             state: state.to_owned(),
+            membership: match state {
+                "left" => LeaveState::Left,
+                _ => LeaveState::Staying,
+            },
             overload_level: 0,
             drain: (state == "draining").then(|| DrainView {
                 phase: "asking".to_owned(),

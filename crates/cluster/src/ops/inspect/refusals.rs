@@ -135,8 +135,13 @@ impl RefusalPage {
                 self.items.push(one.clone());
             }
         }
+    }
+
+    /// Sorts the matches of several lists, and applies the query's limit.
+    pub fn keep_newest(&mut self, query: &RefusalQuery) {
         self.items.sort_by_key(|one| Reverse(one.at_ms));
-        self.items.truncate(limit);
+        self.items
+            .truncate(usize::try_from(query.limit).unwrap_or(usize::MAX));
     }
 }
 

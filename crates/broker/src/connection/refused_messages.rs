@@ -1,0 +1,148 @@
+//! Refused and dropped messages of a connection. They can occur at the full message rate, so
+//! repetitions are counted here and added to the node's list once a second.
+
+use cluster::RefusalKind as Kind;
+use mqtt_codec::{ProtocolVersion, ReasonCode};
+
+use crate::limits::refusal::Limited;
+use crate::observe::cause::Cause;
+use crate::observe::refusals::Refused;
+
+use super::refused::unconfirmed;
+use super::{Connection, Stream};
+
+/// How long repetitions are counted before they are reported.
+const INTERVAL_MS: u64 = 1000;
+/// Topics per failure and interval. Messages with further topics are counted without their topic.
+const TOPICS_MAX: usize = 8;
+
+/// Why a message was refused or dropped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Failure {
+    ReservedTopic,
+    QueuesFull,
+    Unconfirmed(ReasonCode),
+    NotStored(Limited),
+    OversizedDelivery,
+}
+
+impl Failure {
+    /// The failure, if any, in the answer of a message's destinations.
+    pub(super) fn of_answer(code: ReasonCode, has_room: bool) -> Option<Self> {
+        match code {
+            ReasonCode::QuotaExceeded => Some(Self::QueuesFull),
+            _ if code.is_error() => Some(Self::Unconfirmed(code)),
+            _ => (!has_room).then_some(Self::QueuesFull),
+        }
+    }
+
+    fn cause(self) -> Cause {
+        match self {
+            Self::ReservedTopic => Cause::new(
+                Kind::Rule,
+                "the topic is reserved",
+                "publish outside of $SYS, $share and $queue; shared subscribers get the plain topic",
+            ),
+            Self::QueuesFull => Cause::new(
+                Kind::Limit,
+                "the queues of the subscribers are full",
+                "find them with `flotilla ctl clients`, or raise queues.messages_max and queues.bytes_max",
+            ),
+            Self::Unconfirmed(_) => unconfirmed(),
+            Self::NotStored(limited) => Cause::limited(limited),
+            Self::OversizedDelivery => Cause::new(
+                Kind::Oversized,
+                "a message is larger than the client's Maximum Packet Size",
+                "raise the Maximum Packet Size in the client, or publish smaller messages",
+            ),
+        }
+    }
+}
+
+/// The failures of one interval.
+pub(super) struct Repeats {
+    /// End of the interval on the node's steady clock.
+    pub(super) report_at: u64,
+    entries: Vec<Repeat>,
+}
+
+struct Repeat {
+    failure: Failure,
+    topic: Box<str>,
+    unreported: u64,
+}
+
+impl Repeats {
+    fn new(steady: u64) -> Box<Self> {
+        Box::new(Self {
+            report_at: steady + INTERVAL_MS,
+            entries: Vec::new(),
+        })
+    }
+
+    /// Counts a repetition. For a first occurrence, returns the topic to report it with now.
+    fn count<'a>(&mut self, failure: Failure, topic: &'a str) -> Option<&'a str> {
+        let mut topics = 0;
+        for entry in self.entries.iter_mut().filter(|entry| entry.failure == failure) {
+            if *entry.topic == *topic || topics == TOPICS_MAX {
+                entry.unreported += 1;
+                return None;
+            }
+            topics += 1;
+        }
+        let topic = if topics < TOPICS_MAX { topic } else { "" };
+        self.entries.push(Repeat {
+            failure,
+            topic: topic.into(),
+            unreported: 0,
+        });
+        Some(topic)
+    }
+}
+
+impl<S: Stream> Connection<S> {
+    /// Records a refused or dropped message. `topic` is in the cluster's view, or empty if it is
+    /// not known.
+    #[cold]
+    pub(super) fn record_message(&mut self, failure: Failure, topic: &str) {
+        // A trace shows every occurrence.
+        if self.traced.is_some() {
+            let refused = self.message_refusal(failure, topic);
+            self.node.audit.traces.refused(&refused, self.node.clock.now_ms());
+        }
+        let repeats = self.repeats.get_or_insert_with(|| Repeats::new(self.steady));
+        if let Some(topic) = repeats.count(failure, topic) {
+            self.node
+                .audit
+                .refusals
+                .note(self.message_refusal(failure, topic));
+        }
+    }
+
+    /// Ends the interval: adds its repetitions to the node's list, and frees their memory.
+    pub(super) fn report_repeats(&mut self) {
+        let Some(repeats) = self.repeats.take() else {
+            return;
+        };
+        for entry in repeats.entries.iter().filter(|entry| entry.unreported > 0) {
+            let refused = self.message_refusal(entry.failure, &entry.topic);
+            self.node.audit.refusals.note_times(refused, entry.unreported);
+        }
+    }
+
+    fn message_refusal(&self, failure: Failure, topic: &str) -> Refused {
+        let (action, reason_code) = match failure {
+            Failure::ReservedTopic => ("publish", Some(ReasonCode::NotAuthorized)),
+            // Older clients get a normal acknowledgement.
+            Failure::QueuesFull if self.session.version() != ProtocolVersion::V5 => ("publish", None),
+            Failure::QueuesFull | Failure::NotStored(_) => ("publish", Some(ReasonCode::QuotaExceeded)),
+            Failure::Unconfirmed(code) => ("publish", Some(code)),
+            Failure::OversizedDelivery => ("deliver", None),
+        };
+        Refused {
+            topic: topic.to_owned(),
+            reason_code,
+            ..Refused::action(action, &self.access, failure.cause())
+        }
+    }
+}
