@@ -182,12 +182,12 @@ impl Arrival {
         let stream = self.place.watch(stream);
         // Handshakes are boxed to keep the task of a plain connection small.
         match (self.listener.protocol, self.tls.take()) {
-            (Protocol::Tcp, _) => self.welcome(stream, deadline).await,
+            (Protocol::Tcp, _) => self.welcome(Box::new(stream), deadline).await,
             (Protocol::Ws, _) => Box::pin(self.welcome_websocket(stream, deadline)).await,
             (Protocol::Tls, Some(tls)) => {
                 if let Some(stream) = Box::pin(self.secure(tls, stream, limit)).await {
                     self.read_certificate(&stream);
-                    Box::pin(self.welcome(stream, Instant::now() + limit)).await;
+                    Box::pin(self.welcome(Box::new(stream), Instant::now() + limit)).await;
                 }
             }
             (Protocol::Wss, Some(tls)) => {
@@ -297,9 +297,9 @@ impl Arrival {
         }
     }
 
-    async fn welcome_websocket<S: Stream>(self, stream: S, deadline: Instant) {
+    async fn welcome_websocket<S: Stream + Sync>(self, stream: S, deadline: Instant) {
         if let Some(stream) = self.upgrade(stream, deadline).await {
-            self.welcome(stream, deadline).await;
+            self.welcome(Box::new(stream), deadline).await;
         }
     }
 
@@ -336,7 +336,8 @@ impl Arrival {
         None
     }
 
-    async fn welcome<S: Stream>(self, stream: S, deadline: Instant) {
+    /// The stream is boxed, so that connections are compiled once for all transports.
+    async fn welcome(self, stream: Box<dyn Stream + Sync>, deadline: Instant) {
         let Self {
             node,
             listener,
