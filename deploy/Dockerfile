@@ -12,7 +12,8 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     target="$(rustc -vV | sed -n 's/^host: //p')" \
-    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --profile dist --locked --bin flotilla --target "$target" \
+    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --profile dist --features jemalloc \
+        --locked --bin flotilla --target "$target" \
     && mkdir -p /image/usr/bin /image/var/lib/flotilla \
     && cp "target/$target/dist/flotilla" /image/usr/bin/
 

@@ -124,7 +124,15 @@ pub(crate) fn flotilla(given: Option<&str>) -> Result<PathBuf> {
     }
     step::run(
         "dist build",
-        step::cargo().args(["build", "--profile", "dist", "-p", "flotilla"]),
+        step::cargo().args([
+            "build",
+            "--profile",
+            "dist",
+            "--features",
+            "jemalloc",
+            "-p",
+            "flotilla",
+        ]),
     )?;
     Ok(step::target_dir().join("dist/flotilla"))
 }

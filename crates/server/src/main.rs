@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 /// Unlike the system allocator, jemalloc returns memory to the system after many sessions or
 /// messages were removed.
-#[cfg(target_arch = "x86_64")]
+#[cfg(all(feature = "jemalloc", target_arch = "x86_64"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

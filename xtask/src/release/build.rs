@@ -89,6 +89,7 @@ fn compile(mut cargo: Command, source: &Path, target: &str, commit: &str) -> Res
     ];
     cargo
         .args(["build", "--profile", "dist", "--locked", "--bin", "flotilla"])
+        .args(["--features", "jemalloc"])
         .args(["--target", target, "--target-dir"])
         .arg(&folder)
         .current_dir(source)
