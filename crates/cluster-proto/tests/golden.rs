@@ -44,7 +44,10 @@ fn wholes() -> Vec<(&'static str, Recode)> {
 fn pool() -> DescriptorPool {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");
     let files = std::fs::read_dir(&folder).unwrap();
-    let files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
+    let files: Vec<_> = files
+        .map(|file| file.unwrap().path())
+        .filter(|path| path.is_file())
+        .collect();
     let descriptors = protox::compile(files, [&folder]).unwrap();
     DescriptorPool::from_file_descriptor_set(descriptors).unwrap()
 }

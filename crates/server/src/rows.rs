@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 /// Number of lines in which the column names are searched. Titles may stand above them.
 const HEAD_LINES_MAX: usize = 20;
-/// First characters that make a spreadsheet take a cell for a formula, and the one that prevents it.
+/// First characters that start a formula in a spreadsheet, and the one that prevents it.
 const FORMULA_STARTS: [char; 6] = ['=', '+', '-', '@', '\t', '\''];
 
 /// One row of a table.

@@ -1,5 +1,5 @@
-//! Checks that `proto/generated` matches the `.proto` files. The code is committed, so that building
-//! Flotilla does not first have to build a compiler for Protocol Buffers.
+//! Checks that `proto/generated` matches the `.proto` files. The code is committed, so that
+//! building Flotilla does not first have to build a compiler for Protocol Buffers.
 
 use std::path::Path;
 

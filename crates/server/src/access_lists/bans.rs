@@ -14,8 +14,8 @@ const VALUE_BYTES_MAX: usize = 1024;
 const REASON_BYTES_MAX: usize = 256;
 /// A hundred years.
 const DURATION_S_MAX: u64 = 100 * 365 * 86_400;
-/// Times with ten digits: from 2001 to 2286. Other numbers are milliseconds, durations, or the dates
-/// of a spreadsheet.
+/// Times with ten digits: from 2001 to 2286. Other numbers are milliseconds, durations, or the
+/// dates of a spreadsheet.
 const UNIX_TIMES: std::ops::Range<u64> = 1_000_000_000..10_000_000_000;
 
 /// The name of a kind in the API and in files.

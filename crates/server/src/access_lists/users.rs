@@ -14,7 +14,7 @@ use crate::rows::{self, Row};
 
 const NAME_BYTES_MAX: usize = 256;
 const GROUP_BYTES_MAX: usize = 64;
-/// Shortest password that may be stored with a fast hash. 20 random hexadecimal digits have 80 bits.
+/// Shortest password for a fast hash. 20 random hexadecimal digits have 80 bits.
 const FAST_HASH_CHARACTERS_MIN: usize = 20;
 
 const COLUMNS: [&str; 9] = [
