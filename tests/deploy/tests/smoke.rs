@@ -132,6 +132,10 @@ fn the_smoke_test_fails_when_the_cluster_does_not_answer() -> Result<()> {
         format!("--mqtt={nobody}"),
     ];
     let said = run_with(&program()?, arguments, &[])?;
-    let parts = ["ready: FAILED: http://", "messages: FAILED: ", "refused"];
+    let parts = [
+        "ready: FAILED: requesting http://",
+        "messages: FAILED: ",
+        "refused",
+    ];
     is_told(&(said.success, said.out), false, &parts)
 }

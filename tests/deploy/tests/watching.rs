@@ -130,6 +130,8 @@ fn alert_rules_and_dashboard_use_only_existing_metrics() -> Result<()> {
         let text = read(file)?;
         let words = text.split(|letter: char| !(letter.is_ascii_alphanumeric() || letter == '_'));
         let metrics = words.filter(|word| word.starts_with("flotilla_") || word.starts_with("process_"));
+        // The base of the runbook links is a label of Prometheus.
+        let metrics = metrics.filter(|word| *word != "flotilla_runbooks");
         for metric in metrics.collect::<BTreeSet<_>>() {
             // A histogram has several series.
             let parts = ["_bucket", "_count", "_sum"].into_iter();
