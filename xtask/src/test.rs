@@ -17,9 +17,10 @@ const NOT_OVER_NODES: [&str; 1] = ["restart::"];
 
 /// Runs all phases, and stops at the first one that fails.
 pub(crate) fn run() -> Result<()> {
-    tools::install()?;
     verify::build()?;
+    // Before the tools: they change the build, and the result of `verify` would no longer count.
     verify::run_unit_tests()?;
+    tools::install()?;
     // The tools for the deployment files are downloaded while the simulations use the processor.
     std::thread::scope(|scope| {
         let judges = scope.spawn(judges::install);
