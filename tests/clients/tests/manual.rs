@@ -178,6 +178,7 @@ fn write_files(folder: &Path) -> Result<()> {
     std::fs::write(folder.join("revoked.pem"), revocation_list()?)?;
     std::fs::write(folder.join("rules"), "allow all #\n")?;
     std::fs::write(folder.join("acl"), "topic readwrite #\n")?;
+    std::fs::write(folder.join("publishers"), "fedcba9876543210".repeat(4) + " #")?;
     std::fs::write(folder.join("secret"), "0123456789abcdef".repeat(4))?;
     Ok(())
 }
@@ -192,7 +193,8 @@ fn own_file(key: &str) -> Option<&'static str> {
         "password_file" => "users",
         "rules" => "rules",
         "mosquitto_acl" => "acl",
-        "jwt_keys" | "read_token_file" | "write_token_file" | "publish_token_file" => "secret",
+        "jwt_keys" | "read_token_file" | "write_token_file" => "secret",
+        "publish_token_file" => "publishers",
         _ => return None,
     })
 }

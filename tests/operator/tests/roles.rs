@@ -41,12 +41,12 @@ fn api(broker: &Broker, token: &str) -> Api {
 async fn publish_token_reaches_only_its_topics() {
     let (broker, file) = start();
     let publish = |token, topics: &[&str]| {
-        let messages = topics
+        let messages: Vec<_> = topics
             .iter()
             .map(|topic| json!({"topic": topic, "qos": 1}))
             .collect();
         api(&broker, token)
-            .ask("POST", "/api/v1/publish", Some(&messages))
+            .ask("POST", "/api/v1/publish", Some(&json!({"messages": messages})))
             .unwrap()
             .status
     };
