@@ -22,6 +22,9 @@ pub use cidr::{Cidr, CidrError};
 pub use client_id::ClientIdRule;
 pub use principal::Principal;
 
+/// Maximum number of invalid lines named in an error.
+const LINES_NAMED_MAX: usize = 5;
+
 /// An invalid line of a file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {message}")]
@@ -33,6 +36,15 @@ pub struct LineError {
 }
 
 impl LineError {
+    /// Names the first invalid lines of a file, and counts the others.
+    pub fn summary(errors: &[Self]) -> String {
+        let mut messages: Vec<String> = errors.iter().take(LINES_NAMED_MAX).map(Self::to_string).collect();
+        if errors.len() > LINES_NAMED_MAX {
+            messages.push(format!("and {} more", errors.len() - LINES_NAMED_MAX));
+        }
+        messages.join("; ")
+    }
+
     pub(crate) fn new(line: usize, message: impl Into<String>) -> Self {
         Self {
             line,

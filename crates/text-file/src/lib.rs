@@ -104,15 +104,21 @@ fn read_to_end(path: &Path) -> Result<Vec<u8>, FileError> {
         path: path.to_path_buf(),
         source,
     };
-    let mut bytes = Vec::new();
     let file = File::open(path).map_err(failed)?;
-    file.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
-    if bytes.len() as u64 > BYTES_MAX {
-        return Err(FileError::TooLarge {
-            path: path.to_path_buf(),
-        });
-    }
-    Ok(bytes)
+    let bytes = read_at_most(file, BYTES_MAX).map_err(failed)?;
+    bytes.ok_or_else(|| FileError::TooLarge {
+        path: path.to_path_buf(),
+    })
+}
+
+/// Reads a source to its end. `None`: it has more than `bytes_max` bytes.
+///
+/// # Errors
+/// The source cannot be read.
+pub fn read_at_most(source: impl Read, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+    let mut bytes = Vec::new();
+    let length = source.take(bytes_max + 1).read_to_end(&mut bytes)?;
+    Ok((length as u64 <= bytes_max).then_some(bytes))
 }
 
 /// Decodes the content of a file.
@@ -196,6 +202,12 @@ mod tests {
         let error = read(&path).unwrap_err().to_string();
         assert!(error.contains("users.txt, line 2: "), "{error}");
         assert_eq!(read_bytes(&path).unwrap(), b"anna\nM\xfcller\n");
+    }
+
+    #[test]
+    fn reading_stops_beyond_the_limit() {
+        assert_eq!(read_at_most(b"abc".as_slice(), 3).unwrap().unwrap(), b"abc");
+        assert_eq!(read_at_most(io::repeat(b'a'), 3).unwrap(), None);
     }
 
     #[test]

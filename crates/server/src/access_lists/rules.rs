@@ -1,5 +1,6 @@
 //! Checks the cluster's rules, and reads them from files.
 
+use access::LineError;
 use access::rules::Rules;
 use anyhow::{anyhow, ensure};
 
@@ -7,8 +8,6 @@ use crate::rows;
 
 /// Maximum size of all rules. They are one log entry, and each node parses them after a change.
 const BYTES_MAX: usize = 1 << 20;
-/// Maximum number of invalid lines named in an error.
-const LINES_NAMED_MAX: usize = 5;
 
 /// Checks rules, and joins them to the text of a rules file.
 pub(crate) fn checked_text(lines: &[String]) -> anyhow::Result<String> {
@@ -24,14 +23,7 @@ pub(crate) fn checked_text(lines: &[String]) -> anyhow::Result<String> {
         text.len() <= BYTES_MAX,
         "the rules are larger than 1 MiB: use groups and placeholders such as ${{user}}, or a rules file"
     );
-    Rules::parse(&text).map_err(|errors| {
-        let named: Vec<String> = errors
-            .iter()
-            .take(LINES_NAMED_MAX)
-            .map(ToString::to_string)
-            .collect();
-        anyhow!(named.join("; "))
-    })?;
+    Rules::parse(&text).map_err(|errors| anyhow!(LineError::summary(&errors)))?;
     Ok(text)
 }
 

@@ -146,6 +146,7 @@ fn rules_import_from_exports_and_rules_files() {
         assert_eq!(rules::read(&file).unwrap(), lines);
     }
     assert_refused(rules::read("Title\nrule\nallow all #\npermit all #\n"), "line 4");
+    assert_refused(rules::read(&"permit all a\n".repeat(7)), "; and 2 more");
     assert_refused(rules::read(&"allow all a\n".repeat(90_000)), "larger than 1 MiB");
 }
 

@@ -2,7 +2,7 @@
 //! first entry.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -63,19 +63,12 @@ impl ImportFlags {
 }
 
 fn read_text(file: Option<&Path>) -> anyhow::Result<String> {
-    const TOO_LARGE: &str = "larger than 4 GiB: split the file";
-    let source: Box<dyn Read> = match file {
-        Some(path) => {
-            ensure!(path.metadata()?.len() <= FILE_BYTES_MAX, TOO_LARGE);
-            Box::new(File::open(path)?)
-        }
-        None => Box::new(io::stdin()),
+    let bytes = match file {
+        Some(path) if path.metadata()?.len() > FILE_BYTES_MAX => None,
+        Some(path) => text_file::read_at_most(File::open(path)?, FILE_BYTES_MAX)?,
+        None => text_file::read_at_most(io::stdin(), FILE_BYTES_MAX)?,
     };
-    let mut bytes = Vec::new();
-    ensure!(
-        source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 <= FILE_BYTES_MAX,
-        TOO_LARGE
-    );
+    let bytes = bytes.context("larger than 4 GiB: split the file")?;
     ensure!(
         !bytes.starts_with(b"PK\x03\x04"),
         "this is a workbook or a ZIP archive: save the table as CSV"

@@ -11,9 +11,6 @@ use config::{Access, Auth, Problem};
 use super::{key_sets, service};
 use crate::auth::http_client::HttpClient;
 
-/// Maximum number of invalid lines named in an error.
-const LINES_NAMED_MAX: usize = 5;
-
 pub(super) struct Policy {
     pub(super) passwords: Option<Arc<PasswordFile>>,
     pub(super) tokens: Option<Tokens>,
@@ -102,16 +99,5 @@ fn tokens(auth: &Auth) -> Result<Tokens, String> {
 
 fn lines<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, Vec<LineError>>) -> Result<T, String> {
     let text = text_file::read_regular(path).map_err(|error| error.to_string())?;
-    parse(&text).map_err(|errors| {
-        let more = errors.len().saturating_sub(LINES_NAMED_MAX);
-        let mut messages: Vec<String> = errors
-            .iter()
-            .take(LINES_NAMED_MAX)
-            .map(LineError::to_string)
-            .collect();
-        if more > 0 {
-            messages.push(format!("and {more} more"));
-        }
-        format!("{}: {}", path.display(), messages.join("; "))
-    })
+    parse(&text).map_err(|errors| format!("{}: {}", path.display(), LineError::summary(&errors)))
 }
