@@ -3,6 +3,7 @@
 use admin::access_lists::{Format, List};
 use serde_json::Value;
 
+use super::rules;
 use crate::rows::{csv_text, json_text};
 
 /// An export in progress.
@@ -37,8 +38,9 @@ impl Export {
         let items = page["items"].as_array().into_iter().flatten();
         let mut rows: Vec<Vec<Value>> = items.map(|item| self.cells(item)).collect();
         // An import ignores a file without entries. An empty list that is enabled has to survive.
-        if self.list == List::Rules && rows.is_empty() && page["enabled"] == true {
-            rows.push(vec!["# no rule allows anything".into()]);
+        let mut texts = rows.iter().flatten().filter_map(Value::as_str);
+        if self.list == List::Rules && page["enabled"] == true && !texts.any(rules::is_entry) {
+            rows.push(vec![rules::EMPTY_LIST.into()]);
         }
         match self.format {
             Format::Csv => self.csv(rows, is_first),

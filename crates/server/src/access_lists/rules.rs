@@ -8,6 +8,14 @@ use crate::rows;
 
 /// Maximum size of all rules. They are one log entry, and each node parses them after a change.
 const BYTES_MAX: usize = 1 << 20;
+/// The comment that stands for an enabled list without rules in a file.
+pub(super) const EMPTY_LIST: &str = "# no rule allows anything";
+
+/// Whether a line makes an import replace the rules.
+pub(super) fn is_entry(line: &str) -> bool {
+    let line = line.trim();
+    line == EMPTY_LIST || !(line.is_empty() || line.starts_with('#'))
+}
 
 /// Checks rules, and joins them to the text of a rules file.
 pub(crate) fn checked_text(lines: &[String]) -> anyhow::Result<String> {
@@ -34,7 +42,8 @@ pub(crate) fn check_one(rule: &str) -> anyhow::Result<()> {
         .map_err(|errors| anyhow!("{}", errors[0].message))
 }
 
-/// Reads and checks a rules file, or a table with the column `rule`.
+/// Reads and checks a rules file, or a table with the column `rule`. A file without entries gives
+/// no lines: storing only its comments would deny everything.
 pub(crate) fn read(text: &str) -> anyhow::Result<Vec<String>> {
     let mut lines = Vec::new();
     // A rules file may have the word `rule` in a comment.
@@ -47,5 +56,9 @@ pub(crate) fn read(text: &str) -> anyhow::Result<Vec<String>> {
     } else {
         lines.extend(text.trim_end().lines().map(str::to_owned));
     }
-    checked_text(&lines).map(|_| lines)
+    checked_text(&lines)?;
+    if !lines.iter().any(|line| is_entry(line)) {
+        lines.clear();
+    }
+    Ok(lines)
 }

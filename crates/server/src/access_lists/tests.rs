@@ -167,3 +167,20 @@ fn bans_keep_their_end_through_an_export() {
     );
     assert_refused(bans_of("kind,value\naddress,10.0.0\n"), "line 2: `10.0.0`");
 }
+
+#[test]
+fn comments_alone_are_no_rules_to_import() {
+    for text in ["", "# x\n", "\n # x\n\n# y", "rule\n# x\n", "[{}]"] {
+        assert!(rules::read(text).unwrap().is_empty(), "{text}");
+    }
+}
+
+#[test]
+fn an_enabled_list_without_rules_survives_an_export() {
+    for items in [json!([]), json!(["# x"]), json!([rules::EMPTY_LIST])] {
+        let page = json!({"enabled": true, "items": items});
+        let file = Export::new(List::Rules, Format::Csv).piece(&page).unwrap();
+        let lines = rules::read(&String::from_utf8(file).unwrap()).unwrap();
+        assert_eq!(lines.concat().matches(rules::EMPTY_LIST).count(), 1, "{page}");
+    }
+}

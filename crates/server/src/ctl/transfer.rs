@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use admin::access_lists::{Format, List, UserRequest};
+use admin::access_lists::{Format, List, RulesView, UserRequest};
 use anyhow::{Context, ensure};
 use clap::Args;
 use serde_json::{Value, json};
@@ -119,7 +119,22 @@ fn hash_on_all_cores(batch: &mut [UserRequest], fast: bool) -> anyhow::Result<()
 pub(super) fn import_rules(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result<ExitCode> {
     let lines = flags.read(rules::read)?;
     let rows = lines.iter().map(|rule| json!({"rule": rule})).collect();
-    send(ctl, List::Rules, flags, lines.len(), [Ok(rows)])
+    let before: Option<RulesView> = match flags.dry_run || lines.is_empty() {
+        true => None,
+        false => Some(serde_json::from_value(ctl.get("/api/v1/rules")?)?),
+    };
+    let code = send(ctl, List::Rules, flags, lines.len(), [Ok(rows)])?;
+    if let Some(before) = &before {
+        warn_of_first_rules(before);
+    }
+    Ok(code)
+}
+
+/// Prints a warning after rules were stored, if everything was allowed before.
+pub(super) fn warn_of_first_rules(before: &RulesView) {
+    if !before.enabled && before.file.is_none() {
+        eprintln!("rules are now in force: everything that no rule allows is denied");
+    }
 }
 
 pub(super) fn import_bans(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result<ExitCode> {
