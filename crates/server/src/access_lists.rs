@@ -26,13 +26,3 @@ fn check_text(what: &str, text: &str, bytes_max: usize) -> anyhow::Result<()> {
     );
     Ok(())
 }
-
-/// Refuses a serial number that a spreadsheet has rounded, such as `3.5209E+14`.
-fn check_not_rounded(name: &str) -> anyhow::Result<()> {
-    let is_rounded = name.contains("E+") && name.replace(',', ".").parse::<f64>().is_ok();
-    ensure!(
-        !is_rounded,
-        "{name:?} was rounded by a spreadsheet: format the column as text, and fill it again"
-    );
-    Ok(())
-}

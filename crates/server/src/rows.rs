@@ -24,6 +24,8 @@ pub(crate) struct Row {
     pub(crate) is_csv: bool,
     /// Whether the row ends before the last named column.
     is_short: bool,
+    /// The first column with a value but without a name, counted from 1.
+    unnamed_column: Option<usize>,
 }
 
 impl Row {
@@ -42,13 +44,40 @@ impl Row {
         self.get(column).filter(|value| !value.is_empty())
     }
 
+    /// Refuses a long number that a spreadsheet has rounded. The error leaves out the value, which
+    /// may be a password.
+    pub(crate) fn check_not_rounded(&self, column: &str) -> anyhow::Result<()> {
+        let is_rounded = self.is_csv && self.values.get(column).is_some_and(|value| looks_rounded(value));
+        ensure!(
+            !is_rounded,
+            "`{column}` was rounded by a spreadsheet: format the column as text, and fill it again"
+        );
+        Ok(())
+    }
+
+    /// Refuses a value that has swallowed the next rows because of stray quotes. An export marks
+    /// the values whose line breaks are meant.
+    fn check_one_line(&self) -> anyhow::Result<()> {
+        let has_break = |value: &String| value.trim_end().contains('\n') && !value.starts_with('\'');
+        ensure!(
+            !self.is_csv || !self.values.values().any(has_break),
+            "a value continues in the next line: close its double quote, or use JSON for a line break"
+        );
+        Ok(())
+    }
+
     /// Refuses values in other columns than these. A mistyped name must not lose data silently.
     /// Also refuses a short row, which may be a footer or the end of a file that was cut off.
-    pub(crate) fn check_columns(&self, known: &[&str]) -> anyhow::Result<()> {
+    fn check_columns(&self, known: &[&str]) -> anyhow::Result<()> {
         ensure!(
             !self.is_short,
             "fewer values than column names: complete the line, or remove it"
         );
+        if let Some(column) = self.unnamed_column {
+            bail!(
+                "column {column} has a value but no name: name it, or put values that contain the separator in double quotes"
+            );
+        }
         let is_unknown =
             |column: &&String| !known.contains(&column.as_str()) && self.filled(column).is_some();
         let known_count = known
@@ -70,8 +99,8 @@ impl Row {
     }
 }
 
-/// Marks a CSV value as text if a spreadsheet would run it as a formula, or if blanks at its ends
-/// belong to it.
+/// Marks a CSV value as text if a spreadsheet would run it as a formula, or if an import would trim
+/// or refuse it.
 pub(crate) fn csv_text(value: String) -> String {
     match needs_mark(&value) {
         true => format!("'{value}"),
@@ -80,7 +109,12 @@ pub(crate) fn csv_text(value: String) -> String {
 }
 
 fn needs_mark(value: &str) -> bool {
-    value.starts_with(FORMULA_STARTS) || value.trim() != value
+    value.starts_with(FORMULA_STARTS) || value.trim() != value || value.contains('\n') || looks_rounded(value)
+}
+
+/// Whether a value is a number such as `3.5209E+14`.
+fn looks_rounded(value: &str) -> bool {
+    (value.contains("E+") || value.contains("e+")) && value.trim().replace(',', ".").parse::<f64>().is_ok()
 }
 
 /// Whether a text is JSON, or CSV with one of these columns.
@@ -105,6 +139,34 @@ pub(crate) fn for_each(
         true => from_json(text, &mut visit),
         false => from_csv(text, key_columns, &mut visit),
     }
+}
+
+/// Like [`for_each`], but refuses a file with data outside the `known` columns of its rows.
+pub(crate) fn for_each_checked(
+    text: &str,
+    key_columns: &[&str],
+    known: &[&str],
+    mut visit: impl FnMut(Row) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut has_rows = false;
+    for_each(text, key_columns, |row| {
+        has_rows = true;
+        row.check_one_line()?;
+        row.check_columns(known)?;
+        visit(row)
+    })?;
+    if has_rows {
+        return Ok(());
+    }
+    // The supposed column names may be the last entry, with a value such as `user`.
+    if let Some((line, separator)) = find_head(text, key_columns) {
+        ensure!(
+            cells(text, line, separator).all(|name| name.is_empty() || known.contains(&name.as_str())),
+            "line {line}: unknown column: begin the file with names out of {}",
+            known.join(", ")
+        );
+    }
+    Ok(())
 }
 
 type Visit<'a> = &'a mut dyn FnMut(Row) -> anyhow::Result<()>;
@@ -132,21 +194,38 @@ fn from_json(text: &str, visit: Visit<'_>) -> anyhow::Result<()> {
         let start = object.get().as_ptr().addr() - text.as_ptr().addr();
         line += text[counted..start].matches('\n').count();
         counted = start;
-        let Ok(Value::Object(fields)) = object.get().parse() else {
+        let Ok(values) = json_values(object) else {
             bail!("line {line}: expected a JSON object for each entry");
         };
-        let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
-        let values = fields
-            .map(|(name, value)| (column_name(&name), json_text(value)))
-            .collect();
         visit(Row {
             line,
             values,
             is_csv: false,
             is_short: false,
+            unnamed_column: None,
         })?;
     }
     Ok(())
+}
+
+/// The fields of an object. Numbers keep their text, because parsing would round long ones.
+fn json_values(object: &RawValue) -> serde_json::Result<BTreeMap<String, String>> {
+    let fields: BTreeMap<String, Option<&RawValue>> = serde_json::from_str(object.get())?;
+    let text = |item: &RawValue| match item.get().parse::<Value>() {
+        Ok(Value::Number(_)) => Ok(item.get().to_owned()),
+        other => other.map(json_text),
+    };
+    let mut values = BTreeMap::new();
+    for (name, value) in fields {
+        let Some(value) = value else { continue };
+        let items: Vec<&RawValue> = match value.get().starts_with('[') {
+            true => serde_json::from_str(value.get())?,
+            false => vec![value],
+        };
+        let texts: serde_json::Result<Vec<String>> = items.into_iter().map(text).collect();
+        values.insert(column_name(&name), texts?.join(","));
+    }
+    Ok(values)
 }
 
 /// A JSON value as the text of a cell.
@@ -172,10 +251,39 @@ fn find_head(text: &str, key_columns: &[&str]) -> Option<(usize, char)> {
         })
 }
 
+/// The cells of a line, spelled as column names. Lines are counted from 1.
+fn cells(text: &str, line: usize, separator: char) -> impl Iterator<Item = String> {
+    let line = text.lines().nth(line - 1).unwrap_or_default();
+    line.split(separator).map(column_name)
+}
+
+/// Whether the line directly above the column names looks like an entry rather than a title.
+fn has_entry_above(text: &str, head_line: usize, separator: char) -> bool {
+    let is_value = |cell: &String| !(cell.is_empty() || cell.starts_with('#') || cell.starts_with("sep="));
+    let width = cells(text, head_line, separator).filter(is_value).count();
+    head_line > 1 && cells(text, head_line - 1, separator).take_while(is_value).count() >= width.min(2)
+}
+
+/// The first column with a value but without a name, counted from 1. Row numbers in the first
+/// column are no values: pandas and R write them.
+fn unnamed_column(names: &[String], record: &csv::StringRecord) -> Option<usize> {
+    let mut columns = names.iter().zip(record.iter().map(str::trim)).zip(1_usize..);
+    columns.find_map(|((name, value), column)| {
+        let is_row_number = column == 1 && value.parse::<u32>().is_ok();
+        (name.is_empty() && !value.is_empty() && !is_row_number).then_some(column)
+    })
+}
+
 fn from_csv(text: &str, key_columns: &[&str], visit: Visit<'_>) -> anyhow::Result<()> {
     let (top, _) = text_file::lines(text).next().context("the file is empty")?;
     let (first, separator) = find_head(text, key_columns)
         .with_context(|| format!("line {top}: missing column names, such as `{}`", key_columns[0]))?;
+    ensure!(
+        !has_entry_above(text, first, separator),
+        "line {}: missing column names above this entry, such as `{}`: add them, or put an empty line below a title",
+        first - 1,
+        key_columns[0]
+    );
     let table = text.splitn(first, '\n').last().unwrap_or_default();
     let table = without_blanks_before_quotes(table, separator);
     let mut reader = csv::ReaderBuilder::new()
@@ -213,9 +321,15 @@ fn from_csv(text: &str, key_columns: &[&str], visit: Visit<'_>) -> anyhow::Resul
             .map(|value| if is_padded { value.trim() } else { value }.to_owned());
         visit(Row {
             line,
-            values: names.iter().cloned().zip(values).collect(),
+            values: names
+                .iter()
+                .cloned()
+                .zip(values)
+                .filter(|(name, _)| !name.is_empty())
+                .collect(),
             is_csv: true,
             is_short: names.iter().skip(record.len()).any(|name| !name.is_empty()),
+            unnamed_column: unnamed_column(&names, &record),
         })?;
     }
     Ok(())

@@ -7,9 +7,10 @@ use broker::config::TimeSpan;
 use cluster::access::{BANS_MAX, refusal};
 use cluster::proto::{Ban, BanKind};
 
-use super::{check_not_rounded, check_text};
+use super::check_text;
 use crate::rows::{self, Row};
 
+const COLUMNS: [&str; 6] = ["kind", "value", "reason", "duration", "since", "until"];
 const VALUE_BYTES_MAX: usize = 1024;
 const REASON_BYTES_MAX: usize = 256;
 /// A hundred years.
@@ -69,7 +70,7 @@ pub(crate) fn checked(request: &BanRequest, now_ms: u64) -> anyhow::Result<Ban> 
 /// Reads and checks the bans in a table. `visit` also gets the row of each.
 pub(crate) fn read(text: &str, now_ms: u64, mut visit: impl FnMut(Ban, &Row)) -> anyhow::Result<()> {
     let mut count = 0;
-    rows::for_each(text, &["kind"], |row| {
+    rows::for_each_checked(text, &["kind"], &COLUMNS, |row| {
         count += 1;
         ensure!(count <= BANS_MAX, refusal::TOO_MANY_BANS);
         from_row(&row, now_ms).map(|ban| visit(ban, &row))
@@ -77,7 +78,7 @@ pub(crate) fn read(text: &str, now_ms: u64, mut visit: impl FnMut(Ban, &Row)) ->
 }
 
 fn from_row(row: &Row, now_ms: u64) -> anyhow::Result<Ban> {
-    row.check_columns(&["kind", "value", "reason", "duration", "since", "until"])?;
+    row.check_not_rounded("value")?;
     let text = |column| row.get(column).unwrap_or_default().to_owned();
     let duration = row.filled("duration").map(str::parse::<TimeSpan>).transpose();
     let request = BanRequest {
@@ -88,9 +89,6 @@ fn from_row(row: &Row, now_ms: u64) -> anyhow::Result<Ban> {
             .map_err(|error| anyhow!("`duration`: {error}"))?
             .map(|span| span.get().as_secs()),
     };
-    if row.is_csv {
-        check_not_rounded(&request.value)?;
-    }
     let (ban, until_ms) = (checked(&request, now_ms)?, time_ms(row, "until")?);
     ensure!(
         ban.until_ms.and(until_ms).is_none(),

@@ -48,8 +48,7 @@ pub(crate) fn read(text: &str) -> anyhow::Result<Vec<String>> {
     let mut lines = Vec::new();
     // A rules file may have the word `rule` in a comment.
     if Rules::parse(text).is_err() && rows::is_table(text, &["rule"]) {
-        rows::for_each(text, &["rule"], |row| {
-            row.check_columns(&["rule"])?;
+        rows::for_each_checked(text, &["rule"], &["rule"], |row| {
             let rule = row.get("rule").unwrap_or_default();
             check_one(rule).map(|()| lines.push(rule.to_owned()))
         })?;

@@ -42,6 +42,9 @@ fn assert_refused<T>(result: anyhow::Result<T>, expected: &str) {
 fn users_are_the_same_however_the_file_was_saved() {
     for text in [
         "name,password,groups\nanna,pw,\"a,b\"\n007,,\n",
+        ",name,password,groups,\n0,anna,pw,a;b,\n1,007,,,\n",
+        "Devices,,\nname,password,groups\nanna,pw,a;b\n007,,\n",
+        "# hall 1, hall 2\nname,password,groups\nanna,pw,a;b\n007,,\n",
         "sep=;\nUser Name;Password;Group;\nanna;pw;a, b;\n;;;\n007;;\n",
         "name, password, groups\nanna, pw, \"a, b\"\n007, , \n",
         "Devices\n\ngroups\tusername\tpassword\na;b\t anna \tpw\ngroups\tusername\tpassword\n\t007\t",
@@ -114,6 +117,8 @@ fn exported_names_stay_text_and_import_unchanged() {
         "'",
         "@a",
         "-1",
+        "1E+5",
+        "'1E+5",
         "a,\"b\";c",
         "aa:bb:cc",
         "name",
@@ -145,7 +150,10 @@ fn rules_import_from_exports_and_rules_files() {
     for file in files.into_iter().chain([lines.join("\n")]) {
         assert_eq!(rules::read(&file).unwrap(), lines);
     }
-    assert_refused(rules::read("Title\nrule\nallow all #\npermit all #\n"), "line 4");
+    assert_refused(
+        rules::read("Title\n\nrule\nallow all #\npermit all #\n"),
+        "line 5",
+    );
     assert_refused(rules::read(&"permit all a\n".repeat(7)), "; and 2 more");
     assert_refused(rules::read(&"allow all a\n".repeat(90_000)), "larger than 1 MiB");
 }
@@ -158,8 +166,10 @@ fn bans_keep_their_end_through_an_export() {
     for file in exported(List::Bans, &[item]) {
         assert_eq!(bans_of(&file).unwrap(), typed);
     }
-    for file in exported(List::Bans, &[json!({"kind": "client", "value": " x "})]) {
-        assert_eq!(bans_of(&file).unwrap()[0].value, " x ");
+    for value in [" x ", "1E+5", "a\nb"] {
+        for file in exported(List::Bans, &[json!({"kind": "client", "value": value})]) {
+            assert_eq!(bans_of(&file).unwrap()[0].value, value);
+        }
     }
     assert_refused(
         bans_of("kind,value,until\nuser,a,01/02/2027\n"),
@@ -183,4 +193,39 @@ fn an_enabled_list_without_rules_survives_an_export() {
         let lines = rules::read(&String::from_utf8(file).unwrap()).unwrap();
         assert_eq!(lines.concat().matches(rules::EMPTY_LIST).count(), 1, "{page}");
     }
+}
+
+#[test]
+fn tables_that_would_lose_data_are_refused() {
+    for (text, expected) in [
+        (
+            "name,password\na,\"x\nb,hunter2\"\nc,x\n",
+            "line 2: a value continues",
+        ),
+        ("name,password,,\na,x,hunter2,\n", "line 2: column 3 has a value"),
+        (",name,\nhunter2,a,\n", "line 2: column 1 has a value"),
+        ("a,x,staff\nb,hunter2,user\n", "line 1: missing column names"),
+        (
+            "a,hunter2,\nname,password,groups\nz,x,\n",
+            "line 1: missing column names",
+        ),
+        ("a\nuser\nb\n", "line 1: missing column names"),
+        ("a,hunter2,user\n", "line 1: unknown column"),
+    ] {
+        assert_refused(users::read(text, false), expected);
+    }
+    assert_eq!(users_of("name,password,\n"), json!([]));
+}
+
+#[test]
+fn long_numbers_are_never_imported_rounded() {
+    let number = "89490200001234567890";
+    let text = r#"[{"name": N, "password": N, "groups": [ N ], "group": null}]"#.replace('N', number);
+    assert_eq!(users_of(&text), json!([[number, number, [number]]]));
+    let refused = users::read("name,password\na,1.23457E+19\n", false).map(drop);
+    let error = format!("{:#}", refused.unwrap_err());
+    assert!(
+        error.contains("line 2: `password` was rounded") && !error.contains("23457"),
+        "{error}"
+    );
 }

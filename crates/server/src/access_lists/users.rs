@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 use cluster::access::{GROUPS_MAX, USERS_MAX, refusal};
 use cluster::proto::UserChange;
 
-use super::{check_not_rounded, check_text};
+use super::check_text;
 use crate::passwd;
 use crate::rows::{self, Row};
 
@@ -86,7 +86,7 @@ pub(crate) fn read(text: &str, fast_hash: bool) -> anyhow::Result<Vec<UserReques
         return from_password_file(text);
     }
     let (mut users, mut lines) = (Vec::new(), HashMap::new());
-    rows::for_each(text, NAME_COLUMNS, |row| {
+    rows::for_each_checked(text, NAME_COLUMNS, &COLUMNS, |row| {
         ensure!(users.len() < USERS_MAX, refusal::TOO_MANY_USERS);
         let user = from_row(&row, fast_hash)?;
         if let Some(line) = lines.insert(user.name.clone(), row.line) {
@@ -101,8 +101,10 @@ pub(crate) fn read(text: &str, fast_hash: bool) -> anyhow::Result<Vec<UserReques
     Ok(users)
 }
 
-fn from_row(row: &Row, fast_hash: bool) -> anyhow::Result<UserRequest> {
-    row.check_columns(&COLUMNS)?;
+fn name_of(row: &Row) -> anyhow::Result<&str> {
+    for column in NAME_COLUMNS {
+        row.check_not_rounded(column)?;
+    }
     let mut names = NAME_COLUMNS.iter().filter_map(|column| row.filled(column));
     let name = names.next().unwrap_or_default();
     ensure!(
@@ -110,14 +112,17 @@ fn from_row(row: &Row, fast_hash: bool) -> anyhow::Result<UserRequest> {
         "several columns could be the user name: keep only one of {}",
         NAME_COLUMNS.join(", ")
     );
-    if row.is_csv {
-        check_not_rounded(name)?;
-    }
+    Ok(name)
+}
+
+fn from_row(row: &Row, fast_hash: bool) -> anyhow::Result<UserRequest> {
+    let name = name_of(row)?;
+    row.check_not_rounded("password")?;
     let password = row.filled("password").and(row.values.get("password"));
     if let Some(password) = password {
         ensure!(
-            !row.is_csv || password.trim() == password,
-            "the password begins or ends with a blank: remove it, or use JSON if it belongs to the password"
+            !row.is_csv || (password.trim() == password && !password.contains('\n')),
+            "the password begins or ends with a blank, or has a line break: remove it, or use JSON if it belongs to the password"
         );
         ensure!(
             check_hashes(password).is_err(),
