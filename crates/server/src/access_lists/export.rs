@@ -10,6 +10,8 @@ use crate::rows::{csv_text, json_text};
 pub(crate) struct Export {
     list: List,
     format: Format,
+    /// Whether JSON is one object per line instead of an array.
+    pub(crate) is_json_lines: bool,
     /// Position of the next page. `None`: the file is complete.
     after: Option<String>,
     /// Number of entries written.
@@ -21,6 +23,7 @@ impl Export {
         Self {
             list,
             format,
+            is_json_lines: false,
             after: Some(String::new()),
             count: 0,
         }
@@ -82,19 +85,25 @@ impl Export {
     }
 
     fn json(&mut self, rows: Vec<Vec<Value>>, is_first: bool) -> String {
-        let mut out = String::from(if is_first { "[" } else { "" });
+        let is_array = !self.is_json_lines;
+        let mut out = String::from(if is_array && is_first { "[" } else { "" });
         for row in rows {
             let fields = self.columns().iter().zip(row);
             let fields: Vec<String> = fields
                 .map(|(name, value)| format!("\"{name}\": {value}"))
                 .collect();
-            out.extend([
-                if self.count > 0 { ",\n{" } else { "\n{" },
-                &fields.join(", "),
-                "}",
-            ]);
+            let (start, end) = match (is_array, self.count) {
+                (true, 0) => ("\n{", "}"),
+                (true, _) => (",\n{", "}"),
+                (false, _) => ("{", "}\n"),
+            };
+            out.extend([start, &fields.join(", "), end]);
             self.count += 1;
         }
-        out + if self.after.is_none() { "\n]\n" } else { "" }
+        out + if is_array && self.after.is_none() {
+            "\n]\n"
+        } else {
+            ""
+        }
     }
 }

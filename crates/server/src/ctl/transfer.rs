@@ -37,7 +37,8 @@ pub(crate) struct ImportFlags {
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportFlags {
-    /// Default: JSON for a file name with `.json` and with `--output json`, otherwise CSV.
+    /// Default: by the file name (`.csv`, `.json`, or `.jsonl` for JSON lines). Otherwise CSV, or
+    /// JSON with `--output json`.
     #[arg(long, value_name = "FORMAT", value_parser = ["csv", "json"])]
     format: Option<String>,
     #[command(flatten)]
@@ -185,15 +186,24 @@ fn send(
     }
 }
 
+/// Chooses the format: by `--format`, else by a known extension, else by `--output`.
+fn start_export(list: List, format: Option<&str>, file: Option<&Path>, is_json_output: bool) -> Export {
+    let extension = file.and_then(|file| file.extension()?.to_str());
+    let extension = extension.unwrap_or_default().to_ascii_lowercase();
+    let is_json_lines = ["jsonl", "ndjson"].contains(&extension.as_str());
+    let is_json = match format.unwrap_or(&extension) {
+        "csv" => false,
+        "json" => true,
+        _ => is_json_lines || is_json_output,
+    };
+    let mut export = Export::new(list, if is_json { Format::Json } else { Format::Csv });
+    export.is_json_lines = is_json_lines;
+    export
+}
+
 pub(super) fn export(ctl: &Ctl<'_>, list: List, flags: &ExportFlags) -> anyhow::Result<ExitCode> {
     let (name, file) = (list.as_str(), named(flags.file.as_deref()));
-    let extension = file.and_then(|file| file.extension()?.to_str());
-    let is_json = flags
-        .format
-        .as_deref()
-        .or(extension)
-        .map_or(ctl.is_json(), |format| format.eq_ignore_ascii_case("json"));
-    let mut export = Export::new(list, if is_json { Format::Json } else { Format::Csv });
+    let mut export = start_export(list, flags.format.as_deref(), file, ctl.is_json());
     let hashes = if list == List::Users { "&hashes=true" } else { "" };
     let page = |after: &str| {
         ctl.get(&format!(
@@ -212,4 +222,28 @@ pub(super) fn export(ctl: &Ctl<'_>, list: List, flags: &ExportFlags) -> anyhow::
     backup_out(file)?.write_all(&text)?;
     eprintln!("{name}: {} exported", export.count);
     Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn export_format_follows_flag_then_extension_then_output() {
+        let csv = "\"rule\"\n\"a\"\n\"b\"\n";
+        let array = "[\n{\"rule\": \"a\"},\n{\"rule\": \"b\"}\n]\n";
+        let lines = "{\"rule\": \"a\"}\n{\"rule\": \"b\"}\n";
+        for (format, file, is_json_output, expected) in [
+            (None, "u.txt", false, csv),
+            (None, "u.txt", true, array),
+            (None, "u.csv", true, csv),
+            (None, "u.JSON", false, array),
+            (None, "u.jsonl", false, lines),
+            (Some("csv"), "u.jsonl", true, csv),
+        ] {
+            let mut export = start_export(List::Rules, format, Some(Path::new(file)), is_json_output);
+            let written = export.piece(&json!({"items": ["a", "b"]})).unwrap();
+            assert_eq!(String::from_utf8(written).unwrap(), expected, "{file}");
+        }
+    }
 }
