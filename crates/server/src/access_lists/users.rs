@@ -101,6 +101,19 @@ pub(crate) fn read(text: &str, fast_hash: bool) -> anyhow::Result<Vec<UserReques
     Ok(users)
 }
 
+/// The names in a table of users, with their line numbers. `None`: the text is no table.
+pub(crate) fn names_in_table(text: &str) -> anyhow::Result<Option<Vec<(usize, String)>>> {
+    if !rows::is_table(text, NAME_COLUMNS) {
+        return Ok(None);
+    }
+    let mut names = Vec::new();
+    rows::for_each_checked(text, NAME_COLUMNS, &COLUMNS, |row| {
+        names.push((row.line, name_of(&row)?.to_owned()));
+        Ok(())
+    })?;
+    Ok(Some(names))
+}
+
 fn name_of(row: &Row) -> anyhow::Result<&str> {
     for column in NAME_COLUMNS {
         row.check_not_rounded(column)?;

@@ -57,7 +57,7 @@ pub(super) struct CreateArguments {
     /// Clients. The name becomes the client's user name.
     #[arg(long = "client", value_name = "NAME", num_args = 1.., value_delimiter = ',', value_parser = name)]
     pub(super) clients: Vec<String>,
-    /// File with further clients, one name per line.
+    /// File with further clients: one name per line, or CSV or JSON as for `ctl users import`.
     #[arg(long, value_name = "FILE")]
     pub(super) clients_from: Option<PathBuf>,
     /// Validity of new certificates. New authorities are valid for 20 years, or this long if that

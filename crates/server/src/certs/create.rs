@@ -13,6 +13,7 @@ use super::arguments::{self, CreateArguments};
 use super::authority::{Authority, Request};
 use super::directory::{create_folder, is_present};
 use super::{Directory, Entry, print, report};
+use crate::access_lists::users;
 
 /// 20 years. Devices in the field hold a copy of the authority, which is hard to replace.
 const AUTHORITY_DAYS: i64 = 7305;
@@ -58,12 +59,23 @@ pub(super) fn run(directory: &Directory, arguments: &CreateArguments, now: Offse
     Ok(())
 }
 
+/// Reads one name per line, or the names in a table of users.
 fn read_names(file: &Path) -> Result<Vec<String>> {
     let text = text_file::read(file)?;
-    let lines = text_file::lines(&text).map(|(number, line)| (number, line.trim()));
-    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    let names = lines.map(|(number, line)| {
-        arguments::name(line).map_err(|problem| anyhow!("{}, line {number}: {problem}", file.display()))
+    // Comments become empty lines, so that errors keep their line numbers.
+    let lines = text.lines().map(|line| {
+        if line.trim_start().starts_with('#') {
+            ""
+        } else {
+            line
+        }
+    });
+    let text = lines.collect::<Vec<_>>().join("\n");
+    let table = users::names_in_table(&text).map_err(|error| anyhow!("{}, {error:#}", file.display()))?;
+    let lines = text_file::lines(&text).map(|(number, line)| (number, line.trim().to_owned()));
+    let entries = table.unwrap_or_else(|| lines.collect());
+    let names = entries.iter().map(|(number, name)| {
+        arguments::name(name).map_err(|problem| anyhow!("{}, line {number}: {problem}", file.display()))
     });
     let names = names.collect::<Result<Vec<_>>>()?;
     ensure!(

@@ -221,6 +221,23 @@ fn client_names_are_read_from_a_file_as_people_save_it() {
 }
 
 #[test]
+fn client_names_are_read_from_a_table_of_users() {
+    let certs = Fixture::new();
+    let line = format!("create --clients-from {}", certs.path("names").display());
+    for (text, name) in [
+        ("name\n# hall\nc\n", "c"),
+        ("Password;User Name;Groups\nx;d;staff\n", "d"),
+        (r#"[{"name": "e"}]"#, "e"),
+    ] {
+        fs::write(certs.path("names"), text).unwrap();
+        let (key, pem) = (format!("clients/{name}.key"), format!("clients/{name}.pem"));
+        assert_eq!(certs.changed_by(&line), [key.as_str(), pem.as_str()]);
+    }
+    fs::write(certs.path("names"), "name,password\nf,x\ng h,y\n").unwrap();
+    certs.assert_refused(&line, "names, line 3");
+}
+
+#[test]
 fn renewal_takes_due_certificates_and_keeps_their_length() {
     let mut certs = Fixture::new();
     certs.run("create --client short --days 40").unwrap();
