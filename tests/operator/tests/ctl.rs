@@ -312,3 +312,17 @@ fn completions_work_in_their_shells() {
         script("fish").contains("complete -c flotilla -f -n '__flotilla_place flotilla ctl clients' -a show")
     );
 }
+
+#[test]
+fn adding_a_shadowed_rule_warns() {
+    let broker = Broker::start(BrokerOptions::default()).unwrap();
+    table(&broker, &["rules", "add", "allow all #"]);
+    assert_eq!(
+        told(&broker, &["rules", "add", "deny all safe"]),
+        "line 2 never applies: line 1 decides first; use --before 1\n"
+    );
+    assert_eq!(
+        told(&broker, &["rules", "add", "deny all safe", "--before", "1"]),
+        ""
+    );
+}

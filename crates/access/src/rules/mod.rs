@@ -6,6 +6,7 @@ mod coverage;
 mod mosquitto;
 mod parse;
 mod permissions;
+mod shadowing;
 mod template;
 mod words;
 

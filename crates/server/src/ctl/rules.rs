@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use access::rules::Rules;
 use admin::access_lists::{List, RulesView};
 use anyhow::{Context, ensure};
 use clap::Subcommand;
@@ -102,12 +103,12 @@ fn add(ctl: &Ctl<'_>, new: &[String], before: Option<usize>) -> anyhow::Result<E
         let line = before.unwrap_or(end);
         ensure!((1..=end).contains(&line), "--before must be from 1 to {end}");
         // A repeated rule at the end would never decide anything.
-        let new = new.iter().map(|rule| rule.trim().to_owned());
-        let new: Vec<String> = new
+        let trimmed = new.iter().map(|rule| rule.trim().to_owned());
+        let added: Vec<String> = trimmed
             .filter(|rule| before.is_some() || !rules.items.contains(rule))
             .collect();
-        rules.items.splice(line - 1..line - 1, new);
-        store(ctl, &rules)
+        rules.items.splice(line - 1..line - 1, added);
+        store(ctl, &rules).inspect(|_| warn_of_shadowed(&rules.items, new))
     };
     let is_conflict =
         |error: &anyhow::Error| matches!(error.downcast_ref(), Some(Refused { status: 409, .. }));
@@ -119,6 +120,25 @@ fn add(ctl: &Ctl<'_>, new: &[String], before: Option<usize>) -> anyhow::Result<E
         }
     }
     attempt()
+}
+
+/// Warns of each new rule that earlier rules cover. Only the first copy of a rule is checked.
+fn warn_of_shadowed(lines: &[String], new: &[String]) {
+    // A newer node may have rules that this program cannot parse.
+    let Ok(parsed) = Rules::parse(&lines.join("\n")) else {
+        return;
+    };
+    for rule in new {
+        let found = lines
+            .iter()
+            .zip(1_u32..)
+            .find(|(known, _)| known.as_str() == rule.trim());
+        if let Some((_, line)) = found
+            && let Some(first) = parsed.shadowed_by(line)
+        {
+            eprintln!("line {line} never applies: line {first} decides first; use --before {first}");
+        }
+    }
 }
 
 fn remove(ctl: &Ctl<'_>, rule: &str) -> anyhow::Result<ExitCode> {
