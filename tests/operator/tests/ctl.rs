@@ -326,3 +326,31 @@ fn adding_a_shadowed_rule_warns() {
         ""
     );
 }
+
+#[test]
+fn removing_a_non_member_names_the_groups_of_the_user() {
+    let broker = Broker::start(BrokerOptions::default()).unwrap();
+    for (user, group) in [("anna", "staff"), ("bob", "staf")] {
+        table(
+            &broker,
+            &["users", "add", user, "--no-password", "--group", group],
+        );
+    }
+    let output = broker.ctl(&["groups", "remove", "staf", "anna", "bob"]).unwrap();
+    assert_eq!(output.status.code(), Some(4));
+    assert_eq!(
+        String::from_utf8_lossy(&output.stderr),
+        "user \"anna\" is not in the group \"staf\", but in: staff\n"
+    );
+    assert!(!table(&broker, &["users", "show", "bob"]).contains("staf"));
+}
+
+#[test]
+fn banning_an_unlikely_name_warns() {
+    let broker = Broker::start(BrokerOptions::default()).unwrap();
+    let ban = |flag: &str, name: &str| told(&broker, &["bans", "add", flag, name]);
+    assert!(ban("--user", "anna ").contains("blank"));
+    assert!(ban("--client", "dev-*").contains("no wildcards"));
+    assert!(ban("--user", "anna,bob").contains("one ban each"));
+    assert_eq!(ban("--user", "anna+test@example.com"), "");
+}

@@ -89,6 +89,9 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<BanFlags, BansCommand>) -> anyhow::
             let reason = reason.as_deref().unwrap_or_default();
             let ban = json!({"kind": kind, "value": value, "reason": reason, "duration_s": duration_s});
             ctl.send("POST", "/api/v1/bans", &ban)?;
+            if let Some(name) = target.client.as_deref().or(target.user.as_deref()) {
+                warn_of_unlikely_name(name);
+            }
             ctl.done()
         }
         Some(BansCommand::Remove(target)) => {
@@ -101,6 +104,20 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<BanFlags, BansCommand>) -> anyhow::
         Some(BansCommand::Import(flags)) => transfer::import_bans(ctl, flags),
         Some(BansCommand::Export(flags)) => transfer::export(ctl, List::Bans, flags),
     }
+}
+
+/// Warns of a name that is probably a mistake. It is no error, since clients can have any name.
+fn warn_of_unlikely_name(name: &str) {
+    let reason = if name.trim() != name {
+        "it begins or ends with a blank"
+    } else if name.contains(['*', '?']) || name.ends_with('#') || name.ends_with("/+") {
+        "bans have no wildcards"
+    } else if name.contains(',') {
+        "several names need one ban each"
+    } else {
+        return;
+    };
+    eprintln!("only the exact name {name:?} is banned: {reason}");
 }
 
 fn list(ctl: &Ctl<'_>, flags: &BanFlags) -> anyhow::Result<ExitCode> {

@@ -4,15 +4,16 @@
 use std::process::ExitCode;
 
 use admin::access_lists::{List, UserRequest};
+use anyhow::Context;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::Ctl;
 use super::arguments::{Noun, Paging};
 use super::http::escaped;
 use super::list::fetch_all;
-use super::table::{cell, facts, plain};
+use super::table::{cell, facts, items, plain};
 use super::transfer::{self, ExportFlags, ImportFlags};
+use super::{Ctl, EXIT_NOT_FOUND};
 use crate::access_lists::users;
 use crate::passwd::read_password;
 use crate::rows::json_text;
@@ -92,7 +93,7 @@ pub(crate) enum GroupsCommand {
     List(Paging),
     /// Add users to a group. A group exists as long as it has members.
     Add(Members),
-    /// Remove users from a group.
+    /// Remove users from a group. Exit code 4: one of them was not a member.
     #[command(visible_alias = "delete")]
     Remove(Members),
 }
@@ -144,8 +145,8 @@ pub(super) fn run_groups(ctl: &Ctl<'_>, noun: &Noun<Paging, GroupsCommand>) -> a
     match noun.command() {
         None => list_groups(ctl, &noun.flags),
         Some(GroupsCommand::List(paging)) => list_groups(ctl, paging),
-        Some(GroupsCommand::Add(members)) => change_members(ctl, "add_groups", members),
-        Some(GroupsCommand::Remove(members)) => change_members(ctl, "remove_groups", members),
+        Some(GroupsCommand::Add(members)) => add_members(ctl, members),
+        Some(GroupsCommand::Remove(members)) => remove_members(ctl, members),
     }
 }
 
@@ -201,10 +202,39 @@ fn list_groups(ctl: &Ctl<'_>, paging: &Paging) -> anyhow::Result<ExitCode> {
     fetch_all(ctl, "groups", &[], paging.limit)?.print(ctl, ["GROUP", "MEMBERS"], row)
 }
 
-fn change_members(ctl: &Ctl<'_>, field: &str, members: &Members) -> anyhow::Result<ExitCode> {
+fn add_members(ctl: &Ctl<'_>, members: &Members) -> anyhow::Result<ExitCode> {
     for name in &members.users {
-        let sent = ctl.send("PUT", &path(name), &json!({field: [members.group]}));
-        sent.map_err(|error| error.context(format!("user {name:?}")))?;
+        ctl.send("PUT", &path(name), &json!({"add_groups": [members.group]}))
+            .with_context(|| format!("user {name:?}"))?;
     }
     ctl.done()
+}
+
+/// Removes the users that are members, and reports the others.
+fn remove_members(ctl: &Ctl<'_>, members: &Members) -> anyhow::Result<ExitCode> {
+    let group = members.group.as_str();
+    let mut were_members = true;
+    for name in &members.users {
+        let context = || format!("user {name:?}");
+        let before = ctl.get(&path(name)).with_context(context)?;
+        // The node's copy may lag, so the removal does not depend on it.
+        ctl.send("PUT", &path(name), &json!({"remove_groups": [group]}))
+            .with_context(context)?;
+        let groups: Vec<&str> = items(&before, "groups")
+            .iter()
+            .filter_map(Value::as_str)
+            .collect();
+        if !groups.contains(&group) {
+            were_members = false;
+            let known = match groups.is_empty() {
+                true => "or in any other".to_owned(),
+                false => format!("but in: {}", plain(&groups.join(", "))),
+            };
+            eprintln!("user {name:?} is not in the group {group:?}, {known}");
+        }
+    }
+    match were_members {
+        true => ctl.done(),
+        false => Ok(ExitCode::from(EXIT_NOT_FOUND)),
+    }
 }
