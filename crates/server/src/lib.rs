@@ -28,7 +28,7 @@ mod start;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 
 use arguments::{Arguments, Command};
 
@@ -40,6 +40,17 @@ pub fn command() -> clap::Command {
     Arguments::command()
 }
 
+/// Exits if the command line is wrong.
+fn parse_command_line() -> Command {
+    let matches = command().get_matches();
+    let parsed = Arguments::from_arg_matches(&matches);
+    let mut parsed = parsed.unwrap_or_else(|error| error.format(&mut command()).exit());
+    if let (Command::Ctl(arguments), Some((_, matches))) = (&mut parsed.command, matches.subcommand()) {
+        arguments.prefer_flags(matches);
+    }
+    parsed.command
+}
+
 /// Runs the command given on the command line.
 ///
 /// Exit codes:
@@ -49,7 +60,7 @@ pub fn command() -> clap::Command {
 /// - 4: the node, client, topic or other object does not exist
 /// - 5: the API token is missing or not sufficient
 pub fn main() -> ExitCode {
-    let result = match Arguments::parse().command {
+    let result = match parse_command_line() {
         Command::Start(flags) => start::run(&flags).map(|()| ExitCode::SUCCESS),
         Command::CheckConfig(arguments) => check_config::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Certs(arguments) => certs::run(&arguments),

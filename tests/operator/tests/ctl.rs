@@ -354,3 +354,29 @@ fn banning_an_unlikely_name_warns() {
     assert!(ban("--user", "anna,bob").contains("one ban each"));
     assert_eq!(ban("--user", "anna+test@example.com"), "");
 }
+
+#[test]
+fn token_flags_override_variables() {
+    let broker = Broker::start(BrokerOptions {
+        config: Some(format!("[admin]\nwrite_tokens = [\"{WRITE}\"]\n")),
+        ..BrokerOptions::default()
+    })
+    .unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), WRITE).unwrap();
+    let (path, wrong) = (file.path().to_str().unwrap(), "wrong-0123456789abcdef0123456789a");
+    for (arguments, expected) in [
+        (&["node"][..], 5),
+        (&["--token-file", path, "node"], 0),
+        (&["users", "list", "--token-file", path], 0),
+        (&["node", "--token", WRITE], 0),
+        (&["--token-file", path, "node", "--token", wrong], 5),
+    ] {
+        let mut command = broker.flotilla().unwrap();
+        command
+            .env("FLOTILLA_TOKEN", wrong)
+            .env("FLOTILLA_TOKEN_FILE", path);
+        let output = command.arg("ctl").args(arguments).output().unwrap();
+        assert_eq!(output.status.code(), Some(expected), "{arguments:?}: {output:?}");
+    }
+}

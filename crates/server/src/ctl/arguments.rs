@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use broker::config::TimeSpan;
 use clap::builder::{PossibleValue, PossibleValuesParser};
-use clap::{Args, Subcommand};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Subcommand};
 use cluster::RefusalKind;
 
 use super::bans::{BanFlags, BansCommand};
@@ -45,6 +46,16 @@ pub(crate) struct CtlArguments {
     pub(crate) token_file: Option<PathBuf>,
     #[command(subcommand)]
     pub(crate) about: CtlAbout,
+}
+
+impl CtlArguments {
+    /// Drops a token from the environment if the command line names a token file.
+    pub(crate) fn prefer_flags(&mut self, matches: &ArgMatches) {
+        let is_flag = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
+        if is_flag("token_file") && !is_flag("token") {
+            self.token = None;
+        }
+    }
 }
 
 /// Output format of `flotilla ctl`.
