@@ -288,3 +288,23 @@ async fn first_rule_applies_to_a_will_that_is_waiting() -> Result<()> {
     };
     wait_for(is_denied, Duration::from_secs(20)).await
 }
+
+#[tokio::test]
+async fn explain_reports_bans_with_and_without_rules() -> Result<()> {
+    for world in [with_users()?, with_rules("allow all #\n")?] {
+        let _anna = world.client(ANNA, ConnectOptions::v5("a").persistent()).await?;
+        for target in ["--user anna", "--client gone", "--address 0.0.0.0/8"] {
+            world.ctl(&format!("bans add {target}"))?;
+        }
+        for (who, expected) in [
+            ("--user anna", "not allowed: the user is banned"),
+            ("--client a", "not allowed: the user is banned"),
+            ("--client gone", "not allowed: the client id is banned"),
+            ("--user dora", "allowed"),
+        ] {
+            let text = world.ctl(&format!("explain a {who}"))?;
+            ensure!(text.starts_with(expected), "{who}: {text}");
+        }
+    }
+    Ok(())
+}

@@ -10,7 +10,7 @@ use cluster::{Clock, Cluster};
 /// includes the tenant.
 pub(crate) fn find(
     cluster: &Cluster,
-    address: IpAddr,
+    address: Option<IpAddr>,
     user: Option<&str>,
     client: Option<&str>,
 ) -> Option<String> {
@@ -19,8 +19,9 @@ pub(crate) fn find(
         let bans = Some(state.bans()).filter(|bans| !bans.is_empty())?;
         let blocks = bans
             .prefix_lengths()
-            .filter_map(|length| Some(Cidr::around(address, length)?.canonical()));
-        let mut addresses = std::iter::once(address.to_canonical().to_string()).chain(blocks);
+            .filter_map(|length| Some(Cidr::around(address?, length)?.canonical()));
+        let exact = address.map(|address| address.to_canonical().to_string());
+        let mut addresses = exact.into_iter().chain(blocks);
         addresses
             .find_map(|address| bans.get(BanKind::Address, &address, now_ms))
             .or_else(|| bans.get(BanKind::User, user?, now_ms))

@@ -277,7 +277,7 @@ impl<'a, S: Stream> Arrival<'a, S> {
         user: Option<&str>,
         client: Option<&str>,
     ) -> Result<(), Refusal> {
-        self.ban = bans::find(&self.node.cluster, self.origin.peer.ip(), user, client);
+        self.ban = bans::find(&self.node.cluster, Some(self.origin.peer.ip()), user, client);
         match self.ban {
             Some(_) => Err(Refusal::new(
                 Rejected::Banned,

@@ -27,7 +27,7 @@ impl<S: Stream> Connection<S> {
             return Ok(());
         }
         let (address, client) = (self.origin.peer.ip(), Some(&*self.attachment.client));
-        if let Some(ban) = bans::find(&self.node.cluster, address, self.access.user(), client) {
+        if let Some(ban) = bans::find(&self.node.cluster, Some(address), self.access.user(), client) {
             return Err(End::Banned(ban.into()));
         }
         self.check_admission()?;

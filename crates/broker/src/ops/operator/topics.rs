@@ -12,6 +12,7 @@ use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
 
 use super::Operator;
+use crate::auth::bans;
 
 /// Maximum number of names listed of each kind; all of them are counted.
 const LISTED_MAX: usize = 100;
@@ -89,7 +90,7 @@ pub enum Who<'a> {
     User(&'a str),
 }
 
-/// Decision of the access rules on a publish.
+/// Decision of the bans and access rules on a publish.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ruling {
     /// Whether publishing is allowed.
@@ -113,7 +114,23 @@ fn without_rules() -> Ruling {
 }
 
 impl Operator {
-    /// Checks whether the current access rules allow a client or a user to publish to a topic.
+    /// Describes the ban of a user, of a client id, or of the user of that client's session.
+    async fn ban_of(&self, who: Who<'_>) -> Option<String> {
+        let cluster = &self.node.cluster;
+        if cluster.read_access(|state| state.bans().is_empty()) {
+            return None;
+        }
+        match who {
+            Who::User(user) => bans::find(cluster, None, Some(user), None),
+            Who::Client(client) => {
+                let session = cluster.session(client, 0).await.ok().flatten();
+                let user = session.map(|session| session.facts.user);
+                bans::find(cluster, None, user.as_deref(), Some(client))
+            }
+        }
+    }
+
+    /// Checks whether the bans and access rules allow a client or a user to publish to a topic.
     ///
     /// # Errors
     /// A description of the problem: the topic is invalid, the client does not exist, or no node
@@ -121,6 +138,14 @@ impl Operator {
     pub async fn ruling(&self, topic: &str, who: Who<'_>) -> Result<Ruling, String> {
         let node = &self.node;
         let name = TopicName::parse(topic.into()).map_err(|error| error.to_string())?;
+        if let Some(reason) = self.ban_of(who).await {
+            return Ok(Ruling {
+                is_allowed: false,
+                line: None,
+                is_exact: true,
+                reason,
+            });
+        }
         if !node.authenticator.has_rules() {
             return Ok(without_rules());
         }
