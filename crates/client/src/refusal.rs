@@ -23,7 +23,12 @@ pub(crate) fn of_connect(target: &Target, connect: &Connect, ack: &ConnAck) -> F
 
 pub(crate) fn of_disconnect(target: &Target, disconnect: &Disconnect) -> Failure {
     let code = disconnect.reason_code;
-    let reason = describe(code, disconnect.reason_string.as_deref(), next_step(code));
+    let step = match code {
+        // The cause may be a rule, a ban, a changed password or the end of anonymous access.
+        ReasonCode::NotAuthorized => "`flotilla ctl refusals` shows the details",
+        _ => next_step(code),
+    };
+    let reason = describe(code, disconnect.reason_string.as_deref(), step);
     classify(code, format!("{target} ended the connection: {reason}"))
 }
 

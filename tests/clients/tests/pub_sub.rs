@@ -286,3 +286,15 @@ fn certificates_are_verified() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn subscriber_is_told_that_anonymous_access_has_ended() -> Result<()> {
+    let (broker, host) = started("")?;
+    let mut subscriber = Client::subscribed(&format!("{host} -t a"))?;
+    harness::ctl(broker.admin_addr(), "users add anna", "correct-horse")?;
+    subscriber.exits(5, "anonymous access has ended")?;
+    assert!(!subscriber.errors().contains("access rules"));
+    let refusals = harness::ctl(broker.admin_addr(), "refusals", "")?;
+    assert!(refusals.contains("anonymous access has ended"), "{refusals}");
+    Ok(())
+}

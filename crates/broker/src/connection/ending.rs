@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::{debug, info};
 
 use crate::limits::rate_limit_carryover::Carryover;
+use crate::observe::cause::LOGIN_REQUIRED;
 use crate::routing::handover::{self, Handover};
 use crate::routing::mailbox::{Close, Event};
 
@@ -42,6 +43,8 @@ pub(super) enum End {
     Unavailable,
     /// The current users or rules no longer admit the client, or one of its subscriptions.
     Revoked,
+    /// The client is anonymous, and the cluster has stored its first password.
+    LoginRequired,
     /// A new ban applies to the client. The text describes it for operators.
     Banned(Box<str>),
     /// The client's credentials have expired.
@@ -67,7 +70,7 @@ impl End {
             End::Closed(Close::Moving) => "moved",
             End::Closed(Close::Fenced) => "fenced",
             End::Unavailable => "unavailable",
-            End::Revoked | End::Banned(_) => "access_revoked",
+            End::Revoked | End::LoginRequired | End::Banned(_) => "access_revoked",
             End::Expired => "credentials_expired",
         }
     }
@@ -309,7 +312,7 @@ impl<S: Stream> Connection<S> {
                 None => ReasonCode::ServerBusy,
             },
             End::Unavailable => ReasonCode::ServerUnavailable,
-            End::Revoked => {
+            End::Revoked | End::LoginRequired => {
                 self.audit("access revoked");
                 ReasonCode::NotAuthorized
             }
@@ -324,11 +327,12 @@ impl<S: Stream> Connection<S> {
             }
         };
         self.record_end(end, reason_code);
+        let detail = matches!(end, End::LoginRequired).then_some(LOGIN_REQUIRED);
         match reason_code {
             ReasonCode::UseAnotherServer => {
                 self.session.redirect(self.node.server_reference(), &mut self.out)
             }
-            _ => self.session.refuse(reason_code, None, &mut self.out),
+            _ => self.session.refuse(reason_code, detail, &mut self.out),
         }
     }
 

@@ -40,6 +40,7 @@ impl<S: Stream> Connection<S> {
     fn check_admission(&self) -> Result<(), End> {
         match self.node.authenticator.still_admits(&self.access.admission) {
             true => Ok(()),
+            false if self.access.admission.by == "anonymous" => Err(End::LoginRequired),
             false => Err(End::Revoked),
         }
     }

@@ -8,7 +8,7 @@ use mqtt_codec::{Limit, ReasonCode};
 use mqtt_session::{ProtocolError, SubscribeRequest};
 
 use crate::limits::refusal::Rejected;
-use crate::observe::cause::{CHECK_CLUSTER, Cause};
+use crate::observe::cause::{CHECK_CLUSTER, Cause, LOGIN_REQUIRED};
 use crate::observe::refusals::Refused;
 use crate::routing::mailbox::Close;
 
@@ -129,6 +129,11 @@ impl<S: Stream> Connection<S> {
             End::Revoked => Cause::rejected(
                 Rejected::Credentials,
                 "the client's credentials were changed, removed or revoked",
+            ),
+            End::LoginRequired => Cause::new(
+                Kind::Login,
+                LOGIN_REQUIRED,
+                "the cluster has users now: create one for the client with `flotilla ctl users add`",
             ),
             End::Banned(ban) => Cause::rejected(Rejected::Banned, ban.to_string()),
             End::Expired => Cause::new(

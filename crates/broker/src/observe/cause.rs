@@ -15,6 +15,7 @@ use crate::net::{handshakes, tls};
 pub(crate) const CHECK_CLUSTER: &str =
     "check `flotilla ctl cluster status`: a majority of the nodes has to be up";
 pub(crate) const CHECK_RULES: &str = "correct the client's topic, or allow it in the access rules";
+pub(crate) const LOGIN_REQUIRED: &str = "anonymous access has ended: log in with a user name and password";
 pub(crate) const SLOW_LOGIN: &str = "authentication took too long";
 const CHECK_CREDENTIALS: &str = "check the client's user name and its password, token or certificate";
 const FREE_MEMORY: &str = "give the node more memory (overload.memory_max), or add nodes";
