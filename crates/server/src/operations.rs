@@ -29,7 +29,7 @@ use admin::{
 use broker::Broker;
 use broker::config::Config;
 use broker::operator::{DrainPhase, Operator};
-use cluster::LeaveState;
+use cluster::{Cluster, LeaveState};
 use tokio::sync::mpsc;
 
 use crate::build;
@@ -55,12 +55,15 @@ struct MemberNames(HashMap<u64, String>);
 impl MemberNames {
     fn of(operator: &Operator) -> Self {
         let members = operator.cluster().status().members;
-        Self(
-            members
-                .into_iter()
-                .map(|member| (member.node, member.name))
-                .collect(),
-        )
+        let mut names: HashMap<u64, String> = members
+            .into_iter()
+            .map(|member| (member.node, member.name))
+            .collect();
+        // This node is not among the members before it has joined, and after it has left.
+        names
+            .entry(operator.cluster().node_id())
+            .or_insert_with(|| operator.node_name());
+        Self(names)
     }
 
     fn get(&self, node: u64) -> String {
@@ -106,6 +109,15 @@ impl NodeOperations {
 const DRAINED: &str = "drained";
 const HAS_LEFT: &str = "the node has left the cluster for good: stop it. To add its machine again, start it with \
                         an empty data directory";
+
+/// The error of a node that is not ready. A node that has left says that instead of `reason`.
+fn not_ready(cluster: &Cluster, reason: &str) -> AdminError {
+    let reason = match cluster.leaving() {
+        LeaveState::Left => "this node has left the cluster: ask another node",
+        LeaveState::Leaving | LeaveState::Staying => reason,
+    };
+    AdminError::Unavailable(reason.to_owned())
+}
 
 /// Progress of a drain. `None` while the node is in service.
 fn drain_view(operator: &Operator) -> Option<DrainView> {
@@ -160,7 +172,7 @@ impl Operations for NodeOperations {
         if !cluster.is_ready() {
             let reason =
                 "this node is not ready, so its users, rules and bans may be out of date: ask another node";
-            return Err(AdminError::Unavailable(reason.to_owned()));
+            return Err(not_ready(&cluster, reason));
         }
         let access = &self.config.access;
         let rules_file = access.rules.as_ref().or(access.mosquitto_acl.as_ref());

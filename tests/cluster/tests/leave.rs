@@ -53,6 +53,7 @@ async fn a_node_can_leave_only_while_no_data_is_at_risk() -> Result<()> {
     let again: Value = serde_json::from_slice(&leave(&cluster, 3, &["--output", "json"])?.stdout)?;
     ensure!(again["state"] == "left" && again["replicas"] == 0, "{again}");
     check_has_left(&cluster, 3)?;
+    check_refusals_after_leaving(&cluster, 3, "node-4").await?;
     let three = wait_for(
         async || members(&cluster, 0).is_ok_and(|members| members.len() == 3),
         RECOVERY,
@@ -102,6 +103,26 @@ fn check_has_left(cluster: &Cluster, node: usize) -> Result<()> {
         view["state"] == "drained" && view["membership"] == "left",
         "{view}"
     );
+    Ok(())
+}
+
+/// Refused requests and clients have to name the leave as their cause.
+async fn check_refusals_after_leaving(cluster: &Cluster, node: usize, name: &str) -> Result<()> {
+    const LEFT: &str = "this node has left the cluster";
+    for command in [&["bans"][..], &["publish", "a", "x"]] {
+        let says_so = async || ctl(cluster, node, command).is_ok_and(|output| said(&output).contains(LEFT));
+        wait_for(says_so, RECOVERY)
+            .await
+            .with_context(|| format!("{command:?}"))?;
+    }
+    ensure!(persistent(cluster, node, "late").await.is_err());
+    let output = ctl(cluster, node, &["refusals", "--client", "late"])?;
+    let table = printed(&output);
+    ensure!(
+        table.contains(LEFT) && table.contains(name) && table.contains("0x88"),
+        "{table}"
+    );
+    ensure!(!said(&output).contains("majority"), "{output:?}");
     Ok(())
 }
 

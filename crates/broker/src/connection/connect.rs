@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
+use cluster::LeaveState;
 use mqtt_codec::{
     Auth, ConnAck, Connect, DecodeLimits, Decoder, Limit, Packet, PacketCounts, ProtocolVersion, ReasonCode,
     Will, WriteQueue, encode, encoded_len,
@@ -25,7 +26,7 @@ use crate::limits::refusal::Rejected;
 use crate::limits::tenants::Tenant;
 use crate::net::{Origin, Stream, handshakes};
 use crate::node::{Live, Node};
-use crate::observe::cause::{Cause, SLOW_LOGIN};
+use crate::observe::cause::{Cause, HAS_LEFT, SLOW_LOGIN};
 use crate::observe::refusals::Refused;
 use crate::observe::trace::{Event, TracedPacket};
 use crate::routing::registry::Facts;
@@ -246,11 +247,11 @@ impl<'a, S: Stream> Arrival<'a, S> {
     fn check_node(&self, version: ProtocolVersion) -> Result<(), Refusal> {
         let node = self.node;
         let (why, reason_code, detail) = if !node.cluster.is_ready() {
-            (
-                Rejected::NotReady,
-                ReasonCode::ServerUnavailable,
-                "this node is not ready",
-            )
+            let detail = match node.cluster.leaving() {
+                LeaveState::Left => HAS_LEFT,
+                LeaveState::Leaving | LeaveState::Staying => "this node is not ready",
+            };
+            (Rejected::NotReady, ReasonCode::ServerUnavailable, detail)
         } else if node.overload.refuses() {
             (Rejected::Overload, ReasonCode::ServerBusy, SHORT_OF_MEMORY)
         } else if node.drain.is_asking() {

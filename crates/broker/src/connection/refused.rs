@@ -3,7 +3,7 @@
 
 use std::io;
 
-use cluster::RefusalKind as Kind;
+use cluster::{LeaveState, RefusalKind as Kind};
 use mqtt_codec::{Limit, ReasonCode};
 use mqtt_session::{ProtocolError, SubscribeRequest};
 
@@ -116,6 +116,11 @@ impl<S: Stream> Connection<S> {
                 "disconnected by a drain or a rebalance",
                 "let the client reconnect to another node",
             ),
+            End::Closed(Close::Fenced) | End::Unavailable
+                if self.node.cluster.leaving() == LeaveState::Left =>
+            {
+                Cause::node_left()
+            }
             End::Closed(Close::Fenced) => Cause::rejected(
                 Rejected::Unavailable,
                 "this node lost contact with a majority of the cluster",

@@ -15,6 +15,7 @@ use crate::net::{handshakes, tls};
 pub(crate) const CHECK_CLUSTER: &str =
     "check `flotilla ctl cluster status`: a majority of the nodes has to be up";
 pub(crate) const CHECK_RULES: &str = "correct the client's topic, or allow it in the access rules";
+pub(crate) const HAS_LEFT: &str = "this node has left the cluster";
 pub(crate) const LOGIN_REQUIRED: &str = "anonymous access has ended: log in with a user name and password";
 pub(crate) const SLOW_LOGIN: &str = "authentication took too long";
 const CHECK_CREDENTIALS: &str = "check the client's user name and its password, token or certificate";
@@ -104,12 +105,19 @@ impl Cause {
         Self::new(Kind::Timeout, SLOW_LOGIN, advice)
     }
 
+    /// A connection to a node that has left the cluster.
+    pub(crate) fn node_left() -> Self {
+        let advice = "connect to another node; stop this one, and remove it from the load balancer";
+        Self::new(Kind::Unavailable, HAS_LEFT, advice)
+    }
+
     /// A CONNECT that is answered with an error.
     pub(crate) fn connack(why: Rejected, error: &ProtocolError) -> Self {
         let (kind, advice) = match (why, error.reason_code) {
             (Rejected::Limit | Rejected::Protocol, _) => {
                 return Self::protocol(error);
             }
+            (Rejected::NotReady, _) if error.detail == HAS_LEFT => return Self::node_left(),
             (Rejected::Will, ReasonCode::NotAuthorized) => (Kind::Rule, CHECK_RULES),
             (Rejected::Credentials, ReasonCode::ClientIdentifierNotValid) => {
                 (Kind::Login, "use a client id that auth.client_ids permits")

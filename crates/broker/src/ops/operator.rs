@@ -71,6 +71,11 @@ impl Operator {
         &self.node.cluster
     }
 
+    /// The name of this node.
+    pub fn node_name(&self) -> String {
+        self.node.config.node.shown_name()
+    }
+
     /// The cluster's clock, used for the expiry of messages and sessions.
     pub fn now_ms(&self) -> u64 {
         self.node.clock.now_ms()

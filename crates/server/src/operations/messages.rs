@@ -9,7 +9,7 @@ use mqtt_codec::MessageProperties;
 use mqtt_topic::{TopicFilter, TopicName};
 use tokio::sync::mpsc;
 
-use super::NodeOperations;
+use super::{NodeOperations, not_ready};
 
 /// Payload bytes shown in a list of retained messages.
 const SHOWN_BYTES: usize = 256;
@@ -121,7 +121,7 @@ impl NodeOperations {
         let operator = self.operator()?;
         match operator.cluster().is_ready() {
             true => Ok(operator),
-            false => Err(AdminError::Unavailable("this node is not ready".to_owned())),
+            false => Err(not_ready(operator.cluster(), "this node is not ready")),
         }
     }
 }
