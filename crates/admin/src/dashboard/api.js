@@ -51,6 +51,17 @@ export async function ask(path, { method = 'GET', query, body } = {}) {
   return response.headers.get('content-type')?.includes('json') ? response.json() : null;
 }
 
+/// Returns a function that awaits a request. It resolves to null if a later one finished first.
+export function newestOnly() {
+  let [sent, answered] = [0, 0];
+  return async (pending) => {
+    const number = ++sent;
+    const response = await pending;
+    answered = Math.max(answered, number);
+    return number === answered ? response : null;
+  };
+}
+
 /// Passes each event of a stream to `tell`, until the stream ends or `signal` aborts it.
 export async function follow(path, { query, signal }, tell) {
   const response = await request(path, { query, signal });

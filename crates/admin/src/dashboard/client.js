@@ -1,6 +1,6 @@
 // Page of one client: session, connection, subscriptions, queued messages and refusals.
 
-import { ask } from './api.js';
+import { ask, newestOnly } from './api.js';
 import { addBan, liftBan } from './bans.js';
 import { dialog } from './dialog.js';
 import { h, icon, update } from './dom.js';
@@ -36,25 +36,19 @@ const QUEUE_COLUMNS = [
 export function clientPage(page, id) {
   const path = `clients/${encodeURIComponent(id)}`;
   const [state, actions, trace] = [h('span'), h('div', { class: 'row' }), traceCard(id)];
-  const sections = Array.from({ length: 5 }, () => h('div', { class: 'optional' }));
+  const sections = Array.from({ length: 6 }, () => h('div', { class: 'optional' }));
   page.append(
     h('a', { href: '#/clients', class: 'back small' }, icon('back'), 'All clients'),
     heading(mono(id), state, actions),
     ...sections.toSpliced(-1, 0, trace.element),
   );
   let identity = { client: id };
+  const newest = newestOnly();
 
   async function load() {
-    const itemsOf = (list, query) =>
-      ask(list, { query }).then(
-        ({ items }) => items,
-        () => [],
-      );
-    const [client, refusals, bans] = await Promise.all([
-      ask(path).catch((error) => ({ error })),
-      itemsOf('refusals', { client: id, limit: 20 }),
-      itemsOf('bans', { filter: id }),
-    ]);
+    const answers = await newest(readClient(path, id));
+    if (!answers) return;
+    const [client, refusals, bans] = answers;
     const { session, connection, error } = client;
     const address = connection?.address.replace(/^\[|\]?:\d+$/g, '') ?? refusals[0]?.address;
     identity = { client: id, user: session?.user, address };
@@ -63,6 +57,7 @@ export function clientPage(page, id) {
       ban && banNotice(ban),
       error ? unavailable(error) : summary(client),
       refusalCard(refusals, id),
+      tenantLoginsHint(id),
       session && subscriptionCard(client),
       session && queueCard(client),
     ];
@@ -85,6 +80,32 @@ export function clientPage(page, id) {
     stopLoading();
     trace.stop();
   };
+}
+
+/// Resolves to the client, its refusals, and the bans that contain its id.
+function readClient(path, id) {
+  const itemsOf = (list, query) =>
+    ask(list, { query }).then(
+      ({ items }) => items,
+      () => [],
+    );
+  return Promise.all([
+    ask(path).catch((error) => ({ error })),
+    itemsOf('refusals', { client: id, limit: 20 }),
+    itemsOf('bans', { filter: id }),
+  ]);
+}
+
+/// Links to refused logins instead of listing them: several tenants may use the same short id.
+function tenantLoginsHint(id) {
+  const shortId = id.match(/^[^/]+\/(.+)/s)?.[1];
+  return (
+    shortId &&
+    hint(
+      'If this client belongs to a tenant, its refused logins are listed without the prefix. ',
+      link('Search for them', 'refusals', { filter: shortId }),
+    )
+  );
 }
 
 export function statePill({ connected, expires_in_s }) {

@@ -1,6 +1,6 @@
 // A card that explains where a message would be delivered.
 
-import { ask } from './api.js';
+import { ask, newestOnly } from './api.js';
 import { h, show } from './dom.js';
 import { counted, whole } from './format.js';
 import { nodeName } from './live.js';
@@ -14,9 +14,10 @@ export function explainCard() {
     1,
   );
   const result = h('div', { class: 'w6 optional' });
+  const newest = newestOnly();
   const onsubmit = reporting(async () => {
-    const answer = await ask('explain', { query: { topic: topic.value, qos: qos.value } });
-    show(result, answer.problem ? banner('bad', answer.problem) : steps(answer));
+    const answer = await newest(ask('explain', { query: { topic: topic.value, qos: qos.value } }));
+    if (answer) show(result, answer.problem ? banner('bad', answer.problem) : steps(answer));
   });
   return card(
     'Explain the delivery of a message',

@@ -21,6 +21,8 @@ export class List {
   #generation = 0;
   #items = [];
   #next = null;
+  /// Number of pages shown.
+  #pages = 1;
 
   /// Options: `path` in the API; `controls`, whose named fields become query parameters; `columns`
   /// as for `table`; `nothing(isSearch)`, the content of an empty list; and optionally `limit` and
@@ -30,6 +32,9 @@ export class List {
     const oninput = () => {
       history.replaceState(null, '', location.hash.split('?')[0] + queryString(this.#query()));
       this.#generation += 1;
+      this.#pages = 1;
+      // "Show more" would continue the previous search.
+      show(this.#footer);
       this.#reloadAfter(TYPING_PAUSE_MS);
     };
     this.form = h(
@@ -41,7 +46,7 @@ export class List {
     this.reload();
   }
 
-  /// Loads the first page again.
+  /// Loads all shown pages again.
   reload = () => this.#load(null);
 
   #query() {
@@ -61,7 +66,7 @@ export class List {
   async #load(after) {
     clearTimeout(this.#timer);
     const [generation, began, query] = [++this.#generation, performance.now(), this.#query()];
-    const page = await this.#fetchPage(query, after, generation).catch((error) => ({ error }));
+    const page = await this.#fetchPages(query, after, generation).catch((error) => ({ error }));
     if (generation !== this.#generation) return;
     if (page.error) {
       show(this.#rows, empty('Cannot load the list', prose(page.error.message), 'warn'));
@@ -69,12 +74,24 @@ export class List {
     } else {
       this.#items = after ? [...this.#items, ...page.items] : page.items;
       this.#next = page.next;
+      if (after) this.#pages += 1;
       this.#draw(page, Object.values(query).some(Boolean));
       this.#options.loaded?.(page, query);
     }
     // Slow searches are repeated less often, so that an open page does not load the cluster.
-    if (!after || page.error)
+    if (this.#pages === 1 || page.error)
       this.#reloadAfter(REFRESH_MS + Math.min(10 * (performance.now() - began), 60_000));
+  }
+
+  /// Fetches the page behind the cursor `after`, or without a cursor all shown pages.
+  async #fetchPages(query, after, generation) {
+    const items = [];
+    for (let left = after ? 1 : this.#pages; ; left -= 1) {
+      const page = await this.#fetchPage(query, after, generation);
+      items.push(...page.items);
+      after = page.next;
+      if (!after || left === 1 || generation !== this.#generation) return { ...page, items };
+    }
   }
 
   async #fetchPage(query, after, generation) {

@@ -1,6 +1,6 @@
 // Page of retained messages: list, show and delete.
 
-import { ask } from './api.js';
+import { ask, newestOnly } from './api.js';
 import { dialog } from './dialog.js';
 import { h, show } from './dom.js';
 import { bytes, expiry } from './format.js';
@@ -13,6 +13,7 @@ import {
   empty,
   facts,
   heading,
+  hint,
   mono,
   pill,
   reporting,
@@ -26,6 +27,7 @@ export function retained(page, query) {
     empty('Choose a message', 'Its complete payload is shown here.', 'retained'),
   );
   const side = h('div', { class: 'stack sticky' }, placeholder);
+  const newest = newestOnly();
   const list = new List({
     path: 'retained',
     controls: searchField('Topic filter, such as fleet/#', query.filter),
@@ -52,7 +54,8 @@ export function retained(page, query) {
   });
 
   async function open(topic) {
-    const message = await ask('retained/message', { query: { topic } });
+    const message = await newest(ask('retained/message', { query: { topic } }));
+    if (!message) return;
     show(
       side,
       messageCard(message, async () => {
@@ -77,6 +80,7 @@ function messageCard(message, remove) {
     h(
       'div',
       { class: 'body stack' },
+      message.encoding !== 'utf8' && hint('Binary payload, shown as base64'),
       h('pre', {}, message.encoding === 'utf8' ? pretty(message.payload) : message.payload),
       facts({
         Size: bytes(message.bytes),
@@ -99,10 +103,14 @@ function deleteMessage(topic) {
   });
 }
 
+/// Indents JSON. Returns the text unchanged if more than its white space would change, as with
+/// duplicate keys, or with large numbers in a browser without `JSON.rawJSON`.
 function pretty(text) {
   if (!/^\s*[[{]/.test(text)) return text;
+  const keepSource = (_, value, context) => (context?.source ? JSON.rawJSON(context.source) : value);
   try {
-    return JSON.stringify(JSON.parse(text), null, 2);
+    const indented = JSON.stringify(JSON.parse(text, keepSource), null, 2);
+    return indented.replace(/\s/g, '') === text.replace(/\s/g, '') ? indented : text;
   } catch {
     return text;
   }
