@@ -22,6 +22,8 @@ import {
 } from './widgets.js';
 
 const FEED_MAX = 200;
+/// Messages that arrive within this time are drawn together.
+const REDRAW_MS = 50;
 // Checked by the browser, since the node closes the connection after an invalid topic or filter.
 const VALID_TOPIC = { required: true, pattern: '[^+#]+', title: 'A topic cannot contain + or #.' };
 const VALID_FILTER = {
@@ -32,6 +34,7 @@ const VALID_FILTER = {
 // Module state, so that the connection stays open when the user switches pages.
 const state = { client: null, connected: false, subscriptions: new Map(), feed: [], received: 0 };
 let redraw = () => {};
+let redrawTimer = null;
 
 export function tryout(page) {
   const connecting = connectionForm();
@@ -83,21 +86,21 @@ export function tryout(page) {
     for (const one of [subscribing, publishing]) one.querySelector('button.act').disabled = !state.connected;
     update(chips, [...state.subscriptions].map(subscriptionChip));
     show(tally, `${state.received} received`);
-    show(
-      feed,
-      state.feed.length
-        ? state.feed.map(entry)
-        : empty(
-            'Nothing yet',
-            'Connect, subscribe to a topic filter, and publish to a matching topic.',
-            'console',
-          ),
-    );
+    drawFeed(feed);
   };
   redraw();
   return () => {
     redraw = () => {};
   };
+}
+
+/// Adds new entries and removes old ones. The others stay, so that selected text stays selected.
+function drawFeed(feed) {
+  const entries = state.feed.map((one) => (one.element ??= entry(one)));
+  for (const shown of [...feed.children]) if (!entries.includes(shown)) shown.remove();
+  feed.prepend(...entries.filter((one) => one.parentNode !== feed));
+  const advice = 'Connect, subscribe to a topic filter, and publish to a matching topic.';
+  if (!entries.length) show(feed, empty('Nothing yet', advice, 'console'));
 }
 
 function webSocket(listeners) {
@@ -192,15 +195,18 @@ function levels() {
 function note(kind, fields) {
   state.feed.unshift({ kind, time: new Date(), ...fields });
   state.feed.length = Math.min(state.feed.length, FEED_MAX);
-  redraw();
+  redrawTimer ??= setTimeout(() => {
+    redrawTimer = null;
+    redraw();
+  }, REDRAW_MS);
 }
 
 function open(options) {
   state.subscriptions.clear();
   state.client = new Client(options, {
-    connected: ({ present }) => {
+    connected: ({ present, clientId = options.clientId }) => {
       state.connected = true;
-      note('note', { text: `Connected as ${options.clientId}${present ? ', resuming its session' : ''}` });
+      note('note', { text: `Connected as ${clientId}${present ? ', resuming its session' : ''}` });
     },
     closed: (why) => {
       state.client = null;

@@ -122,3 +122,40 @@ fn runbooks_need_no_token_but_the_history_does() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn retained_numbers_keep_their_digits_and_base64_is_labelled() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let mut client = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("meter")).await?;
+    let reading = Message::new("reading", "[1712345678901234567,1.0]");
+    client.publish(reading.qos(1).retain()).await?;
+    client
+        .publish(Message::new("image", [0xff, 0]).qos(1).retain())
+        .await?;
+    let mut page = open(&browser, broker.admin_addr(), "retained").await?;
+    page.click("reading").await?;
+    page.expect("1712345678901234567,\n  1.0").await?;
+    page.click("image").await?;
+    page.expect("shown as base64").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn the_console_names_an_assigned_id_and_keeps_drawn_entries() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let mut page = open(&browser, broker.admin_addr(), "console").await?;
+    page.wait("document.querySelector('[name=url]')?.value.startsWith('ws://')")
+        .await?;
+    page.fill("clientId", "").await?;
+    page.click("Connect").await?;
+    page.wait("/Connected as ./.test(document.querySelector('.msg .grow')?.textContent)")
+        .await?;
+    page.eval("document.querySelector('.msg').id = 'first'").await?;
+    page.click("Subscribe").await?;
+    page.expect("Subscribed to #").await?;
+    page.click("Publish").await?;
+    page.expect("1 received").await?;
+    page.wait("document.querySelector('.feed').lastChild.id === 'first'")
+        .await
+}
