@@ -1,6 +1,6 @@
 // Page of bans: client ids, users and addresses that no node accepts.
 
-import { ask } from './api.js';
+import { ask, upload } from './api.js';
 import { dialog } from './dialog.js';
 import { dateAndTime, expiry } from './format.js';
 import { List } from './list.js';
@@ -76,43 +76,50 @@ export function addBan(identity) {
   return dialog({
     title: 'Add a ban',
     text: 'All matching clients are disconnected and refused. Several clients may share a user or an address.',
-    content: [field('Kind', 'w6', kind), field('Value', 'w6', value), termFields({ expires_in_s: 3600 })],
+    content: [field('Kind', 'w6', kind), field('Value', 'w6', value), termFields(UNITS, 3600)],
     verb: 'Ban',
     danger: true,
-    submit: saveBan,
+    submit(values) {
+      // Blanks around a pasted value are a mistake, but those of a suggested one are part of it.
+      const isSuggested = values.value === identity?.[values.kind];
+      return saveBan({ ...values, value: isSuggested ? values.value : values.value.trim() });
+    },
   });
 }
 
 function editBan(ban) {
   return dialog({
     title: `Edit the ban of ${ban.value}`,
-    text: 'The duration counts from now.',
-    content: termFields(ban),
+    text: `Expires: ${expiry(ban.expires_in_s)}. A new duration counts from now.`,
+    content: termFields([['keep', 'unchanged'], ...UNITS], 'keep', ban.reason),
     verb: 'Save',
-    submit: (values) => saveBan({ ...ban, ...values }),
+    submit: (values) => (values.unit === 'keep' ? saveReason : saveBan)({ ...ban, ...values }),
   });
 }
 
-function termFields({ reason, expires_in_s: seconds }) {
-  const size =
-    seconds === null ? 0 : ([86400, 3600].find((unit) => seconds === unit || seconds > 3 * unit) ?? 60);
-  const length = input('duration', {
-    type: 'number',
-    min: 1,
-    max: 9999,
-    required: true,
-    value: size ? Math.ceil(seconds / size) : 1,
-    disabled: !size,
-  });
-  const unit = select('unit', UNITS, size);
-  unit.addEventListener('change', () => {
-    length.disabled = unit.value === '0';
-  });
+function termFields(units, chosen, reason) {
+  const length = input('duration', { type: 'number', min: 1, max: 9999, required: true });
+  const unit = select('unit', units, chosen);
+  const adaptLength = () => {
+    length.disabled = !Number(unit.value);
+    length.value = length.disabled ? '' : length.value || 1;
+  };
+  unit.addEventListener('change', adaptLength);
+  adaptLength();
   return [
     field('Duration', 'w3', length),
     field('Unit', 'w3', unit),
-    field('Reason', 'w6', input('reason', { required: true, value: reason })),
+    field('Reason', 'w6', input('reason', { value: reason })),
   ];
+}
+
+/// Saves a ban as an import, since only that keeps its start and end.
+async function saveReason({ kind, value, reason, since_ms, until_ms }) {
+  const [since, until] = [since_ms, until_ms].map((time) => time && Math.floor(time / 1000));
+  const file = new Blob([JSON.stringify([{ kind, value, reason, since, until }])]);
+  const { imported } = await upload('import/bans', file);
+  if (!imported) throw new Error('The ban has expired. Choose a duration to renew it.');
+  return 'Reason saved';
 }
 
 async function saveBan({ kind, value, reason, duration, unit }) {

@@ -93,16 +93,10 @@ function changeMembers(name) {
           .filter(Boolean),
       );
       // All users are read first, so that a mistyped name changes nothing.
-      const users = [];
-      for (const member of names) users.push(await readUser(member));
-      for (const user of users) {
-        const others = user.groups.filter((one) => one !== group);
-        await ask(userPath(user.name), {
-          method: 'PUT',
-          body: { groups: values.change === 'remove' ? others : [...others, group] },
-        });
-      }
-      return `Changed ${counted(users.length, 'user')}`;
+      for (const member of names) await readUser(member);
+      const body = values.change === 'remove' ? { remove_groups: [group] } : { add_groups: [group] };
+      for (const member of names) await ask(userPath(member), { method: 'PUT', body });
+      return `Changed ${counted(names.size, 'user')}`;
     },
   });
 }

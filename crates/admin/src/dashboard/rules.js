@@ -1,9 +1,9 @@
 // Page of the access rules that are stored in the cluster. Each change replaces the whole list, and
 // fails if somebody else has changed it in between.
 
-import { ask } from './api.js';
+import { ask, newestOnly } from './api.js';
 import { dialog, lockoutWarning } from './dialog.js';
-import { h, show } from './dom.js';
+import { h, show, update } from './dom.js';
 import { counted, whole } from './format.js';
 import { live, mayWrite } from './live.js';
 import { exportFile, importFile } from './transfer.js';
@@ -15,6 +15,7 @@ import {
   empty,
   field,
   heading,
+  hint,
   iconButton,
   input,
   mono,
@@ -39,8 +40,9 @@ export function rules(page, query) {
     state,
   );
   let current = null;
+  const newest = newestOnly();
   const load = async () => {
-    current = await ask('rules');
+    current = (await newest(ask('rules'))) ?? current;
     draw();
   };
   const change =
@@ -58,7 +60,7 @@ export function rules(page, query) {
     show(
       rows,
       lines.length
-        ? ruleTable(lines.slice(0, LINES_MAX), items.length, change)
+        ? ruleTable(lines.slice(0, LINES_MAX), items, change)
         : empty(
             search ? 'No rule matches' : 'No rules in the cluster',
             !search && 'Rules limit each client to its own topics.',
@@ -109,10 +111,16 @@ function syntaxLink() {
   return documentLink('Rule syntax', '/docs/access-rules#rule-syntax');
 }
 
-function ruleTable(lines, count, change) {
+function ruleTable(lines, items, change) {
+  const arrow = (direction, index, step) => {
+    let other = index + step;
+    while (items[other]?.trim() === '') other += step;
+    const label = `Move line ${index + 1} ${direction}`;
+    return iconButton(direction, label, change(swap, index, other), !items[other]);
+  };
   const buttons = ({ index }) => [
-    iconButton('up', `Move line ${index + 1} up`, change(swap, index, index - 1), index === 0),
-    iconButton('down', `Move line ${index + 1} down`, change(swap, index, index + 1), index === count - 1),
+    arrow('up', index, -1),
+    arrow('down', index, 1),
     iconButton('edit', `Edit line ${index + 1}`, change(editRule, index)),
     iconButton('remove', `Delete line ${index + 1}`, change(deleteRule, index)),
   ];
@@ -199,23 +207,30 @@ function addRule(current) {
 }
 
 function editRule(current, index) {
+  const warning = h('div', { class: 'w6 optional' });
+  const oninput = ({ target }) =>
+    update(warning, lastRuleWarning(current, current.items.with(index, target.value)));
+  const editor = input('line', { class: 'mono', required: true, value: current.items[index], oninput });
   return dialog({
     title: `Edit line ${index + 1}`,
-    content: field(
-      'Rule',
-      'w6',
-      input('line', { class: 'mono', required: true, value: current.items[index] }),
-      syntaxLink(),
-    ),
+    content: [field('Rule', 'w6', editor, syntaxLink()), warning],
     verb: 'Save',
     wide: true,
     submit: ({ line }) => save(current, current.items.with(index, line)),
   });
 }
 
+/// Shows both lines before it swaps them, since the search may hide one.
 function swap(current, one, other) {
-  const { items } = current;
-  return save(current, items.with(one, items[other]).with(other, items[one]));
+  const items = current.items.with(one, current.items[other]).with(other, current.items[one]);
+  const [upper, lower] = [Math.min(one, other), Math.max(one, other)];
+  return dialog({
+    title: `Swap lines ${upper + 1} and ${lower + 1}?`,
+    text: 'The first matching rule decides. This new order applies to all clients at once:',
+    content: h('pre', { class: 'w6' }, `${upper + 1}  ${items[upper]}\n${lower + 1}  ${items[lower]}`),
+    verb: 'Swap',
+    submit: () => save(current, items),
+  });
 }
 
 function allowsAnything(items) {
@@ -307,6 +322,19 @@ function importRules(current) {
   });
 }
 
+function verdict({ allowed, exact, reason }) {
+  const [kind, word] = allowed ? ['good', 'allowed'] : ['bad', 'denied'];
+  return [
+    exact ? pill(kind, word) : pill('warn', `probably ${word}`),
+    h('span', {}, prose(reason)),
+    !exact &&
+      hint(
+        'Judged by the name only: certificate, token and address are unknown. ' +
+          'For an exact result, test the id of a client that is connected to this node.',
+      ),
+  ];
+}
+
 /// A form that asks the node whether a user or client may publish to a topic.
 function testCard() {
   const kind = select('kind', [
@@ -315,20 +343,11 @@ function testCard() {
   ]);
   const [name, topic] = [input('publisher', { required: true }), input('topic', { required: true })];
   const result = h('div', { class: 'row w6 optional', role: 'status' });
+  const newest = newestOnly();
   const onsubmit = reporting(async () => {
     show(result);
-    const { access, problem } = await ask('explain', {
-      query: { topic: topic.value, [kind.value]: name.value },
-    });
-    show(
-      result,
-      problem
-        ? banner('bad', problem)
-        : [
-            access.allowed ? pill('good', 'allowed') : pill('bad', 'denied'),
-            h('span', {}, prose(access.reason)),
-          ],
-    );
+    const answer = await newest(ask('explain', { query: { topic: topic.value, [kind.value]: name.value } }));
+    if (answer) show(result, answer.problem ? banner('bad', answer.problem) : verdict(answer.access));
   });
   return card(
     'Test a publish',

@@ -119,11 +119,12 @@ function changesOf({ password, groups, scram }, user) {
   const changes = {};
   if (password) Object.assign(changes, { password, scram: Boolean(scram) });
   else if (Boolean(scram) !== user.scram) throw new Error('Enter a password to switch SCRAM on or off.');
-  if (groups !== user.groups.join(', '))
-    changes.groups = groups
-      .split(',')
-      .map((name) => name.trim())
-      .filter(Boolean);
+  const names = groups
+    .split(',')
+    .map((name) => name.trim())
+    .filter(Boolean);
+  changes.add_groups = names.filter((name) => !user.groups.includes(name));
+  changes.remove_groups = user.groups.filter((name) => !names.includes(name));
   return changes;
 }
 

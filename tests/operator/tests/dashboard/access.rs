@@ -6,7 +6,7 @@ use anyhow::Result;
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message};
 use mqtt_codec::ReasonCode;
 use operator::Api;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{WRITE, browser, fits, open};
 
@@ -81,6 +81,17 @@ async fn users_are_imported_paged_searched_and_exported() -> Result<()> {
     page.expect("50 of 60 shown").await?;
     page.click("Show more").await?;
     page.expect("zähler-69").await?;
+    page.click("Edit zähler-69").await?;
+    let theirs = json!({"add_groups": ["north"]});
+    Api::at(broker.admin_addr())
+        .ask("PUT", "/api/v1/users/z%C3%A4hler-69", Some(&theirs))?
+        .good()?;
+    page.fill("groups", "spares").await?;
+    page.tick("consent").await?;
+    page.submit("Save").await?;
+    // The second page is still shown, and the concurrent change is kept.
+    page.expect("spares").await?;
+    page.expect("north").await?;
     page.fill("filter", "-65").await?;
     page.wait("document.querySelectorAll('tbody tr').length === 1")
         .await?;
@@ -115,6 +126,7 @@ async fn rules_apply_in_their_order_and_concurrent_changes_are_kept() -> Result<
         .await?;
     page.submit("Save").await?;
     page.click("Move line 2 up").await?;
+    page.submit("Swap").await?;
     page.wait("document.querySelector('tbody tr').innerText.includes('deny')")
         .await?;
     let mut client = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("phone")).await?;
@@ -204,6 +216,56 @@ async fn a_read_token_on_a_phone_sees_long_names_as_text_and_cannot_change_them(
             .eval("document.querySelectorAll('.main-act, .danger, .icon').length")
             .await?;
         assert_eq!(buttons, 0, "{title}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn risky_rule_changes_need_confirmation_and_inexact_tests_say_so() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let api = Api::at(broker.admin_addr());
+    let rules = json!({"items": ["deny all house/safe", "", "allow all house/#"]});
+    api.ask("PUT", "/api/v1/rules", Some(&rules))?.good()?;
+    let mut page = open(&browser, broker.admin_addr(), "rules?filter=allow").await?;
+    page.click("Move line 3 up").await?;
+    page.expect("1  allow all house/#\n3  deny all house/safe")
+        .await?;
+    page.submit("Cancel").await?;
+    assert_eq!(api.get("/api/v1/rules")?["items"], rules["items"]);
+
+    page.click("Edit line 3").await?;
+    page.fill("line", "deny all house/#").await?;
+    page.expect("No rule that allows anything is left").await?;
+    page.submit("Cancel").await?;
+
+    page.fill("publisher", "anna").await?;
+    page.fill("topic", "house/door").await?;
+    page.click("Test").await?;
+    page.expect("probably allowed").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn a_pasted_id_is_banned_and_a_new_reason_keeps_the_times() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let api = Api::at(broker.admin_addr());
+    let mut page = open(&browser, broker.admin_addr(), "bans").await?;
+    page.click("Add ban").await?;
+    page.fill("value", "phone ").await?;
+    page.fill("duration", "73").await?;
+    page.submit("Ban").await?;
+    let before = api.get("/api/v1/bans")?;
+    assert_eq!(before["items"][0]["value"], "phone");
+
+    page.click("Edit the ban of phone").await?;
+    page.fill("reason", "stolen").await?;
+    page.submit("Save").await?;
+    page.expect("stolen").await?;
+    let after = api.get("/api/v1/bans")?;
+    for time in ["since_ms", "until_ms"] {
+        let seconds = |bans: &Value| bans["items"][0][time].as_u64().map(|ms| ms / 1000);
+        assert_eq!(seconds(&after), seconds(&before), "{time}");
     }
     Ok(())
 }
