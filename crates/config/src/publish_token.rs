@@ -9,7 +9,7 @@ use super::Token;
 pub struct PublishToken {
     /// The token.
     pub token: Token,
-    /// At least one topic filter.
+    /// Filters of the topics that the token may publish to. Never empty.
     pub filters: Vec<TopicFilter>,
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::node::Node;
 
-/// At most 50,000 connections are woken per second, however often the users change.
+/// Connections woken between two pauses: at most 50,000 per second, however often users change.
 const WOKEN_AT_ONCE: usize = 500;
 const PAUSE: Duration = Duration::from_millis(10);
 

@@ -34,7 +34,7 @@ pub struct TlsOptions {
     /// Private key of the client certificate (PEM).
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
-    /// For tests: do not check the host name in the broker's certificate. If no option names an
+    /// Do not check the host name in the broker's certificate (for tests). If no option names an
     /// authority to trust, accept any certificate.
     #[arg(long)]
     pub insecure: bool,

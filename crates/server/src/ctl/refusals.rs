@@ -33,7 +33,7 @@ pub(super) fn list(ctl: &Ctl<'_>, flags: &RefusalFlags) -> anyhow::Result<ExitCo
     }
     let found = items(&answer, "items");
     ctl.write(&refusal_table(found))?;
-    // On standard error, so that scripts can count the lines of the table.
+    // Advice goes to standard error, so that scripts can count the lines of the table.
     eprint!("{}", advice(found));
     print_notes(&answer);
     if answer["more"] == true {

@@ -169,7 +169,7 @@ impl Cluster {
             }
             last.clone_from(&filter);
             let route = routes.entry(filter).or_default();
-            // On a node that is alone, the shards have counted their members already.
+            // The shards of a node that is alone have counted their members already.
             route.members += usize::from(!alone || member.shard.is_none());
             route.connections_here += usize::from(member.node == self.0.node_id);
             route.add_destinations_of(&member);
