@@ -67,9 +67,7 @@ fn store(ctl: &Ctl<'_>, rules: &RulesView) -> anyhow::Result<ExitCode> {
         PATH,
         &json!({"items": rules.items, "revision": rules.revision}),
     )?;
-    if !rules.enabled && rules.file.is_none() {
-        eprintln!("rules are now in force: everything that no rule allows is denied");
-    }
+    transfer::warn_of_first_rules(rules);
     ctl.done()
 }
 
