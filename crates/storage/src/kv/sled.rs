@@ -26,6 +26,9 @@ const COUNT_TREE: &[u8] = b"checkpoints";
 const COUNT: &[u8] = b"count";
 /// After this many writes of a batch, there is an extra read, which makes sled free memory.
 const WRITES_PER_LOOK: usize = 2;
+/// The same for bytes that are written or scanned. sled frees memory by the number of operations,
+/// whatever their size.
+const BYTES_PER_LOOK: usize = 2 << 10;
 
 /// The state store of a node in one sled database.
 pub struct SledKv {
@@ -84,8 +87,8 @@ impl SledKv {
     /// Lets sled free the pages that a batch has replaced. Each write copies a page, and an
     /// operation frees four old ones on average. A batch counts as one operation, however many
     /// writes it has.
-    fn collect(&self, writes: usize) -> Result<(), StorageError> {
-        for _ in 0..writes / WRITES_PER_LOOK {
+    fn collect(&self, writes: usize, bytes: usize) -> Result<(), StorageError> {
+        for _ in 0..writes / WRITES_PER_LOOK + bytes / BYTES_PER_LOOK {
             self.counted.contains_key(COUNT)?;
         }
         Ok(())
@@ -223,8 +226,16 @@ impl Kv for SledKv {
     }
 
     fn range(&self, tree: u64, prefix: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        for pair in self.tree(tree)?.scan_prefix(prefix) {
+        let (tree, mut bytes) = (self.tree(tree)?, 0);
+        for pair in tree.scan_prefix(prefix) {
             let (key, value) = pair?;
+            // Each of the 256 parts of sled's cache evicts only after 64 accesses. A scan alone
+            // would leave thousands of pages in memory, however large they are.
+            bytes += key.len() + value.len();
+            for _ in 0..bytes / BYTES_PER_LOOK {
+                tree.contains_key(&key)?;
+            }
+            bytes %= BYTES_PER_LOOK;
             if visit(&key, &value).is_break() {
                 break;
             }
@@ -233,16 +244,17 @@ impl Kv for SledKv {
     }
 
     fn apply_batch(&self, tree: u64, writes: Vec<Write>) -> Result<(), StorageError> {
-        let count = writes.len();
+        let (count, mut bytes) = (writes.len(), 0);
         let mut batch = sled::Batch::default();
         for (key, value) in writes {
+            bytes += key.len() + value.as_ref().map_or(0, Vec::len);
             match value {
                 Some(value) => batch.insert(key, value),
                 None => batch.remove(key),
             }
         }
         self.tree(tree)?.apply_batch(batch)?;
-        self.collect(count)
+        self.collect(count, bytes)
     }
 
     fn remove_tree(&self, tree: u64) -> Result<(), StorageError> {
