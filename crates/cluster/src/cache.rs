@@ -2,11 +2,25 @@
 //! copy on disk.
 
 use crate::Cluster;
+use crate::start::STATE_CACHE_BYTES;
 
 /// 1/`LOG_PART` of the cache is for log entries, the rest for message bodies.
 const LOG_PART: u64 = 4;
+/// Copies of new data during a checkpoint: one in the batch, and one in the state store's cache.
+const CHECKPOINT_COPIES: u64 = 2;
+/// Most memory that is reserved for a checkpoint. With large records, sled's pages take several
+/// times the size of its cache.
+const CHECKPOINT_RESERVE_MAX: u64 = 4 * STATE_CACHE_BYTES;
 
 impl Cluster {
+    /// Memory that new retained messages, wills and filters will need when the next checkpoint
+    /// writes them. It also covers replaying them from the log after a crash.
+    pub fn checkpoint_reserve_bytes(&self) -> u64 {
+        let replicas = self.0.groups.replicas();
+        let growth: u64 = replicas.map(|replica| replica.machine.unsaved_growth()).sum();
+        (growth * CHECKPOINT_COPIES).min(CHECKPOINT_RESERVE_MAX)
+    }
+
     /// Bytes of message bodies and log entries in memory.
     pub fn cached_bytes(&self) -> u64 {
         self.0.groups.shard_context.bodies.bytes() + self.0.groups.log.cached_bytes() as u64

@@ -74,6 +74,8 @@ pub(crate) struct Shard {
     /// Bytes of entries that the last checkpoint covers for the first time. Their message bodies
     /// are still only in the log.
     unspilled_bytes: AtomicU64,
+    /// [`ShardState::pinned_bytes`] as of the last complete checkpoint.
+    saved_pinned_bytes: AtomicU64,
     /// The log has been replayed. Only from then on, the broker is notified of effects.
     live: AtomicBool,
     /// This node leads the group.
@@ -124,6 +126,7 @@ impl Shard {
         Ok(Self {
             id,
             node,
+            saved_pinned_bytes: AtomicU64::new(memory.state.pinned_bytes()),
             memory: Mutex::new(memory),
             disk: Mutex::new(disk),
             purgeable: AtomicU64::new(0),

@@ -198,10 +198,10 @@ async fn hoard(address: SocketAddr, number: usize) -> Result<ReasonCode> {
     Ok(refused.unwrap_or(ReasonCode::Success))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queues_of_absent_clients_never_lock_out_others() -> Result<()> {
-    let budget = (resident_at_rest().await? >> 20) + 160;
-    let mut scene = Scene::begin(&format!("[overload]\nmemory_max = \"{budget}MiB\"\n")).await?;
+/// Starts a node with this much room and the session `known`, and fills it with more sessions.
+async fn full_node(room_mib: u64) -> Result<Scene> {
+    let budget = (resident_at_rest().await? >> 20) + room_mib;
+    let scene = Scene::begin(&format!("[overload]\nmemory_max = \"{budget}MiB\"\n")).await?;
     let address = scene.broker.mqtt_addr();
     let mut known = Client::connect(address, ConnectOptions::v5("known").persistent()).await?;
     ensure!(known.subscribe("own", 1).await? == ReasonCode::GrantedQoS1);
@@ -218,22 +218,37 @@ async fn queues_of_absent_clients_never_lock_out_others() -> Result<()> {
     }
     ensure!(refused == 200, "the node never refused a session");
     ensure!(scene.metric("flotilla_connects_rejected_total{reason=\"overload\"}")? > 0.0);
-    for is_restarted in [false, true] {
-        // Clients without a persistent session may connect, and so may known clients. Existing
-        // subscriptions may be repeated.
-        let mut brief = Client::connect(address, ConnectOptions::v5("brief")).await?;
-        ensure!(brief.subscribe("own", 1).await? == ReasonCode::GrantedQoS1);
-        let mut known = Client::connect(address, ConnectOptions::v5("known").persistent()).await?;
-        ensure!(known.connack().session_present);
-        ensure!(known.subscribe("own", 1).await? == ReasonCode::GrantedQoS1);
-        brief.publish(Message::new("own", "x").qos(1)).await?;
-        known.receive().await?;
-        if !is_restarted {
-            drop((brief, known));
-            scene.restart().await?;
-        }
-    }
+    Ok(scene)
+}
+
+/// Clients without a persistent session may connect, and so may known clients. Existing
+/// subscriptions may be repeated.
+async fn expect_service(scene: &Scene) -> Result<()> {
+    let address = scene.broker.mqtt_addr();
+    let mut brief = Client::connect(address, ConnectOptions::v5("brief")).await?;
+    ensure!(brief.subscribe("own", 1).await? == ReasonCode::GrantedQoS1);
+    let mut known = Client::connect(address, ConnectOptions::v5("known").persistent()).await?;
+    ensure!(known.connack().session_present);
+    ensure!(known.subscribe("own", 1).await? == ReasonCode::GrantedQoS1);
+    brief.publish(Message::new("own", "x").qos(1)).await?;
+    known.receive().await?;
     ensure!(scene.metric("flotilla_overload_level")? < 2.0);
-    ensure!(scene.broker.is_running());
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn queues_of_absent_clients_never_lock_out_others() -> Result<()> {
+    let mut scene = full_node(160).await?;
+    expect_service(&scene).await?;
+    scene.restart().await?;
+    expect_service(&scene).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_node_serves_clients_after_starting_from_its_checkpoint() -> Result<()> {
+    let mut scene = full_node(400).await?;
+    // Unlike a kill, a stop writes a checkpoint.
+    tokio::task::block_in_place(|| scene.broker.stop())?;
+    scene.restart().await?;
+    expect_service(&scene).await
 }

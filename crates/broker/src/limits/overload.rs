@@ -43,8 +43,14 @@ impl Level {
         Self::ALL[number.min(Self::ALL.len() - 1)]
     }
 
-    /// The level for the given memory use.
-    pub(crate) fn next(self, in_use: u64, budget: u64) -> Self {
+    /// The level for the given memory use. Reserved memory is still free, so it counts only towards
+    /// the first level.
+    pub(crate) fn next_with_reserve(self, in_use: u64, reserved: u64, budget: u64) -> Self {
+        let expected = self.next(in_use.saturating_add(reserved), budget);
+        self.next(in_use, budget).max(expected.min(Self::Slow))
+    }
+
+    fn next(self, in_use: u64, budget: u64) -> Self {
         let percent = u128::from(in_use) * 100 / u128::from(budget.max(1));
         let passed = |points: u64| {
             let passed = LEVEL_STARTS
@@ -173,6 +179,15 @@ mod tests {
             [3, 3, 3, 2, 2, 1, 1, 1, 0]
         );
         assert_eq!(levels(&[100, 50]), [3, 0]);
+    }
+
+    #[test]
+    fn reserved_memory_stops_new_data_but_no_connections() {
+        assert_eq!(Level::Normal.next_with_reserve(50, 29, 100), Level::Normal);
+        assert_eq!(Level::Normal.next_with_reserve(50, 30, 100), Level::Slow);
+        assert_eq!(Level::Shed.next_with_reserve(50, 200, 100), Level::Slow);
+        assert_eq!(Level::Normal.next_with_reserve(90, 200, 100), Level::Refuse);
+        assert_eq!(Level::Slow.next_with_reserve(50, 0, 100), Level::Normal);
     }
 
     #[test]

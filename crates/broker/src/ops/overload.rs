@@ -41,19 +41,22 @@ pub(crate) async fn run(node: Arc<Node>) {
         };
         node.metrics
             .set_memory(account.kind, account.in_use, account.budget);
-        keep_room(&node, account.in_use, account.budget, held.cached);
+        let reserved = node.cluster.checkpoint_reserve_bytes();
+        keep_room(&node, account.in_use, account.budget);
+        let cached_max = cache_limit(held.cached, account.in_use + reserved, account.budget);
+        node.cluster.keep_cached_to(cached_max);
         node.overload
             .surplus
             .look(account.in_use, held.references, account.budget);
-        enter(&node, &account);
+        enter(&node, &account, reserved);
     }
 }
 
 /// Changes the level according to the memory in use, and logs the change.
-fn enter(node: &Node, account: &Account) {
+fn enter(node: &Node, account: &Account, reserved: u64) {
     let Account { kind, in_use, budget } = *account;
     let previous = node.overload.level();
-    let level = previous.next(in_use, budget);
+    let level = previous.next_with_reserve(in_use, reserved, budget);
     if level == previous {
         return;
     }
@@ -65,23 +68,29 @@ fn enter(node: &Node, account: &Account) {
     node.metrics.overload_level.set(f64::from(level as u8));
     let (number, counted, what) = (level as u8, kind.as_str(), level.consequence());
     match level > previous {
-        true => warn!(level = number, in_use, counted, budget, "{what}"),
-        false => info!(level = number, in_use, counted, budget, "{what}"),
+        true => warn!(level = number, in_use, counted, budget, reserved, "{what}"),
+        false => info!(level = number, in_use, counted, budget, reserved, "{what}"),
     }
 }
 
 /// Limits how much waiting messages may grow until the next check. They get only a quarter of the
-/// remaining room, because not all memory of a message is counted. Cached data that is also on disk
-/// is evicted to make room.
-fn keep_room(node: &Node, in_use: u64, budget: u64, cached: u64) {
+/// remaining room, because not all memory of a message is counted.
+fn keep_room(node: &Node, in_use: u64, budget: u64) {
     let part = |percent: u64| budget / 100 * percent;
     let room = |percent| part(percent).saturating_sub(in_use) / 4;
     let [waiting, heavy] = [WAITING_MAX, HEAVY_MAX].map(room);
     node.quotas.memory.may_grow_by([waiting, heavy]);
     node.overload.set_unfinished_room(room(UNFINISHED_MAX));
-    let excess = in_use.saturating_sub(part(HEAVY_MAX));
-    let cached_max = cached.saturating_add(heavy).saturating_sub(excess);
-    node.cluster.keep_cached_to(cached_max.max(part(CACHED_MIN)));
+}
+
+/// Limit for cached data that is also on disk. It grows like heavy queues, and is evicted when the
+/// node needs more than [`HEAVY_MAX`].
+fn cache_limit(cached: u64, needed: u64, budget: u64) -> u64 {
+    let part = |percent: u64| budget / 100 * percent;
+    let room = part(HEAVY_MAX).saturating_sub(needed) / 4;
+    let excess = needed.saturating_sub(part(HEAVY_MAX));
+    let limit = cached.saturating_add(room).saturating_sub(excess);
+    limit.max(part(CACHED_MIN))
 }
 
 /// Known uses of memory, in bytes.
@@ -151,7 +160,7 @@ mod tests {
         let mut heavy = HeldMemory::new(&node.quotas.memory);
         assert!(heavy.try_add(64_000_000), "memory has not been checked yet");
         let may_add = |in_use: u64, bytes: usize| {
-            keep_room(&node, in_use * 1_000_000, 1_000_000_000, 0);
+            keep_room(&node, in_use * 1_000_000, 1_000_000_000);
             let mut light = HeldMemory::new(&node.quotas.memory);
             light.try_add(bytes)
         };
@@ -176,12 +185,12 @@ mod tests {
         let overload = &node.overload;
         overload.take_unfinished_room(usize::MAX / 2);
         assert!(overload.has_unfinished_room(), "memory has not been checked yet");
-        keep_room(&node, 750_000_000, 1_000_000_000, 0);
+        keep_room(&node, 750_000_000, 1_000_000_000);
         overload.take_unfinished_room(49_999_999);
         assert!(overload.has_unfinished_room());
         overload.take_unfinished_room(1_000_000);
         assert!(!overload.has_unfinished_room(), "a quarter of 200 MB");
-        keep_room(&node, 950_000_000, 1_000_000_000, 0);
+        keep_room(&node, 950_000_000, 1_000_000_000);
         assert!(!overload.has_unfinished_room());
     }
 

@@ -24,6 +24,7 @@ impl ShardState {
         self.check_filters()?;
         self.check_announcements()?;
         self.origins.check()?;
+        self.check_pinned_bytes()?;
         self.check_totals()
     }
 
@@ -157,6 +158,17 @@ impl ShardState {
             format!("`routes_after` differs from {routes:?}")
         })?;
         self.announcements.check(&routes)
+    }
+
+    fn check_pinned_bytes(&self) -> Result<(), String> {
+        let mut expected = self.retained.bytes();
+        for (_, _, session) in self.sessions.iter() {
+            let filters = session.subscriptions.keys().map(|filter| filter.len() as u64);
+            expected += session.will_bytes() + filters.sum::<u64>();
+        }
+        require(self.pinned_bytes() == expected, || {
+            format!("{} pinned bytes, expected {expected}", self.pinned_bytes())
+        })
     }
 
     fn check_totals(&self) -> Result<(), String> {

@@ -57,7 +57,6 @@ impl ShardState {
         session.connected = true;
         session.user = command.user;
         session.expiry_s = command.session_expiry_s;
-        session.will = command.will;
         session.limits = QueueLimits {
             messages_max: command.queue_messages_max,
             bytes_max: command.queue_bytes_max,
@@ -66,6 +65,7 @@ impl ShardState {
         self.owners.insert(session.owner_key(client));
         self.totals.connected += 1;
         let response = connected(session, session_present, previous);
+        self.sessions.replace_will(id, command.will);
         self.sessions.session_changed(id);
         answer::of(Response::Connected(response))
     }
@@ -150,7 +150,7 @@ impl ShardState {
             Some(due_ms) => due_ms <= context.now_ms,
             None => session.will.as_ref().is_some_and(|will| will.delay_s == 0),
         };
-        if let Some(will) = session.will.take().filter(|_| delay_over) {
+        if let Some(will) = self.sessions.replace_will(id, None).filter(|_| delay_over) {
             self.publish_will(context, &client, will, effects);
         }
         Some(id)
@@ -194,7 +194,7 @@ impl ShardState {
             session.expiry_s = expiry_s;
         }
         if !command.publish_will {
-            session.will = None;
+            self.sessions.replace_will(id, None);
         }
         self.connection_lost(context, id, command.sent_before, effects);
         self.hand_over_named(&command.client, &command.hand_over, effects);
@@ -228,7 +228,7 @@ impl ShardState {
             return;
         }
         let client = Arc::clone(client);
-        if let Some(will) = session.will.take() {
+        if let Some(will) = self.sessions.replace_will(id, None) {
             self.publish_will(context, &client, will, effects);
         }
     }

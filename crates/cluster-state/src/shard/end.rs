@@ -81,7 +81,7 @@ impl ShardState {
         session.expires_at_ms = Some(context.now_ms);
         self.timers.set(session.expires_at_ms, Due::Expiry, client);
         let client = Arc::clone(client);
-        if let Some(will) = session.will.take() {
+        if let Some(will) = self.sessions.replace_will(id, None) {
             self.publish_will(context, &client, will, effects);
         }
         self.sessions.session_changed(id);

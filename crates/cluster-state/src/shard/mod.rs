@@ -100,6 +100,8 @@ pub struct ShardState {
     /// Connected sessions by node, incarnation and client id.
     owners: BTreeSet<(u64, u64, Arc<str>)>,
     totals: Totals,
+    /// Size of the filters of all subscriptions.
+    filter_bytes: u64,
     /// Buffer for the subscriptions that match a message, reused by every command.
     matches: Vec<Match>,
     dirty: bool,

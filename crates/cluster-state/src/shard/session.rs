@@ -8,6 +8,7 @@ use cluster_proto::{InboundRecord, Owner, QueueRecord, SessionRecord, Subscripti
 use prost::Message;
 
 use super::MessageId;
+use super::messages::size_of;
 use super::queue::Queue;
 use super::record;
 use crate::encoding::Changes;
@@ -77,6 +78,7 @@ pub(crate) struct Session {
     pub(crate) expiry_s: u32,
     /// Set while disconnected. `None`: never.
     pub(crate) expires_at_ms: Option<u64>,
+    /// Changed only by [`Sessions::replace_will`], which counts its size.
     pub(crate) will: Option<Will>,
     /// Set while disconnected if a will is to be published.
     pub(crate) will_due_ms: Option<u64>,
@@ -107,6 +109,11 @@ impl Session {
     /// The session's entry in `ShardState::owners` while it is connected.
     pub(crate) fn owner_key(&self, client: &Arc<str>) -> (u64, u64, Arc<str>) {
         (self.owner.node, self.owner.incarnation, Arc::clone(client))
+    }
+
+    pub(crate) fn will_bytes(&self) -> u64 {
+        let publication = self.will.as_ref().and_then(|will| will.publication.as_ref());
+        publication.map_or(0, size_of)
     }
 
     fn encode_session(&self) -> Vec<u8> {
@@ -215,6 +222,7 @@ pub(crate) struct Sessions {
     dirty: Vec<SessionId>,
     /// Records of sessions that ended since the last checkpoint.
     gone: Changes,
+    will_bytes: u64,
 }
 
 impl Sessions {
@@ -285,6 +293,7 @@ impl Sessions {
     }
 
     pub(crate) fn insert(&mut self, client: Arc<str>, session: Session) -> SessionId {
+        self.will_bytes += session.will_bytes();
         let slot = Some(Box::new((Arc::clone(&client), session)));
         let id = match self.free.pop() {
             Some(id) => {
@@ -306,8 +315,24 @@ impl Sessions {
         self.names.remove(&client);
         self.leave_space(&client);
         self.free.push(id);
+        self.will_bytes -= session.will_bytes();
         session.records(&client, true, &mut self.gone);
         Some((client, session))
+    }
+
+    /// Sets or removes a session's will, and returns the previous one.
+    pub(crate) fn replace_will(&mut self, id: SessionId, will: Option<Will>) -> Option<Will> {
+        let (_, session) = self.get_mut(id)?;
+        let removed = session.will_bytes();
+        let previous = std::mem::replace(&mut session.will, will);
+        let added = session.will_bytes();
+        self.will_bytes = self.will_bytes + added - removed;
+        previous
+    }
+
+    /// Size of the wills of all sessions.
+    pub(crate) fn will_bytes(&self) -> u64 {
+        self.will_bytes
     }
 
     /// Records a change of the queue, or of the QoS 2 messages from the client.

@@ -118,7 +118,10 @@ impl ShardState {
                 self.shares.entry(Arc::clone(filter)).or_default().insert(id);
             }
         }
-        self.totals.subscriptions += u64::from(!existed);
+        if !existed {
+            self.totals.subscriptions += 1;
+            self.filter_bytes += filter.len() as u64;
+        }
         self.sessions.subscription_changed(id, Arc::clone(filter));
         existed
     }
@@ -191,6 +194,7 @@ impl ShardState {
             None => {}
         }
         self.totals.subscriptions -= 1;
+        self.filter_bytes -= filter.len() as u64;
         self.sessions.subscription_changed(id, filter);
         true
     }
@@ -212,6 +216,7 @@ impl ShardState {
         };
         let filter: Arc<str> = filter.into();
         session.subscriptions.insert(Arc::clone(&filter), options);
+        self.filter_bytes += filter.len() as u64;
         match parsed {
             SubscriptionFilter::Plain(plain) => {
                 let subscribers = self.filters.get_or_insert_with(&plain, Subscribers::default);

@@ -310,4 +310,9 @@ impl ShardState {
             ..self.totals
         }
     }
+
+    /// Size of the clients' data that always stays in memory: retained messages, wills and filters.
+    pub fn pinned_bytes(&self) -> u64 {
+        self.retained.bytes() + self.sessions.will_bytes() + self.filter_bytes
+    }
 }

@@ -51,6 +51,7 @@ struct Prepared {
     spill_to: u64,
     /// Messages up to `spill_to` that the state still refers to.
     needed: BTreeSet<MessageId>,
+    pinned_bytes: u64,
 }
 
 impl Disk {
@@ -127,6 +128,12 @@ impl Shard {
             .max(purgeable)
     }
 
+    /// Growth of retained messages, wills and filters since the last checkpoint, in bytes.
+    pub(crate) fn unsaved_growth(&self) -> u64 {
+        let saved = self.saved_pinned_bytes.load(Ordering::Relaxed);
+        self.read(ShardState::pinned_bytes).saturating_sub(saved)
+    }
+
     pub(super) fn prepare(&self) -> Result<(), StorageError> {
         let mut disk = self.disk.lock();
         if disk.failed || disk.prepared.is_some() {
@@ -158,6 +165,7 @@ impl Shard {
             }
             let (applied, live) = (memory.applied.clone(), memory.state.live_messages_up_to(spill_to));
             let needed = live.collect();
+            let pinned_bytes = memory.state.pinned_bytes();
             let logged = self.log_bytes.swap(0, Ordering::Relaxed);
             self.unspilled_bytes.store(logged, Ordering::Relaxed);
             drop(memory);
@@ -167,6 +175,7 @@ impl Shard {
                 applied,
                 spill_to,
                 needed,
+                pinned_bytes,
             };
         }
     }
@@ -181,10 +190,12 @@ impl Shard {
             applied,
             spill_to,
             needed,
+            pinned_bytes,
         } = prepared;
         disk.failed = true;
         self.write(&mut disk, changes, &applied, spill_to, &needed)?;
         disk.failed = false;
+        self.saved_pinned_bytes.store(pinned_bytes, Ordering::Relaxed);
         self.purgeable.store(spill_to, Ordering::Relaxed);
         *self.checkpointed.lock() = Some(applied.clone());
         Ok(applied)
@@ -305,6 +316,8 @@ impl Shard {
         let (state, mut restored) = Disk::restore(store, bodies)?;
         restored.remove_loose()?;
         *disk = restored;
+        self.saved_pinned_bytes
+            .store(state.pinned_bytes(), Ordering::Relaxed);
         self.purgeable.store(up_to, Ordering::Relaxed);
         let mut memory = self.memory.lock();
         let outbox_passed = state.outbox_passed();

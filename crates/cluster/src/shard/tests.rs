@@ -1,9 +1,9 @@
-//! Tests of the notices that a leader sends for sessions connected to other nodes.
+//! Tests of a shard's state machine: notices to other nodes, and growth between checkpoints.
 
 use std::sync::Arc;
 
 use cluster_proto::raft::LogId;
-use cluster_proto::{Connect, ShardCommand, ShardEntry, shard_command::Command};
+use cluster_proto::{Connect, Publication, ShardCommand, ShardEntry, Will, shard_command::Command};
 use cluster_state::Effect;
 use parking_lot::Mutex;
 use prost::Message;
@@ -44,6 +44,23 @@ pub(super) async fn single_shard() -> (TempDir, Cluster) {
     (files, cluster.unwrap())
 }
 
+fn apply(shard: &Shard, index: u64, command: Command) {
+    let entry = ShardEntry {
+        commands: vec![ShardCommand {
+            command: Some(command),
+        }],
+        ..ShardEntry::default()
+    };
+    let place = Applied {
+        log_id: LogId {
+            index,
+            ..LogId::default()
+        },
+        membership: None,
+    };
+    shard.apply(place, Some(entry.encode_to_vec().into())).unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_sends_notices_from_its_first_entry_on() {
     let (_files, cluster) = single_shard().await;
@@ -61,20 +78,7 @@ async fn a_leader_sends_notices_from_its_first_entry_on() {
         session_expiry_s: 60,
         ..Connect::default()
     });
-    let entry = ShardEntry {
-        commands: vec![ShardCommand {
-            command: Some(connect),
-        }],
-        ..ShardEntry::default()
-    };
-    let place = Applied {
-        log_id: LogId {
-            index: 1,
-            ..LogId::default()
-        },
-        membership: None,
-    };
-    shard.apply(place, Some(entry.encode_to_vec().into())).unwrap();
+    apply(&shard, 1, connect);
 
     let client: Arc<str> = "far".into();
     shard.deliver(vec![Effect::QueueGrew {
@@ -83,4 +87,41 @@ async fn a_leader_sends_notices_from_its_first_entry_on() {
     }]);
 
     assert_eq!(*told.0.lock(), [(2, client)]);
+}
+
+/// Applies the entry of a client that connects with a will of this size.
+fn connect_with_will(shard: &Shard, index: u64, bytes: usize) {
+    let publication = Publication {
+        payload: vec![7; bytes].into(),
+        ..Publication::default()
+    };
+    let connect = Connect {
+        client: "sensor".into(),
+        session_expiry_s: 60,
+        will: Some(Will {
+            publication: Some(publication),
+            delay_s: 60,
+            ..Will::default()
+        }),
+        ..Connect::default()
+    };
+    apply(shard, index, Command::Connect(connect));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_growth_since_the_last_checkpoint_is_unsaved() {
+    let (_files, cluster) = single_shard().await;
+    let groups = &cluster.0.groups;
+    let log = groups.log.group(9).unwrap();
+    let open = || Shard::open(0, 9, groups.shard_context.clone(), log.clone()).unwrap();
+    let shard = open();
+    connect_with_will(&shard, 1, 1_000);
+    connect_with_will(&shard, 2, 1_000);
+    assert_eq!(shard.unsaved_growth(), 1_000, "replaced data counts once");
+    shard.prepare_checkpoint().unwrap();
+    connect_with_will(&shard, 3, 1_200);
+    assert_eq!(shard.unsaved_growth(), 1_200, "the checkpoint is not written yet");
+    shard.checkpoint().unwrap();
+    assert_eq!(shard.unsaved_growth(), 200);
+    assert_eq!(open().unsaved_growth(), 0);
 }
