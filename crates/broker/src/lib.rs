@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use cluster::{Clock, Cluster, ClusterClock, Observer, SystemClock};
 use config::{AckLevel, Config, Problem};
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
@@ -168,33 +169,12 @@ impl Broker {
         }
         let outboxes = Arc::new(OutboxSignal::new(config.storage.shards));
         let node = open_node(config, authenticator, clock, &outboxes, open).await?;
-        let mut tasks = JoinSet::new();
-        tasks.spawn(outbox::run(Arc::clone(&node), outboxes));
-        tasks.spawn(retained_order::run(
-            Arc::clone(&node.dispatcher),
-            Arc::clone(&node.registry),
-            node.stopping.clone(),
-        ));
-        tasks.spawn(access_changes::run(Arc::clone(&node)));
-        tasks.spawn(drain::run(Arc::clone(&node)));
-        tasks.spawn(sys_topics::run(Arc::clone(&node)));
-        tasks.spawn(sys_topics::gauges(Arc::clone(&node)));
-        tasks.spawn(overload::run(Arc::clone(&node)));
-        tasks.spawn(overload::shorten_queues(Arc::clone(&node)));
-        tasks.spawn({
-            let (upkeep, node) = (node.authenticator.upkeep(), Arc::clone(&node));
-            async move {
-                tokio::select! {
-                    () = upkeep => {}
-                    () = node.stopping.cancelled() => {}
-                }
-            }
-        });
+        let mut tasks = spawn_background_tasks(&node, outboxes);
         let mut addresses = Vec::with_capacity(bound.len());
         let tls = bound.iter().filter_map(|bound| bound.tls.clone()).collect();
         for (bound, listener) in bound.into_iter().zip(&node.config.listeners) {
             addresses.push((listener.name.clone(), bound.address));
-            tasks.spawn(listener::run(Arc::clone(&node), bound));
+            tasks.spawn(listener::run(Arc::clone(&node), bound).boxed());
         }
         Ok(Self {
             operator: operator::Operator::new(Arc::clone(&node)),
@@ -359,6 +339,26 @@ impl Broker {
         debug!("the connections are closed");
         self.node.cluster.shutdown().await;
     }
+}
+
+/// Starts the tasks that run until the node stops.
+fn spawn_background_tasks(node: &Arc<Node>, outboxes: Arc<OutboxSignal>) -> JoinSet<()> {
+    let (dispatcher, registry) = (Arc::clone(&node.dispatcher), Arc::clone(&node.registry));
+    let upkeep = node
+        .stopping
+        .clone()
+        .run_until_cancelled_owned(node.authenticator.upkeep());
+    JoinSet::from_iter([
+        outbox::run(Arc::clone(node), outboxes).boxed(),
+        retained_order::run(dispatcher, registry, node.stopping.clone()).boxed(),
+        access_changes::run(Arc::clone(node)).boxed(),
+        drain::run(Arc::clone(node)).boxed(),
+        sys_topics::run(Arc::clone(node)).boxed(),
+        sys_topics::gauges(Arc::clone(node)).boxed(),
+        overload::run(Arc::clone(node)).boxed(),
+        overload::shorten_queues(Arc::clone(node)).boxed(),
+        upkeep.map(drop).boxed(),
+    ])
 }
 
 /// Opens the replicated state, and ties what it tells to what connections hold together.

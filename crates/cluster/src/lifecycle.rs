@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::timeout;
@@ -41,13 +42,14 @@ impl Lifecycle {
 
     /// Runs a background task. It has to end when `stop` is cancelled.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.lock().others.push(tokio::spawn(task));
+        // Boxed, so that tokio's task code is compiled once, not for each future.
+        self.tasks.lock().others.push(tokio::spawn(task.boxed()));
     }
 
     /// Runs the task of a shard's proposer. It ends when the proposer is stopped and has no
     /// proposals left.
     pub(crate) fn spawn_proposer(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.lock().proposers.push(tokio::spawn(task));
+        self.tasks.lock().proposers.push(tokio::spawn(task.boxed()));
     }
 }
 

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use openraft::async_runtime::{AsyncRuntime, Instant};
 use openraft::{OptionalSend, TokioRuntime};
 use openraft_rand::SeedableRng;
@@ -35,7 +36,8 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        // Boxed, so that tokio's task code is compiled once, not for each future.
+        TokioRuntime::spawn(future.boxed())
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
