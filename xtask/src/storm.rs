@@ -6,7 +6,7 @@ use anyhow::Result;
 use crate::flags;
 use crate::step::{self, cargo};
 
-/// Runs the storm with this number of clients on a release build, as in production.
+/// Runs the storm with this number of clients on the profile of published binaries.
 pub(crate) fn run(args: &[String]) -> Result<()> {
     let clients = flags::number(args, &["--clients"], "--clients", 20_000)?;
     let mut build = cargo();
@@ -17,7 +17,7 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
         "--lib",
         "--tests",
         "--locked",
-        "--release",
+        "--profile=dist",
     ]);
     step::run("build", &mut build)?;
     let mut command = cargo();
@@ -25,7 +25,7 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
         "test",
         "--workspace",
         "--locked",
-        "--release",
+        "--profile=dist",
         "--test",
         "hostile-stories",
         "--",
