@@ -223,7 +223,7 @@ async fn full_node(room_mib: u64) -> Result<Scene> {
 
 /// Clients without a persistent session may connect, and so may known clients. Existing
 /// subscriptions may be repeated.
-async fn expect_service(scene: &Scene) -> Result<()> {
+async fn expect_service(scene: &mut Scene) -> Result<()> {
     let address = scene.broker.mqtt_addr();
     let mut brief = Client::connect(address, ConnectOptions::v5("brief")).await?;
     ensure!(brief.subscribe("own", 1).await? == ReasonCode::GrantedQoS1);
@@ -233,15 +233,16 @@ async fn expect_service(scene: &Scene) -> Result<()> {
     brief.publish(Message::new("own", "x").qos(1)).await?;
     known.receive().await?;
     ensure!(scene.metric("flotilla_overload_level")? < 2.0);
+    ensure!(scene.broker.is_running());
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queues_of_absent_clients_never_lock_out_others() -> Result<()> {
     let mut scene = full_node(160).await?;
-    expect_service(&scene).await?;
+    expect_service(&mut scene).await?;
     scene.restart().await?;
-    expect_service(&scene).await
+    expect_service(&mut scene).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -250,5 +251,5 @@ async fn a_full_node_serves_clients_after_starting_from_its_checkpoint() -> Resu
     // Unlike a kill, a stop writes a checkpoint.
     tokio::task::block_in_place(|| scene.broker.stop())?;
     scene.restart().await?;
-    expect_service(&scene).await
+    expect_service(&mut scene).await
 }
