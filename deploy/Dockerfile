@@ -12,10 +12,10 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     target="$(rustc -vV | sed -n 's/^host: //p')" \
-    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --profile dist --features jemalloc \
+    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --release \
         --locked --bin flotilla --target "$target" \
     && mkdir -p /image/usr/bin /image/var/lib/flotilla \
-    && cp "target/$target/dist/flotilla" /image/usr/bin/
+    && cp "target/$target/release/flotilla" /image/usr/bin/
 
 FROM scratch
 LABEL org.opencontainers.image.title="Flotilla" \

@@ -20,7 +20,7 @@ awk -v files="$files" '
 
 if [ "${1-}" != --installed ]; then
     (cd "$root" && CARGO_INSTALL_ROOT=$files CARGO_TARGET_DIR=$files/target bash -e "$files/install.sh")
-    [ -z "$(nm "$files/bin/flotilla" 2> /dev/null)" ] || { echo "not stripped" >&2; exit 1; }
+    [ -n "$(nm "$files/bin/flotilla" 2> /dev/null)" ] || { echo "no symbols for backtraces" >&2; exit 1; }
     echo "installed $(wc -c < "$files/bin/flotilla") bytes"
     PATH=$files/bin:$PATH
 fi

@@ -115,7 +115,7 @@ pub(crate) fn line<'a>(command: &'a str, args: &'a [String]) -> String {
     words.join(" ")
 }
 
-/// The program to measure, which is also the load generator: the given one, or a new `dist` build.
+/// The program to measure, which is also the load generator: the given one, or a new release build.
 pub(crate) fn flotilla(given: Option<&str>) -> Result<PathBuf> {
     if let Some(path) = given {
         return Path::new(path)
@@ -123,18 +123,10 @@ pub(crate) fn flotilla(given: Option<&str>) -> Result<PathBuf> {
             .with_context(|| format!("--flotilla {path}"));
     }
     step::run(
-        "dist build",
-        step::cargo().args([
-            "build",
-            "--profile",
-            "dist",
-            "--features",
-            "jemalloc",
-            "-p",
-            "flotilla",
-        ]),
+        "release build",
+        step::cargo().args(["build", "--release", "-p", "flotilla"]),
     )?;
-    Ok(step::target_dir().join("dist/flotilla"))
+    Ok(step::target_dir().join("release/flotilla"))
 }
 
 /// Measures one case on a newly started broker.

@@ -87,7 +87,7 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
     let staging = tempfile::TempDir::with_prefix_in(".staging-", &options.out)?;
     let binaries = programs
         .iter()
-        .map(|program| Binary::stripped(program, staging.path()));
+        .map(|program| Binary::without_debug_info(program, staging.path()));
     let binaries = binaries.collect::<Result<Vec<_>>>()?;
     let native = &binaries[0];
     let contents = Contents::read(source, &native.path)?;
@@ -134,7 +134,7 @@ fn package(binary: &Binary, contents: &Contents, packer: &Packer, formats: &[&st
 }
 
 /// Moves finished files to the output folder, and lists their checksums. Other files there are
-/// kept: Cargo uses `target/dist`, too.
+/// kept: `cargo build --profile dist` uses `target/dist`, too.
 fn publish(made: &[PathBuf], out: &Path) -> Result<()> {
     let mut sums = String::new();
     for file in made {

@@ -17,7 +17,7 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
         "--lib",
         "--tests",
         "--locked",
-        "--profile=dist",
+        "--release",
     ]);
     step::run("build", &mut build)?;
     let mut command = cargo();
@@ -25,7 +25,7 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
         "test",
         "--workspace",
         "--locked",
-        "--profile=dist",
+        "--release",
         "--test",
         "hostile-stories",
         "--",

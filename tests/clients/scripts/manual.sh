@@ -15,8 +15,12 @@ if [ -d /etc/flotilla ]; then
     mount -t tmpfs tmpfs /etc/flotilla
 fi
 
-# The program is already built.
-cargo() { :; }
+# The program is already built: `cargo run` runs it, and other commands of Cargo do nothing.
+cargo() {
+    if [ "${*:1:3}" = 'run --release --' ]; then
+        flotilla "${@:4}"
+    fi
+}
 
 node=
 

@@ -95,7 +95,11 @@ fn the_archive_has_a_stripped_binary_with_its_manual_and_its_components() -> Res
          grep '^==== tokio@.*: LICENSE' THIRD-PARTY-NOTICES",
     )?;
     let sections = release.shell("readelf --sections flotilla-*/flotilla")?;
-    ensure!(!sections.contains(".symtab"), "{sections}");
+    ensure!(
+        sections.contains(".symtab"),
+        "backtraces need symbols: {sections}"
+    );
+    ensure!(!sections.contains(".debug_info"), "{sections}");
 
     let bill: Value = serde_json::from_str(&read(&release.file(".cdx.json")?)?)?;
     let components = bill["components"].as_array().context("components")?;

@@ -24,8 +24,9 @@ pub(super) struct Binary {
 }
 
 impl Binary {
-    /// Copies a program into a new folder below `staging`, and strips the copy.
-    pub(super) fn stripped(program: &Path, staging: &Path) -> Result<Self> {
+    /// Copies a program into a new folder below `staging`, without debug information. The symbols
+    /// stay, so that backtraces name functions.
+    pub(super) fn without_debug_info(program: &Path, staging: &Path) -> Result<Self> {
         let shown = program.display();
         let header = readelf("--file-header", program)?;
         let (_, cpu, architecture) = ARCHITECTURES
@@ -54,7 +55,7 @@ impl Binary {
         };
         let mut strip = Command::new(format!("{prefix}strip"));
         strip
-            .args(["--remove-section=.comment", "-o"])
+            .args(["--strip-debug", "--remove-section=.comment", "-o"])
             .arg(&path)
             .arg(program);
         step::output_of(&mut strip).with_context(|| format!("stripping {shown} needs binutils for {cpu}"))?;

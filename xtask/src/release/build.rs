@@ -88,8 +88,7 @@ fn compile(mut cargo: Command, source: &Path, target: &str, commit: &str) -> Res
         format!("--remap-path-prefix={}=cargo", home.display()),
     ];
     cargo
-        .args(["build", "--profile", "dist", "--locked", "--bin", "flotilla"])
-        .args(["--features", "jemalloc"])
+        .args(["build", "--release", "--locked", "--bin", "flotilla"])
         .args(["--target", target, "--target-dir"])
         .arg(&folder)
         .current_dir(source)
@@ -97,7 +96,7 @@ fn compile(mut cargo: Command, source: &Path, target: &str, commit: &str) -> Res
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
         .env("FLOTILLA_COMMIT", commit);
     step::run(target, &mut cargo)?;
-    let built = folder.join(target).join("dist/flotilla");
+    let built = folder.join(target).join("release/flotilla");
     ensure!(
         binary::is_static(&built)?,
         "{} is not linked statically",

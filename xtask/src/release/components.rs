@@ -39,7 +39,7 @@ impl Components {
             step::output_of(cargo.args(line.split(' ')).arg(target).current_dir(source))
         };
         let graph = parse_tree(&ask(
-            "tree --locked --color never -p flotilla -F jemalloc -e no-dev --prefix depth --target",
+            "tree --locked --color never -p flotilla -e no-dev --prefix depth --target",
         )?)?;
         let metadata: Value =
             serde_json::from_str(&ask("metadata --locked --format-version 1 --filter-platform")?)?;
