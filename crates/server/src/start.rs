@@ -8,7 +8,7 @@ pub(crate) mod security;
 
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use admin::views::ListenerView;
 use admin::{Access, Admin, BuildInfo, Health};
@@ -27,6 +27,9 @@ use crate::operations::NodeOperations;
 use crate::reload::Reloader;
 use crate::{build, config, files_limit, log, metrics};
 use report::StartReport;
+
+/// Password hashing frees its memory after one to two of these periods without use.
+const HASH_MEMORY_IDLE: Duration = Duration::from_secs(5);
 
 pub(crate) fn run(flags: &ConfigFlags) -> anyhow::Result<()> {
     run_node(flags).inspect_err(|_| {
@@ -80,6 +83,7 @@ async fn serve(
 ) -> anyhow::Result<()> {
     let systemd = Notifier::from_environment();
     tokio::spawn(systemd.clone().run_watchdog());
+    tokio::spawn(release_idle_hash_memory());
     let started = Instant::now();
     let mut stop_signals = StopSignals::listen()?;
     let mut reload_signal = signal(SignalKind::hangup())?;
@@ -145,6 +149,13 @@ async fn serve(
     }
     admin.shutdown().await;
     Ok(())
+}
+
+async fn release_idle_hash_memory() {
+    loop {
+        tokio::time::sleep(HASH_MEMORY_IDLE).await;
+        access::password::release_idle_memory();
+    }
 }
 
 /// Starts the HTTP listener for health checks, metrics, API and dashboard.

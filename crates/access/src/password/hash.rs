@@ -8,6 +8,7 @@ use argon2::{Algorithm, Argon2, Params, Version};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::{digest, pbkdf2};
 
+use super::memory::POOL;
 use crate::base64::{decode, decode_bare, encode, encode_bare};
 use crate::scram::Verifier;
 
@@ -258,9 +259,12 @@ fn argon2_into(password: &[u8], salt: &[u8], cost: ArgonCost, out: &mut [u8]) ->
     let Ok(params) = Params::new(cost.memory_kib, cost.passes, cost.lanes, Some(out.len())) else {
         return false;
     };
-    Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-        .hash_password_into(password, salt, out)
-        .is_ok()
+    let count = params.block_count();
+    let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
+    let hashed = POOL.with_blocks(count, |blocks| {
+        argon2.hash_password_into_with_memory(password, salt, out, blocks)
+    });
+    hashed.is_some_and(|result| result.is_ok())
 }
 
 fn parse_argon2id(rest: &str) -> Option<PasswordHash> {
