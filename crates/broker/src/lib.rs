@@ -165,7 +165,7 @@ impl Broker {
         // Sockets first: a port that is taken is noticed before the log is opened.
         let mut bound = Vec::with_capacity(config.listeners.len());
         for listener in &config.listeners {
-            bound.push(listener::bind(listener)?);
+            bound.push(listener::bind(listener, &config.listeners)?);
         }
         let outboxes = Arc::new(OutboxSignal::new(config.storage.shards));
         let node = open_node(config, authenticator, clock, &outboxes, open).await?;

@@ -42,8 +42,8 @@ pub(crate) struct Bound {
     pub(crate) address: SocketAddr,
 }
 
-/// Reads a listener's certificates and binds its socket.
-pub(crate) fn bind(listener: &Listener) -> Result<Bound, ListenerError> {
+/// Reads a listener's certificates and binds its socket. `all` are the listeners of the node.
+pub(crate) fn bind(listener: &Listener, all: &[Listener]) -> Result<Bound, ListenerError> {
     let tls = match listener.protocol.is_encrypted() {
         true => Some(Arc::new(ListenerTls::open(listener)?)),
         false => None,
@@ -53,7 +53,7 @@ pub(crate) fn bind(listener: &Listener) -> Result<Bound, ListenerError> {
         address: listener.bind,
         error,
     };
-    let socket = listen(listener.bind).map_err(wrong)?;
+    let socket = listen(listener.bind, is_ipv6_only(listener.bind, all)).map_err(wrong)?;
     let address = socket.local_addr().map_err(wrong)?;
     Ok(Bound {
         listener: listener.clone(),
@@ -63,12 +63,21 @@ pub(crate) fn bind(listener: &Listener) -> Result<Bound, ListenerError> {
     })
 }
 
-fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+/// Whether an IPv6 address leaves IPv4 to another listener on its port. Otherwise `[::]` takes both.
+fn is_ipv6_only(address: SocketAddr, all: &[Listener]) -> bool {
+    let has_ipv4 = |other: &Listener| other.bind.is_ipv4() && other.bind.port() == address.port();
+    address.is_ipv6() && address.ip().is_unspecified() && address.port() != 0 && all.iter().any(has_ipv4)
+}
+
+fn listen(address: SocketAddr, is_ipv6_only: bool) -> std::io::Result<TcpListener> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM,
         Some(SocketProtocol::TCP),
     )?;
+    if is_ipv6_only {
+        socket.set_only_v6(true)?;
+    }
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;

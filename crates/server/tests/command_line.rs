@@ -1,6 +1,7 @@
 //! Tests of the `flotilla` program: output, exit codes, and shutdown by SIGTERM.
 
 mod configuration_files;
+mod ip_versions;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
