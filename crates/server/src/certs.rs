@@ -11,7 +11,6 @@ mod entry;
 mod list;
 mod renew;
 mod revoke;
-mod staged;
 
 use std::io::{self, Write};
 use std::process::ExitCode;

@@ -3,6 +3,7 @@
 pub(crate) mod arguments;
 mod backup;
 mod backup_lines;
+mod backup_output;
 mod bans;
 mod cluster;
 mod drain;

@@ -7,13 +7,12 @@ mod mosquitto;
 mod output;
 mod rules_text;
 
-use std::fs::OpenOptions;
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
+use text_file::{NewFileMode, StagedFile};
 
 use crate::EXIT_WRONG_CONFIGURATION;
 use crate::arguments::{ImportArguments, ImportFrom};
@@ -90,29 +89,29 @@ fn write(output: &mut Output, folder: Option<&Path>) -> anyhow::Result<()> {
     for (name, _) in files() {
         let path = folder.join(name);
         ensure!(
-            !path.exists(),
+            path.symlink_metadata().is_err(),
             "{} exists already: move it, or choose another directory",
             path.display()
         );
     }
     std::fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
+    // All files are staged first, so that a full disk leaves none of them.
+    let mut staged = Vec::new();
     for (name, text) in files() {
         let path = folder.join(name);
-        write_new(&path, text, if name == CONFIGURATION { 0o666 } else { 0o600 })
-            .with_context(|| path.display().to_string())?;
+        let mode = if name == CONFIGURATION {
+            NewFileMode::Umask
+        } else {
+            NewFileMode::Private
+        };
+        let file = StagedFile::create(&path, mode).and_then(|file| file.finish(text));
+        staged.push((file.with_context(|| path.display().to_string())?, path));
+    }
+    for (file, path) in staged {
+        file.commit_new().with_context(|| path.display().to_string())?;
         eprintln!("{} written", path.display());
     }
     // Reports missing or invalid files that the configuration names now, not at the first start.
     config::from_text(&folder.join(CONFIGURATION), &toml)?;
     Ok(())
-}
-
-/// Writes a new file. Fails if it exists.
-fn write_new(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(path)?;
-    file.write_all(text.as_bytes())
 }

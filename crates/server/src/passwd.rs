@@ -8,6 +8,7 @@ use access::password::{ArgonCost, PasswordHash, check_user_name, with_user, with
 use access::scram::Verifier;
 use anyhow::{Context, bail, ensure};
 use broker::edited_file;
+use text_file::{NewFileMode, StagedFile};
 
 use crate::arguments::PasswdArguments;
 
@@ -32,7 +33,9 @@ pub(crate) fn run(arguments: &PasswdArguments) -> anyhow::Result<()> {
         let password = read_password()?;
         with_user(&text, user, &hashes(&password, arguments.scram)?)
     };
-    edited_file::replace(path, &text).with_context(|| format!("writing {}", path.display()))?;
+    StagedFile::create(path, NewFileMode::Private)
+        .and_then(|file| file.finish(&text)?.commit())
+        .with_context(|| format!("writing {}", path.display()))?;
     eprintln!(
         "{} updated. Running nodes reload it by themselves (`node.watch_files`), or on SIGHUP",
         path.display()

@@ -1,6 +1,7 @@
 //! Tests of the `flotilla` program: output, exit codes, and shutdown by SIGTERM.
 
 mod configuration_files;
+mod failed_backups;
 mod ip_versions;
 
 use std::io::{BufRead, BufReader, Read, Write};

@@ -3,10 +3,16 @@
 //!
 //! Text that is not UTF-8 is refused. The error names the line, the likely encoding and the command
 //! that converts the file.
+//!
+//! [`StagedFile`] writes files, so that a failure never leaves a part of one.
+
+mod staged;
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+
+pub use staged::{NewFileMode, StagedFile, SyncedFile};
 
 /// Maximum size of a file in bytes.
 pub const BYTES_MAX: u64 = 256 << 20;

@@ -3,9 +3,11 @@
 //! concurrent changes.
 
 use std::fs::{self, File, Metadata, OpenOptions, TryLockError};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+
+use text_file::{NewFileMode, StagedFile};
 
 /// Locks a file against changes by others until the result is dropped, and waits if it is locked.
 /// `None`: the file does not exist, or its file system has no locks.
@@ -45,73 +47,13 @@ pub(crate) fn edit(path: &Path, change: impl FnOnce(&str) -> Option<String>) -> 
     let Some(text) = change(&text) else {
         return Ok(());
     };
-    let prepare = |new: &File| {
-        copy_owner(new, &before)?;
-        new.set_permissions(before.permissions())
-    };
+    let staged = StagedFile::create(&path, NewFileMode::Private)?;
+    let synced = staged.require_same_owner()?.finish(&text)?;
     // An editor may have changed the file without a lock.
-    let check = || match is_same(&before, &fs::metadata(&path)?) {
-        true => Ok(()),
+    match is_same(&before, &fs::metadata(&path)?) {
+        true => synced.commit(),
         false => Err(io::ErrorKind::WouldBlock.into()),
-    };
-    write_beside(&path, &text, prepare, check)
-}
-
-/// Writes a whole file. A new file is readable only by its owner; an existing one keeps its mode.
-/// It also keeps its owner, so that the service can still read it after `sudo`.
-///
-/// # Errors
-/// The file cannot be written.
-pub fn replace(path: &Path, text: &str) -> io::Result<()> {
-    // Replace the target of a symbolic link, not the link.
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let prepare = |new: &File| match fs::metadata(&path) {
-        Ok(old) => {
-            // Best effort: only root may give a file away.
-            let _ = copy_owner(new, &old);
-            new.set_permissions(old.permissions())
-        }
-        Err(_) => Ok(()),
-    };
-    write_beside(&path, text, prepare, || Ok(()))
-}
-
-fn copy_owner(new: &File, old: &fs::Metadata) -> io::Result<()> {
-    let found = new.metadata()?;
-    match (found.uid(), found.gid()) == (old.uid(), old.gid()) {
-        true => Ok(()),
-        false => fchown(new, Some(old.uid()), Some(old.gid())),
     }
-}
-
-/// Writes `text` to a new file in the same folder, and renames that to `path`. `prepare` is called
-/// with the empty file, `check` right before the rename.
-fn write_beside(
-    path: &Path,
-    text: &str,
-    prepare: impl FnOnce(&File) -> io::Result<()>,
-    check: impl FnOnce() -> io::Result<()>,
-) -> io::Result<()> {
-    let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-    // Use a unique name: another process that holds the lock of an already replaced file may be
-    // writing, too.
-    let number: u32 = rand::random();
-    let new = path.with_file_name(format!(".{}.{number:08x}", name.to_string_lossy()));
-    let write = || -> io::Result<()> {
-        let mut options = OpenOptions::new();
-        let mut file = options.write(true).create_new(true).mode(0o600).open(&new)?;
-        prepare(&file)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
-    };
-    let replaced = write()
-        .and_then(|()| check())
-        .and_then(|()| fs::rename(&new, path));
-    if replaced.is_err() {
-        // Report the first error rather than one from the cleanup.
-        let _ = fs::remove_file(&new);
-    }
-    replaced
 }
 
 fn open(path: &Path) -> io::Result<File> {
@@ -162,26 +104,6 @@ mod tests {
         assert_eq!(
             fs::read_dir(folder.path()).unwrap().count(),
             2,
-            "nothing is left behind"
-        );
-    }
-
-    #[test]
-    fn new_file_is_private_and_existing_one_keeps_its_mode() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("users");
-        let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        replace(&path, "a\n").unwrap();
-        assert_eq!(mode(&path), 0o600);
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
-        replace(&path, "b\n").unwrap();
-        assert_eq!(
-            (mode(&path), fs::read_to_string(&path).unwrap().as_str()),
-            (0o640, "b\n")
-        );
-        assert_eq!(
-            fs::read_dir(folder.path()).unwrap().count(),
-            1,
             "nothing is left behind"
         );
     }

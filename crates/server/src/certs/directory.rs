@@ -10,12 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use pem_file::{CertificateFields, PemFile};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use text_file::{NewFileMode, StagedFile, SyncedFile};
 
 use super::entry::{CLIENTS, Entry, NODES};
-use super::staged::StagedFile;
 
-const KEY_MODE: u32 = 0o600;
-const PUBLIC_MODE: u32 = 0o644;
 const FOLDER_MODE: u32 = 0o755;
 const LOCK_WAIT: Duration = Duration::from_secs(30);
 const LOCK_POLL: Duration = Duration::from_millis(20);
@@ -135,10 +133,11 @@ impl<'a> Directory<'a> {
     /// Writes a key and its certificate. Both are staged first, so that a failed write leaves the
     /// old pair.
     pub(super) fn write_pair(&self, entry: &Entry, key: &KeyPair, certificate: &str) -> Result<()> {
-        let key = stage(&self.key(entry), &key.serialize_pem(), KEY_MODE)?;
-        let certificate = stage(&self.certificate(entry), certificate, PUBLIC_MODE)?;
-        key.commit()?;
-        certificate.commit()
+        let (key_path, certificate_path) = (self.key(entry), self.certificate(entry));
+        let key = stage(&key_path, &key.serialize_pem(), NewFileMode::Private)?;
+        let certificate = stage(&certificate_path, certificate, NewFileMode::Public)?;
+        commit(key, &key_path)?;
+        commit(certificate, &certificate_path)
     }
 }
 
@@ -155,10 +154,19 @@ pub(super) fn create_folder(path: &Path) -> Result<()> {
 
 /// Writes a file that everybody may read.
 pub(super) fn write_public(path: &Path, text: &str) -> Result<()> {
-    stage(path, text, PUBLIC_MODE)?.commit()
+    commit(stage(path, text, NewFileMode::Public)?, path)
 }
 
-fn stage(path: &Path, text: &str, new_mode: u32) -> Result<StagedFile> {
+/// Writes the next version of a file. It keeps its owner, so that a service can still read it after
+/// a renewal by root.
+fn stage(path: &Path, text: &str, mode: NewFileMode) -> Result<SyncedFile> {
     path.parent().map(create_folder).transpose()?;
-    StagedFile::new(path, text, new_mode)
+    StagedFile::create(path, mode)
+        .and_then(|file| file.require_same_owner()?.finish(text))
+        .with_context(|| format!("writing {}", path.display()))
+}
+
+fn commit(file: SyncedFile, path: &Path) -> Result<()> {
+    file.commit()
+        .with_context(|| format!("replacing {}", path.display()))
 }

@@ -1,17 +1,14 @@
 //! Backup and restore of retained messages as JSON lines.
 
-use std::fs::OpenOptions;
-use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::ExitCode;
 
 use admin::encoding::Encoding;
-use anyhow::Context;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::backup_lines::{BackupLine, BackupLines};
+use super::backup_output::BackupOutput;
 use super::http::escaped;
 use super::progress::Progress;
 use super::publish::send;
@@ -31,25 +28,13 @@ const KEYS: [&str; 6] = [
     "expires_in_s",
 ];
 
-/// Opens the output of a backup. A new file is readable by its owner only, since it contains
-/// payloads.
-pub(super) fn backup_out(file: Option<&Path>) -> anyhow::Result<Box<dyn Write>> {
-    let Some(path) = file else {
-        return Ok(Box::new(io::stdout()));
-    };
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let opened = options.open(path);
-    Ok(Box::new(opened.with_context(|| path.display().to_string())?))
-}
-
 pub(super) fn back_up(
     ctl: &Ctl<'_>,
     filter: &str,
     file: Option<&Path>,
     mut progress: Progress,
 ) -> anyhow::Result<ExitCode> {
-    let mut lines = BufWriter::new(backup_out(file)?);
+    let mut lines = BackupOutput::open(file)?;
     let (mut count, mut after) = (0, String::new());
     loop {
         let query = format!(
@@ -59,7 +44,7 @@ pub(super) fn back_up(
         );
         let page = ctl.get(&format!("/api/v1/retained?{query}"))?;
         for message in items(&page, "items") {
-            writeln!(lines, "{message}")?;
+            lines.write_line(message)?;
             count += 1;
         }
         progress.update(|| format!("writing retained messages: {count}"));
@@ -68,7 +53,7 @@ pub(super) fn back_up(
             None => break,
         }
     }
-    lines.flush()?;
+    lines.commit()?;
     progress.finish(|| format!("writing retained messages: {count}"));
     eprintln!("{count} retained messages written");
     Ok(ExitCode::SUCCESS)

@@ -1,7 +1,6 @@
 //! Backup and restore of sessions as JSON lines. The first line identifies the backup, and the last
 //! one shows that it is complete. A restore has a rate limit.
 
-use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -11,8 +10,8 @@ use anyhow::{Context, ensure};
 use cluster::{Clock, SystemClock};
 use serde_json::{Value, json};
 
-use super::backup::backup_out;
 use super::backup_lines::{BackupLine, BackupLines};
+use super::backup_output::BackupOutput;
 use super::http::escaped;
 use super::progress::Progress;
 use super::publish::send;
@@ -54,7 +53,7 @@ pub(super) fn back_up(
     file: Option<&Path>,
     mut progress: Progress,
 ) -> anyhow::Result<ExitCode> {
-    let mut lines = BufWriter::new(backup_out(file)?);
+    let mut lines = BackupOutput::open(file)?;
     let status = ctl.get("/api/v1/cluster")?;
     let taken_ms = SystemClock::new().now_ms();
     // The process id makes backups taken at the same time different.
@@ -65,12 +64,12 @@ pub(super) fn back_up(
         "cluster_id": status["cluster_id"],
         "taken_at_s": taken_ms / 1000,
     });
-    writeln!(lines, "{}", json!({ "flotilla_sessions": head }))?;
+    lines.write_line(&json!({ "flotilla_sessions": head }))?;
     let (mut count, mut after) = (Count::default(), String::new());
     loop {
         let part = ctl.get(&format!("/api/v1/sessions?after={}", escaped(&after)))?;
         for line in items(&part, "items") {
-            writeln!(lines, "{line}")?;
+            lines.write_line(line)?;
             count.add(line["session"].is_object());
         }
         progress.update(|| format!("writing {}", count.summary()));
@@ -79,8 +78,8 @@ pub(super) fn back_up(
             None => break,
         }
     }
-    writeln!(lines, "{}", json!({ "end": count.to_json() }))?;
-    lines.flush()?;
+    lines.write_line(&json!({ "end": count.to_json() }))?;
+    lines.commit()?;
     progress.finish(|| format!("writing {}", count.summary()));
     eprintln!(
         "{} sessions with {} messages written",

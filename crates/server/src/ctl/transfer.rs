@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::Ctl;
 use super::arguments::ProgressFlag;
-use super::backup::backup_out;
+use super::backup_output::BackupOutput;
 use super::http::escaped;
 use super::progress::Progress;
 use crate::access_lists::export::Export;
@@ -211,7 +211,7 @@ pub(super) fn export(ctl: &Ctl<'_>, list: List, flags: &ExportFlags) -> anyhow::
             escaped(after)
         ))
     };
-    // The file is opened last: a failed export must not replace a complete one.
+    // Written at the end, so that a failed export prints nothing to standard output.
     let mut text = Vec::new();
     let mut progress = Progress::new(flags.progress.progress);
     while let Some(after) = export.wanted() {
@@ -219,7 +219,9 @@ pub(super) fn export(ctl: &Ctl<'_>, list: List, flags: &ExportFlags) -> anyhow::
         progress.update(|| format!("exporting {name}: {}", export.count));
     }
     drop(progress);
-    backup_out(file)?.write_all(&text)?;
+    let mut output = BackupOutput::open(file)?;
+    output.write(&text)?;
+    output.commit()?;
     eprintln!("{name}: {} exported", export.count);
     Ok(ExitCode::SUCCESS)
 }
