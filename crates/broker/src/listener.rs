@@ -242,7 +242,7 @@ impl Arrival {
     ) -> Option<TlsStream<Arriving>> {
         let metrics = &self.node.metrics;
         let began = Instant::now();
-        let handshake = Box::pin(tls::accept(tls, stream));
+        let handshake = panics::contained_future(Box::pin(tls::accept(tls, stream)));
         let cause = match self.place.patiently(limit, handshake).await {
             Some(Ok(stream)) => {
                 metrics.tls_done.increment(1);
@@ -301,7 +301,8 @@ impl Arrival {
     /// has reported.
     fn read_certificate(&mut self, stream: &TlsStream<Arriving>) {
         let shown = stream.get_ref().1.peer_certificates();
-        if let Some(certificate) = shown.and_then(|chain| Certificate::parse(chain.first()?)) {
+        let parsed = panics::contained(|| Certificate::parse(shown?.first()?));
+        if let Some(certificate) = parsed {
             self.origin.certificate = Some(Arc::new(certificate));
         }
     }
@@ -322,7 +323,7 @@ impl Arrival {
             &self.listener,
             self.origin.permits_anonymous,
         ));
-        let (why, cause) = match tokio::time::timeout_at(deadline, upgrade).await {
+        let (why, cause) = match tokio::time::timeout_at(deadline, panics::contained_future(upgrade)).await {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(Failed::Handshake(Error::Io(error)))) if gave_way(&error) => {
                 (Rejected::Handshakes, Cause::unreadable(&error))

@@ -59,6 +59,7 @@ fn parse_command_line() -> Command {
 /// - 3: `ctl`, `health` or `smoke-test` found a problem in the cluster, or `certs list` in a file
 /// - 4: the node, client, topic or other object does not exist
 /// - 5: the API token is missing or not sufficient
+/// - 101: a panic
 pub fn main() -> ExitCode {
     let result = match parse_command_line() {
         Command::Start(flags) => start::run(&flags).map(|()| ExitCode::SUCCESS),

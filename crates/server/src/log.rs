@@ -42,6 +42,8 @@ impl LogControl {
 pub(crate) fn init(config: &Log) -> anyhow::Result<LogControl> {
     let subscriber = tracing_subscriber::fmt()
         .with_writer(io::stderr)
+        // Reporting a failed write to the same stream would panic, and so end the node.
+        .log_internal_errors(false)
         .with_env_filter(filter(&config.level).context("log.level")?);
     macro_rules! start {
         ($subscriber:expr) => {{

@@ -22,6 +22,7 @@ const LISTS: [(&str, &[(&str, &str)]); 4] = [
             ("4", "The node, client, topic or other object does not exist."),
             ("5", "A token, password or permission is missing or wrong."),
             ("27", "The time limit of `sub -W` has passed."),
+            ("101", "A panic, which is a bug in Flotilla."),
             ("130", "`pub` or `sub` was interrupted before it had finished."),
         ],
     ),

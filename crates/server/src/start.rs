@@ -42,6 +42,7 @@ pub(crate) fn run(flags: &ConfigFlags) -> anyhow::Result<()> {
 fn run_node(flags: &ConfigFlags) -> anyhow::Result<()> {
     let loaded = config::load(flags)?;
     let log = log::init(&loaded.config.log)?;
+    panics::exit_on_panic();
     let report = StartReport::begin(flags, &loaded);
     // A first try in a terminal does not need room for the default number of connections.
     let is_trial = report.is_interactive && !loaded.is_set("limits", "connections_max");
@@ -58,7 +59,9 @@ fn run_node(flags: &ConfigFlags) -> anyhow::Result<()> {
         ..flags.clone()
     };
     let result = runtime.block_on(serve(flags, loaded, report, Arc::new(log)));
-    // Only connection tasks can be left, and they hold nothing that must be saved.
+    // Only connection tasks can be left, and they hold nothing that must be saved. Their
+    // timers may panic while the runtime shuts down.
+    panics::stop_exiting_on_panic();
     runtime.shutdown_background();
     result
 }

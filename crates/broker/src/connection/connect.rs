@@ -303,7 +303,7 @@ impl<'a, S: Stream> Arrival<'a, S> {
             Some(name) => name.into(),
             None => format!("flotilla-{:016x}", rand::random::<u64>()).into(),
         };
-        Handshake::new(connect, limits, assigned).map_err(|error| {
+        panics::contained(|| Handshake::new(connect, limits, assigned)).map_err(|error| {
             let why = self.why(&error, Rejected::Protocol);
             Refusal::Answer(why, connect.version, error)
         })
@@ -519,7 +519,7 @@ impl<'a, S: Stream> Arrival<'a, S> {
     async fn read_packet(&mut self) -> Result<Packet, Refusal> {
         loop {
             let waiting = self.input.len();
-            match self.decoder.decode(&mut self.input) {
+            match panics::contained(|| self.decoder.decode(&mut self.input)) {
                 Ok(Some(packet)) => {
                     self.read.packets.add(packet.packet_type());
                     self.trace(&packet, waiting - self.input.len(), Event::Received);
@@ -549,7 +549,7 @@ impl<'a, S: Stream> Arrival<'a, S> {
                 .try_into_mut()
                 .unwrap_or_else(|pinned| BytesMut::from(&pinned[..]));
             buffer.reserve(512);
-            match stream.read_buf(&mut buffer).await {
+            match panics::contained_future(std::pin::pin!(stream.read_buf(&mut buffer))).await {
                 Err(error) => return Err(Refusal::of_read(&error)),
                 Ok(0) => return Err(Refusal::CLOSED),
                 Ok(read) => {

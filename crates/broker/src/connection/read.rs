@@ -52,8 +52,9 @@ impl<S: Stream> Connection<S> {
         if !self.may_grow()? {
             return Ok(false);
         }
-        let (read, has_arrived) =
-            arrivals::during(|| poll_read(&mut self.stream, cx, &mut self.input, self.decoder.needed()));
+        let (read, has_arrived) = arrivals::during(|| {
+            self.contained(|this| poll_read(&mut this.stream, cx, &mut this.input, this.decoder.needed()))
+        });
         if has_arrived || read.is_ready() {
             self.session.data_received(self.steady);
         }
@@ -121,7 +122,7 @@ impl<S: Stream> Connection<S> {
             && self.throttle.waits_until(self.steady).is_none()
         {
             let waiting = self.input.len();
-            let packet = match self.decoder.decode(&mut self.input) {
+            let packet = match self.contained(|this| this.decoder.decode(&mut this.input)) {
                 Ok(Some(packet)) => packet,
                 Ok(None) => return Ok(()),
                 Err(error) => return Err(End::Protocol(error.into())),
@@ -141,9 +142,10 @@ impl<S: Stream> Connection<S> {
                     self.node.metrics.limited(limited);
                 }
             }
-            let handled = self
-                .session
-                .handle(packet, self.steady, &mut self.out, &mut self.actions);
+            let handled = self.contained(|this| {
+                this.session
+                    .handle(packet, this.steady, &mut this.out, &mut this.actions)
+            });
             let mut actions = std::mem::take(&mut self.actions);
             for action in actions.drain(..) {
                 self.act(action, now)?;
@@ -152,6 +154,15 @@ impl<S: Stream> Connection<S> {
             handled.map_err(End::Protocol)?;
         }
         Ok(())
+    }
+
+    /// Runs a step that changes only this connection. A panic in it ends the task, not the process.
+    fn contained<T>(&mut self, step: impl FnOnce(&mut Self) -> T) -> T {
+        panics::catch(|| step(self)).unwrap_or_else(|panic| {
+            // Receivers of earlier messages of this read still wait to be woken.
+            self.flush_publishes();
+            std::panic::resume_unwind(panic)
+        })
     }
 
     /// Carries out an action that the session asks for.

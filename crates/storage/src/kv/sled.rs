@@ -7,7 +7,6 @@ use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
@@ -159,7 +158,7 @@ fn open_sled(path: &Path, cache_bytes: u64) -> sled::Result<(sled::Db, sled::Tre
 /// Like `open_sled`, for a store that may be damaged: sled panics on damaged data, and this returns
 /// an error instead.
 fn open_guarded(path: &Path, cache_bytes: u64) -> Result<(sled::Db, sled::Tree, u64), StorageError> {
-    match catch_unwind(AssertUnwindSafe(|| open_sled(path, cache_bytes))) {
+    match panics::catch(|| open_sled(path, cache_bytes)) {
         Ok(Ok(opened)) => Ok(opened),
         Ok(Err(sled::Error::Corruption { .. })) => Err(damaged(path, "sled cannot read it".into())),
         Ok(Err(sled::Error::Io(error))) => Err(files::failed(path)(error)),

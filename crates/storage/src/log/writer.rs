@@ -192,7 +192,7 @@ impl Writer {
         operation: impl FnOnce() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         self.require_open()?;
-        catch_unwind(AssertUnwindSafe(operation)).unwrap_or_else(|panic| {
+        panics::catch(operation).unwrap_or_else(|panic| {
             self.fail(&describe(panic.as_ref()));
             Err(StorageError::LogEnded(FAILED))
         })
@@ -240,7 +240,7 @@ impl Writer {
     }
 
     fn write_round(&self, operations: Vec<Operation>) {
-        let written = catch_unwind(AssertUnwindSafe(|| self.write(&operations)));
+        let written = panics::catch(|| self.write(&operations));
         let failure = match written {
             Ok(Ok(())) => None,
             Ok(Err(raft_engine::Error::Io(error))) if is_full(&error) => Some(FULL.to_owned()),

@@ -47,11 +47,12 @@ impl ScramExchange {
         if self.user.is_some() {
             failures.check(&LoginKeys::new(address, self.user.as_deref()))?;
         }
-        let scram_step = self.server.step(message, |name| {
+        let find_user = |name: &str| {
             let passwords = self.gate.passwords(name).file;
             (self.user, self.mark) = (Some(name.to_owned()), passwords.revision(name));
             passwords.scram(name)
-        });
+        };
+        let scram_step = panics::contained(|| self.server.step(message, find_user));
         let keys = LoginKeys::new(address, self.user.as_deref());
         match scram_step {
             ExchangeStep::Continue(challenge) => {

@@ -59,7 +59,7 @@ impl Hashing {
             .map_err(|_| Busy)?;
         drop(place);
         let verified = tokio::task::spawn_blocking(move || {
-            let is_correct = check.run(&password.0);
+            let is_correct = panics::contained(|| check.run(&password.0));
             drop(permit);
             is_correct
         });

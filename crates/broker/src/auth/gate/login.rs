@@ -191,7 +191,10 @@ impl Inner {
         tokens: &Tokens,
         token: &str,
     ) -> Result<Result<jwt::ValidToken, jwt::TokenError>, Refusal> {
-        let by = |keys: &jwt::KeySet| jwt::verify(token, &tokens.policy, keys, self.wall_clock().as_secs());
+        let by = |keys: &jwt::KeySet| {
+            let now_s = self.wall_clock().as_secs();
+            panics::contained(|| jwt::verify(token, &tokens.policy, keys, now_s))
+        };
         let verified = by(&tokens.keys);
         let (Some(fetched), Err(jwt::TokenError::NoKey | jwt::TokenError::Signature)) =
             (&self.key_sets, &verified)

@@ -36,7 +36,7 @@ pub(super) async fn first_byte(stream: &TcpStream) -> Option<u8> {
 pub(super) async fn header(stream: &mut TcpStream) -> Result<Header, ReadError> {
     let mut bytes = Vec::with_capacity(LINE_MAX);
     loop {
-        match parse(&bytes).map_err(ReadError::Malformed)? {
+        match panics::contained(|| parse(&bytes)).map_err(ReadError::Malformed)? {
             Progress::Complete(header, _) => return Ok(header),
             Progress::Need(more) => read_exactly(stream, &mut bytes, more).await?,
             Progress::NeedLine => {
