@@ -215,6 +215,22 @@ tests:
           - labels: '{alertname="FlotillaVersionsDiffer"}'
             value: 1
 
+  - name: settings that differ are told after half an hour
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x60
+      - series: flotilla_cluster_settings_differing{job="flotilla",instance="a"}
+        values: 2x60
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 25m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - labels: '{alertname="FlotillaSettingsDiffer"}'
+            value: 1
+
   - name: few file descriptors left
     interval: 1m
     input_series:

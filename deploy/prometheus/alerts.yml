@@ -56,6 +56,15 @@ groups:
           summary: Nodes have run {{ $value | printf "%.0f" }} different versions for an hour
           description: An upgrade was not completed.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaVersionsDiffer.md'
+      - alert: FlotillaSettingsDiffer
+        expr: max by (namespace, release) (flotilla_cluster_settings_differing{job="flotilla"}) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: Nodes have differed in {{ $value | printf "%.0f" }} configuration keys for half an hour
+          description: These keys must agree between nodes. `flotilla ctl overview` names them.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaSettingsDiffer.md'
       - alert: FlotillaFilesExhausted
         expr: process_open_fds{job="flotilla"} / process_max_fds{job="flotilla"} > 0.85
         for: 5m

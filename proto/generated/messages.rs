@@ -126,7 +126,10 @@ impl BanKind {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MetaCommand {
-    #[prost(oneof = "meta_command::Command", tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "meta_command::Command",
+        tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13"
+    )]
     pub command: ::core::option::Option<meta_command::Command>,
 }
 /// Nested message and enum types in `MetaCommand`.
@@ -154,6 +157,10 @@ pub mod meta_command {
         RaiseProtocol(super::RaiseProtocol),
         #[prost(message, tag = "11")]
         ChangeAccess(super::ChangeAccess),
+        #[prost(message, tag = "12")]
+        DeclareSettings(super::DeclareSettings),
+        #[prost(message, tag = "13")]
+        RecordVoters(super::RecordVoters),
     }
 }
 /// Raises the version of the peer protocol that the cluster may use. All members support it; older
@@ -199,6 +206,68 @@ pub struct Member {
     pub leaving: bool,
     #[prost(string, tag = "7")]
     pub zone: ::prost::alloc::string::String,
+    /// The settings that the node has declared last. Never set in a `Join`.
+    #[prost(message, optional, tag = "8")]
+    pub settings: ::core::option::Option<NodeSettings>,
+}
+/// Records a member's values of the settings that must agree between nodes. Since protocol 4.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeclareSettings {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint64, tag = "2")]
+    pub incarnation: u64,
+    #[prost(message, optional, tag = "3")]
+    pub settings: ::core::option::Option<NodeSettings>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeSettings {
+    #[prost(uint32, tag = "1")]
+    pub replication_factor: u32,
+    #[prost(uint32, tag = "2")]
+    pub meta_voters_max: u32,
+    #[prost(uint64, tag = "3")]
+    pub lease_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub down_after_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub replace_after_ms: u64,
+    /// The value of `durability.ack`.
+    #[prost(string, tag = "6")]
+    pub ack: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "7")]
+    pub tenants: ::core::option::Option<TenantSettings>,
+}
+/// The keys of `\[tenants\]` that assign clients to tenants. All are empty without tenants.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TenantSettings {
+    #[prost(string, repeated, tag = "1")]
+    pub from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub certificate_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub claim: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub user_separator: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub without: ::prost::alloc::string::String,
+}
+/// Records the committed voters of a shard, for nodes without a replica. Proposed by the shard's
+/// leader; ignored unless it is newer than the last record. Since protocol 4.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordVoters {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(message, optional, tag = "2")]
+    pub voters: ::core::option::Option<ShardVoters>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardVoters {
+    #[prost(uint64, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<u64>,
+    /// The index of the membership in the shard's log.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
 }
 /// Recovers from the permanent loss of a majority: this node continues alone with its own data. The
 /// other nodes are retired, all shards are placed on this one, and the cluster gets a new id. Never
@@ -338,6 +407,9 @@ pub struct MetaRecord {
     /// The version of the peer protocol that the cluster may use. 0: the first version.
     #[prost(uint32, tag = "5")]
     pub protocol: u32,
+    /// The tenant settings that all nodes use. Absent until the members have declared theirs.
+    #[prost(message, optional, tag = "6")]
+    pub tenants: ::core::option::Option<TenantSettings>,
 }
 /// Key `p`, shard: the nodes with a replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -347,6 +419,8 @@ pub struct PlacementRecord {
     /// The first placement. The shard's group is initialized with these voters, on any of them.
     #[prost(uint64, repeated, tag = "2")]
     pub initial: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "3")]
+    pub voters: ::core::option::Option<ShardVoters>,
 }
 /// Key `f`, filter: the nodes and shards that want its messages.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -427,7 +501,7 @@ pub struct Origin {
 pub struct ShardCommand {
     #[prost(
         oneof = "shard_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub command: ::core::option::Option<shard_command::Command>,
 }
@@ -471,7 +545,18 @@ pub mod shard_command {
         RestoreSession(super::RestoreSession),
         #[prost(message, tag = "18")]
         RestoreMessage(super::RestoreMessage),
+        #[prost(message, tag = "19")]
+        RewindSource(super::RewindSource),
     }
+}
+/// Forgets the messages of another shard's outbox after this `source_number`. That shard has lost
+/// them in a recovery, and uses their numbers again. Since protocol 4.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RewindSource {
+    #[prost(uint32, tag = "1")]
+    pub source_shard: u32,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
 }
 /// Records that the meta group has routes to this shard for these filters, for subscriptions up to
 /// `version`.
@@ -1251,7 +1336,7 @@ pub struct Totals {
     pub subscriptions: u64,
 }
 /// A node's description of itself.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Introduction {
     /// The versions of this protocol that the node supports.
     #[prost(uint32, tag = "1")]
@@ -1280,8 +1365,29 @@ pub struct Introduction {
     /// The configured number of shard groups.
     #[prost(uint32, tag = "10")]
     pub shards: u32,
+    /// The latest mark of each member's volume that the node knows.
+    #[prost(message, repeated, tag = "11")]
+    pub marks: ::prost::alloc::vec::Vec<VolumeMark>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+/// A counter on a node's volume that grows while its log does. A volume with a lower count than
+/// other nodes have seen is an older copy.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeMark {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+}
+/// A node's record of the marks of all volumes, its own included.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeRecord {
+    #[prost(message, repeated, tag = "1")]
+    pub marks: ::prost::alloc::vec::Vec<VolumeMark>,
+    /// The volume is an older copy, and has not caught up yet.
+    #[prost(bool, tag = "2")]
+    pub is_older_copy: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HelloRequest {
     #[prost(message, optional, tag = "1")]
     pub introduction: ::core::option::Option<Introduction>,
@@ -1315,7 +1421,7 @@ pub struct AdoptResponse {
     pub reason: ::prost::alloc::string::String,
 }
 /// The first message of every stream.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Opening {
     #[prost(message, optional, tag = "1")]
     pub from: ::core::option::Option<Introduction>,
@@ -1508,6 +1614,9 @@ pub struct NodeNumbers {
     /// The bound address of the admin listener. Older versions do not report it.
     #[prost(string, tag = "10")]
     pub admin_address: ::prost::alloc::string::String,
+    /// The node has not caught up, or holds no lease. Older versions do not report it.
+    #[prost(bool, tag = "11")]
+    pub unready: bool,
 }
 /// Asks a node to move this many of its clients to other nodes, because it has more than its share
 /// of the connections. For operators.
@@ -1750,6 +1859,9 @@ pub struct Proposed {
 pub struct ReadIndex {
     #[prost(uint64, tag = "1")]
     pub group: u64,
+    /// Asks for `membership` in the answer.
+    #[prost(bool, tag = "2")]
+    pub with_membership: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadIndexAnswer {
@@ -1761,6 +1873,18 @@ pub struct ReadIndexAnswer {
     /// Whether `replicas` is about to change.
     #[prost(bool, tag = "3")]
     pub is_changing: bool,
+    /// Absent if it was not asked for, or if the leader runs an older version.
+    #[prost(message, optional, tag = "4")]
+    pub membership: ::core::option::Option<GroupMembership>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupMembership {
+    /// During a change: the old and the new voters.
+    #[prost(message, optional, tag = "1")]
+    pub voters: ::core::option::Option<ShardVoters>,
+    /// The leader's vote.
+    #[prost(message, optional, tag = "2")]
+    pub vote: ::core::option::Option<super::raft::v1::Vote>,
 }
 /// Reads persistent sessions with their messages from the shard's leader, for backups.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1944,6 +2068,12 @@ pub struct RenewLease {
     /// The cluster's time, if the node knows it or remembers it from its last incarnation.
     #[prost(uint64, optional, tag = "6")]
     pub time_ms: ::core::option::Option<u64>,
+    /// The node does not serve clients yet.
+    #[prost(bool, tag = "7")]
+    pub unready: bool,
+    /// The count of the node's `VolumeMark`. 0: not reported.
+    #[prost(uint64, tag = "8")]
+    pub volume_count: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Lease {
@@ -1962,6 +2092,11 @@ pub struct Lease {
     /// Clocks of the live members that reported theirs recently.
     #[prost(message, repeated, tag = "5")]
     pub clocks: ::prost::alloc::vec::Vec<MemberClock>,
+    /// Nodes that reported in their last renewal that they are not ready.
+    #[prost(uint64, repeated, tag = "6")]
+    pub unready: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "7")]
+    pub marks: ::prost::alloc::vec::Vec<VolumeMark>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberClock {
@@ -2009,7 +2144,7 @@ pub mod forward_request {
         Batch(super::ForwardBatch),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LaneOpening {
     #[prost(message, optional, tag = "1")]
     pub opening: ::core::option::Option<Opening>,

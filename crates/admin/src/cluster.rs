@@ -49,7 +49,7 @@ pub struct MemberStatus {
     pub voter: bool,
     /// Whether it is the leader of that group.
     pub leader: bool,
-    /// Number of shards with a replica on this node.
+    /// Number of shards of which this node has a complete replica, with a vote.
     pub shards_held: u32,
     /// Number of shards led by this node.
     pub shards_led: u32,
@@ -135,6 +135,17 @@ pub enum LeaveState {
     Left,
 }
 
+/// The answer to whether a node can be stopped now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CanStop {
+    /// Name of the node.
+    pub node: String,
+    /// Every group in which the node votes keeps a majority of ready voters without it.
+    pub can_stop: bool,
+    /// The obstacle, and what to do. Empty if the node can be stopped.
+    pub reason: String,
+}
+
 /// Risks that an operator accepts when a node leaves.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -188,6 +199,9 @@ pub type Step<'a> = Pin<Box<dyn Future<Output = Result<ScaleIn, AdminError>> + S
 /// The future progress of a node that was asked to leave.
 pub type Leaving<'a> = Pin<Box<dyn Future<Output = Result<Leave, AdminError>> + Send + 'a>>;
 
+/// The future answer to whether a node can be stopped.
+pub type Stopping<'a> = Pin<Box<dyn Future<Output = Result<CanStop, AdminError>> + Send + 'a>>;
+
 /// Cluster operations that the API offers.
 pub trait ClusterAdmin: Send + Sync + 'static {
     /// The cluster as seen by this node.
@@ -201,6 +215,9 @@ pub trait ClusterAdmin: Send + Sync + 'static {
 
     /// Removes a member, given by name or id, that is down and will never come back.
     fn forget(&self, node: &str) -> Change<'_>;
+
+    /// Determines whether a member, given by name or id, can be stopped without stopping the service.
+    fn can_stop(&self, node: &str) -> Stopping<'_>;
 
     /// Determines which nodes would leave to reach this size, or why that is not possible.
     fn scale_in(&self, to: u32, fewer_copies: bool) -> Result<ScaleIn, AdminError>;
@@ -229,6 +246,7 @@ pub(crate) fn routes(cluster: ClusterCell) -> axum::Router {
         .route("/api/v1/cluster", get(status))
         .route("/api/v1/cluster/leave", get(leaving).post(leave))
         .route("/api/v1/cluster/forget/{node}", post(forget))
+        .route("/api/v1/cluster/can-stop/{node}", get(can_stop))
         .route("/api/v1/cluster/scale-in", get(scale_in).post(scale_in_step))
         .with_state(cluster)
 }
@@ -258,6 +276,14 @@ async fn forget(State(cluster): State<ClusterCell>, Path(node): Path<String>) ->
         Some(cluster) => change_response(cluster.forget(&node).await),
         None => still_starting().into_response(),
     }
+}
+
+async fn can_stop(
+    State(cluster): State<ClusterCell>,
+    Path(node): Path<String>,
+) -> Result<Response, AdminError> {
+    let cluster = cluster.get().ok_or_else(still_starting)?;
+    Ok(uncached(cluster.can_stop(&node).await?))
 }
 
 async fn scale_in(

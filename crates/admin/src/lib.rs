@@ -36,8 +36,8 @@ use tokio::time::MissedTickBehavior;
 
 pub use access::{Access, Role, TOKEN_BYTES_MIN};
 pub use cluster::{
-    AdminError, Change, ClusterAdmin, ClusterStatus, Leave, LeaveState, LeaveTerms, Leaving, MemberState,
-    MemberStatus, ScaleIn, ScaleInState, Step,
+    AdminError, CanStop, Change, ClusterAdmin, ClusterStatus, Leave, LeaveState, LeaveTerms, Leaving,
+    MemberState, MemberStatus, ScaleIn, ScaleInState, Step, Stopping,
 };
 pub use health::{Health, Probe};
 pub use operations::{

@@ -273,6 +273,15 @@ impl ClusterAdmin for TwoNodes {
         Box::pin(async { outcome })
     }
 
+    fn can_stop(&self, node: &str) -> Stopping<'_> {
+        let answer = CanStop {
+            node: node.to_owned(),
+            can_stop: false,
+            reason: "wait for b".to_owned(),
+        };
+        Box::pin(async { Ok(answer) })
+    }
+
     fn scale_in(&self, to: u32, fewer_copies: bool) -> Result<ScaleIn, AdminError> {
         match (to, fewer_copies) {
             (0, _) => Err(AdminError::Conflict("at least one".to_owned())),
@@ -328,6 +337,7 @@ async fn a_change_is_made_or_the_reason_is_told() {
         ("POST /api/v1/cluster/forget/a", 409, "it is up"),
         ("POST /api/v1/cluster/forget/d", 404, "there is no d"),
         ("GET /api/v1/cluster/forget/a", 405, ""),
+        ("GET /api/v1/cluster/can-stop/a", 200, r#""can_stop":false"#),
         ("GET /api/v1/cluster/scale-in?to=2", 200, r#""state":"ready""#),
         ("POST /api/v1/cluster/scale-in?to=2", 200, r#""state":"leaving""#),
         ("POST /api/v1/cluster/scale-in?to=1", 409, "fewer copies"),

@@ -419,6 +419,7 @@ fn cluster_config(config: &Config) -> Result<cluster::Config, BrokerError> {
         },
         name: config.node.shown_name(),
         zone: config.cluster.zone.clone(),
+        tenants: limits::tenants::declared(&config.tenants),
         peers: peer_net::peer_config(config).map_err(BrokerError::PeerTls)?,
         ..cluster::Config::default()
     })

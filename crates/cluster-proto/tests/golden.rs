@@ -35,7 +35,7 @@ fn wholes() -> Vec<(&'static str, Recode)> {
         SnapshotPart SnapshotAnswer);
     let logs = named!("flotilla.v1", cluster_proto: ShardEntry MetaCommand);
     let checkpoints = named!("flotilla.v1", cluster_proto:
-        MetaRecord Member PlacementRecord RouteRecord ShareMemberRecord UserRecord RulesRecord AccessRecord Ban
+        MetaRecord Member PlacementRecord RouteRecord ShareMemberRecord UserRecord RulesRecord AccessRecord Ban VolumeRecord
         ShardRecord AnnouncedRecord SessionRecord Subscription QueueRecord QueueChunk MessageRecord OutboxRecord Publication);
     let disk = named!("flotilla.raft.v1", cluster_proto::raft: Entry Vote LogId Applied Snapshot Spilled);
     [peers, logs, checkpoints, disk].concat()

@@ -10,10 +10,11 @@ pub mod shard;
 mod spread;
 
 pub use encoding::{Changes, DirtyPart, RestoreError};
-pub use meta::{MetaEffect, MetaState};
+pub use meta::{MetaEffect, MetaState, SettingDifference};
 pub use placement::shard_of;
 pub use shard::{
     ApplyContext, DropReason, Effect, EndReason, EntryKind, MessageCopy, MessageId, OutboxBody, OutboxItem,
     OwnedSession, QueueItem, REFERENCE_BYTES, SessionCopy, SessionView, ShardState, Slice, Surplus,
+    source_number,
 };
-pub use spread::{copies, spread};
+pub use spread::{copies, spread, spread_around};

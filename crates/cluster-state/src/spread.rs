@@ -45,6 +45,24 @@ pub fn spread(placed: &[Vec<u64>], usable: &[Member], factor: usize) -> Vec<Vec<
     choose_leaders(placed, plan, &nodes)
 }
 
+/// Like [`spread`], for a cluster with `absent` members, which have been down for long. Their
+/// replicas move only to nodes that can take them. Otherwise they keep their place, so that no shard
+/// gets fewer replicas just because a node is away.
+pub fn spread_around(placed: &[Vec<u64>], usable: &[Member], absent: &[u64], factor: usize) -> Vec<Vec<u64>> {
+    let mut plan = spread(placed, usable, factor);
+    for (nodes, before) in plan.iter_mut().zip(placed) {
+        let mut waiting: Vec<u64> = absent
+            .iter()
+            .copied()
+            .filter(|node| !nodes.contains(node))
+            .collect();
+        waiting.sort_by_key(|node| !before.contains(node));
+        waiting.truncate(factor.min(before.len()).saturating_sub(nodes.len()));
+        nodes.extend(waiting);
+    }
+    plan
+}
+
 /// Numbers the zones, and returns the zone number of each node.
 fn number_zones(members: &BTreeMap<u64, &str>) -> Vec<usize> {
     let mut numbers = BTreeMap::new();
@@ -222,6 +240,28 @@ mod tests {
             let plan = spread(&vec![Vec::new(); 16], &plain(1..=count), 3);
             assert_eq!(spread(&plan, &plain(1..=count), 3), plan, "{count} nodes");
         }
+    }
+
+    #[test]
+    fn an_absent_node_keeps_replicas_that_no_other_node_can_take() {
+        let three = spread(&vec![Vec::new(); 16], &plain(1..=3), 3);
+        let away = spread_around(&three, &plain(1..=2), &[3], 3);
+
+        assert!(away.iter().all(|nodes| nodes.len() == 3 && nodes[2] == 3));
+        assert_eq!(spread_around(&away, &plain(1..=2), &[3], 3), away);
+        let replaced = spread_around(&away, &nodes(&[(1, ""), (2, ""), (4, "")]), &[3], 3);
+        assert!(
+            replaced
+                .iter()
+                .all(|nodes| nodes.len() == 3 && !nodes.contains(&3))
+        );
+    }
+
+    #[test]
+    fn replicas_of_a_leaving_node_wait_for_an_absent_one() {
+        let placed = [vec![1, 2, 3]];
+        assert_eq!(spread_around(&placed, &plain(1..=2), &[4], 3), [[1, 2, 4]]);
+        assert_eq!(spread_around(&placed, &plain(1..=2), &[4], 2), [[1, 2]]);
     }
 
     #[test]

@@ -266,6 +266,9 @@ fn command() -> impl Strategy<Value = Command> {
         2 => (owner(), 0..4u32)
             .prop_map(|((client, epoch), packet_id)| Command::Release(Release { client, epoch, packet_id })),
         1 => numbers().prop_map(|up_to| Command::OutboxDone(OutboxDone { up_to })),
+        1 => (0..3_u32, numbers()).prop_map(|(source_shard, number)| {
+            Command::RewindSource(cluster_proto::RewindSource { source_shard, number })
+        }),
         2 => (prop::option::of(publication()), prop::option::of(0..2u32), 0..20u64).prop_map(
             |(publication, source_shard, source_number)| Command::Retain(Retain {
                 publication, source_shard, source_number

@@ -16,5 +16,7 @@ mod origins;
 mod pieces;
 mod queues;
 mod retained;
+mod settings;
 mod shares;
+mod sources;
 mod spread;

@@ -4,17 +4,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_proto::{Found, Join, NodeDown, Place, meta_command::Command};
+use cluster_proto::{Found, Join, NodeDown, Place, RewindSource, meta_command::Command, shard_command};
+use cluster_state::ShardState;
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
 use crate::StartError;
+use crate::duties::shard::command;
 use crate::groups::META_GROUP;
 use crate::node::Inner;
 use crate::slot::Slot;
 
 /// Time limit for each command of the meta group.
 const COMMAND_WITHIN: Duration = Duration::from_secs(30);
+/// The protocol version that has `RewindSource`.
+const REWIND_PROTOCOL: u32 = 4;
 
 impl Inner {
     /// Founds or resumes the cluster, places all shards here, and ends the connections of the
@@ -34,6 +38,12 @@ impl Inner {
         };
         self.command_alone(Command::Join(join)).await?;
         self.membership.has_joined.store(true, Ordering::Release);
+        if !self.declare_settings().await {
+            return Err(StartError::Group {
+                group: META_GROUP,
+                reason: "the node's settings were not stored".to_owned(),
+            });
+        }
         for slot in groups.slots.iter().filter(|slot| !groups.is_placed_here(slot.id)) {
             let place = Place {
                 shard: u32::from(slot.id),
@@ -48,8 +58,9 @@ impl Inner {
         for started in join_all(starting).await {
             started?;
         }
+        self.rewind_sources().await?;
         self.end_earlier_connections().await;
-        if members == 1 {
+        if members == 1 && !self.cannot_catch_up() {
             self.membership.lease.set_ready(true);
         }
         Ok(())
@@ -75,6 +86,40 @@ impl Inner {
             // The group still has a replica on a node that has left since.
             false => Ok(()),
         }
+    }
+
+    /// Makes the shards agree on the numbers of their outboxes. On a recovered disk, one shard may
+    /// have received messages that the sending shard has lost. It would take the next ones for
+    /// repetitions, and drop them.
+    async fn rewind_sources(&self) -> Result<(), StartError> {
+        let led = self
+            .groups
+            .slots
+            .iter()
+            .filter_map(|slot| Some((slot.id, slot.led_here()?)));
+        let led: Vec<_> = led.filter(|_| self.protocol() >= REWIND_PROTOCOL).collect();
+        for (source, sender) in &led {
+            let rewind = RewindSource {
+                source_shard: u32::from(*source),
+                number: sender.machine.read(ShardState::last_source_number),
+            };
+            for (shard, receiver) in &led {
+                let applied = receiver
+                    .machine
+                    .read(|state| state.last_applied_from(rewind.source_shard));
+                if applied <= rewind.number || self.config.faults.keeps_lost_numbers() {
+                    continue;
+                }
+                let rewound = self
+                    .shard_request(*shard, command(shard_command::Command::RewindSource(rewind)))
+                    .await;
+                rewound.map_err(|error| StartError::Group {
+                    group: receiver.id,
+                    reason: error.to_string(),
+                })?;
+            }
+        }
+        Ok(())
     }
 
     /// Ends the connections of the node's earlier incarnations in all shards: their wills and

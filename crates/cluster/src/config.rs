@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use cluster_proto::TenantSettings;
 use storage::{Files, LogOptions, OnFatal, Writing};
 use transport::Net;
 
@@ -61,6 +62,9 @@ pub struct Config {
     pub name: String,
     /// Zone of the node. The replicas of a shard are spread over zones.
     pub zone: String,
+    /// The configured way of assigning clients to tenants. [`Cluster::tenants`](crate::Cluster::tenants)
+    /// has the one in use.
+    pub tenants: TenantSettings,
     /// The file system, real or simulated.
     pub files: Files,
     /// Thread that writes the Raft log, or its replacement in a simulation.
@@ -152,6 +156,7 @@ impl Default for Config {
             propose_timeout: Duration::from_secs(10),
             name: String::new(),
             zone: String::new(),
+            tenants: TenantSettings::default(),
             files: Files::default(),
             writing: Writing::Thread,
             on_fatal: OnFatal::default(),

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cluster_proto::Lease;
 use parking_lot::Mutex;
 
 use crate::Cluster;
@@ -17,6 +18,9 @@ pub(crate) struct Draining {
     on: AtomicBool,
     /// All nodes that are out of service, as last reported by the leader of the meta group.
     heard: Mutex<BTreeSet<u64>>,
+    /// The nodes that are not ready, from the same report. They would not deliver the outboxes of
+    /// shards that they lead.
+    unready: Mutex<BTreeSet<u64>>,
 }
 
 impl Draining {
@@ -25,8 +29,14 @@ impl Draining {
         self.on.load(Ordering::Acquire)
     }
 
-    pub(crate) fn hear(&self, nodes: Vec<u64>) {
-        *self.heard.lock() = nodes.into_iter().collect();
+    pub(crate) fn hear(&self, lease: &Lease) {
+        *self.heard.lock() = lease.draining.iter().copied().collect();
+        *self.unready.lock() = lease.unready.iter().copied().collect();
+    }
+
+    /// Whether a node has reported that it is not ready.
+    pub(crate) fn is_unready(&self, node: u64) -> bool {
+        self.unready.lock().contains(&node)
     }
 }
 
@@ -39,10 +49,11 @@ impl Inner {
         }
     }
 
-    /// Other members that can take over leaderships.
+    /// Other members that can take over leaderships, the ready ones first.
     pub(crate) fn successors(&self) -> Vec<u64> {
         let mut live = self.groups.live_members();
         live.retain(|node| !self.is_draining(*node));
+        live.sort_by_key(|node| self.membership.draining.is_unready(*node));
         live
     }
 }

@@ -78,4 +78,22 @@ flags! {
     votes_at_once,
     /// The log is purged while a follower still needs it after a snapshot.
     keeps_no_log,
+    /// A replica that is being filled votes and campaigns, as its replayed log says.
+    votes_while_filling,
+    /// A node ignores a cluster that has a member at its address.
+    ignores_other_clusters,
+    /// A node is ready when it has caught up, although it does not vote yet.
+    ready_before_voting,
+    /// The replicas of a node that is away are given up although no other node can take them.
+    drops_absent_voters,
+    /// A member is forgotten without asking whether the groups have a majority.
+    forgets_unasked,
+    /// The seeds are asked only until the node belongs to a cluster.
+    no_greetings,
+    /// An older copy of a volume votes before it has caught up.
+    trusts_older_volumes,
+    /// Each node goes by its own settings, and does not declare them.
+    own_settings,
+    /// After a recovery, shards remember outbox numbers that the sending shard uses again.
+    keeps_lost_numbers,
 }

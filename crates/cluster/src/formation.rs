@@ -4,13 +4,14 @@
 //! The node with the smallest address founds the cluster. It does so only if every seed has
 //! answered, none has a log, and each has recorded that it belongs to the new cluster. A founder
 //! that loses its disk afterwards finds nodes with a log and joins them, or finds that the cluster
-//! was never founded.
+//! was never founded. A node that would found a cluster alone first waits for calls from one that
+//! misses it (`other_cluster`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{AdoptRequest, HelloRequest, HelloResponse, Introduction, Member};
+use cluster_proto::{AdoptRequest, HelloResponse, Introduction, Member};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -24,8 +25,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// Result of asking all seeds.
 enum SeedAnswers {
-    /// The id of a cluster to join.
-    Join(String),
+    /// The answer of a node that belongs to a cluster.
+    Join(Box<HelloResponse>),
     /// All seeds including this node, none of which has a cluster.
     Found(BTreeMap<u64, Introduction>),
     /// The reason to ask again later.
@@ -48,6 +49,7 @@ impl Inner {
             seeds: seeds.join(","),
             founded: self.groups.is_founded(),
             shards: u32::from(self.config.shards),
+            marks: self.volume.marks(),
         }
     }
 
@@ -64,12 +66,19 @@ impl Inner {
             down: false,
             leaving: false,
             zone: self.config.zone.clone(),
+            settings: None,
         }
     }
 
-    /// Founds a cluster of this node alone.
-    pub(crate) async fn found_alone(&self) -> Result<(), StartError> {
-        self.identity.adopt_cluster(&draw_cluster_id())?;
+    /// Founds a cluster of this node alone, unless a cluster that misses it calls first.
+    pub(crate) async fn form_without_seeds(&self) -> Result<(), StartError> {
+        if let Some(answer) = self.await_caller().await {
+            return self.join_cluster_of(&answer).map_err(StartError::Storage);
+        }
+        if self.groups.is_founded() {
+            return Ok(());
+        }
+        self.identity.found_cluster(&draw_cluster_id())?;
         let address = self.myself().address;
         self.groups
             .meta
@@ -81,20 +90,12 @@ impl Inner {
     pub(crate) async fn run_formation(self: Arc<Self>) {
         let mut said = StatusLog::default();
         while !self.groups.is_founded() && !self.lifecycle.is_stopping() {
-            let reason = match self.ask_seeds().await {
-                SeedAnswers::Join(cluster_id) => match self.identity.adopt_cluster(&cluster_id) {
-                    Ok(()) => {
-                        info!(cluster_id, "found a cluster: joining it");
-                        return;
-                    }
-                    Err(error) => error.to_string(),
-                },
-                SeedAnswers::Found(everybody) => match self.found_with(everybody).await {
-                    Ok(()) => return,
-                    Err(reason) => reason,
-                },
-                SeedAnswers::Wait(reason) => reason,
+            let formed = match self.ask_seeds().await {
+                SeedAnswers::Join(answer) => self.join_cluster_of(&answer),
+                SeedAnswers::Found(everybody) => self.found_unless_missed(everybody).await,
+                SeedAnswers::Wait(reason) => Err(reason),
             };
+            let Err(reason) = formed else { return };
             if said.is_news(&reason) {
                 info!(reason, "waiting to join or found a cluster");
             }
@@ -102,40 +103,62 @@ impl Inner {
         }
     }
 
+    /// Adopts the cluster of the node that has answered. The renewals of the lease then join it.
+    fn join_cluster_of(&self, answer: &HelloResponse) -> Result<(), String> {
+        let other = answer.introduction.clone().unwrap_or_default();
+        if other.shards != u32::from(self.config.shards) {
+            return Err(format!(
+                "the cluster of {} has {} shards, this node {}: set storage.shards = {1}, and start with an empty data directory",
+                other.address, other.shards, self.config.shards
+            ));
+        }
+        let adopted = self.identity.adopt_cluster(&other.cluster_id);
+        adopted.map_err(|error| error.to_string())?;
+        self.hear_answer(answer);
+        self.groups.learn_leader(match answer.meta_leader {
+            0 => other.node,
+            leader => leader,
+        });
+        info!(cluster_id = other.cluster_id, "found a cluster: joining it");
+        Ok(())
+    }
+
+    /// Founds the cluster, unless one that misses this node has called. Several seeds have waited
+    /// for each other already; a single one waits for calls here.
+    async fn found_unless_missed(&self, everybody: BTreeMap<u64, Introduction>) -> Result<(), String> {
+        let caller = match everybody.len() {
+            1 => self.await_caller().await,
+            _ => self.ask_caller().await,
+        };
+        match caller {
+            Some(answer) => self.join_cluster_of(&answer),
+            None if self.groups.is_founded() => Ok(()),
+            None => self.found_with(everybody).await,
+        }
+    }
+
     async fn ask_seeds(&self) -> SeedAnswers {
-        let (Some(config), Some(peers)) = (self.peer_config(), &self.links.peers) else {
+        let Some(config) = self.peer_config() else {
             return SeedAnswers::Wait("no cluster peers are configured".to_owned());
         };
-        let asking = config.seeds.iter().map(|seed| {
-            let request = HelloRequest {
-                introduction: Some(self.introduction()),
-            };
-            async move { (seed, peers.hello(seed, request, ASK_WITHIN).await) }
-        });
+        let asking = config
+            .seeds
+            .iter()
+            .map(async |seed| (seed, self.say_hello(seed).await));
         let me = self.introduction();
         let mut everybody = BTreeMap::from([(me.node, me.clone())]);
         let mut silent = Vec::new();
         for (seed, answer) in futures_util::future::join_all(asking).await {
-            let Ok(HelloResponse {
-                introduction: Some(other),
-                meta_leader,
-                members,
-            }) = answer
-            else {
+            let answer = answer.unwrap_or_default();
+            let Some(other) = answer.introduction.clone() else {
                 silent.push(seed.as_str());
                 continue;
             };
-            if other.node != self.node_id {
-                peers.set_address(other.node, &other.address);
-            }
             if other.founded && !other.cluster_id.is_empty() {
-                for member in members.iter().filter(|member| member.node != self.node_id) {
-                    peers.set_address(member.node, &member.address);
-                }
-                let leader = if meta_leader != 0 { meta_leader } else { other.node };
-                self.groups.learn_leader(leader);
-                return SeedAnswers::Join(other.cluster_id);
+                return SeedAnswers::Join(Box::new(answer));
             }
+            self.links
+                .hear_from(other.node, other.incarnation, &other.address);
             if other.seeds != me.seeds {
                 return SeedAnswers::Wait(format!(
                     "{seed} was configured with other seeds ({}) than this node ({}): configure the same cluster.seeds on all nodes",

@@ -4,21 +4,25 @@
 use openraft::async_runtime::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use cluster_proto::raft::{LeaderId, Vote};
 use cluster_proto::{AppendEntries, AppendEntriesAnswer, append_entries_answer::Answer};
 use openraft::error::Fatal;
 use openraft::impls::BasicNode;
 use openraft::raft::ReadPolicy;
-use openraft::{ChangeMembers, Raft, ServerState, SnapshotPolicy};
-use storage::{GroupId, GroupLog};
+use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState, SnapshotPolicy};
+use storage::{GroupId, GroupLog, Note};
 use tokio::time::timeout;
 use transport::Peers;
 
+use crate::data_dir::storage_failed;
 use crate::raft::convert::rpc;
 use crate::raft::{
     KeptLog, LogStore, Machine, Network, StateMachine, TypeConfig, VotePause, brings_all_committed,
 };
+use crate::volume::Volume;
 use crate::{FaultInjection, StartError};
 
 /// Time limit for a start or a checkpoint.
@@ -38,6 +42,11 @@ const HEARTBEAT_MS: u64 = 280;
 const ELECTION_MIN_MS: u64 = 500;
 const ELECTION_MAX_MS: u64 = 800;
 
+/// The reason why a node whose data is newer than its leader's stops.
+const DIVERGED: &str = "this node has applied entries that a majority has lost, as after a restore of older \
+    volumes. To follow that majority, start this node with an empty data directory. To keep this node's data \
+    instead, stop all nodes and run `flotilla recover` here";
+
 /// A running replica of a group.
 pub(crate) struct Group<M: Machine> {
     pub(crate) id: GroupId,
@@ -45,32 +54,46 @@ pub(crate) struct Group<M: Machine> {
     pub(crate) raft: Raft<TypeConfig, StateMachine>,
     pub(crate) machine: Arc<M>,
     vote_pause: Arc<VotePause>,
+    volume: Arc<Volume>,
     kept_log: Arc<KeptLog>,
+    log: GroupLog,
+    /// This replica is being filled until its log has this index. 0: it is complete.
+    refill_index: AtomicU64,
+    /// Set when a leader's log contradicts what this replica has applied.
+    has_diverged: AtomicBool,
 }
 
-/// Members of a group according to the last committed membership.
+/// Members of a group according to the last membership in this replica's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Members {
     pub(crate) voters: BTreeSet<u64>,
     pub(crate) learners: BTreeSet<u64>,
     /// A change is under way.
     pub(crate) is_joint: bool,
+    /// The index of this membership in the log.
+    pub(crate) index: u64,
 }
 
 impl<M: Machine> Group<M> {
     /// Starts a replica from the disk.
     pub(crate) async fn start(
         id: GroupId,
-        node: u64,
         log: GroupLog,
         machine: Arc<M>,
         peers: Option<Peers>,
+        volume: Arc<Volume>,
         faults: FaultInjection,
     ) -> Result<Self, StartError> {
         let failed = |reason: String| StartError::Group { group: id, reason };
-        let config = config(id, faults)
-            .validate()
-            .map_err(|error| failed(error.to_string()))?;
+        let refill_index = log.note(Note::RefillIndex).map_err(storage_failed)?;
+        let refill_index = refill_index
+            .filter(|index| !has_index(&log, *index) && !faults.votes_while_filling())
+            .unwrap_or(0);
+        let config = openraft::Config {
+            enable_elect: refill_index == 0,
+            ..config(id, faults)
+        };
+        let config = config.validate().map_err(|error| failed(error.to_string()))?;
         let state_machine = StateMachine(machine.clone());
         let vote_pause = Arc::new(match faults.votes_at_once() {
             true => VotePause::none(),
@@ -80,8 +103,9 @@ impl<M: Machine> Group<M> {
             true => KeptLog::nothing(id, log.clone()),
             false => KeptLog::new(id, log.clone()),
         });
-        let network = Network::new(id, peers, vote_pause.clone(), kept_log.clone());
-        let raft = Raft::new(node, Arc::new(config), network, LogStore::new(log), state_machine).await;
+        let network = Network::new(id, peers, vote_pause.clone(), volume.clone(), kept_log.clone());
+        let (node, log_store) = (volume.node, LogStore::new(log.clone()));
+        let raft = Raft::new(node, Arc::new(config), network, log_store, state_machine).await;
         let raft = raft.map_err(|error| failed(error.to_string()))?;
         Ok(Self {
             id,
@@ -89,7 +113,11 @@ impl<M: Machine> Group<M> {
             raft,
             machine,
             vote_pause,
+            volume,
             kept_log,
+            log,
+            refill_index: AtomicU64::new(refill_index),
+            has_diverged: AtomicBool::new(false),
         })
     }
 
@@ -98,19 +126,73 @@ impl<M: Machine> Group<M> {
         self.vote_pause.is_on()
     }
 
+    /// Whether this replica has forgotten entries that it once acknowledged, and does not have them
+    /// back yet. It must neither vote nor campaign: the part of the log that it has may name it as a
+    /// voter, even as the only one.
+    pub(crate) fn is_filling(&self) -> bool {
+        self.refill_index.load(Ordering::Acquire) != 0 || self.volume.is_older_copy()
+    }
+
+    /// Whether this replica may vote for another one. Of two voters, the other has every committed
+    /// entry and cannot be elected without this one, so even an older copy votes for it.
+    pub(crate) fn may_vote(&self) -> bool {
+        !self.is_filling() || self.is_voter() && self.members().voters.len() == 2
+    }
+
+    /// Lets this replica campaign once its log is long enough.
+    fn finish_refill(&self) {
+        let index = self.refill_index.load(Ordering::Acquire);
+        if index != 0 && has_index(&self.log, index) {
+            self.refill_index.store(0, Ordering::Release);
+            self.raft.runtime_config().elect(true);
+        }
+    }
+
+    /// Whether a committed membership makes this replica a voter, and no change is under way.
+    pub(crate) fn is_voter(&self) -> bool {
+        let members = self.members();
+        let is_complete = self.refill_index.load(Ordering::Acquire) == 0;
+        is_complete && !members.is_joint && members.voters.contains(&self.node)
+    }
+
+    /// Whether the current leader has replaced entries that this replica has applied. That happens
+    /// only if a majority has lost them.
+    fn is_contradicted_by(&self, request: &AppendEntries) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let Some(applied) = &metrics.last_applied else {
+            return false;
+        };
+        let term = |leader: Option<LeaderId>| leader.unwrap_or_default().term;
+        let entries = request.entries.iter().filter_map(|entry| entry.log_id);
+        let mut ids = request.previous.into_iter().chain(entries);
+        term(request.vote.and_then(|vote| vote.leader)) >= metrics.current_term
+            && ids.any(|id| id.index <= applied.index && term(id.leader) > applied.committed_leader_id().term)
+    }
+
     /// Handles entries or a heartbeat from the group's leader.
     pub(crate) async fn append(&self, request: AppendEntries) -> Result<AppendEntriesAnswer, String> {
+        if self.is_contradicted_by(&request) {
+            self.has_diverged.store(true, Ordering::Release);
+        }
+        if self.has_diverged.load(Ordering::Acquire) {
+            return Err(DIVERGED.to_owned());
+        }
         let has_all_committed = brings_all_committed(&request);
         let request = rpc::append(request).map_err(|error| error.to_string())?;
         let appended = self.raft.append_entries(request).await;
         let answer = rpc::appended_to_proto(&appended.map_err(|error| error.to_string())?);
         let is_accepted = matches!(answer.answer, Some(Answer::Success(_)));
         self.vote_pause.accepted(is_accepted && has_all_committed);
+        self.finish_refill();
         Ok(answer)
     }
 
     /// The error that ended the group. `None`: it runs, or was stopped on purpose.
     pub(crate) fn failure(&self) -> Option<String> {
+        if self.has_diverged.load(Ordering::Acquire) {
+            return Some(DIVERGED.to_owned());
+        }
         match &self.raft.metrics().borrow_watched().running_state {
             Ok(()) | Err(Fatal::Stopped) => None,
             Err(failure) => Some(failure.to_string()),
@@ -121,12 +203,6 @@ impl<M: Machine> Group<M> {
     pub(crate) async fn is_pristine(&self) -> Result<bool, StartError> {
         let initialized = self.raft.is_initialized().await;
         initialized.map(|is| !is).map_err(|error| self.failed(error))
-    }
-
-    /// Whether this replica's log is empty.
-    pub(crate) fn is_empty(&self) -> bool {
-        let metrics = self.raft.metrics();
-        metrics.borrow_watched().last_log_index.is_none()
     }
 
     /// Gives a new group its first membership. All nodes that call this must name the same voters.
@@ -157,6 +233,16 @@ impl<M: Machine> Group<M> {
         let asked = self.raft.with_raft_state(move |state| {
             let membership = state.membership_state.effective().membership();
             membership.nodes().map(|(id, _)| *id).eq([node])
+        });
+        asked.await.map_err(|error| self.failed(error))
+    }
+
+    /// Whether this replica elects itself without asking another node.
+    pub(crate) async fn is_only_voter(&self) -> Result<bool, StartError> {
+        let node = self.node;
+        let asked = self.raft.with_raft_state(move |state| {
+            let membership = state.membership_state.effective().membership();
+            membership.voter_ids().eq([node])
         });
         asked.await.map_err(|error| self.failed(error))
     }
@@ -217,7 +303,7 @@ impl<M: Machine> Group<M> {
             .map(|acked| openraft::Instant::elapsed(&**acked))
     }
 
-    /// The committed membership.
+    /// The membership. It is committed unless a change is under way.
     pub(crate) fn members(&self) -> Members {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -227,6 +313,7 @@ impl<M: Machine> Group<M> {
             learners: membership.learner_ids().collect(),
             is_joint: membership.get_joint_config().len() > 1
                 || metrics.membership_config.log_id() != metrics.committed_membership_config.log_id(),
+            index: membership_index(&metrics),
         }
     }
 
@@ -241,7 +328,22 @@ impl<M: Machine> Group<M> {
             .collect()
     }
 
-    /// Whether a replica has nearly all of this leader's log.
+    /// This replica's vote, which names the leader that it follows.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.log.vote()
+    }
+
+    /// Whether this leader may change the voters to these: every new one is complete, and so is a
+    /// majority of all. A voter that is down does not hold up a change that others can carry.
+    pub(crate) fn may_change_to(&self, voters: &BTreeSet<u64>, is_live: impl Fn(u64) -> bool) -> bool {
+        let present = self.members().voters;
+        let is_complete = |node: &u64| *node == self.node || is_live(*node) && self.is_caught_up(*node);
+        voters.difference(&present).all(is_complete)
+            && voters.iter().filter(|node| is_complete(node)).count() * 2 > voters.len()
+    }
+
+    /// Whether a replica has nearly all of this leader's log, and its last membership. A replica
+    /// that was being filled is complete by then.
     pub(crate) fn is_caught_up(&self, node: u64) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -254,7 +356,7 @@ impl<M: Machine> Group<M> {
             .and_then(|replication| replication.get(&node));
         matched
             .and_then(Option::as_ref)
-            .is_some_and(|id| id.index + NEARLY >= last)
+            .is_some_and(|id| id.index + NEARLY >= last && id.index >= membership_index(&metrics))
     }
 
     /// Number of entries that the slowest replica lacks; none if this node does not lead.
@@ -376,6 +478,15 @@ impl<M: Machine> Group<M> {
             tracing::warn!(%error, group = self.id, "stopping the raft group failed");
         }
     }
+}
+
+fn has_index(log: &GroupLog, index: u64) -> bool {
+    log.state().last.is_some_and(|last| last.index >= index)
+}
+
+fn membership_index(metrics: &RaftMetrics<TypeConfig>) -> u64 {
+    let id = metrics.membership_config.log_id();
+    id.as_ref().map_or(0, |id| id.index)
 }
 
 async fn finished<T, E: ToString>(change: impl Future<Output = Result<T, E>>) -> Result<(), String> {

@@ -43,6 +43,8 @@ pub(crate) struct Groups {
     /// The node had a log of the meta group when it started. openraft's metrics may be late to say
     /// so.
     was_founded: bool,
+    /// This node was the meta group's only voter when it started.
+    pub(crate) started_as_only_voter: bool,
     /// The leader of the meta group as another node reported it; 0: unknown.
     meta_hint: AtomicU64,
 }
@@ -57,6 +59,7 @@ impl Groups {
         Ok(Self {
             node_id: shard_context.node_id,
             was_founded: !meta.is_pristine().await?,
+            started_as_only_voter: meta.is_only_voter().await?,
             meta: Arc::new(meta),
             slots: slots.into(),
             log: Arc::new(log),
@@ -131,6 +134,12 @@ impl Groups {
     /// Whether a node is a member that is not declared down.
     pub(crate) fn is_live(&self, node: u64) -> bool {
         self.read_meta(|state| state.member(node).is_some_and(|member| !member.down))
+    }
+
+    /// A number that changes whenever a replica on this node applies an entry.
+    pub(crate) fn progress(&self) -> u64 {
+        let shards = self.replicas().map(|replica| replica.machine.applied_index());
+        shards.fold(self.meta_applied(), u64::wrapping_add)
     }
 
     /// The addresses of all nodes that may be reached. They include the addresses in the meta

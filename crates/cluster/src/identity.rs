@@ -54,6 +54,14 @@ impl NodeIdentity {
         Ok(())
     }
 
+    /// Records a cluster that the node founds alone. It replaces one that the node has no log of.
+    pub(crate) fn found_cluster(&self, cluster_id: &str) -> Result<(), StartError> {
+        let changed = self.data_dir.lock().change_cluster(cluster_id);
+        changed.map_err(storage_failed)?;
+        *self.cluster_id.lock() = cluster_id.to_owned();
+        Ok(())
+    }
+
     /// Writes a small file in the data directory. Blocks.
     pub(crate) fn write_text(&self, file: &str, text: &str) -> Result<(), StorageError> {
         self.data_dir.lock().write_text(file, text)

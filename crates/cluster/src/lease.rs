@@ -27,6 +27,8 @@ pub(crate) struct Lease {
     growing: AtomicBool,
     /// The node has caught up since it joined.
     ready: AtomicBool,
+    /// The node must not serve, whatever its cluster grants.
+    barred: AtomicBool,
     /// Other nodes have been told that this node applies the meta group's log up to this index
     /// before it serves clients.
     barrier_floor: AtomicU64,
@@ -40,6 +42,7 @@ impl Default for Lease {
             alone: AtomicBool::new(false),
             growing: AtomicBool::new(false),
             ready: AtomicBool::new(false),
+            barred: AtomicBool::new(false),
             barrier_floor: AtomicU64::new(0),
         }
     }
@@ -48,7 +51,15 @@ impl Default for Lease {
 impl Lease {
     /// Whether the node may acknowledge messages.
     pub(crate) fn is_held(&self) -> bool {
-        self.is_alone() || self.is_held_at(Instant::now())
+        !self.is_barred() && (self.is_alone() || self.is_held_at(Instant::now()))
+    }
+
+    pub(crate) fn is_barred(&self) -> bool {
+        self.barred.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_barred(&self, barred: bool) {
+        self.barred.store(barred, Ordering::Release);
     }
 
     fn is_held_at(&self, now: Instant) -> bool {
@@ -129,6 +140,7 @@ struct Lives {
     leading_since: Option<Instant>,
     heard: HashMap<u64, Instant>,
     draining: BTreeSet<u64>,
+    unready: BTreeSet<u64>,
     /// The latest version of the cluster protocol that each node supports.
     protocols: HashMap<u64, u32>,
 }
@@ -142,6 +154,20 @@ impl Heartbeats {
             true => lives.draining.insert(node),
             false => lives.draining.remove(&node),
         };
+    }
+
+    /// Records whether a member serves clients.
+    pub(crate) fn note_readiness(&self, node: u64, unready: bool) {
+        let mut lives = self.lives.lock();
+        match unready {
+            true => lives.unready.insert(node),
+            false => lives.unready.remove(&node),
+        };
+    }
+
+    /// Members that do not serve clients yet.
+    pub(crate) fn unready(&self) -> Vec<u64> {
+        self.lives.lock().unready.iter().copied().collect()
     }
 
     /// Records the latest version of the cluster protocol that a member supports.

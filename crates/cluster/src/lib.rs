@@ -9,7 +9,8 @@
 //! |---|---|
 //! | what the broker calls and implements | `cluster`, `observe`, `view`, `config` |
 //! | parts of a running node | `node`, `groups`, `membership`, `links`, `identity` |
-//! | start and shutdown | `start`, `alone`, `formation`, `lifecycle` |
+//! | start and shutdown | `start`, `alone`, `formation`, `greetings`, `readiness`, `lifecycle` |
+//! | guards against wrong disks and settings | `other_cluster`, `volume`, `settings` |
 //! | a command's way into a shard's log | `proposer`, `slot` |
 //! | reads, here or at a shard's leader | `reads`, `leader_call`, `remote_queues` |
 //! | replicated state machines and their Raft groups | `shard`, `meta`, `group`, `raft` |
@@ -39,6 +40,7 @@ mod duties;
 mod ending;
 mod fault_injection;
 mod formation;
+mod greetings;
 mod group;
 mod groups;
 mod identity;
@@ -52,15 +54,18 @@ mod meta;
 mod node;
 mod observe;
 mod ops;
+mod other_cluster;
 mod peer_service;
 mod proposer;
 mod protocol;
 mod publish_order;
 mod raft;
+mod readiness;
 mod reads;
 mod remote_queues;
 mod retained_topics;
 mod session_parts;
+mod settings;
 mod shard;
 mod simulation_env;
 mod slot;
@@ -68,22 +73,23 @@ mod start;
 mod status_log;
 mod takeover;
 mod view;
+mod volume;
 
 pub use clock::{Clock, SinceBoot, SystemClock};
 pub use cluster::{Cluster, Done, ForwardDone, NodeRoute, Unannounced};
 pub use cluster_clock::ClusterClock;
 pub use cluster_proto as proto;
 pub use cluster_proto::Totals;
-pub use cluster_state::{REFERENCE_BYTES, shard_of};
+pub use cluster_state::{REFERENCE_BYTES, SettingDifference, shard_of, source_number};
 pub use config::{AckLevel, Config, PeerConfig, ProposeError, ShardId, StartError};
 pub use ending::{Ended, Ending};
 #[doc(hidden)]
 pub use fault_injection::FaultInjection;
 pub use observe::{Kicked, KickedBy, Observer, RetainedDone, SessionWaker};
 pub use ops::{
-    ClusterRefusals, ConnectionSummary, LeaveState, LeaveTerms, MemberStatus, RecoverError, RefusalKind,
-    RefusalPage, RouteView, ScaleIn, ScaleInState, SessionDetails, ShardItems, ShardStatus, ShardUnavailable,
-    Status, SurvivingDisk,
+    ClusterRefusals, ConnectionSummary, Hold, LeaveState, LeaveTerms, MemberStatus, RecoverError,
+    RefusalKind, RefusalPage, RouteView, ScaleIn, ScaleInState, SessionDetails, ShardItems, ShardStatus,
+    ShardUnavailable, Status, SurvivingDisk,
 };
 pub use proposer::BatchDone;
 pub use publish_order::ForwardedRetained;

@@ -47,6 +47,8 @@ struct Handles {
     leads_meta: Gauge,
     shards_led: Gauge,
     replicas: Gauge,
+    incomplete: Gauge,
+    differing_settings: Gauge,
     lag: Gauge,
     leader_changes: Counter,
     log_bytes: Gauge,
@@ -71,6 +73,8 @@ impl Handles {
             leads_meta: gauge!("flotilla_cluster_is_leader"),
             shards_led: gauge!("flotilla_cluster_shards_led"),
             replicas: gauge!("flotilla_cluster_shard_replicas"),
+            incomplete: gauge!("flotilla_cluster_shards_incomplete"),
+            differing_settings: gauge!("flotilla_cluster_settings_differing"),
             lag: gauge!("flotilla_replication_lag_entries"),
             leader_changes: counter!("flotilla_replication_leader_changes_total"),
             log_bytes: gauge!("flotilla_storage_log_size_bytes"),
@@ -120,6 +124,7 @@ impl Inner {
         for look in 0_u64.. {
             let status = self.status();
             self.measure(&status, &handles, &mut leaders);
+            self.measure_agreement(&status, &handles);
             if look % LOOKS_PER_STORE == 0 {
                 self.measure_store(&handles).await;
             }
@@ -129,6 +134,14 @@ impl Inner {
                 () = tokio::time::sleep(EVERY) => {}
             }
         }
+    }
+
+    /// Updates the gauges of what the nodes have not agreed on yet.
+    fn measure_agreement(&self, status: &Status, handles: &Handles) {
+        let incomplete = status.shards.iter().filter(|shard| !status.is_complete(shard));
+        handles.incomplete.set(incomplete.count() as f64);
+        let differing = self.groups.read_meta(|state| state.setting_differences().len());
+        handles.differing_settings.set(differing as f64);
     }
 
     async fn measure_store(&self, handles: &Handles) {
@@ -250,6 +263,14 @@ fn describe_cluster() {
     );
     describe_gauge!("flotilla_cluster_shards_led", "Shards this node leads");
     describe_gauge!("flotilla_cluster_shard_replicas", "Shard replicas on this node");
+    describe_gauge!(
+        "flotilla_cluster_shards_incomplete",
+        "Shards with a voter that is down, or whose voters differ from their placement"
+    );
+    describe_gauge!(
+        "flotilla_cluster_settings_differing",
+        "Configuration keys that must agree between nodes, but do not"
+    );
     describe_counter!(
         "flotilla_route_barrier_timeouts_total",
         "Subscriptions that failed because another node did not confirm their route in time"

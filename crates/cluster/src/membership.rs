@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cluster_proto::{
-    Barrier, Failed, JoinAnswer, JoinCluster, Lease as Granted, Member, RenewLease, call_request,
+    Failed, JoinAnswer, JoinCluster, Lease as Granted, Member, RenewLease, VolumeMark, call_request,
     call_response, failed::Reason, meta_command::Command,
 };
+use cluster_state::MetaState;
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::{error, info, warn};
@@ -33,7 +34,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// A leader grants leases only if a quorum has answered it within this time.
 const QUORUM_WITHIN: Duration = Duration::from_secs(1);
 const JOIN_WITHIN: Duration = Duration::from_secs(3);
-const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
 
 /// This node as a member, and what it knows of the other members' state.
 #[derive(Default)]
@@ -72,6 +72,10 @@ impl Inner {
                 continue;
             }
             self.refresh_members();
+            if !self.is_alone() {
+                let is_retired = |node| self.groups.read_meta(|state| state.is_retired(node));
+                self.volume.advance(self.groups.progress(), is_retired);
+            }
             let asked = Instant::now();
             let lease = self.ask_lease().await;
             if let Some(lease) = &lease {
@@ -108,19 +112,24 @@ impl Inner {
             warn!("the data directory is an older copy of this node's: starting another incarnation");
             return self.begin_incarnation();
         }
-        let meta_index = lease.meta_index;
-        self.membership.draining.hear(lease.draining);
+        self.membership.draining.hear(&lease);
+        self.compare_volumes(self.node_id, &lease.marks);
         let length = self
             .peer_config()
             .map_or(Duration::from_secs(3), |peers| peers.lease);
         self.membership.lease.renew(asked, length);
-        if self.membership.lease.is_ready()
-            || !self.catch_up(meta_index).await
-            || !self.membership.lease.is_held()
-        {
+        if self.membership.lease.is_ready() && !self.volume.is_older_copy() {
+            // The cluster may have raised its protocol only now. The next renewal tries again.
+            self.declare_settings().await;
             return;
         }
-        self.membership.lease.set_ready(true);
+        if self.cannot_catch_up() || !self.catch_up(lease.meta_index).await {
+            return;
+        }
+        self.volume.caught_up();
+        if !self.membership.lease.is_held() || !self.membership.lease.set_ready(true) {
+            return;
+        }
         // While this node was not ready, others did not wait for it to apply their routes. Apply
         // them before serving.
         if self.membership.lease.barrier_floor() > self.groups.meta_applied() {
@@ -128,7 +137,20 @@ impl Inner {
             return;
         }
         info!(incarnation = self.identity.incarnation(), "this node is ready");
+        self.follow_durability();
         self.wake_outboxes();
+    }
+
+    /// Takes in the marks of the volumes that another node knows.
+    pub(crate) fn compare_volumes(&self, from: u64, marks: &[VolumeMark]) {
+        let trusts = self.config.faults.trusts_older_volumes();
+        self.volume.compare(from, if trusts { &[] } else { marks });
+    }
+
+    /// Whether the volume is an older copy on which this node is the meta group's only voter. It
+    /// has elected itself since its start, so its log contradicts those of the others.
+    pub(crate) fn cannot_catch_up(&self) -> bool {
+        self.groups.started_as_only_voter && self.volume.is_older_copy()
     }
 
     /// Resumes delivery from the outboxes of the shards led here. It paused while this node was not
@@ -143,14 +165,17 @@ impl Inner {
     /// it.
     pub(crate) async fn run_fence(self: Arc<Self>) {
         loop {
-            let pause = self.membership.lease.left().max(LOOK_EVERY);
+            let pause = self.membership.lease.left().clamp(LOOK_EVERY, RENEW_EVERY);
             tokio::select! {
                 biased;
                 () = self.lifecycle.stop.cancelled() => return,
                 () = sleep(pause) => {}
             }
             if !self.membership.lease.is_held() && self.membership.lease.set_ready(false) {
-                self.fence("lease expired: no answer from a meta group leader with a quorum");
+                self.fence(match self.membership.lease.is_barred() {
+                    true => "another node contradicts this node's data directory",
+                    false => "lease expired: no answer from a meta group leader with a quorum",
+                });
             }
         }
     }
@@ -170,6 +195,8 @@ impl Inner {
             incarnation: self.identity.incarnation(),
             meta_index: self.groups.meta_applied(),
             draining: self.lifecycle.is_stopping() || self.membership.draining.is_on(),
+            unready: !self.membership.lease.is_ready(),
+            volume_count: self.volume.count(),
             ..RenewLease::default()
         };
         self.clock.add_own_clocks(&mut request);
@@ -204,7 +231,15 @@ impl Inner {
         let granted = known.unwrap_or(false);
         if granted {
             self.membership.heartbeats.note(request.node, request.draining);
+            self.membership
+                .heartbeats
+                .note_readiness(request.node, request.unready);
             self.clock.note_clocks(request);
+            let mark = VolumeMark {
+                node: request.node,
+                count: request.volume_count,
+            };
+            self.compare_volumes(self.node_id, &[mark]);
         }
         let metrics = self.groups.meta.raft.metrics();
         let committed = metrics
@@ -216,6 +251,8 @@ impl Inner {
             granted,
             meta_index: committed,
             draining: self.membership.heartbeats.draining(),
+            unready: self.membership.heartbeats.unready(),
+            marks: self.volume.marks(),
             ..Granted::default()
         };
         self.clock.add_time(&self.nodes_with_clocks(), &mut lease);
@@ -347,6 +384,7 @@ impl Inner {
         let (name, address) = (member.name.clone(), member.address.clone());
         // Counts as a heartbeat: the silence before must not get the node declared down again.
         self.membership.heartbeats.note(node, false);
+        self.membership.heartbeats.note_readiness(node, true);
         let join = cluster_proto::Join { member: Some(member) };
         let (meta_index, response) = self
             .meta_propose(Command::Join(join), Duration::from_secs(2))
@@ -378,37 +416,6 @@ impl Inner {
         })
     }
 
-    /// Whether this node is up to date: it has applied the meta group's log up to the granted lease
-    /// and up to the other members' latest announcements of routes, and each replica here has
-    /// caught up.
-    async fn catch_up(&self, meta_index: u64) -> bool {
-        if !self.groups.wait_meta(meta_index, CATCH_UP_WITHIN).await {
-            return false;
-        }
-        if self.is_alone() {
-            return self.replicas_ready().await;
-        }
-        let Some(peers) = &self.links.peers else {
-            return true;
-        };
-        let asking = self.groups.live_members().into_iter().map(|node| {
-            let body = call_request::Body::Barrier(Barrier {
-                meta_index: self.groups.meta_applied(),
-                announced: true,
-            });
-            peers.call(node, Channel::Data, body, CATCH_UP_WITHIN)
-        });
-        for answer in futures_util::future::join_all(asking).await {
-            let Ok(call_response::Body::Barrier(answer)) = answer else {
-                return false;
-            };
-            if !self.groups.wait_meta(answer.meta_index, CATCH_UP_WITHIN).await {
-                return false;
-            }
-        }
-        self.replicas_ready().await
-    }
-
     /// Answers the calls that wait for nodes that are declared down, once for each of their
     /// incarnations.
     fn give_up_down(&self, peers: &Peers) {
@@ -425,34 +432,8 @@ impl Inner {
         }
     }
 
-    async fn replicas_ready(&self) -> bool {
-        let placed: Vec<_> = self
-            .groups
-            .slots
-            .iter()
-            .filter(|slot| self.groups.is_placed_here(slot.id))
-            .collect();
-        if placed.is_empty() && self.groups.read_meta(|state| state.replicas(0).is_empty()) {
-            // No shard has been placed yet.
-            return false;
-        }
-        let ready = placed.into_iter().map(|slot| async move {
-            let Some(replica) = slot.replica() else {
-                return false;
-            };
-            let Ok(index) = self.read_index(slot.id, CATCH_UP_WITHIN).await else {
-                return false;
-            };
-            replica.wait_applied(index, CATCH_UP_WITHIN).await
-        });
-        futures_util::future::join_all(ready)
-            .await
-            .into_iter()
-            .all(|ready| ready)
-    }
-
-    /// Updates everything that depends on the list of members: whether this node is alone, and the
-    /// links to its peers.
+    /// Updates everything that depends on the list of members: whether this node is alone,
+    /// whether it syncs its log, and the links to its peers.
     pub(crate) fn refresh_members(&self) {
         let (count, me) = self.groups.read_meta(|state| {
             let me = state.member(self.node_id).is_some();
@@ -468,11 +449,16 @@ impl Inner {
             self.membership.lease.set_alone(true);
             self.announcer.sleep();
         }
+        self.follow_durability();
         let Some(peers) = &self.links.peers else { return };
         for (node, address) in self.groups.addresses() {
-            if node != self.node_id {
-                peers.set_address(node, &address);
-            }
+            let member = |state: &MetaState| {
+                state
+                    .member(node)
+                    .map(|one| (one.incarnation, one.address.clone()))
+            };
+            let (incarnation, address) = self.groups.read_meta(member).unwrap_or((0, address));
+            self.links.hear_of(node, incarnation, &address);
         }
         self.give_up_down(peers);
         let retired = self.groups.read_meta(|state| {
@@ -484,8 +470,7 @@ impl Inner {
                 .collect::<Vec<_>>()
         });
         for node in retired {
-            peers.forget(node);
-            self.links.received.forget(node);
+            self.links.forget(node);
             self.barrier.forget(node);
         }
     }

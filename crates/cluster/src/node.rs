@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{MetaCommand, MetaResponse, Propose, call_request, call_response, meta_command::Command};
+use cluster_proto::{
+    MetaCommand, MetaResponse, NodeSettings, Propose, call_request, call_response, meta_command::Command,
+};
 use prost::Message;
 use transport::Channel;
 
@@ -16,7 +18,9 @@ use crate::leader_call::{Delivery, retry};
 use crate::lifecycle::Lifecycle;
 use crate::links::Links;
 use crate::membership::Membership;
+use crate::other_cluster::OtherCluster;
 use crate::remote_queues::RemoteQueues;
+use crate::volume::Volume;
 use crate::{ClusterClock, Config, Observer, PeerConfig, ProposeError};
 
 /// Pause between two attempts to commit a command of the meta group.
@@ -25,11 +29,15 @@ const META_PAUSE: Duration = Duration::from_millis(50);
 /// A running node.
 pub(crate) struct Inner {
     pub(crate) config: Config,
+    /// The configured values of the settings that must agree between nodes.
+    pub(crate) settings: NodeSettings,
     pub(crate) node_id: u64,
     pub(crate) identity: Arc<NodeIdentity>,
     pub(crate) groups: Groups,
     pub(crate) membership: Membership,
     pub(crate) links: Links,
+    pub(crate) volume: Arc<Volume>,
+    pub(crate) other_cluster: OtherCluster,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) announcer: Announcer,
     pub(crate) barrier: RouteBarrier,

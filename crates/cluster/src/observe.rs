@@ -68,7 +68,7 @@ pub trait Observer: Send + Sync + 'static {
     fn leaving(&self) -> bool {
         true
     }
-    /// Counters of this node, which operators can read from any node.
+    /// Counters and readiness of this node, which operators can read from any node.
     fn numbers(&self) -> NodeNumbers {
         NodeNumbers::default()
     }

@@ -4,6 +4,7 @@
 mod backup;
 pub(crate) mod inspect;
 mod leave;
+mod quorums;
 mod recover;
 mod scale_in;
 mod status;
@@ -15,4 +16,4 @@ pub use inspect::{
 pub use leave::{LeaveState, LeaveTerms};
 pub use recover::{RecoverError, SurvivingDisk};
 pub use scale_in::{ScaleIn, ScaleInState};
-pub use status::{MemberStatus, ShardStatus, Status};
+pub use status::{Hold, MemberStatus, ShardStatus, Status};

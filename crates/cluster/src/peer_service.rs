@@ -9,6 +9,7 @@ use cluster_proto::{
     HelloResponse, Introduction, JoinCluster, Kick, Kicked, Member, Opening, Proposed, RenewLease,
     SnapshotAnswer, SnapshotHeader, TransferLeaderAnswer, call_request, call_response, failed::Reason, kick,
 };
+use cluster_state::MetaState;
 use futures_util::future::BoxFuture;
 use metrics::counter;
 use openraft::Raft;
@@ -22,6 +23,7 @@ use crate::node::Inner;
 use crate::raft::convert::{self, rpc};
 use crate::raft::{Machine, StateMachine, TypeConfig, received_snapshot};
 use crate::slot::failed;
+use crate::volume::CANNOT_CATCH_UP;
 
 /// Time limit for a barrier. The node that asks repeats its request.
 const BARRIER_WITHIN: Duration = Duration::from_millis(900);
@@ -66,13 +68,14 @@ fn is_from(member: Option<&Member>, from: &Introduction) -> bool {
 impl Inner {
     /// Checks a peer's certificate. It must be valid for the host at which the members know the
     /// peer, and for the one that it announces. A stolen certificate is thus of use for its own
-    /// node only.
+    /// node only. The operator can confirm a move to another host by changing the seeds.
     fn judge_proof(&self, from: &Introduction, proof: &Proof) -> Result<(), Failed> {
         let known = self.groups.read_meta(|state| {
             let member = state.member(from.node);
             member.map(|member| member.address.clone())
         });
-        let known = known.filter(|address| !address.is_empty());
+        let known =
+            known.filter(|address| !address.is_empty() && !self.is_seed_moved(address, &from.address));
         let mut addresses = known.iter().chain([&from.address]);
         let Some(address) = addresses.find(|address| !proof.covers(address)) else {
             return Ok(());
@@ -99,6 +102,30 @@ impl Inner {
             "the certificate is not valid for the host of {address}, this node's known address: check cluster.tls and cluster.advertise"
         )))
     }
+
+    /// Whether this node's seeds name a member's new address and no longer its old one. The new one
+    /// must be free, so that no member's certificate can stand in for another member.
+    fn is_seed_moved(&self, old: &str, new: &str) -> bool {
+        let is_seed = |address: &str| {
+            let seeds = self.peer_config().map_or(&[][..], |config| &config.seeds);
+            seeds.iter().any(|seed| seed == address)
+        };
+        let is_taken = |state: &MetaState| state.members().any(|member| member.address == new);
+        is_seed(new) && !is_seed(old) && !self.groups.read_meta(is_taken)
+    }
+
+    /// Remembers a caller whose cluster may have a member in this node's place.
+    fn note_stranger(&self, from: &Introduction, proof: &Proof) {
+        let is_foreign = !self.groups.is_founded() || from.cluster_id != self.identity.cluster_id();
+        if from.founded
+            && is_foreign
+            && proof.covers(&from.address)
+            && !self.groups.read_meta(|state| state.is_retired(from.node))
+            && !self.config.faults.ignores_other_clusters()
+        {
+            self.other_cluster.note_caller(&from.address);
+        }
+    }
 }
 
 impl PeerService for Service {
@@ -107,19 +134,21 @@ impl PeerService for Service {
             let Ok(node) = self.node() else {
                 return HelloResponse::default();
             };
-            if let (Some(peers), Some(other)) = (&node.links.peers, request.introduction)
-                && other.node != node.node_id
-            {
+            if let Some(other) = request.introduction {
                 debug!(address = other.address, name = other.name, "hello");
-                let own = node.identity.cluster_id();
-                if !own.is_empty() && other.cluster_id == own && node.judge_proof(&other, &proof).is_ok() {
-                    peers.set_address(other.node, &other.address);
+                node.note_stranger(&other, &proof);
+                if node.is_peer(&other) && node.judge_proof(&other, &proof).is_ok() {
+                    node.meet(&other);
                 }
             }
+            let mut members: Vec<_> = node.groups.read_meta(|state| state.members().cloned().collect());
+            members
+                .iter_mut()
+                .for_each(|member| node.links.update_address(member));
             HelloResponse {
                 introduction: Some(node.introduction()),
                 meta_leader: node.groups.meta_leader().unwrap_or(0),
-                members: node.groups.read_meta(|state| state.members().cloned().collect()),
+                members,
             }
         })
     }
@@ -148,6 +177,7 @@ impl PeerService for Service {
             .from
             .as_ref()
             .ok_or_else(|| refused("the request does not name its node"))?;
+        node.note_stranger(from, proof);
         if opening.to != node.node_id {
             return Err(refused(format!(
                 "the request is for node {:016x}, but this is node {:016x}",
@@ -177,10 +207,11 @@ impl PeerService for Service {
             });
         }
         node.judge_proof(from, proof)?;
-        if let Some(peers) = &node.links.peers {
-            peers.set_address(from.node, &from.address);
+        node.meet(from);
+        match node.cannot_catch_up() {
+            true => Err(refused(CANNOT_CATCH_UP)),
+            false => Ok(()),
         }
-        Ok(())
     }
 
     fn seen(&self, node: u64, from: &str) {
@@ -302,7 +333,7 @@ impl Inner {
                 }),
                 Err(failed) => call_response::Body::Failed(failed),
             },
-            Body::ReadIndex(request) => self.answer_read_index(request.group).await,
+            Body::ReadIndex(request) => self.answer_read_index(request).await,
             Body::ReadRetained(request) => self.answer_retained(request).await,
             Body::ReadSessions(request) => self.answer_sessions(request).await,
             Body::Inspect(request) => self.answer_inspect(request).await,
@@ -416,23 +447,15 @@ impl Inner {
         let is_refused = match &call {
             // The leader transfers its leadership, which ends its lease, to a replica that has its
             // log. No vote pause is needed.
-            RaftCall::Vote(request) if request.leadership_transfer => self.has_forgotten(&replica),
-            RaftCall::Vote(_) | RaftCall::PreVote(_) => {
-                replica.pauses_votes() || self.has_forgotten(&replica)
-            }
-            RaftCall::Append(_) | RaftCall::Transfer(_) => false,
+            RaftCall::Vote(request) if request.leadership_transfer => !replica.may_vote(),
+            RaftCall::Vote(_) | RaftCall::PreVote(_) => replica.pauses_votes() || !replica.may_vote(),
+            RaftCall::Transfer(request) => request.to == self.node_id && replica.is_filling(),
+            RaftCall::Append(_) => false,
         };
         if is_refused {
             return reply.send(failed(Reason::NoReplica, None));
         }
         tokio::spawn(async move { reply.send(call.make(&replica).await) });
-    }
-
-    /// Whether this replica was removed earlier and is empty again. It has forgotten entries that
-    /// it accepted, and may still be a voter in an old membership. Until it has the log again, its
-    /// vote could elect a leader that lacks those entries.
-    fn has_forgotten<M: Machine>(&self, replica: &Group<M>) -> bool {
-        replica.is_empty() && self.groups.log.was_removed(replica.id) && !self.config.faults.founds_again()
     }
 }
 

@@ -13,7 +13,7 @@ use crate::{Cluster, StartError};
 ///
 /// Add a version for each command or field that older nodes would ignore. Propose it only if
 /// [`Cluster::protocol`] has reached that version, and list it in `docs/upgrades.md`.
-pub(crate) const LATEST: u32 = 3;
+pub(crate) const LATEST: u32 = 4;
 
 /// Checks that this program can apply the logs in the data directory.
 pub(crate) fn check(used: u32, known: u32) -> Result<(), StartError> {

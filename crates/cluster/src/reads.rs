@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    FetchQueue, Fetched, Publication, QueuedMessage, QueuesGrew, ReadIndex, ReadIndexAnswer, ReadRetained,
-    Retained, ShardCommand, ShardResponse, call_request, call_response, failed::Reason,
+    FetchQueue, Fetched, GroupMembership, Publication, QueuedMessage, QueuesGrew, ReadIndex, ReadIndexAnswer,
+    ReadRetained, Retained, ShardCommand, ShardResponse, ShardVoters, call_request, call_response,
+    failed::Reason,
 };
 use futures_util::future::try_join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep};
 use transport::Channel;
 
@@ -43,45 +45,41 @@ impl Inner {
     /// An index of the shard's log that covers everything acknowledged before this call.
     pub(crate) async fn read_index(&self, shard: ShardId, within: Duration) -> Result<u64, ProposeError> {
         let slot = self.groups.slot(shard).ok_or(ProposeError::NoQuorum)?;
-        let answer = retry(within, PAUSE, || self.ask_read_index(slot)).await?;
+        let answer = retry(within, PAUSE, || self.ask_read_index(slot, false)).await?;
         Ok(answer.index)
     }
 
-    async fn ask_read_index(&self, slot: &Slot) -> Option<ReadIndexAnswer> {
-        let accept = |answer| match answer {
-            call_response::Body::ReadIndex(answer) => Some(answer),
-            _ => None,
-        };
+    async fn ask_read_index(&self, slot: &Slot, with_membership: bool) -> Option<ReadIndexAnswer> {
         if slot.led_here().is_some() {
-            return accept(answer_for(slot).await);
+            return read_index_in(answer_for(slot, with_membership).await);
         }
-        let body = read_index_request(slot);
-        self.links.ask_leader(slot, ASK, body, accept).await.ok()
+        let body = read_index_request(slot, with_membership);
+        self.links.ask_leader(slot, ASK, body, read_index_in).await.ok()
     }
 
     /// Answers another node's request for a read index.
-    pub(crate) async fn answer_read_index(&self, group: u64) -> call_response::Body {
-        let shard = group.checked_sub(1);
+    pub(crate) async fn answer_read_index(&self, request: ReadIndex) -> call_response::Body {
+        let shard = request.group.checked_sub(1);
         match shard.and_then(|shard| self.groups.slot(shard as u16)) {
-            Some(slot) => answer_for(slot).await,
+            Some(slot) => answer_for(slot, request.with_membership).await,
             None => failed(Reason::NoReplica, None),
         }
     }
 
-    /// The members of a shard's group as its leader knows them. None: there is no leader, or a
-    /// change is under way.
-    pub(crate) async fn replicas_by_leader(&self, slot: &Slot) -> Option<Vec<u64>> {
-        if let Some(answer) = self.ask_read_index(slot).await {
-            return (!answer.is_changing).then_some(answer.replicas);
+    /// The read index and the membership of a shard's group, from a leader with a quorum. None:
+    /// there is no such leader.
+    pub(crate) async fn ask_membership(&self, slot: &Slot) -> Option<ReadIndexAnswer> {
+        if let Some(answer) = self.ask_read_index(slot, true).await {
+            return Some(answer);
         }
-        // A replica that was removed from the group no longer hears who leads it. The nodes of the
-        // placement know.
-        let placed = self.groups.read_meta(|state| state.replicas(slot.id).to_vec());
+        // A node outside the group does not hear who leads it, and the leader may be outside the
+        // placement.
         let peers = self.links.peers.as_ref()?;
-        for node in placed.into_iter().filter(|node| *node != self.node_id) {
-            let answer = peers.call(node, ASK.channel, read_index_request(slot), ASK.within);
-            if let Ok(call_response::Body::ReadIndex(answer)) = answer.await {
-                return (!answer.is_changing).then_some(answer.replicas);
+        let ask = |node| peers.call(node, ASK.channel, read_index_request(slot, true), ASK.within);
+        let mut answers: FuturesUnordered<_> = self.groups.live_members().into_iter().map(ask).collect();
+        while let Some(answer) = answers.next().await {
+            if let Some(answer) = answer.ok().and_then(read_index_in) {
+                return Some(answer);
             }
         }
         None
@@ -288,14 +286,31 @@ impl Inner {
     }
 }
 
-fn read_index_request(slot: &Slot) -> call_request::Body {
+fn read_index_request(slot: &Slot, with_membership: bool) -> call_request::Body {
     call_request::Body::ReadIndex(ReadIndex {
         group: group_of(slot.id),
+        with_membership,
     })
 }
 
+fn read_index_in(answer: call_response::Body) -> Option<ReadIndexAnswer> {
+    match answer {
+        call_response::Body::ReadIndex(answer) => Some(answer),
+        _ => None,
+    }
+}
+
+/// The voters that a leader has named. An older version does not tell them from learners.
+pub(crate) fn voters_in(answer: &ReadIndexAnswer) -> &[u64] {
+    let voters = answer
+        .membership
+        .as_ref()
+        .and_then(|membership| membership.voters.as_ref());
+    voters.map_or(&answer.replicas, |voters| &voters.nodes)
+}
+
 /// The read index and the members of a shard's group, if this node leads it.
-async fn answer_for(slot: &Slot) -> call_response::Body {
+async fn answer_for(slot: &Slot, with_membership: bool) -> call_response::Body {
     let Some(replica) = slot.replica() else {
         return failed(Reason::NoReplica, None);
     };
@@ -303,6 +318,13 @@ async fn answer_for(slot: &Slot) -> call_response::Body {
     match replica.read_index().await {
         Ok(index) => call_response::Body::ReadIndex(ReadIndexAnswer {
             index,
+            membership: with_membership.then(|| GroupMembership {
+                voters: Some(ShardVoters {
+                    nodes: members.voters.iter().copied().collect(),
+                    index: members.index,
+                }),
+                vote: replica.vote(),
+            }),
             replicas: members.voters.into_iter().chain(members.learners).collect(),
             is_changing: members.is_joint,
         }),

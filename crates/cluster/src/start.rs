@@ -25,14 +25,16 @@ use crate::links::Links;
 use crate::membership::Membership;
 use crate::meta::Meta;
 use crate::node::Inner;
+use crate::other_cluster::{self, OtherCluster};
 use crate::peer_service::Service;
 use crate::proposer::Proposer;
 use crate::remote_queues::RemoteQueues;
 use crate::shard::{FarOwners, ShardContext};
 use crate::slot::{self, Foreign, ShardTarget, Slot};
+use crate::volume::Volume;
 use crate::{
     AckLevel, Clock, Cluster, ClusterClock, Config, Observer, ShardId, StartError, checkpointer, duties,
-    protocol, simulation_env,
+    protocol, settings, simulation_env,
 };
 
 /// Page cache of the state store. The store holds checkpoints, which are read at start and for
@@ -49,6 +51,7 @@ struct Files {
     log: RaftLog,
     kv: SharedKv,
     clock_record: Option<ClockRecord>,
+    other_cluster: Option<String>,
 }
 
 /// Entries that other nodes send for the shards led here.
@@ -56,8 +59,8 @@ type ForeignEntries = Vec<(Arc<Slot>, mpsc::Receiver<Foreign>)>;
 
 impl Cluster {
     /// Opens or creates the data directory and starts the node. The node is ready when this returns
-    /// if it has no seeds, or if it is its cluster's only member. Otherwise it becomes ready once
-    /// it has joined the cluster.
+    /// if it is its cluster's only member. Otherwise it becomes ready once it has joined the
+    /// cluster.
     ///
     /// # Errors
     /// The files cannot be opened or contradict the configuration, or the address for peers cannot
@@ -145,6 +148,7 @@ fn open_files(data_dir: DataDir, config: &Config) -> Result<Files, StartError> {
     storage::finish_removals(&log, kv.as_ref()).map_err(storage_failed)?;
     let clock_record = data_dir.read_text(clock_record::FILE).map_err(storage_failed)?;
     Ok(Files {
+        other_cluster: data_dir.read_text(other_cluster::FILE).map_err(storage_failed)?,
         clock_record: clock_record.as_deref().and_then(ClockRecord::parse),
         data_dir,
         identity,
@@ -207,7 +211,19 @@ async fn assemble(
         runtime: tokio::runtime::Handle::current(),
         faults: config.faults,
     };
-    let meta = start_meta_group(&files.log, &shard_context, peers.clone(), config.protocol).await?;
+    let meta_log = files.log.group(META_GROUP).map_err(storage_failed)?;
+    let volume = Arc::new(Volume::open(node_id, meta_log.clone()).map_err(storage_failed)?);
+    let meta = open_meta(&shard_context, config.protocol)?;
+    let meta = Group::start(
+        META_GROUP,
+        meta_log,
+        meta,
+        peers.clone(),
+        volume.clone(),
+        config.faults,
+    )
+    .await?;
+    files.log.force_sync(true);
     let (slots, foreign) = make_slots(&config, node_id, first_life(incarnation));
     let inner = Arc::new(Inner {
         node_id,
@@ -215,6 +231,8 @@ async fn assemble(
         identity: Arc::new(NodeIdentity::new(files.identity, files.data_dir)),
         membership: Membership::default(),
         links: Links::new(node_id, peers),
+        volume,
+        other_cluster: OtherCluster::new(files.other_cluster),
         clock,
         announcer: Announcer::new(node_id),
         barrier: RouteBarrier::default(),
@@ -222,18 +240,14 @@ async fn assemble(
         disk: Disk::new(files.reserve),
         observer,
         lifecycle: Lifecycle::default(),
+        settings: settings::own(&config),
         config,
     });
     late.set(&inner);
     Ok((inner, foreign))
 }
 
-async fn start_meta_group(
-    log: &RaftLog,
-    context: &ShardContext,
-    peers: Option<Peers>,
-    protocol: u32,
-) -> Result<Group<Meta>, StartError> {
+fn open_meta(context: &ShardContext, protocol: u32) -> Result<Arc<Meta>, StartError> {
     let machine = Meta::open(
         context.kv.clone(),
         META_GROUP,
@@ -243,8 +257,7 @@ async fn start_meta_group(
     );
     let machine = Arc::new(machine.map_err(storage_failed)?);
     protocol::check(machine.read(MetaState::protocol), protocol)?;
-    let log = log.group(META_GROUP).map_err(storage_failed)?;
-    Group::start(META_GROUP, context.node_id, log, machine, peers, context.faults).await
+    Ok(machine)
 }
 
 fn make_slots(config: &Config, node_id: u64, life: u64) -> (Vec<Arc<Slot>>, ForeignEntries) {
@@ -277,7 +290,10 @@ impl Inner {
         let groups = &self.groups;
         let has_seeds = self.peer_config().is_some_and(|peers| !peers.seeds.is_empty());
         if !groups.is_founded() && !has_seeds {
-            self.found_alone().await?;
+            self.form_without_seeds().await?;
+        }
+        if groups.is_founded() {
+            self.check_other_cluster().await;
         }
         groups.meta.lead_if_alone().await?;
         let is_alone = groups.meta.is_only_replica().await?;
@@ -286,7 +302,9 @@ impl Inner {
             self.begin_alone().await?;
         } else {
             for slot in groups.slots.iter().filter(|slot| groups.is_placed_here(slot.id)) {
-                self.start_replica(slot).await?;
+                if self.erased_log(slot.id)?.is_none() {
+                    self.start_replica(slot).await?;
+                }
             }
         }
         self.spawn_tasks(has_seeds);
@@ -314,6 +332,10 @@ impl Inner {
         }
         if !self.is_alone() {
             self.announcer.announce_all();
+        }
+        if self.links.peers.is_some() {
+            self.refresh_members();
+            tasks.spawn(self.clone().run_greetings());
         }
         tasks.spawn(self.clone().run_lease());
         tasks.spawn(self.clone().run_fence());

@@ -49,7 +49,7 @@ impl Cluster {
                 Err(_) => {}
             }
             let now = Instant::now();
-            let lease = self.0.peer_config().map(|peers| peers.lease).unwrap_or_default();
+            let lease = self.0.agreed().lease;
             if self.0.config.faults.no_lease_wait()
                 || now >= *fenced_at.get_or_insert(now + lease + FENCED_WITHIN)
             {

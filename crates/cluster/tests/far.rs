@@ -136,7 +136,7 @@ async fn connections_go_on_reading_while_the_replicas_of_their_shards_move() {
     let moved = || {
         let settled = |node: &Node| node.cluster.status().is_settled();
         let gone = nodes.iter().flat_map(|node| node.cluster.status().shards);
-        gone.filter(|shard| shard.voters.is_none()).count() >= 2 && nodes.iter().all(settled)
+        gone.filter(|shard| shard.applied.is_none()).count() >= 2 && nodes.iter().all(settled)
     };
     wait_for("replicas have moved to the new node", moved).await;
     for (number, reader) in readers.iter_mut().enumerate() {

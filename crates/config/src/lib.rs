@@ -424,6 +424,26 @@ impl Config {
         }
     }
 
+    /// Whether a key must have the same value on all nodes of a cluster.
+    pub fn must_agree(section: &str, key: &str) -> bool {
+        matches!(
+            (section, key),
+            ("cluster", "replication_factor" | "meta_voters_max")
+                | ("cluster", "lease_timeout" | "down_after" | "replace_after")
+                | ("durability", "ack")
+                | ("storage", "shards")
+                | (
+                    "tenants",
+                    "from" | "certificate_name" | "claim" | "user_separator" | "without"
+                )
+        )
+    }
+
+    /// Whether access rules apply to the clients of all listeners.
+    pub fn has_rules(&self) -> bool {
+        self.access.has_rules() || listener::all_have_rules(&self.listeners)
+    }
+
     /// Copies the reloadable values from `new` and keeps the others.
     pub fn adopt(&mut self, new: &Self) {
         self.limits = Limits {
@@ -452,8 +472,7 @@ impl Config {
         self.auth.check("auth", &mut problems);
         self.access.check("access", &mut problems);
         self.limits.check_bounds("limits", &mut problems);
-        let has_rules = self.access.has_rules() || listener::all_have_rules(&self.listeners);
-        self.tenants.check("tenants", has_rules, &mut problems);
+        self.tenants.check("tenants", self.has_rules(), &mut problems);
         self.queues.check_bounds("queues", &mut problems);
         self.overload.check_bounds("overload", &mut problems);
         self.mqtt.check_bounds("mqtt", &mut problems);

@@ -3,8 +3,8 @@
 use std::sync::{Arc, PoisonError, RwLock};
 
 use admin::{
-    AdminError, Change, ClusterAdmin, ClusterStatus, Leave, LeaveState, LeaveTerms, Leaving, MemberState,
-    MemberStatus, ScaleIn, ScaleInState, Step,
+    AdminError, CanStop, Change, ClusterAdmin, ClusterStatus, Leave, LeaveState, LeaveTerms, Leaving,
+    MemberState, MemberStatus, ScaleIn, ScaleInState, Step, Stopping,
 };
 use broker::Broker;
 use broker::config::Config;
@@ -66,19 +66,34 @@ impl NodeAdmin {
 
     async fn forget_now(&self, wanted: &str) -> Result<(), AdminError> {
         let cluster = self.with(Broker::cluster)?;
-        let members = cluster.status().members;
-        let mut named = members
-            .iter()
-            .filter(|member| member.name == wanted || format_node_id(member.node) == wanted);
-        match (named.next(), named.next()) {
-            (Some(member), None) => cluster.forget(member.node).await.map_err(AdminError::Conflict),
-            (Some(_), Some(_)) => Err(AdminError::Conflict(format!(
-                "more than one node is named `{wanted}`: use the node id"
-            ))),
-            (None, _) => Err(AdminError::NotFound(format!(
-                "no node has the name or id `{wanted}`"
-            ))),
-        }
+        let member = find_member(cluster.status(), wanted)?;
+        cluster.forget(member.node).await.map_err(AdminError::Conflict)
+    }
+
+    async fn can_stop_now(&self, wanted: &str) -> Result<CanStop, AdminError> {
+        let cluster = self.with(Broker::cluster)?;
+        let member = find_member(cluster.status(), wanted)?;
+        let obstacle = cluster.can_stop(member.node).await.err();
+        Ok(CanStop {
+            node: member.name,
+            can_stop: obstacle.is_none(),
+            reason: obstacle.unwrap_or_default(),
+        })
+    }
+}
+
+/// The member with this name or id.
+fn find_member(status: cluster::Status, wanted: &str) -> Result<cluster::MemberStatus, AdminError> {
+    let members = status.members.into_iter();
+    let mut named = members.filter(|member| member.name == wanted || format_node_id(member.node) == wanted);
+    match (named.next(), named.next()) {
+        (Some(member), None) => Ok(member),
+        (Some(_), Some(_)) => Err(AdminError::Conflict(format!(
+            "more than one node is named `{wanted}`: use the node id"
+        ))),
+        (None, _) => Err(AdminError::NotFound(format!(
+            "no node has the name or id `{wanted}`"
+        ))),
     }
 }
 
@@ -123,6 +138,11 @@ impl ClusterAdmin for NodeAdmin {
     fn forget(&self, node: &str) -> Change<'_> {
         let node = node.to_owned();
         Box::pin(async move { self.forget_now(&node).await })
+    }
+
+    fn can_stop(&self, node: &str) -> Stopping<'_> {
+        let node = node.to_owned();
+        Box::pin(async move { self.can_stop_now(&node).await })
     }
 
     fn scale_in(&self, to: u32, fewer_copies: bool) -> Result<ScaleIn, AdminError> {

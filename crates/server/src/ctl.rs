@@ -134,6 +134,7 @@ pub(crate) fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
 fn cluster_command(ctl: &Ctl<'_>, command: &ClusterCommand) -> anyhow::Result<ExitCode> {
     match command {
         ClusterCommand::Status => cluster::status(ctl),
+        ClusterCommand::CanStop { node } => cluster::can_stop(ctl, node),
         ClusterCommand::Leave {
             fewer_copies,
             beside_down,

@@ -104,8 +104,7 @@ impl DataDir {
         self.read(&self.path.join("IDENTITY"))
     }
 
-    /// Assigns the node to a new cluster that was recovered from its data. The change is durable
-    /// when this returns.
+    /// Assigns the node to a new cluster of its own. The change is durable when this returns.
     pub fn change_cluster(&self, cluster_id: &str) -> Result<Identity, StorageError> {
         self.change(None, |identity| {
             identity.cluster_id = Some(cluster_id.to_owned());

@@ -16,7 +16,7 @@ pub use files::Files;
 pub use identity::{DataDir, Identity};
 pub use kv::{Kv, MemoryKv, SharedKv, SledKv, Visit};
 pub use log::{
-    Flushed, GroupId, GroupLog, LogOptions, LogState, OnFatal, RaftLog, Turn, Writing, finish_removals,
+    Flushed, GroupId, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, Turn, Writing, finish_removals,
 };
 pub use reserve::{DiskReserve, DiskSpace};
 pub use simulated::SimulatedDisk;

@@ -23,7 +23,7 @@ use raft_engine::{Config, Engine, ReadableSize, RecoveryMode};
 
 use files::LogFiles;
 use group::Group;
-pub use group::{GroupLog, LogState};
+pub use group::{GroupLog, LogState, Note};
 pub use options::{LogOptions, OnFatal, Writing};
 use removal::Removal;
 pub use removal::finish_removals;
@@ -161,6 +161,11 @@ impl RaftLog {
     /// failed.
     pub fn fail(&self, reason: &str) {
         self.writer.fail(reason);
+    }
+
+    /// Syncs entries even if [`LogOptions::sync`] is off, or stops doing so.
+    pub fn force_sync(&self, forced: bool) {
+        self.writer.force_sync(forced);
     }
 
     /// Stops waiting for space on a full disk. From now on, writes fail if there is none.

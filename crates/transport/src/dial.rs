@@ -46,8 +46,11 @@ impl PeerLocation {
         &self.address
     }
 
-    pub(crate) fn set_address(&mut self, address: &str) {
+    /// Returns whether the address is new.
+    pub(crate) fn set_address(&mut self, address: &str) -> bool {
+        let is_new = self.address != address;
         self.address.replace_range(.., address);
+        is_new
     }
 
     /// Records that the peer connected from `ip:port`. Returns whether the IP address is new.

@@ -111,7 +111,7 @@ pub(crate) struct Peer {
     pub(crate) gone: CancellationToken,
     introduction: Introduce,
     pub(crate) location: Mutex<PeerLocation>,
-    /// Notified when the peer connects from a new IP address.
+    /// Notified when the peer gets a new address, or connects from a new IP address.
     pub(crate) moved: Notify,
 }
 
@@ -132,11 +132,15 @@ impl Peers {
         }
     }
 
-    /// Sets a node's address. Existing connections stay open; new ones use the new address.
+    /// Sets a node's address. Existing connections stay open; attempts to connect start again.
     pub fn set_address(&self, node: u64, address: &str) {
         let mut nodes = self.inner.nodes.write();
         match nodes.get(&node) {
-            Some(known) => known.peer.location.lock().set_address(address),
+            Some(known) => {
+                if known.peer.location.lock().set_address(address) {
+                    known.peer.moved.notify_waiters();
+                }
+            }
             None => {
                 let new = self.inner.new_node(node, PeerLocation::new(address));
                 nodes.insert(node, new);

@@ -272,13 +272,16 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives a stopped node another address under the same name; only with `names`.
+    /// Gives a stopped node another IP address. With `names` it keeps its name; otherwise the seeds
+    /// of all nodes change with it.
     pub fn move_address(&mut self, node: usize) -> Result<()> {
         ensure!(self.nodes[node].process.is_none(), "node {node} still runs");
-        ensure!(self.options.names, "this cluster was started without `names`");
+        ensure!(
+            self.nodes.len() < 8,
+            "the upper half of the node numbers is in use"
+        );
         let [a, b, c, d] = self.nodes[node].ip.octets();
-        // No node uses this number: see `NODES_MAX`.
-        self.nodes[node].ip = Ipv4Addr::new(a, b, c, d | 15);
+        self.nodes[node].ip = Ipv4Addr::new(a, b, c, d ^ 8);
         self.write_hosts()
     }
 

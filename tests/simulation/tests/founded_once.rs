@@ -55,7 +55,7 @@ async fn replace_founders(world: &World, founders: &[usize], others: &[usize]) -
                 let gone = world.id(*node).is_some_and(|id| !placed.contains(&id));
                 let voters = others.iter().find_map(|other| {
                     let shard = self::shard(world, *other)?;
-                    shard.applied.and(shard.voters)
+                    (shard.applied.is_some() && !shard.is_changing).then_some(shard.voters)
                 });
                 gone && voters.is_some_and(|voters| placed.iter().all(|node| voters.contains(node)))
             })

@@ -346,7 +346,7 @@ impl<'a, S: Stream> Arrival<'a, S> {
     ) -> Result<(ByteString, Option<Arc<Tenant>>), Refusal> {
         let version = handshake.version;
         let refuse = |reason_code, detail| Refusal::new(Rejected::Tenant, version, reason_code, detail);
-        let tenants = &self.node.quotas.tenants;
+        let tenants = self.node.tenants();
         let tenant = tenants.of(&admission.principal, self.node.steady_ms());
         let tenant = tenant.map_err(|detail| refuse(ReasonCode::NotAuthorized, detail))?;
         let bytes_max = self.live.session.client_id_bytes_max;

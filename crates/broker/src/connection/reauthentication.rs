@@ -52,7 +52,7 @@ impl<S: Stream> Connection<S> {
     /// Takes on the new credentials. The session stays with the user and tenant that opened it.
     fn readmit(&mut self, admission: Admission) -> Result<(), End> {
         let name = |tenant: &Option<Arc<Tenant>>| tenant.as_ref().map(|tenant| tenant.name().to_owned());
-        let tenants = &self.node.quotas.tenants;
+        let tenants = self.node.tenants();
         let tenant = tenants.of(&admission.principal, self.node.steady_ms());
         let is_same = admission.principal.user == self.access.admission.principal.user
             && tenant.is_ok_and(|tenant| name(&tenant) == name(&self.access.tenant));

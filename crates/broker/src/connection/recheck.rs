@@ -6,6 +6,7 @@ use access::rules::Coverage;
 use super::{Connection, DeliveryLimiter, End, Stream, deliver_rates, publish_rates};
 use crate::auth::bans;
 use crate::auth::client_access::ClientAccess;
+use crate::routing::mailbox::Close;
 
 impl<S: Stream> Connection<S> {
     /// Applies reloaded files and limits.
@@ -19,8 +20,8 @@ impl<S: Stream> Connection<S> {
         self.renew_permissions()
     }
 
-    /// Applies changes of the cluster's users, rules and bans. Each turn begins with it, so they
-    /// count from the client's next packet on.
+    /// Applies changes of the cluster's users, rules, bans and tenant settings. Each turn begins
+    /// with it, so they count from the client's next packet on.
     pub(super) fn follow_stored_access(&mut self) -> Result<(), End> {
         let generation = self.node.cluster.access_generation();
         if std::mem::replace(&mut self.access_generation, generation) == generation {
@@ -31,6 +32,7 @@ impl<S: Stream> Connection<S> {
             return Err(End::Banned(ban.into()));
         }
         self.check_admission()?;
+        self.check_tenant()?;
         match self.access.is_current(&*self.node.authenticator) {
             true => Ok(()),
             false => self.renew_permissions(),
@@ -43,6 +45,21 @@ impl<S: Stream> Connection<S> {
             false if self.access.admission.by == "anonymous" => Err(End::LoginRequired),
             false => Err(End::Revoked),
         }
+    }
+
+    /// Ends the connection if the client now belongs to another tenant. It gets that tenant's
+    /// topics and sessions when it connects again.
+    fn check_tenant(&mut self) -> Result<(), End> {
+        let (principal, tenant) = (&self.access.admission.principal, self.access.tenant.as_deref());
+        if self
+            .node
+            .tenants()
+            .still_assigns(principal, tenant, &self.attachment.client)
+        {
+            return Ok(());
+        }
+        self.attachment.void_will();
+        Err(End::Closed(Close::Administrative))
     }
 
     /// Takes the current permissions, and checks the will and the subscriptions against them.

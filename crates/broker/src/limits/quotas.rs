@@ -36,7 +36,7 @@ impl Quotas {
             connections: Arc::default(),
             sessions: SessionQuota::default(),
             retained: RetainedQuota::default(),
-            tenants: Tenants::new(&config.tenants),
+            tenants: Tenants::new(&config.tenants, config.has_rules()),
             rate_limits: RateLimitCarryover::default(),
             accepts: Mutex::new(RateLimiter::new(
                 config.limits.connects_per_second_max.into(),

@@ -101,7 +101,7 @@ mod tests {
             sessions_max: 1,
             ..config::Tenants::default()
         };
-        let tenants = Tenants::new(&config);
+        let tenants = Tenants::new(&config, true);
         let tenant = |user: &str| {
             let principal = Principal::named(user, "c", IpAddr::from([10, 0, 0, 1]));
             tenants.of(&principal, 0).unwrap().unwrap()

@@ -5,8 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use access::{NameSource, Principal};
+use arc_swap::ArcSwap;
 use bytestring::ByteString;
-use config::{self, TenantSource, WithoutTenant};
+use cluster::Cluster;
+use cluster::proto::TenantSettings;
+use config::{self, CertificateName, TenantSource, WithoutTenant};
 use foldhash::HashMap;
 use mqtt_codec::{Limit, Publication, ReasonCode};
 use mqtt_session::ProtocolError;
@@ -221,7 +224,12 @@ fn too_long(limit: Limit) -> ProtocolError {
 /// The tenants that have clients on this node, or had some recently.
 #[derive(Debug)]
 pub(crate) struct Tenants {
-    config: config::Tenants,
+    /// This node's quotas, and the keys that assign clients as all nodes have agreed on them.
+    config: ArcSwap<config::Tenants>,
+    /// This node has access rules. Without them, it admits no client without a tenant.
+    has_rules: bool,
+    /// The cluster's access generation at which `config` was last compared with it.
+    generation: Mutex<Option<u64>>,
     known: Mutex<KnownTenants>,
 }
 
@@ -232,9 +240,11 @@ struct KnownTenants {
 }
 
 impl Tenants {
-    pub(crate) fn new(config: &config::Tenants) -> Self {
+    pub(crate) fn new(config: &config::Tenants, has_rules: bool) -> Self {
         Self {
-            config: config.clone(),
+            config: ArcSwap::from_pointee(config.clone()),
+            has_rules,
+            generation: Mutex::default(),
             known: Mutex::new(KnownTenants {
                 by_name: HashMap::default(),
                 sweep_at: SWEEP_FROM,
@@ -242,42 +252,57 @@ impl Tenants {
         }
     }
 
-    /// The tenant of an authenticated client. `Ok(None)`: the client has none and needs none.
-    pub(crate) fn of(&self, principal: &Principal, now_ms: u64) -> Result<Option<Arc<Tenant>>, Reason> {
-        if !self.config.is_on() {
-            return Ok(None);
-        }
-        let mut sources = self.config.from.iter();
-        match sources.find_map(|source| self.name_by(*source, principal)) {
-            Some(name) => {
-                let space = TopicSpace::new(&name?).map_err(|_| "invalid tenant name")?;
-                Ok(Some(self.named(space, now_ms)))
-            }
-            None if self.config.without == WithoutTenant::Allow => Ok(None),
-            None => Err("the client has no tenant"),
+    /// Takes over the settings that the cluster has agreed on, if they may have changed.
+    pub(crate) fn follow(&self, cluster: &Cluster) {
+        let mut known = self.generation.lock();
+        let generation = cluster.access_generation();
+        if known.replace(generation) != Some(generation)
+            && let Some(agreed) = cluster.tenants()
+        {
+            self.adopt(&agreed);
         }
     }
 
-    /// The tenant name from one source; `None` if the source has none.
-    fn name_by(&self, source: TenantSource, principal: &Principal) -> Option<Result<String, Reason>> {
-        match source {
-            TenantSource::Certificate => {
-                let certificate = principal.certificate.as_ref()?;
-                let name = certificate.unique_name(NameSource::from(self.config.certificate_name));
-                match name.transpose()? {
-                    Ok(name) => Some(Ok(name.to_owned())),
-                    Err(_) => Some(Err("the certificate has no unique tenant name")),
-                }
-            }
-            TenantSource::Claim => match principal.claims.get(&self.config.claim)?.as_slice() {
-                [name] => Some(Ok(name.clone())),
-                _ => Some(Err("the tenant claim is not a single name")),
-            },
-            TenantSource::User => {
-                let user = principal.user.as_deref()?;
-                let (name, _) = user.split_once(&self.config.user_separator)?;
-                Some(Ok(name.to_owned()))
-            }
+    fn adopt(&self, agreed: &TenantSettings) {
+        let own = self.config.load();
+        let without = WithoutTenant::from_word(&agreed.without).filter(|_| self.has_rules);
+        let sources = agreed.from.iter().map(|word| TenantSource::from_word(word));
+        self.config.store(Arc::new(config::Tenants {
+            from: sources.flatten().collect(),
+            certificate_name: CertificateName::from_word(&agreed.certificate_name)
+                .unwrap_or(own.certificate_name),
+            claim: agreed.claim.clone(),
+            user_separator: agreed.user_separator.clone(),
+            without: without.unwrap_or(WithoutTenant::Refuse),
+            ..config::Tenants::clone(&own)
+        }));
+    }
+
+    /// Whether a connected client would still get its tenant and its client id in the cluster's view.
+    pub(crate) fn still_assigns(&self, principal: &Principal, tenant: Option<&Tenant>, client: &str) -> bool {
+        match self.name_of(principal) {
+            Ok(None) => tenant.is_none() && !self.is_of_a_tenant(client),
+            Ok(name) => name.as_deref() == tenant.map(Tenant::name),
+            Err(_) => false,
+        }
+    }
+
+    /// The tenant of an authenticated client. `Ok(None)`: the client has none and needs none.
+    pub(crate) fn of(&self, principal: &Principal, now_ms: u64) -> Result<Option<Arc<Tenant>>, Reason> {
+        let Some(name) = self.name_of(principal)? else {
+            return Ok(None);
+        };
+        let space = TopicSpace::new(&name).map_err(|_| "invalid tenant name")?;
+        Ok(Some(self.named(space, now_ms)))
+    }
+
+    fn name_of(&self, principal: &Principal) -> Result<Option<String>, Reason> {
+        let config = self.config.load();
+        let mut sources = config.from.iter();
+        match sources.find_map(|source| name_by(&config, *source, principal)) {
+            Some(name) => name.map(Some),
+            None if !config.is_on() || config.without == WithoutTenant::Allow => Ok(None),
+            None => Err("the client has no tenant"),
         }
     }
 
@@ -295,7 +320,7 @@ impl Tenants {
             known.sweep_at = SWEEP_FROM.max(known.by_name.len() * 2);
         }
         let name = space.name().to_owned();
-        let tenant = Arc::new(Tenant::new(space, self.config.of(&name)));
+        let tenant = Arc::new(Tenant::new(space, self.config.load().of(&name)));
         known.by_name.insert(name, Arc::clone(&tenant));
         tenant
     }
@@ -316,7 +341,7 @@ impl Tenants {
                 }
             }
             // With a slash, it could be the id of a tenant's client.
-            None if self.config.is_on() && client_id.contains('/') => {
+            None if self.config.load().is_on() && client_id.contains('/') => {
                 Err("client ids of clients without a tenant must not contain a slash")
             }
             None => Ok(client_id.clone()),
@@ -325,7 +350,7 @@ impl Tenants {
 
     /// Whether a client id in the cluster's view belongs to a tenant's client.
     pub(crate) fn is_of_a_tenant(&self, client: &str) -> bool {
-        self.config.is_on() && client.contains('/')
+        self.config.load().is_on() && client.contains('/')
     }
 
     /// Tenant name, client id and topic in the view of a client of which only the client id in the
@@ -337,10 +362,51 @@ impl Tenants {
             let topic = space.to_local(&topic)?;
             Some((Some(name.to_owned()), client_id.to_owned(), topic))
         };
-        match self.config.is_on().then(written).flatten() {
+        match self.config.load().is_on().then(written).flatten() {
             Some(written) => written,
             None => (None, client.to_owned(), topic),
         }
+    }
+}
+
+/// The tenant name from one source; `None` if the source has none.
+fn name_by(
+    config: &config::Tenants,
+    source: TenantSource,
+    principal: &Principal,
+) -> Option<Result<String, Reason>> {
+    match source {
+        TenantSource::Certificate => {
+            let certificate = principal.certificate.as_ref()?;
+            let name = certificate.unique_name(NameSource::from(config.certificate_name));
+            match name.transpose()? {
+                Ok(name) => Some(Ok(name.to_owned())),
+                Err(_) => Some(Err("the certificate has no unique tenant name")),
+            }
+        }
+        TenantSource::Claim => match principal.claims.get(&config.claim)?.as_slice() {
+            [name] => Some(Ok(name.clone())),
+            _ => Some(Err("the tenant claim is not a single name")),
+        },
+        TenantSource::User => {
+            let user = principal.user.as_deref()?;
+            let (name, _) = user.split_once(&config.user_separator)?;
+            Some(Ok(name.to_owned()))
+        }
+    }
+}
+
+/// The configured keys that assign clients to tenants, for the other nodes.
+pub(crate) fn declared(config: &config::Tenants) -> TenantSettings {
+    if !config.is_on() {
+        return TenantSettings::default();
+    }
+    TenantSettings {
+        from: config.from.iter().map(ToString::to_string).collect(),
+        certificate_name: config.certificate_name.to_string(),
+        claim: config.claim.clone(),
+        user_separator: config.user_separator.clone(),
+        without: config.without.to_string(),
     }
 }
 
@@ -365,7 +431,7 @@ mod tests {
             ..config::Tenants::default()
         };
         change(&mut config);
-        Tenants::new(&config)
+        Tenants::new(&config, true)
     }
 
     fn user(name: &str) -> Principal {
@@ -385,6 +451,25 @@ mod tests {
         };
         let topic = TopicName::parse(topic.into()).unwrap();
         Publication::from_parts(topic, &properties, Bytes::from_static(b"x"))
+    }
+
+    #[test]
+    fn a_node_without_the_section_assigns_tenants_as_the_cluster_does() {
+        let agreed = declared(&config::Tenants {
+            from: vec![TenantSource::User],
+            without: WithoutTenant::Allow,
+            ..config::Tenants::default()
+        });
+        let tenants = Tenants::new(&config::Tenants::default(), false);
+        assert!(tenants.still_assigns(&user("acme.anna"), None, "phone"));
+        tenants.adopt(&agreed);
+
+        assert_eq!(name_of(&tenants, &user("acme.anna")), Ok(Some("acme".to_owned())));
+        assert!(!tenants.still_assigns(&user("acme.anna"), None, "phone"));
+        assert!(
+            name_of(&tenants, &user("service")).is_err(),
+            "without access rules, this client would see all tenants"
+        );
     }
 
     #[test]
@@ -481,7 +566,7 @@ mod tests {
         assert_eq!(written, (Some("acme".to_owned()), "c/1".to_owned(), topic("a/b")));
         let none = tenants.as_written("c-1", topic("acme/a"));
         assert_eq!(none, (None, "c-1".to_owned(), topic("acme/a")));
-        let off = Tenants::new(&config::Tenants::default());
+        let off = Tenants::new(&config::Tenants::default(), true);
         assert_eq!(off.as_written("acme/c", topic("acme/a")).1, "acme/c");
         assert!(off.client_id(None, &ByteString::from_static("a/b"), 10).is_ok());
     }

@@ -21,7 +21,7 @@ use crate::limits::overload::Overload;
 use crate::limits::quotas::Quotas;
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
-use crate::limits::tenants::TopicBounds;
+use crate::limits::tenants::{Tenants, TopicBounds};
 use crate::node::drain::Drain;
 use crate::node::sys_topics::SysTopics;
 use crate::observe::audit::Audit;
@@ -112,6 +112,12 @@ impl Node {
     /// The current settings.
     pub(crate) fn live(&self) -> Guard<Arc<Live>> {
         self.live.load()
+    }
+
+    /// The tenants, with the settings that all nodes use now.
+    pub(crate) fn tenants(&self) -> &Tenants {
+        self.quotas.tenants.follow(&self.cluster);
+        &self.quotas.tenants
     }
 
     /// Applies changed limits. Connections notice when they are rechecked.

@@ -229,6 +229,7 @@ pub(crate) fn numbers(node: &Node) -> NodeNumbers {
         resident_bytes: resident_bytes().unwrap_or(0),
         subscriptions: Some(totals.subscriptions.load(Ordering::Relaxed)),
         admin_address: node.config.admin.bind.to_string(),
+        unready: !node.cluster.is_ready(),
     }
 }
 

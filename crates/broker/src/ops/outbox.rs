@@ -128,7 +128,7 @@ fn is_allowed(node: &Node, message: &Outboxed) -> bool {
     let Ok(topic) = TopicName::parse(stored.topic.as_str().into()) else {
         return true;
     };
-    let (tenant, client_id, topic) = node.quotas.tenants.as_written(&stored.publisher, topic);
+    let (tenant, client_id, topic) = node.tenants().as_written(&stored.publisher, topic);
     let authenticator = &node.authenticator;
     let (is_allowed, principal) = match message.author.as_deref().and_then(author::principal) {
         Some(principal) => {

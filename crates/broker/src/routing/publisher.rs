@@ -192,9 +192,9 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         proto::Append {
             publication: Some(to_stored(&pending.message, &self.client)),
             source_shard: pending.source.map(|source| u32::from(source.shard)),
-            // A shard may get several commands for one message, for plain and for shared
-            // subscriptions. The low bits tell them apart.
-            source_number: pending.source.map_or(0, |source| source.number << 16),
+            source_number: pending
+                .source
+                .map_or(0, |source| cluster::source_number(source.number)),
             ..proto::Append::default()
         }
     }

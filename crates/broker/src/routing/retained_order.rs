@@ -236,7 +236,7 @@ fn retain(publication: proto::Publication, source: Option<OutboxId>) -> ShardCom
     let retain = proto::Retain {
         publication: Some(publication),
         source_shard: source.map(|source| u32::from(source.shard)),
-        source_number: source.map_or(0, |source| source.number << 16),
+        source_number: source.map_or(0, |source| cluster::source_number(source.number)),
     };
     ShardCommand {
         command: Some(Command::Retain(retain)),

@@ -54,7 +54,7 @@ impl MetaState {
     }
 
     /// Fails unless this is the member's current incarnation.
-    fn check_incarnation(&self, node: u64, incarnation: u64) -> Result<(), &'static str> {
+    pub(super) fn check_incarnation(&self, node: u64, incarnation: u64) -> Result<(), &'static str> {
         match self.members.get(&node) {
             Some(member) if member.down || member.incarnation > incarnation => {
                 Err("this incarnation of the node is over")

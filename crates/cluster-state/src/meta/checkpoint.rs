@@ -149,6 +149,7 @@ impl MetaState {
             retired: self.retired.iter().copied().collect(),
             routes_generation: self.routes.generation(),
             protocol: self.protocol,
+            tenants: self.tenants.clone(),
         }
         .encode_to_vec()
     }
@@ -159,6 +160,7 @@ impl MetaState {
         self.shards = u16::try_from(record.shards).map_err(|_| fault(key, "too many shards"))?;
         self.retired = record.retired.into_iter().collect();
         self.protocol = record.protocol;
+        self.tenants = record.tenants;
         Ok(record.routes_generation)
     }
 
@@ -175,6 +177,7 @@ impl MetaState {
             false => record.initial,
         };
         self.initial.insert(shard, initial);
+        self.voters.extend(record.voters.map(|voters| (shard, voters)));
         self.placement.insert(shard, record.nodes);
         Ok(())
     }

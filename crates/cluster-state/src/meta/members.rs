@@ -27,6 +27,7 @@ impl MetaState {
         }
         member.down = false;
         member.leaving = false;
+        member.settings = None;
         match self.members.get(&node) {
             Some(known) if known.incarnation > incarnation => {
                 return Err("a later incarnation of the node has joined");
@@ -38,6 +39,7 @@ impl MetaState {
             }
             Some(known) => {
                 member.leaving = known.leaving;
+                member.settings.clone_from(&known.settings);
                 // All connections of the earlier incarnation are closed.
                 if known.incarnation < incarnation {
                     self.forget_connections(node, effects);
@@ -111,6 +113,7 @@ impl MetaState {
         }
         self.take_from_placement(node, None, effects);
         self.remove_member(node, effects);
+        self.agree_on_tenants(effects);
         Ok(())
     }
 
@@ -137,6 +140,7 @@ impl MetaState {
             self.dirty.shards.insert(*shard);
             effects.push(MetaEffect::ShardPlaced { shard: *shard });
         }
+        self.agree_on_tenants(effects);
         Ok(())
     }
 

@@ -6,16 +6,18 @@ mod check;
 mod checkpoint;
 mod members;
 mod routes;
+mod settings;
 mod shares;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_proto::{
-    Found, Member, MetaCommand, MetaResponse, Place, PlacementRecord, RaiseProtocol, ShareMember,
-    meta_command::Command,
+    Found, Member, MetaCommand, MetaResponse, Place, PlacementRecord, RaiseProtocol, RecordVoters,
+    ShardVoters, ShareMember, TenantSettings, meta_command::Command,
 };
 
 pub use routes::{Destination, Destinations, RouteTarget};
+pub use settings::SettingDifference;
 
 use crate::ApplyContext;
 use crate::access::AccessState;
@@ -59,7 +61,7 @@ pub enum MetaEffect {
         /// The new `MetaState::routes_generation`.
         generation: u64,
     },
-    /// Users, rules or bans changed.
+    /// Users, rules, bans or the tenant settings changed.
     AccessChanged,
     /// A member of a shared subscription was added, changed or removed.
     ShareMember {
@@ -84,6 +86,10 @@ pub struct MetaState {
     placement: BTreeMap<u16, Vec<u64>>,
     /// The first placement of each shard.
     initial: BTreeMap<u16, Vec<u64>>,
+    /// The voters of each shard, as its leader has recorded them.
+    voters: BTreeMap<u16, ShardVoters>,
+    /// The tenant settings that all nodes use.
+    tenants: Option<TenantSettings>,
     routes: Routes,
     shares: Shares,
     access: AccessState,
@@ -119,6 +125,8 @@ impl MetaState {
             Some(Command::Leave(leave)) => self.leave(leave.node, effects),
             Some(Command::Retire(retire)) => self.retire(retire.node, effects),
             Some(Command::Place(place)) => self.place(place, effects),
+            Some(Command::RecordVoters(record)) => self.record_voters(record),
+            Some(Command::DeclareSettings(declare)) => self.declare_settings(declare, effects),
             Some(Command::Recover(recover)) => self.recover(recover, effects),
             Some(Command::RaiseProtocol(raise)) => self.raise_protocol(&raise),
             Some(Command::ChangeRoutes(change)) => self.change_routes(change, effects),
@@ -188,6 +196,23 @@ impl MetaState {
         Ok(())
     }
 
+    fn record_voters(&mut self, command: RecordVoters) -> Result<(), &'static str> {
+        let shard = u16::try_from(command.shard)
+            .ok()
+            .filter(|shard| self.placement.contains_key(shard))
+            .ok_or("unknown shard")?;
+        let voters = command.voters.ok_or("the command has no voters")?;
+        if self
+            .voters(shard)
+            .is_some_and(|known| known.index >= voters.index)
+        {
+            return Err("later voters of the shard are recorded");
+        }
+        self.voters.insert(shard, voters);
+        self.dirty.shards.insert(shard);
+        Ok(())
+    }
+
     /// The cluster's id. Empty before the cluster is founded.
     pub fn cluster_id(&self) -> &str {
         &self.cluster_id
@@ -234,6 +259,12 @@ impl MetaState {
         self.placement.get(&shard).map_or(&[], Vec::as_slice)
     }
 
+    /// The voters of a shard's group, as its leader has recorded them last. They follow the
+    /// placement once the new replicas are complete.
+    pub fn voters(&self, shard: u16) -> Option<&ShardVoters> {
+        self.voters.get(&shard)
+    }
+
     /// The nodes of a shard's first placement. The shard's Raft group is initialized with these
     /// voters.
     pub fn initial_replicas(&self, shard: u16) -> &[u64] {
@@ -250,6 +281,7 @@ impl MetaState {
                 .filter(|initial| self.placement.get(&shard) != Some(initial))
                 .cloned()
                 .unwrap_or_default(),
+            voters: self.voters(shard).cloned(),
         })
     }
 }

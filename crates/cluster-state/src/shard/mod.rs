@@ -54,6 +54,7 @@ use outbox::Outbox;
 use retained::Retained;
 use session::{SessionId, Sessions};
 use sources::Sources;
+pub use sources::source_number;
 use subscribe::Subscribers;
 use timers::Timers;
 
@@ -176,6 +177,7 @@ impl ShardState {
             Command::Inbound(inbound) => self.inbound(context, inbound, effects),
             Command::Release(release) => self.release(&release, effects),
             Command::OutboxDone(done) => self.outbox_done(&done, effects),
+            Command::RewindSource(rewind) => self.rewind_source(&rewind),
             Command::Retain(retain) => self.retain(context, retain),
             Command::Tick(tick) => self.tick(context, &tick, effects),
             Command::EndSession(end) => self.end_session(context, &end, effects),

@@ -3,7 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_proto::SourceRecord;
+use cluster_proto::{RewindSource, ShardResponse, SourceRecord};
+
+use super::{ShardState, answer};
+
+/// The `source_number` of the commands for a message with this number in its outbox.
+pub fn source_number(outbox_number: u64) -> u64 {
+    outbox_number << 16
+}
 
 /// A command that results from a message of another shard's outbox. One message may result in
 /// several commands, and each is applied once.
@@ -29,6 +36,31 @@ struct Applied {
 
 #[derive(Default, Debug)]
 pub(crate) struct Sources(BTreeMap<u32, Applied>);
+
+impl ShardState {
+    /// The [`source_number`] of the last message that this shard's outbox has taken. 0: none.
+    pub fn last_source_number(&self) -> u64 {
+        source_number(self.outbox.next_number() - 1)
+    }
+
+    /// The [`source_number`] of the last message applied from a shard's outbox. 0: none.
+    pub fn last_applied_from(&self, source: u32) -> u64 {
+        self.sources.0.get(&source).map_or(0, |applied| applied.number)
+    }
+
+    pub(super) fn rewind_source(&mut self, command: &RewindSource) -> ShardResponse {
+        let applied = self.sources.0.get_mut(&command.source_shard);
+        if let Some(applied) = applied.filter(|applied| applied.number > command.number) {
+            *applied = Applied {
+                number: command.number,
+                appended: true,
+                retained: true,
+                shares: BTreeSet::new(),
+            };
+        }
+        answer::done()
+    }
+}
 
 impl Sources {
     /// Whether a command was applied before. Sources send in ascending order.

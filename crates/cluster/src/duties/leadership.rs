@@ -50,15 +50,24 @@ impl Inner {
 
     /// The preferred leader of a shard that this node leads: the first replica of its placement, so
     /// that leaders are spread over the nodes. A node that is out of service, or not part of the
-    /// placement, prefers any other replica to itself.
+    /// placement, prefers any other replica to itself, if possible a ready one.
     pub(super) fn preferred_leader(&self, shard: ShardId) -> Option<u64> {
         self.groups.read_meta(|state| {
             let replicas = state.replicas(shard);
             let live = |node: u64| state.member(node).is_some_and(|member| !member.down);
             let may_lead = |node: &u64| live(*node) && !self.is_draining(*node);
-            let first = replicas.first().copied().filter(may_lead);
-            let gives_away = self.membership.draining.is_on() || !replicas.contains(&self.node_id);
-            first.or_else(|| replicas.iter().copied().filter(|_| gives_away).find(may_lead))
+            let is_unready = |node: &u64| self.membership.draining.is_unready(*node);
+            let first = replicas
+                .first()
+                .copied()
+                .filter(|node| may_lead(node) && !is_unready(node));
+            let is_out = self.membership.draining.is_on() || self.membership.lease.is_barred();
+            let gives_away = is_out || !replicas.contains(&self.node_id);
+            let others = replicas
+                .iter()
+                .copied()
+                .filter(|node| gives_away && may_lead(node));
+            first.or_else(|| others.min_by_key(is_unready))
         })
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{Found, Member, NodeDown, Place, meta_command::Command};
-use cluster_state::spread;
+use cluster_state::spread_around;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{info, warn};
 
@@ -65,9 +65,13 @@ impl Inner {
     }
 
     async fn declare_down(&self) {
-        let Some(config) = self.peer_config() else { return };
+        // A new leader may not have applied the members' settings yet.
+        if self.peer_config().is_none() || !self.groups.meta.leads_surely() {
+            return;
+        }
+        let down_after = self.agreed().down_after;
         for node in self.groups.live_members() {
-            if self.membership.heartbeats.silent_for(node) < config.down_after {
+            if self.membership.heartbeats.silent_for(node) < down_after {
                 continue;
             }
             let Some(incarnation) = self.incarnation_of(node) else {
@@ -123,14 +127,17 @@ impl Inner {
                 return;
             }
         }
-        let wanted = self.wanted_voters(&members, &raft.voters);
-        // Do not reduce the number of voters: a missing one may return, or be replaced first.
-        let count = self.wanted_count(&members);
+        let wanted = wanted_voters(
+            &members,
+            &raft.voters,
+            self.node_id,
+            self.agreed().meta_voters_max,
+        );
         if wanted != raft.voters
-            && wanted.len() == count
-            && wanted
-                .iter()
-                .all(|node| *node == self.node_id || self.groups.meta.is_caught_up(*node))
+            && self
+                .groups
+                .meta
+                .may_change_to(&wanted, |node| self.groups.is_live(node))
         {
             let ids: Vec<String> = wanted.iter().map(|node| format!("{node:016x}")).collect();
             info!(target: "audit", event = "voters", voters = ids.join(","), "the meta group's voters change");
@@ -152,49 +159,6 @@ impl Inner {
         }
     }
 
-    fn wanted_count(&self, members: &[Member]) -> usize {
-        let most = self.peer_config().map_or(1, |config| config.meta_voters_max);
-        let staying = members.iter().filter(|member| !member.leaving).count();
-        first_voters(staying, most)
-    }
-
-    /// The present voters that are live and staying, then other live members, up to the wanted
-    /// number.
-    fn wanted_voters(&self, members: &[Member], voting: &BTreeSet<u64>) -> BTreeSet<u64> {
-        let count = self.wanted_count(members);
-        let able = |member: &&Member| !member.leaving && !member.down;
-        let mut wanted: BTreeSet<u64> = BTreeSet::new();
-        if members
-            .iter()
-            .any(|member| member.node == self.node_id && !member.leaving)
-        {
-            wanted.insert(self.node_id);
-        }
-        let groups: [Vec<&Member>; 3] = [
-            members
-                .iter()
-                .filter(able)
-                .filter(|member| voting.contains(&member.node))
-                .collect(),
-            // A voter that is down keeps its vote while there is no replacement.
-            members
-                .iter()
-                .filter(able)
-                .filter(|member| !voting.contains(&member.node))
-                .collect(),
-            members
-                .iter()
-                .filter(|member| voting.contains(&member.node) && !member.leaving)
-                .collect(),
-        ];
-        for member in groups.into_iter().flatten() {
-            if wanted.len() < count {
-                wanted.insert(member.node);
-            }
-        }
-        wanted
-    }
-
     /// Places all shards at first, then moves them one at a time. The shards' leaders carry out the
     /// changes. Returns the number of rounds spent waiting for founding nodes.
     async fn place_shards(&self, waited: u32) -> u32 {
@@ -205,7 +169,6 @@ impl Inner {
                 .collect();
             (members, placed, state.shards())
         });
-        let factor = self.peer_config().map_or(1, |config| config.replication_factor);
         let first = placed.iter().any(Vec::is_empty);
         let expected = self.peer_config().map_or(1, |config| config.expect.max(1));
         if members.is_empty() || shards == 0 {
@@ -214,17 +177,17 @@ impl Inner {
         if first && members.len() < expected && waited < FIRST_PLACEMENT_WAIT {
             return waited + 1;
         }
-        let long_down = |node: u64| {
-            let after = self
-                .peer_config()
-                .map_or(Duration::MAX, |config| config.replace_after);
-            self.membership.heartbeats.silent_for(node) >= after
+        let agreed = self.agreed();
+        let is_absent = |member: &Member| {
+            member.down && self.membership.heartbeats.silent_for(member.node) >= agreed.replace_after
         };
-        let usable: Vec<Member> = members
-            .into_iter()
-            .filter(|member| !(member.leaving || member.down && long_down(member.node)))
-            .collect();
-        let wanted = spread(&placed, &usable, factor);
+        let staying = members.into_iter().filter(|member| !member.leaving);
+        let (absent, usable): (Vec<Member>, Vec<Member>) = staying.partition(is_absent);
+        let absent = absent
+            .iter()
+            .filter(|_| !self.config.faults.drops_absent_voters());
+        let absent: Vec<u64> = absent.map(|member| member.node).collect();
+        let wanted = spread_around(&placed, &usable, &absent, agreed.replication_factor);
         let mut changed = 0;
         for (shard, nodes) in (0u32..).zip(wanted) {
             let known = &placed[shard as usize];
@@ -240,5 +203,25 @@ impl Inner {
             }
         }
         0
+    }
+}
+
+/// The voters that the meta group should have: its leader, the present voters that are live and
+/// staying, then other live members. A voter that is down keeps its vote while there is no
+/// replacement. The voters stay as they are if there are too few candidates: a missing one may
+/// return, or be replaced first.
+pub(crate) fn wanted_voters(
+    members: &[Member],
+    voting: &BTreeSet<u64>,
+    leader: u64,
+    voters_max: usize,
+) -> BTreeSet<u64> {
+    let mut staying: Vec<&Member> = members.iter().filter(|member| !member.leaving).collect();
+    let count = first_voters(staying.len(), voters_max);
+    staying.retain(|member| !member.down || voting.contains(&member.node));
+    staying.sort_by_key(|member| (member.node != leader, member.down, !voting.contains(&member.node)));
+    match staying.get(..count) {
+        Some(chosen) => chosen.iter().map(|member| member.node).collect(),
+        None => voting.clone(),
     }
 }

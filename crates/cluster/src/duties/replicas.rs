@@ -2,11 +2,14 @@
 //! longer does.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_proto::ReadIndexAnswer;
+use cluster_proto::raft::Vote;
 use foldhash::HashMap;
-use storage::RaftLog;
+use storage::{GroupLog, Note, RaftLog};
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -16,6 +19,8 @@ use crate::data_dir::storage_failed;
 use crate::group::Group;
 use crate::groups::group_of;
 use crate::node::Inner;
+use crate::raft::{LogStore, Machine};
+use crate::reads::voters_in;
 use crate::shard::{Shard, ShardContext};
 use crate::slot::Slot;
 use crate::{ShardId, StartError, simulation_env};
@@ -80,7 +85,7 @@ impl Inner {
             // A replica may have been moved away while this node was down. It is started, then
             // removed like any other.
             None if here || self.was_left_behind(slot.id, &placed) => {
-                if let Err(error) = self.start_replica(slot).await {
+                if let Err(error) = self.start_or_refill(slot).await {
                     warn!(%error, shard = slot.id, "starting the shard's replica failed");
                 }
             }
@@ -128,6 +133,34 @@ impl Inner {
         }
     }
 
+    /// The empty log of a shard whose earlier replica was removed from this node.
+    pub(crate) fn erased_log(&self, shard: ShardId) -> Result<Option<GroupLog>, StartError> {
+        let (log, id) = (&self.groups.log, group_of(shard));
+        if !log.was_removed(id) || self.config.faults.founds_again() {
+            return Ok(None);
+        }
+        let log = log.group(id).map_err(storage_failed)?;
+        Ok(log.state().last.is_none().then_some(log))
+    }
+
+    /// Starts a replica. One that was here before has forgotten its entries and its vote, and the
+    /// log that it is sent names it in old memberships. It starts only after the group's leader has
+    /// said how much of the log it needs to vote again.
+    async fn start_or_refill(&self, slot: &Arc<Slot>) -> Result<(), StartError> {
+        if let Some(log) = self.erased_log(slot.id)? {
+            let Some(answer) = self
+                .ask_membership(slot)
+                .await
+                .filter(|answer| !answer.is_changing)
+            else {
+                return Ok(());
+            };
+            let noted = note_refill(log, &answer, self.node_id).await;
+            noted.map_err(|error| StartError::Storage(error.to_string()))?;
+        }
+        self.start_replica(slot).await.map(drop)
+    }
+
     /// Starts this node's replica of a shard from the disk.
     pub(crate) async fn start_replica(&self, slot: &Arc<Slot>) -> Result<Arc<Group<Shard>>, StartError> {
         let (id, shard, context) = (group_of(slot.id), slot.id, self.groups.shard_context.clone());
@@ -137,7 +170,7 @@ impl Inner {
         let machine = machine.map_err(|error| StartError::Storage(error.to_string()))?;
         let machine = Arc::new(machine.map_err(storage_failed)?);
         let (peers, faults) = (self.links.peers.clone(), self.config.faults);
-        let group = Arc::new(Group::start(id, self.node_id, log, machine, peers, faults).await?);
+        let group = Arc::new(Group::start(id, log, machine, peers, self.volume.clone(), faults).await?);
         slot.set_replica(Some(group.clone()));
         let shards = self.groups.slots.len() as u16;
         let here = |client: &str| cluster_state::shard_of(client, shards) == slot.id;
@@ -148,13 +181,15 @@ impl Inner {
         Ok(group)
     }
 
-    /// Begins to remove a replica once its group no longer has it as a member. Only the group's
-    /// leader knows that for sure.
+    /// Begins to remove a replica once its group can do without it. This is the only place that
+    /// deletes a copy.
     async fn end_replica(&self, slot: &Arc<Slot>, group: Arc<Group<Shard>>, removals: &mut Removals) {
-        let Some(replicas) = self.replicas_by_leader(slot).await else {
+        let applied = group.machine.applied_index();
+        let Some(answer) = self.ask_membership(slot).await else {
             return;
         };
-        if replicas.contains(&self.node_id) {
+        let placed = self.groups.read_meta(|state| state.replicas(slot.id).to_vec());
+        if !is_dispensable(self.node_id, applied, &placed, &answer) {
             return;
         }
         info!(shard = slot.id, "the shard's replica has moved to another node");
@@ -175,6 +210,37 @@ impl Inner {
     }
 }
 
+/// Whether a node may delete its copy: a leader that has all of it confirms a committed membership
+/// without the node, in which every placed replica votes. Only complete replicas get a vote.
+fn is_dispensable(node: u64, applied: u64, placed: &[u64], leader: &ReadIndexAnswer) -> bool {
+    let voters = voters_in(leader);
+    !leader.is_changing
+        && leader.index >= applied
+        && !leader.replicas.contains(&node)
+        && !placed.contains(&node)
+        && placed.iter().all(|node| voters.contains(node))
+}
+
+/// Stores up to which index an empty replica needs the log before it votes: the leader's last
+/// membership, which follows the replica's removal. A leader makes it a voter only beyond that.
+/// It also takes the leader's vote, so that it accepts no entries from an earlier leader.
+async fn note_refill(log: GroupLog, leader: &ReadIndexAnswer, node: u64) -> io::Result<()> {
+    let membership = leader.membership.clone().unwrap_or_default();
+    let voters = membership.voters.filter(|voters| !voters.nodes.contains(&node));
+    let index = voters.map_or(leader.index, |voters| voters.index);
+    let term = |vote: Option<Vote>| vote.and_then(|vote| vote.leader).map(|leader| leader.term);
+    let vote = membership
+        .vote
+        .filter(|vote| term(Some(*vote)) > term(log.vote()));
+    let log = LogStore::new(log);
+    log.flushed(|log, flushed| log.save_note(Note::RefillIndex, &index, flushed))
+        .await?;
+    match vote {
+        Some(vote) => log.flushed(|log, flushed| log.save_vote(vote, flushed)).await,
+        None => Ok(()),
+    }
+}
+
 /// Removes the files of a replica that has moved away.
 async fn remove_files(log: Arc<RaftLog>, context: ShardContext, shard: ShardId) {
     let (sender, removed) = oneshot::channel();
@@ -188,5 +254,44 @@ async fn remove_files(log: Arc<RaftLog>, context: ShardContext, shard: ShardId) 
         Ok(Ok(_)) => context.bodies.clear(shard),
         Ok(Err(error)) => error!(%error, shard, "removing the state of a replica that has moved away failed"),
         Err(error) => error!(%error, shard, "the removal of a replica panicked"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_proto::{GroupMembership, ShardVoters};
+
+    use super::*;
+
+    fn leader(voters: &[u64], learners: &[u64]) -> ReadIndexAnswer {
+        let nodes = voters.to_vec();
+        ReadIndexAnswer {
+            index: 100,
+            replicas: [voters, learners].concat(),
+            is_changing: false,
+            membership: Some(GroupMembership {
+                voters: Some(ShardVoters { nodes, index: 90 }),
+                vote: None,
+            }),
+        }
+    }
+
+    #[test]
+    fn a_copy_is_deleted_only_when_all_placed_replicas_vote_without_it() {
+        let placed = [2, 3, 4];
+        assert!(is_dispensable(1, 95, &placed, &leader(&placed, &[])));
+        let changing = ReadIndexAnswer {
+            is_changing: true,
+            ..leader(&placed, &[])
+        };
+        for (why, applied, answer) in [
+            ("the change is not committed", 95, changing),
+            ("it is still a learner", 95, leader(&placed, &[1])),
+            ("a placed replica does not vote yet", 95, leader(&[2, 3], &[4])),
+            ("the leader has elected itself", 95, leader(&[2], &[])),
+            ("the leader lacks a part of the copy", 101, leader(&placed, &[])),
+        ] {
+            assert!(!is_dispensable(1, applied, &placed, &answer), "{why}");
+        }
     }
 }

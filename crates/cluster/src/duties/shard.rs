@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{Retire, ShardCommand, meta_command, shard_command};
+use cluster_proto::{RecordVoters, Retire, ShardCommand, ShardVoters, meta_command, shard_command};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
 
@@ -28,6 +28,8 @@ const ROUTES_EVERY: Duration = Duration::from_secs(2);
 const RETIRE_WITHIN: Duration = Duration::from_secs(5);
 /// Elections until this long after the node first became ready are part of its start.
 const START_PERIOD: Duration = Duration::from_secs(10);
+/// The protocol version that has `RecordVoters`.
+const VOTERS_PROTOCOL: u32 = 4;
 
 /// State of the duties between two rounds.
 #[derive(Default)]
@@ -115,6 +117,7 @@ impl Inner {
         let mut is_behind = self.give_up_dead(slot, group);
         is_behind |= self.tick(slot, group).await;
         self.arrange_replicas(slot, group).await;
+        self.record_voters(slot.id, group).await;
         self.move_leadership(slot, group, &mut memory.transfers).await;
         if routes && !self.is_alone() {
             self.tend_routes(slot, group, &mut memory.compared).await;
@@ -158,7 +161,9 @@ impl Inner {
         if placed.is_empty() || members.is_joint {
             return;
         }
-        let voters = next_voters(&placed, self.node_id, self.preferred_leader(slot.id));
+        let is_live = |node: u64| self.groups.is_live(node);
+        let stays = self.preferred_leader(slot.id).map(|_| self.node_id);
+        let voters = next_voters(&placed, &members.voters, stays, is_live);
         let missing = placed
             .iter()
             .find(|node| !members.voters.contains(node) && !members.learners.contains(node));
@@ -169,14 +174,11 @@ impl Inner {
                 group.add_learner(*node, &address).await
             }
             None if members.voters != voters => {
-                let is_ready = |node: &u64| *node == self.node_id || group.is_caught_up(*node);
-                match placed.iter().all(is_ready) {
-                    true => {
-                        info!(shard = slot.id, "changing the shard's voters");
-                        group.set_voters(voters).await
-                    }
-                    false => Ok(()),
+                if !group.may_change_to(&voters, is_live) {
+                    return;
                 }
+                info!(shard = slot.id, "changing the shard's voters");
+                group.set_voters(voters).await
             }
             None => {
                 let extra: BTreeSet<u64> = members.learners.difference(&placed).copied().collect();
@@ -190,14 +192,50 @@ impl Inner {
             warn!(error, shard = slot.id, "changing the shard's replicas failed");
         }
     }
+
+    /// Records the shard's committed voters in the meta group, for nodes without a replica.
+    async fn record_voters(&self, shard: ShardId, group: &Group<Shard>) {
+        let members = group.members();
+        let is_news = self.groups.read_meta(|state| {
+            let is_older =
+                |known: &ShardVoters| known.index < members.index && !members.voters.iter().eq(&known.nodes);
+            state.protocol() >= VOTERS_PROTOCOL && state.voters(shard).is_none_or(is_older)
+        });
+        if !is_news || members.is_joint || !self.membership.lease.is_held() {
+            return;
+        }
+        let record = RecordVoters {
+            shard: u32::from(shard),
+            voters: Some(ShardVoters {
+                nodes: members.voters.into_iter().collect(),
+                index: members.index,
+            }),
+        };
+        // One attempt: the next round repeats it.
+        let _ = self
+            .meta_propose(meta_command::Command::RecordVoters(record), Duration::ZERO)
+            .await;
+    }
 }
 
-/// The voters that a leader sets for a placement. A leader that is not part of the placement stays
-/// a voter until it has transferred its leadership, and its successor removes it. If it removed
-/// itself, it would not learn who leads next, and its clients would wait.
-fn next_voters(placed: &BTreeSet<u64>, leader: u64, successor: Option<u64>) -> BTreeSet<u64> {
-    let stays = successor.map(|_| leader);
-    placed.iter().copied().chain(stays).collect()
+/// The voters that a leader sets for a placement. While a new replica's node is down, the others
+/// get their votes, and no voter is removed.
+///
+/// `stays` is the leader if it has a successor. It keeps its vote until it has transferred its
+/// leadership. If it removed itself, it would not learn who leads next, and its clients would wait.
+fn next_voters(
+    placed: &BTreeSet<u64>,
+    voters: &BTreeSet<u64>,
+    stays: Option<u64>,
+    is_live: impl Fn(u64) -> bool,
+) -> BTreeSet<u64> {
+    let mut next = placed.clone();
+    next.retain(|node| voters.contains(node) || is_live(*node));
+    if next.len() < placed.len() {
+        next.extend(voters);
+    }
+    next.extend(stays);
+    next
 }
 
 pub(crate) fn command(command: shard_command::Command) -> ShardCommand {
@@ -212,9 +250,18 @@ mod tests {
 
     #[test]
     fn a_leader_outside_the_placement_is_removed_by_its_successor() {
-        let placed = BTreeSet::from([2, 3, 4]);
-        assert_eq!(next_voters(&placed, 1, Some(4)), BTreeSet::from([1, 2, 3, 4]));
-        assert_eq!(next_voters(&placed, 4, Some(4)), placed);
-        assert_eq!(next_voters(&placed, 1, None), placed, "no successor");
+        let (placed, voters) = (BTreeSet::from([2, 3, 4]), BTreeSet::from([1, 2, 3]));
+        let next = |stays| next_voters(&placed, &voters, stays, |_| true);
+        assert_eq!(next(Some(1)), BTreeSet::from([1, 2, 3, 4]));
+        assert_eq!(next(Some(4)), placed);
+        assert_eq!(next(None), placed, "no successor");
+    }
+
+    #[test]
+    fn no_voter_is_removed_while_its_replacement_is_down() {
+        let (placed, voters) = (BTreeSet::from([3, 4, 5]), BTreeSet::from([1, 2, 3]));
+        let next = |down| next_voters(&placed, &voters, None, |node| node != down);
+        assert_eq!(next(5), BTreeSet::from([1, 2, 3, 4]));
+        assert_eq!(next(3), placed, "a voter that is down keeps its vote");
     }
 }

@@ -30,7 +30,7 @@ impl Cluster {
     /// # Errors
     /// The reason why the node must not leave, for the operator.
     pub async fn leave(&self, node: u64, terms: LeaveTerms) -> Result<(), String> {
-        let factor = self.0.peer_config().map_or(1, |peers| peers.replication_factor);
+        let factor = self.0.agreed().replication_factor;
         match check_leave(&self.status(), node, factor, terms)? {
             LeaveState::Staying => self.send_away(node).await,
             LeaveState::Leaving | LeaveState::Left => Ok(()),

@@ -10,10 +10,12 @@ use std::sync::mpsc;
 
 use cluster_proto::meta_command::Command;
 use cluster_proto::raft::{Entry, LeaderId, LogId, Membership, Node, Vote, Voters, entry};
-use cluster_proto::{Member, MetaCommand, Recover};
+use cluster_proto::{Member, MetaCommand, Recover, VolumeRecord};
 use cluster_state::{ApplyContext, MetaState};
 use prost::Message;
-use storage::{DataDir, Files, Flushed, GroupLog, Identity, LogOptions, RaftLog, StateStore, StorageError};
+use storage::{
+    DataDir, Files, Flushed, GroupLog, Identity, LogOptions, Note, RaftLog, StateStore, StorageError,
+};
 
 use crate::ShardId;
 use crate::formation::draw_cluster_id;
@@ -32,7 +34,7 @@ pub enum RecoverError {
     NoCluster,
     /// The disk lacks replicas of some shards.
     #[error(
-        "this disk has no copy of shards {0:?}: what is in them would be lost. Recover from a disk that has all of them"
+        "this disk has no complete copy of shards {0:?}: what is in them would be lost. Recover from a disk that has all of them"
     )]
     Missing(Vec<ShardId>),
     /// Reading or writing the files failed.
@@ -60,22 +62,38 @@ impl SurvivingDisk {
         if !path.join("IDENTITY").exists() {
             return Err(RecoverError::NoData(path.to_owned()));
         }
-        let data_dir = DataDir::open(path)?;
+        Self::open_on(&Files::Real, path, LogOptions::default())
+    }
+
+    /// Like `open`, on the given disk.
+    #[doc(hidden)]
+    pub fn open_on(files: &Files, path: &Path, options: LogOptions) -> Result<Self, RecoverError> {
+        let data_dir = DataDir::open_on(files, path)?;
         let identity = data_dir.identity()?;
         let identity = identity.ok_or_else(|| RecoverError::NoData(path.to_owned()))?;
         if identity.cluster_id.is_none() {
             return Err(RecoverError::NoCluster);
         }
-        let log = RaftLog::open(&path.join("log"), LogOptions::default())?;
-        let kv = Files::Real.open_kv(&path.join("state"), STATE_CACHE_BYTES)?;
+        let log = RaftLog::open_on(files, &path.join("log"), options)?;
+        let kv = files.open_kv(&path.join("state"), STATE_CACHE_BYTES)?;
         storage::finish_removals(&log, kv.as_ref())?;
         let mut state = restore(&StateStore::open(kv, META_GROUP)?)?;
         replay(&log.group(META_GROUP)?, &mut state)?;
         let mut missing = Vec::new();
         for shard in 0..identity.shards {
-            // A replica that has moved away may have left files, which are out of date.
+            // A replica that has moved away may have left files, which are out of date. One that
+            // does not vote yet may have only the beginning of the log.
             let is_placed_here = state.replicas(shard).contains(&identity.node_id);
-            if !is_placed_here || log.group(group_of(shard))?.state().last.is_none() {
+            let is_voter = state
+                .voters(shard)
+                .is_none_or(|voters| voters.nodes.contains(&identity.node_id));
+            let replica = log.group(group_of(shard))?;
+            let refill_index: u64 = replica.note(Note::RefillIndex)?.unwrap_or(0);
+            let is_filled = replica
+                .state()
+                .last
+                .is_some_and(|last| last.index >= refill_index);
+            if !(is_placed_here && is_voter && is_filled) {
                 missing.push(shard);
             }
         }
@@ -119,7 +137,10 @@ impl SurvivingDisk {
                 cluster_id: cluster_id.clone(),
             })),
         };
-        self.append(&self.log.group(META_GROUP)?, Some(alone))?;
+        let meta = self.log.group(META_GROUP)?;
+        self.append(&meta, Some(alone))?;
+        // The marks of the old cluster's volumes no longer count.
+        written(|flushed| meta.save_note(Note::VolumeMarks, &VolumeRecord::default(), flushed))?;
         // Write this last. Until then the node belongs to the old cluster and does not start a
         // second one.
         self.data_dir.change_cluster(&cluster_id)?;

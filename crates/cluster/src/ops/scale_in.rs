@@ -5,6 +5,9 @@ use std::cmp::Reverse;
 
 use crate::{Cluster, MemberStatus, Status};
 
+/// Numbers in names are compared by value up to this length.
+const DIGITS_MAX: usize = 20;
+
 /// Progress towards fewer nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScaleInState {
@@ -36,7 +39,7 @@ impl Cluster {
     /// The reason why this is not possible, for the operator. With `fewer_copies`, `to` may be less
     /// than `cluster.replication_factor`.
     pub fn scale_in(&self, to: usize, fewer_copies: bool) -> Result<ScaleIn, String> {
-        let factor = self.0.peer_config().map_or(1, |peers| peers.replication_factor);
+        let factor = self.0.agreed().replication_factor;
         let copies = if fewer_copies { 0 } else { factor };
         if self.0.membership.is_retired() {
             return Err("this node has left the cluster: ask one that stays".to_owned());
@@ -66,10 +69,10 @@ impl Cluster {
     }
 }
 
-/// Whether every shard is placed on as many nodes as possible.
+/// Whether every shard has as many voters as possible.
 fn has_copies(status: &Status, factor: usize) -> bool {
     let most = factor.min(status.members.len());
-    status.shards.iter().all(|shard| shard.placed.len() >= most)
+    status.shards.iter().all(|shard| shard.voters.len() >= most)
 }
 
 fn plan(status: &Status, to: usize, copies: usize) -> Result<ScaleIn, String> {
@@ -126,7 +129,7 @@ pub(crate) fn too_few_copies(copies: usize, nodes: usize) -> String {
 }
 
 /// Nodes that are already leaving come first, then the highest ordinals, as in a StatefulSet, or
-/// the last names. The node that is asked comes last, because it learns nothing about the cluster
+/// the last names in natural order. The node that is asked comes last, because it learns nothing about the cluster
 /// after it has left.
 fn going(status: &Status, to: usize) -> Vec<MemberStatus> {
     let ordinals = status
@@ -137,7 +140,7 @@ fn going(status: &Status, to: usize) -> Vec<MemberStatus> {
         let ordinal = if ordinals { ordinal(&member.name) } else { None };
         (
             !member.leaving,
-            Reverse((ordinal, member.name.clone(), member.node)),
+            Reverse((ordinal, natural_order(&member.name), member.node)),
         )
     };
     let mut all = status.members.clone();
@@ -145,6 +148,22 @@ fn going(status: &Status, to: usize) -> Vec<MemberStatus> {
     all.truncate(status.members.len() - to);
     all.sort_by_key(|member| !member.leaving && member.node == status.node);
     all
+}
+
+/// A key that sorts names by the values of their numbers, so that `n10` follows `n9`.
+fn natural_order(name: &str) -> Vec<u8> {
+    let parts = name
+        .as_bytes()
+        .chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit());
+    let padded = parts.flat_map(|part| {
+        let zeros = if part[0].is_ascii_digit() {
+            DIGITS_MAX.saturating_sub(part.len())
+        } else {
+            0
+        };
+        std::iter::repeat_n(b'0', zeros).chain(part.iter().copied())
+    });
+    padded.collect()
 }
 
 /// The number after the last `-` of a pod's name.
@@ -182,7 +201,8 @@ mod tests {
                 shard: 0,
                 placed: nodes.clone(),
                 leader: Some(1),
-                voters: Some(nodes),
+                voters: nodes,
+                is_changing: false,
                 applied: Some(1),
             }],
             members,
@@ -215,6 +235,14 @@ mod tests {
     }
 
     #[test]
+    fn numbers_in_names_are_compared_by_value() {
+        let status = cluster(&["n2", "n10", "n1", "n9"]);
+        assert_eq!(names(&plan(&status, 2, 1).unwrap()), ["n10", "n9"]);
+        let status = cluster(&["mq1.example", "mq9.example", "mq10.example"]);
+        assert_eq!(names(&plan(&status, 2, 1).unwrap()), ["mq10.example"]);
+    }
+
+    #[test]
     fn the_node_that_is_asked_goes_last() {
         let mut status = cluster(&["n-0", "n-1", "n-2", "n-3"]);
         status.node = 4;
@@ -237,7 +265,7 @@ mod tests {
     #[test]
     fn no_node_leaves_while_replicas_move_or_a_leader_is_missing() {
         let mut status = cluster(&["n-0", "n-1"]);
-        status.shards[0].voters = Some(vec![1]);
+        status.shards[0].voters = vec![1];
         assert_eq!(plan(&status, 1, 1).unwrap().state, ScaleInState::Settling);
         assert_eq!(plan(&status, 2, 1).unwrap().state, ScaleInState::Settling);
         let mut status = cluster(&["n-0", "n-1"]);
@@ -255,7 +283,7 @@ mod tests {
     fn a_small_cluster_needs_only_one_copy_on_each_node() {
         let mut status = cluster(&["n-0", "n-1"]);
         assert!(has_copies(&status, 3));
-        status.shards[0].placed.pop();
+        status.shards[0].voters.pop();
         assert!(!has_copies(&status, 3) && has_copies(&status, 1));
     }
 

@@ -4,9 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_proto::{Leave, Retire, meta_command::Command};
+use cluster_state::MetaState;
 use tracing::info;
 
 use crate::node::Inner;
+use crate::raft::Machine;
+use crate::slot::Slot;
+use crate::volume::{CANNOT_CATCH_UP, OLDER_COPY};
 use crate::{Cluster, ProposeError};
 
 const WITHIN: Duration = Duration::from_secs(10);
@@ -20,6 +24,8 @@ pub struct Status {
     pub node: u64,
     /// Whether the reporting node serves clients.
     pub is_ready: bool,
+    /// The reason why the reporting node is kept from serving, if an operator may have to act.
+    pub hold: Option<Hold>,
     /// Leader of the meta group, if it is known.
     pub meta_leader: Option<u64>,
     /// Voters of the meta group.
@@ -30,6 +36,25 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// All shards.
     pub shards: Vec<ShardStatus>,
+}
+
+/// A condition that keeps a node from serving clients, with its explanation for operators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// Another cluster has a member at this node's address or name.
+    OtherCluster(String),
+    /// The data directory was restored from an older copy, and has not caught up.
+    OlderCopy(&'static str),
+}
+
+impl Hold {
+    /// What was found, and what to do.
+    pub fn reason(&self) -> &str {
+        match self {
+            Self::OtherCluster(reason) => reason,
+            Self::OlderCopy(reason) => reason,
+        }
+    }
 }
 
 /// State of a member.
@@ -51,21 +76,24 @@ pub struct MemberStatus {
     pub leaving: bool,
     /// The node is out of service for a while, or is being taken out.
     pub draining: bool,
-    /// Number of replicas that are placed on the node.
+    /// Number of shards in which the node votes.
     pub replicas: usize,
     /// Difference between the node's clock and the cluster's time in milliseconds, if it is known.
     pub clock_ahead_ms: Option<i64>,
 }
 
 impl Status {
-    /// Whether every shard has a leader, and its voters match its placement. The voters are checked
-    /// for shards with a replica on the reporting node.
+    /// Whether every shard has a leader, and its voters match its placement.
     pub fn is_settled(&self) -> bool {
-        self.shards.iter().all(|shard| {
-            let placed: BTreeSet<u64> = shard.placed.iter().copied().collect();
-            let voting = shard.voters.as_ref();
-            shard.leader.is_some() && voting.is_none_or(|voting| placed.iter().eq(voting))
-        })
+        self.shards
+            .iter()
+            .all(|shard| shard.leader.is_some() && shard.is_in_place())
+    }
+
+    /// Whether a shard's voters match its placement, and none of them is down.
+    pub fn is_complete(&self, shard: &ShardStatus) -> bool {
+        let mut down = self.members.iter().filter(|member| member.down);
+        shard.is_in_place() && down.all(|member| !shard.voters.contains(&member.node))
     }
 }
 
@@ -76,33 +104,92 @@ pub struct ShardStatus {
     pub shard: u16,
     /// Placement of the replicas. The preferred leader comes first.
     pub placed: Vec<u64>,
-    /// The shard's leader, if it is known.
+    /// The shard's leader, if it is known and a majority of the voters is up.
     pub leader: Option<u64>,
-    /// Voters of the shard's group. None while they change, or without a replica on this node.
-    pub voters: Option<Vec<u64>>,
+    /// Voters of the shard's group in ascending order, from this node's replica or from the record
+    /// of the shard's leader. Without both, the placement stands in for them.
+    pub voters: Vec<u64>,
+    /// The voters are changing. `voters` has the old and the new ones.
+    pub is_changing: bool,
     /// Index up to which this node's replica has applied the log. None without a replica on this
     /// node.
     pub applied: Option<u64>,
 }
 
+impl ShardStatus {
+    fn is_in_place(&self) -> bool {
+        let placed: BTreeSet<u64> = self.placed.iter().copied().collect();
+        !self.is_changing && placed.iter().eq(&self.voters)
+    }
+}
+
 impl Inner {
+    /// The reason why this node is kept from serving, if there is one.
+    pub(crate) fn hold(&self) -> Option<Hold> {
+        let older_copy = || match self.cannot_catch_up() {
+            true => Some(CANNOT_CATCH_UP),
+            false => self.volume.is_older_copy().then_some(OLDER_COPY),
+        };
+        let other_cluster = self.other_cluster.conflict().map(Hold::OtherCluster);
+        other_cluster.or_else(|| older_copy().map(Hold::OlderCopy))
+    }
+
+    fn shard_status(&self, slot: &Slot) -> ShardStatus {
+        let (placed, recorded) = self
+            .groups
+            .read_meta(|state| (state.replicas(slot.id).to_vec(), state.voters(slot.id).cloned()));
+        let replica = slot.replica();
+        // A replica that is being filled, or was removed from its group, has an old membership.
+        let own = replica.as_ref().map(|replica| replica.members());
+        let own = own.filter(|own| {
+            recorded
+                .as_ref()
+                .is_none_or(|recorded| recorded.index <= own.index)
+        });
+        let is_changing = own.as_ref().is_some_and(|own| own.is_joint);
+        let voters: BTreeSet<u64> = match (own, recorded) {
+            (Some(own), _) => own.voters,
+            (None, Some(recorded)) => recorded.nodes.into_iter().collect(),
+            (None, None) => placed.iter().copied().collect(),
+        };
+        // A leader without a majority never learns that it has lost it.
+        let is_up = |node: &&u64| {
+            let is_gone = |state: &MetaState| {
+                state.is_retired(**node) || state.member(**node).is_some_and(|member| member.down)
+            };
+            !self.groups.read_meta(is_gone)
+        };
+        let has_majority = voters.iter().filter(is_up).count() * 2 > voters.len();
+        ShardStatus {
+            shard: slot.id,
+            placed,
+            leader: slot.known_leader().filter(|_| has_majority),
+            voters: voters.into_iter().collect(),
+            is_changing,
+            applied: replica.map(|replica| replica.machine.applied_index()),
+        }
+    }
+
     pub(crate) fn status(&self) -> Status {
-        let (cluster_id, members, placed) = self.groups.read_meta(|state| {
-            let placed: Vec<Vec<u64>> = self
-                .groups
-                .slots
-                .iter()
-                .map(|slot| state.replicas(slot.id).to_vec())
-                .collect();
+        let shards: Vec<_> = self
+            .groups
+            .slots
+            .iter()
+            .map(|slot| self.shard_status(slot))
+            .collect();
+        let (cluster_id, members) = self.groups.read_meta(|state| {
             let left = |node| node == self.node_id && self.membership.is_retired();
             let members = state.members().filter(|member| !left(member.node));
             let members: Vec<_> = members.cloned().collect();
-            (state.cluster_id().to_owned(), members, placed)
+            (state.cluster_id().to_owned(), members)
         });
         let ahead = self.clock.ahead_ms();
         let members = members.into_iter().map(|member| MemberStatus {
             clock_ahead_ms: ahead.get(&member.node).copied(),
-            replicas: placed.iter().filter(|nodes| nodes.contains(&member.node)).count(),
+            replicas: shards
+                .iter()
+                .filter(|shard| shard.voters.contains(&member.node))
+                .count(),
             node: member.node,
             name: member.name,
             address: member.address,
@@ -113,33 +200,16 @@ impl Inner {
             draining: self.is_draining(member.node),
         });
         let members = members.collect();
-        let shards = self
-            .groups
-            .slots
-            .iter()
-            .zip(placed)
-            .map(|(slot, placed)| ShardStatus {
-                shard: slot.id,
-                placed,
-                leader: slot.known_leader(),
-                voters: slot.replica().and_then(|replica| {
-                    let members = replica.members();
-                    (!members.is_joint).then(|| members.voters.into_iter().collect())
-                }),
-                applied: slot.replica().map(|replica| {
-                    use crate::raft::Machine;
-                    replica.machine.applied_index()
-                }),
-            });
         Status {
             cluster_id,
             node: self.node_id,
             is_ready: self.is_ready(),
+            hold: self.hold(),
             meta_leader: self.groups.meta_leader(),
             meta_voters: self.groups.meta.members().voters.into_iter().collect(),
             meta_applied: self.groups.meta_applied(),
             members,
-            shards: shards.collect(),
+            shards,
         }
     }
 }
@@ -149,8 +219,8 @@ impl Cluster {
     /// nodes.
     ///
     /// # Errors
-    /// The reason, for the operator: the node is not down, or a shard would lose the majority of
-    /// its replicas.
+    /// The reason, for the operator: the node is not down, or a group in which it votes has no
+    /// majority without it.
     pub async fn forget(&self, node: u64) -> Result<(), String> {
         let status = self.status();
         let Some(member) = status.members.iter().find(|member| member.node == node) else {
@@ -159,21 +229,8 @@ impl Cluster {
         if !member.down {
             return Err("the node is not down: make it leave instead".to_owned());
         }
-        let down: BTreeSet<u64> = status
-            .members
-            .iter()
-            .filter(|member| member.down)
-            .map(|member| member.node)
-            .collect();
-        for shard in status.shards.iter().filter(|shard| shard.placed.contains(&node)) {
-            let live = shard.placed.iter().filter(|node| !down.contains(node)).count();
-            if live * 2 <= shard.placed.len() {
-                return Err(format!(
-                    "shard {} has only {live} of its {} replicas left: restart one of the other nodes first",
-                    shard.shard,
-                    shard.placed.len()
-                ));
-            }
+        if !self.0.config.faults.forgets_unasked() {
+            self.can_replace(node).await?;
         }
         self.change(Command::Retire(Retire { node })).await?;
         info!(
@@ -187,6 +244,7 @@ impl Cluster {
     }
 
     pub(crate) async fn send_away(&self, node: u64) -> Result<(), String> {
+        self.can_replace(node).await?;
         self.change(Command::Leave(Leave { node })).await?;
         info!(
             target: "audit",

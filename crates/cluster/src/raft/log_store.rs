@@ -39,7 +39,8 @@ impl LogStore {
         self.flushed(|log, flushed| log.sync(flushed)).await
     }
 
-    async fn flushed(&self, operation: impl FnOnce(&GroupLog, Flushed)) -> io::Result<()> {
+    /// Runs an operation on the log, and returns when it is on disk.
+    pub(crate) async fn flushed(&self, operation: impl FnOnce(&GroupLog, Flushed)) -> io::Result<()> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         operation(&self.0, Box::new(move |result| drop(sender.send(result))));
         receiver

@@ -22,6 +22,7 @@ use super::types::{Snapshot, TypeConfig, VoteOf};
 use super::{KeptLog, SnapshotData, VotePause};
 use crate::measure::{self, Snapshotting};
 use crate::simulation_env;
+use crate::volume::Volume;
 
 /// Time limit for sending entries. Longer than for heartbeats, because a disk may be slow.
 const APPEND_WITHIN: Duration = Duration::from_secs(3);
@@ -35,6 +36,7 @@ pub(crate) struct Network {
     /// Absent on a node without peers.
     peers: Option<Peers>,
     vote_pause: Arc<VotePause>,
+    volume: Arc<Volume>,
     kept_log: Arc<KeptLog>,
 }
 
@@ -43,12 +45,14 @@ impl Network {
         group: GroupId,
         peers: Option<Peers>,
         vote_pause: Arc<VotePause>,
+        volume: Arc<Volume>,
         kept_log: Arc<KeptLog>,
     ) -> Self {
         Self {
             group,
             peers,
             vote_pause,
+            volume,
             kept_log,
         }
     }
@@ -78,9 +82,17 @@ impl Replica {
         })
     }
 
+    /// An only voter needs no vote to lead. It must not send a log that may be an older copy.
+    fn may_replicate(&self) -> Result<(), Unreachable<TypeConfig>> {
+        match self.network.volume.may_lead(self.target) {
+            true => Ok(()),
+            false => Err(unreachable("this node's volume may be an older copy")),
+        }
+    }
+
     /// A replica that must not vote yet must not ask for votes either.
     fn may_campaign(&self) -> Result<(), RPCError<TypeConfig>> {
-        match self.network.vote_pause.is_on() {
+        match self.network.vote_pause.is_on() || !self.network.volume.may_lead(self.target) {
             true => Err(unreachable("this replica has just started and does not campaign yet").into()),
             false => Ok(()),
         }
@@ -118,6 +130,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.may_replicate()?;
         let within = match request.entries.is_empty() {
             true => option.soft_ttl(),
             false => APPEND_WITHIN,
@@ -171,6 +184,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         let Some(peers) = self.network.peers.clone() else {
             return Err(unreachable("no cluster peers are configured").into());
         };
+        self.may_replicate()?;
         let (target, group) = (self.target, self.network.group);
         let contained = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
         let sending = self.network.kept_log.send(target, contained);

@@ -275,6 +275,11 @@ them.
 | bounds of their queues | after they reconnect |
 | a lower limit of connections | no; nobody is disconnected |
 
+## Keys that must agree between nodes
+
+Keys marked with `≡` need the same value on all nodes. A rolling restart can change them, except
+`storage.shards`: [Change settings](operations.md#change-settings) says what applies meanwhile.
+
 ## Unsafe settings
 
 Settings that expose clients or data beyond this machine have to be confirmed. Without the
@@ -331,10 +336,10 @@ fn write_section(text: &mut String, section: &SectionReference) -> fmt::Result {
             .bounds
             .as_ref()
             .map_or(String::new(), |(min, max)| format!("{min} to {max}"));
-        let mark = if Config::counts_at_once(section.name, key.name) {
-            " ↻"
-        } else {
-            ""
+        let mark = match (section.name, key.name) {
+            (section, key) if Config::counts_at_once(section, key) => " ↻",
+            (section, key) if Config::must_agree(section, key) => " ≡",
+            _ => "",
         };
         let meaning = with_links(&key.documentation).replace('|', "\\|");
         writeln!(

@@ -441,6 +441,12 @@ pub(crate) enum ClusterCommand {
     /// or a member is down.
     #[command(visible_alias = "list")]
     Status,
+    /// Check whether a node can be stopped now: every shard must keep a majority of ready voters
+    /// without it. Exit code 3: it cannot.
+    CanStop {
+        /// Name or id of the node, as shown by `flotilla ctl cluster status`.
+        node: String,
+    },
     /// Remove this node from the cluster for good: it disconnects its clients and hands its data to
     /// the other nodes. Not needed for a restart. An interrupted command can be repeated; the node
     /// goes on leaving meanwhile. Exit code 3: the node has not left yet.

@@ -1,12 +1,14 @@
-//! `flotilla ctl cluster status`: prints the members of the cluster.
+//! `flotilla ctl cluster status` and `can-stop`: the members of the cluster, and whether it can do
+//! without one.
 
 use std::process::ExitCode;
 
-use admin::{ClusterStatus, MemberState};
+use admin::{CanStop, ClusterStatus, MemberState};
 use anyhow::Context;
+use serde::Deserialize;
 
 use super::table::table;
-use super::{Ctl, exit_code};
+use super::{Ctl, escaped, exit_code};
 
 pub(super) fn status(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     let answer = ctl.ask("GET", "/api/v1/cluster")?;
@@ -26,6 +28,17 @@ pub(super) fn status(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     let mut members = status.members.iter();
     let down = members.any(|member| member.state == MemberState::Down);
     Ok(exit_code(status.ready && !down && !has_left))
+}
+
+pub(super) fn can_stop(ctl: &Ctl<'_>, node: &str) -> anyhow::Result<ExitCode> {
+    let answer = ctl.get(&format!("/api/v1/cluster/can-stop/{}", escaped(node)))?;
+    let found = CanStop::deserialize(&answer).context("reading the node's response")?;
+    match (ctl.is_json(), found.can_stop) {
+        (true, _) => ctl.write_json(&answer)?,
+        (false, true) => ctl.write(&format!("{} can be stopped\n", found.node))?,
+        (false, false) => ctl.write(&format!("do not stop {}: {}\n", found.node, found.reason))?,
+    };
+    Ok(exit_code(found.can_stop))
 }
 
 fn shown(status: &ClusterStatus) -> String {

@@ -3,6 +3,7 @@
 
 use admin::views::{Alarm, DrainCause, DrainView, NodeNumbers, NodeView, Severity, ShardView};
 use admin::{ClusterStatus, LeaveState, MemberState, MemberStatus};
+use cluster::{Hold, SettingDifference};
 
 /// Returns the current alarms, the most severe first.
 pub(super) fn of(
@@ -10,12 +11,14 @@ pub(super) fn of(
     cluster: &ClusterStatus,
     shards: &[ShardView],
     numbers: &[NodeNumbers],
+    disagreements: Vec<Alarm>,
 ) -> Vec<Alarm> {
     // A node that has left gets no more updates, so its view of the others is stale.
     if node.membership == LeaveState::Left {
         return vec![left_alarm(node)];
     }
-    let mut alarms = node_alarms(node);
+    let mut alarms = disagreements;
+    alarms.extend(node_alarms(node));
     alarms.extend(leader_alarms(cluster, shards));
     alarms.extend(member_alarms(cluster, numbers));
     alarms.sort_by_key(|alarm| alarm.severity);
@@ -30,6 +33,50 @@ fn alarm(severity: Severity, name: &'static str, runbook: &str, title: String, t
         text,
         runbook_url: format!("/runbooks/{runbook}"),
     }
+}
+
+/// Alarms about other nodes that contradict this node's data directory, and about settings that
+/// differ between nodes.
+pub(super) fn of_disagreements(hold: Option<Hold>, differences: &[SettingDifference]) -> Vec<Alarm> {
+    let hold = hold.map(|hold| {
+        let (name, title) = match hold {
+            Hold::OtherCluster(_) => (
+                "other_cluster",
+                "Another cluster has a member in this node's place",
+            ),
+            Hold::OlderCopy(_) => ("older_volume", "This node runs on an older copy of its data"),
+        };
+        let text = format!("It serves no clients: {}.", hold.reason());
+        alarm(
+            Severity::Critical,
+            name,
+            "FlotillaNotReady",
+            title.to_owned(),
+            text,
+        )
+    });
+    hold.into_iter().chain(settings_alarm(differences)).collect()
+}
+
+fn settings_alarm(differences: &[SettingDifference]) -> Option<Alarm> {
+    let keys: Vec<&str> = differences.iter().map(|difference| difference.key).collect();
+    let sentences = differences.iter().map(|difference| {
+        let values = difference.values.iter();
+        let values: Vec<String> = values
+            .map(|(value, nodes)| format!("{value} on {}", nodes.join(", ")))
+            .collect();
+        format!("{} is {}. ", difference.key, values.join(", but "))
+    });
+    (!keys.is_empty()).then(|| {
+        alarm(
+            Severity::Warning,
+            "settings_differ",
+            "FlotillaSettingsDiffer",
+            format!("Nodes differ in {}", keys.join(", ")),
+            sentences.collect::<String>()
+                + "The safest combination is in use until all nodes have the same values.",
+        )
+    })
 }
 
 /// Alarms about the node that answers the request.
@@ -155,7 +202,7 @@ fn member_alarms(cluster: &ClusterStatus, numbers: &[NodeNumbers]) -> Vec<Alarm>
             "FlotillaNodeDown",
             format!("{} is down", member.name),
             format!(
-                "It has not been heard from for more than five seconds. Other nodes have taken \
+                "It has not been heard from for longer than cluster.down_after. Other nodes have taken \
                  over its work.{what_to_do}"
             ),
         ));
@@ -277,7 +324,7 @@ mod tests {
             members,
             ..ClusterStatus::default()
         };
-        let alarms = of(&node, &cluster, shards, &numbers);
+        let alarms = of(&node, &cluster, shards, &numbers, Vec::new());
         for alarm in &alarms {
             let page = format!(
                 "{}/../../docs{}.md",

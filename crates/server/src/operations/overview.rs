@@ -1,11 +1,9 @@
 //! Overview of the cluster: members, shards, totals, counters of each node, and alarms.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use admin::views::{NodeNumbers, Overview, ShardView, Totals};
 use admin::{AdminError, ClusterAdmin, Operations};
-use broker::operator::Operator;
 
 use super::{MemberNames, NodeOperations, alarms};
 use crate::cluster_admin::format_node_id;
@@ -46,9 +44,11 @@ impl NodeOperations {
             })
             .collect();
         let (totals, counted) = operator.cluster().totals_of_all().await;
-        let (node, cluster, shards) = (self.node(), self.cluster.status(), shards(&operator));
+        let status = operator.cluster().status();
+        let (node, cluster, shards) = (self.node(), self.cluster.status(), shards(&status));
+        let disagreements = alarms::of_disagreements(status.hold, &operator.cluster().setting_differences());
         Ok(Overview {
-            alarms: alarms::of(&node, &cluster, &shards, &nodes),
+            alarms: alarms::of(&node, &cluster, &shards, &nodes, disagreements),
             node,
             cluster,
             covers: self.covers(&operator, counted),
@@ -88,18 +88,12 @@ fn totals_view(totals: cluster::Totals, nodes: &[NodeNumbers]) -> Totals {
     }
 }
 
-fn shards(operator: &Operator) -> Vec<ShardView> {
-    let shards = operator.cluster().status().shards.into_iter();
-    let shown = shards.map(|shard| {
-        let placed: BTreeSet<u64> = shard.placed.iter().copied().collect();
-        // `None` if this node has no replica of the shard: then it does not know the voters.
-        let voting = shard.voters.as_ref();
-        ShardView {
-            shard: u32::from(shard.shard),
-            leader: shard.leader.map(format_node_id),
-            complete: voting.is_none_or(|voting| placed.iter().eq(voting)),
-            replicas: shard.placed.into_iter().map(format_node_id).collect(),
-        }
+fn shards(status: &cluster::Status) -> Vec<ShardView> {
+    let shown = status.shards.iter().map(|shard| ShardView {
+        shard: u32::from(shard.shard),
+        leader: shard.leader.map(format_node_id),
+        complete: status.is_complete(shard),
+        replicas: shard.placed.iter().copied().map(format_node_id).collect(),
     });
     shown.collect()
 }

@@ -29,6 +29,24 @@ pub struct LogState {
     pub last: Option<LogId>,
 }
 
+/// A small record that is kept with a group's log. Versions that do not know it ignore it.
+#[derive(Clone, Copy, Debug)]
+pub enum Note {
+    /// The index up to which a returning replica needs the log before it may vote.
+    RefillIndex,
+    /// The marks by which older copies of volumes are recognized.
+    VolumeMarks,
+}
+
+impl Note {
+    fn key(self) -> &'static [u8] {
+        match self {
+            Self::RefillIndex => b"r",
+            Self::VolumeMarks => b"m",
+        }
+    }
+}
+
 /// A handle of one group's log. Changes are visible at once, and durable when their callback runs.
 #[derive(Clone)]
 pub struct GroupLog {
@@ -99,7 +117,28 @@ impl GroupLog {
     pub fn save_vote(&self, vote: Vote, flushed: Flushed) {
         let mut memory = self.group.memory.lock();
         memory.vote = Some(vote);
-        self.push(memory, Kind::SaveVote(self.group.id, vote), flushed);
+        self.put(memory, VOTE, vote.encode_to_vec(), flushed);
+    }
+
+    /// The last value of a note that was written completely.
+    pub fn note<M: Message + Default>(&self, note: Note) -> Result<Option<M>, StorageError> {
+        let bytes = self.engine.get(self.group.id, note.key());
+        bytes.map(|bytes| decode("a note of the log", &bytes)).transpose()
+    }
+
+    /// Saves a note. It is always synced, and removed with the group.
+    pub fn save_note(&self, note: Note, value: &impl Message, flushed: Flushed) {
+        self.put(
+            self.group.memory.lock(),
+            note.key(),
+            value.encode_to_vec(),
+            flushed,
+        );
+    }
+
+    fn put(&self, memory: MutexGuard<'_, Memory>, key: &'static [u8], value: Vec<u8>, flushed: Flushed) {
+        let group = self.group.id;
+        self.push(memory, Kind::Put { group, key, value }, flushed);
     }
 
     /// Syncs the log, even if it does not sync entries otherwise. All entries appended before are
@@ -108,7 +147,7 @@ impl GroupLog {
         let memory = self.group.memory.lock();
         match memory.vote {
             // Writing the vote again syncs the log, after all operations queued before.
-            Some(vote) => self.push(memory, Kind::SaveVote(self.group.id, vote), flushed),
+            Some(vote) => self.put(memory, VOTE, vote.encode_to_vec(), flushed),
             None => {
                 drop(memory);
                 flushed(Ok(()));

@@ -107,8 +107,8 @@ impl OnFatal {
 impl Default for OnFatal {
     fn default() -> Self {
         Self::call(|reason| {
-            tracing::error!(reason, "writing to the disk failed: stopping the process");
-            eprintln!("writing to the disk failed, stopping the process: {reason}");
+            tracing::error!(reason, "the node's storage failed: stopping the process");
+            eprintln!("the node's storage failed, stopping the process: {reason}");
             std::process::abort()
         })
     }

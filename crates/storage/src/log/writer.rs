@@ -4,10 +4,11 @@
 use std::any::Any;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use cluster_proto::raft::{Entry, LogId, Vote};
+use cluster_proto::raft::{Entry, LogId};
 use parking_lot::{Condvar, Mutex};
 use prost::Message;
 use raft_engine::{Command, LogBatch};
@@ -43,7 +44,12 @@ pub(super) enum Kind {
         entries: Vec<Entry>,
         generation: u64,
     },
-    SaveVote(GroupId, Vote),
+    /// Stores a small value of a group, such as its vote.
+    Put {
+        group: GroupId,
+        key: &'static [u8],
+        value: Vec<u8>,
+    },
     Truncate {
         group: GroupId,
         next_index: u64,
@@ -73,6 +79,8 @@ pub(super) struct Writer {
     engine: Arc<LogEngine>,
     files: Arc<LogFiles>,
     sync: bool,
+    /// Entries are synced although `sync` is off.
+    forced_sync: AtomicBool,
     on_fatal: OnFatal,
     writing: Writing,
     watermark: Mutex<Watermark>,
@@ -112,6 +120,7 @@ impl Writer {
             engine,
             files,
             sync: options.sync,
+            forced_sync: AtomicBool::new(false),
             on_fatal: options.on_fatal.clone(),
             writing: options.writing.clone(),
             watermark: Mutex::new(watermark),
@@ -184,6 +193,10 @@ impl Writer {
     /// See [`LogOptions::sync`].
     pub(super) fn syncs_entries(&self) -> bool {
         self.sync
+    }
+
+    pub(super) fn force_sync(&self, forced: bool) {
+        self.forced_sync.store(forced, Ordering::Release);
     }
 
     /// Calls the engine. It panics when a sync fails, which ends the log.
@@ -288,10 +301,10 @@ impl Writer {
                     let entries: Vec<_> = entries.iter().map(payload::encode).collect();
                     batch.add_entries::<payload::Payload>(group.id(), &entries)?;
                     put_end(&mut batch, group.id(), next_index)?;
-                    sync |= self.sync;
+                    sync |= self.sync || self.forced_sync.load(Ordering::Acquire);
                 }
-                Kind::SaveVote(group, vote) => {
-                    batch.put(*group, VOTE.to_vec(), vote.encode_to_vec())?;
+                Kind::Put { group, key, value } => {
+                    batch.put(*group, key.to_vec(), value.clone())?;
                     sync = true;
                 }
                 Kind::Truncate { group, next_index } => {

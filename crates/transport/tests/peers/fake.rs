@@ -126,7 +126,7 @@ impl PeerService for Fake {
 
     fn call(&self, _from: &Introduction, body: call_request::Body, reply: Reply) {
         match body {
-            call_request::Body::ReadIndex(ReadIndex { group }) => {
+            call_request::Body::ReadIndex(ReadIndex { group, .. }) => {
                 self.calls.lock().push(group);
                 if self.holds.load(Ordering::SeqCst) {
                     self.held.lock().push((group, reply));
@@ -170,7 +170,10 @@ impl PeerService for Fake {
 
 /// A call that carries a number.
 pub(crate) fn question(number: u64) -> call_request::Body {
-    call_request::Body::ReadIndex(ReadIndex { group: number })
+    call_request::Body::ReadIndex(ReadIndex {
+        group: number,
+        ..ReadIndex::default()
+    })
 }
 
 /// The answer to `question`.

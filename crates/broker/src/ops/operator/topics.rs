@@ -153,8 +153,8 @@ impl Operator {
         let (principal, is_exact, name) = match who {
             Who::User(user) => (Principal::named(user, "", unspecified), false, name),
             Who::Client(client) => {
-                let (tenant, client_id, seen) = node.quotas.tenants.as_written(client, name);
-                if tenant.is_none() && node.quotas.tenants.is_of_a_tenant(client) {
+                let (tenant, client_id, seen) = node.tenants().as_written(client, name);
+                if tenant.is_none() && node.tenants().is_of_a_tenant(client) {
                     return Ok(Ruling {
                         is_allowed: false,
                         line: None,

@@ -1,0 +1,167 @@
+//! Whether the groups keep their majorities without a node. The answer comes from the voters that
+//! each leader names now, not from the placement, which is only the goal.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::leader_call::retry;
+use crate::reads::voters_in;
+use crate::slot::Slot;
+use crate::{Cluster, ShardStatus, Status};
+
+/// Time for a group to finish an election or a change of its voters.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The voters of one group.
+struct Quorum {
+    /// The group's name in messages.
+    group: String,
+    voters: Vec<u64>,
+    /// A leader with a majority has confirmed that the voters are committed.
+    is_confirmed: bool,
+}
+
+impl Cluster {
+    /// Checks that every group in which a node votes keeps a majority of ready voters without it.
+    ///
+    /// # Errors
+    /// The reason why the node must not be stopped now, for the operator.
+    pub async fn can_stop(&self, node: u64) -> Result<(), String> {
+        let status = self.status();
+        let quorums = self.quorums(&status).await;
+        let numbers = self.numbers().await.into_iter();
+        let ready = numbers.filter_map(|(node, numbers)| (!numbers?.unready).then_some(node));
+        check(&status, &quorums, node, &ready.collect())
+    }
+
+    /// Checks that every group in which a node votes has a leader, which can replace the node.
+    pub(super) async fn can_replace(&self, node: u64) -> Result<(), String> {
+        let quorums = self.quorums(&self.status()).await;
+        let mut concerned = quorums.iter().filter(|quorum| quorum.voters.contains(&node));
+        concerned.try_for_each(Quorum::check_confirmed)
+    }
+
+    async fn quorums(&self, status: &Status) -> Vec<Quorum> {
+        let shards = self.0.groups.slots.iter().zip(&status.shards);
+        let mut quorums = join_all(shards.map(|(slot, known)| self.quorum_of(slot, known))).await;
+        let is_settled = || async {
+            let has_leader = self.0.membership.lease.is_held();
+            (has_leader && !self.0.groups.meta.members().is_joint).then_some(())
+        };
+        quorums.push(Quorum {
+            group: "the meta group".to_owned(),
+            is_confirmed: retry(SETTLE_TIMEOUT, PAUSE, is_settled).await.is_ok(),
+            voters: self.0.groups.meta.members().voters.into_iter().collect(),
+        });
+        quorums
+    }
+
+    async fn quorum_of(&self, slot: &Slot, known: &ShardStatus) -> Quorum {
+        let ask = || async {
+            self.0
+                .ask_membership(slot)
+                .await
+                .filter(|answer| !answer.is_changing)
+        };
+        let answer = retry(SETTLE_TIMEOUT, PAUSE, ask).await.ok();
+        Quorum {
+            group: format!("shard {}", slot.id),
+            is_confirmed: answer.is_some(),
+            voters: match &answer {
+                Some(answer) => voters_in(answer).to_vec(),
+                // The voters may be on their way to the placement.
+                None => [&known.voters[..], &known.placed].concat(),
+            },
+        }
+    }
+}
+
+impl Quorum {
+    fn check_confirmed(&self) -> Result<(), String> {
+        match self.is_confirmed {
+            true => Ok(()),
+            false => Err(format!(
+                "{} has no leader with a majority, or its voters are changing: start the nodes that are down, and try again",
+                self.group
+            )),
+        }
+    }
+}
+
+fn check(status: &Status, quorums: &[Quorum], node: u64, ready: &BTreeSet<u64>) -> Result<(), String> {
+    let name = |node: &u64| {
+        let member = status.members.iter().find(|member| member.node == *node);
+        member.map_or_else(
+            || format!("the former member {node:016x}"),
+            |member| member.name.clone(),
+        )
+    };
+    for quorum in quorums.iter().filter(|quorum| quorum.voters.contains(&node)) {
+        quorum.check_confirmed()?;
+        let others = quorum.voters.iter().filter(|voter| **voter != node);
+        let (left, missing): (Vec<&u64>, Vec<&u64>) = others.partition(|voter| ready.contains(voter));
+        if left.len() * 2 > quorum.voters.len() {
+            continue;
+        }
+        let missing: Vec<String> = missing.into_iter().map(name).collect();
+        let advice = match missing.is_empty() {
+            true => "it needs three voters to do without one".to_owned(),
+            false => format!("wait for {}", missing.join(", ")),
+        };
+        return Err(format!(
+            "{} would have {} of its {} voters ready, which is no majority: {advice}",
+            quorum.group,
+            left.len(),
+            quorum.voters.len()
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn can_stop(node: u64, voters: &[u64], is_confirmed: bool, ready: &[u64]) -> Result<(), String> {
+        let quorum = Quorum {
+            group: "shard 7".to_owned(),
+            voters: voters.to_vec(),
+            is_confirmed,
+        };
+        check(
+            &Status::default(),
+            &[quorum],
+            node,
+            &ready.iter().copied().collect(),
+        )
+    }
+
+    #[test]
+    fn a_node_can_stop_if_the_other_ready_voters_are_a_majority() {
+        assert_eq!(can_stop(1, &[1, 2, 3], true, &[1, 2, 3]), Ok(()));
+        assert_eq!(can_stop(1, &[1, 2, 3], true, &[2, 3]), Ok(()));
+        assert_eq!(can_stop(1, &[1, 2, 3, 4, 5], true, &[1, 2, 3, 4]), Ok(()));
+        assert_eq!(can_stop(4, &[1, 2, 3], false, &[]), Ok(()), "it has no vote");
+    }
+
+    #[test]
+    fn a_refusal_names_the_group_and_the_remedy() {
+        for (refused, remedy) in [
+            (
+                can_stop(1, &[1, 2, 3], true, &[1, 2, 4]),
+                "wait for the former member 0000000000000003",
+            ),
+            (can_stop(1, &[1, 2], true, &[1, 2, 3]), "needs three voters"),
+            (can_stop(1, &[1, 2, 3], false, &[1, 2, 3]), "no leader"),
+        ] {
+            let reason = refused.unwrap_err();
+            assert!(
+                reason.starts_with("shard 7") && reason.contains(remedy),
+                "{reason}"
+            );
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Detection of a data directory that was restored from an older copy, such as a volume snapshot.
+//! It lacks entries that its node has acknowledged, so its vote could elect a leader without them.
+//!
+//! Each node keeps a counter, its mark, which grows while its log does. The marks travel with the
+//! leases, and each node stores those of all others. A node whose own mark is lower than another
+//! node remembers runs on an older copy. It neither votes nor campaigns until it has caught up.
+//!
+//! One such node catches up from the others. If all volumes are restored from snapshots of
+//! different moments, only the newest may vote, and no group gets a leader. Otherwise the groups
+//! would continue from different moments, and lose later messages between them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cluster_proto::{VolumeMark, VolumeRecord};
+use parking_lot::Mutex;
+use storage::{GroupLog, Note, StorageError};
+
+/// The reason why a node on an older copy does not serve, for operators.
+pub(crate) const OLDER_COPY: &str = "the data directory is an older copy, so this node does not vote until \
+    it has caught up from a majority of other nodes. If all volumes were restored from snapshots, there is \
+    none: stop all nodes, and run `flotilla recover` on the one that does not report this";
+/// The same for a copy on which the node is the meta group's only voter.
+pub(crate) const CANNOT_CATCH_UP: &str = "the data directory is an older copy from a time with one or two \
+    nodes, and cannot catch up: start this node with an empty data directory. If there are still only two \
+    nodes, run `flotilla recover` on the other one first";
+
+/// The marks of all volumes, as this node knows them.
+pub(crate) struct Volume {
+    /// This node's id.
+    pub(crate) node: u64,
+    /// The meta group's log, which keeps the record.
+    log: GroupLog,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    marks: BTreeMap<u64, u64>,
+    is_older_copy: bool,
+    /// This node's mark on its disk. Only this one is told to others.
+    durable: u64,
+    /// The progress of the log when the mark was last raised.
+    progress: Option<u64>,
+    is_dirty: bool,
+    is_saving: bool,
+    /// The nodes whose marks were compared with this volume since the start. `None`: no comparison
+    /// is needed any more.
+    compared: Option<BTreeSet<u64>>,
+}
+
+impl Volume {
+    /// Reads the record from the meta group's log.
+    pub(crate) fn open(node: u64, log: GroupLog) -> Result<Self, StorageError> {
+        let record: VolumeRecord = log.note(Note::VolumeMarks)?.unwrap_or_default();
+        let marks: BTreeMap<u64, u64> = record.marks.iter().map(|mark| (mark.node, mark.count)).collect();
+        let state = State {
+            durable: marks.get(&node).copied().unwrap_or(0),
+            marks,
+            is_older_copy: record.is_older_copy,
+            compared: log.state().last.map(|_| BTreeSet::new()),
+            ..State::default()
+        };
+        Ok(Self {
+            node,
+            log,
+            state: Mutex::new(state),
+        })
+    }
+
+    /// Whether this volume is an older copy that has not caught up yet.
+    pub(crate) fn is_older_copy(&self) -> bool {
+        self.state.lock().is_older_copy
+    }
+
+    /// Whether this node may ask another one for its vote, or send it entries. That node may know
+    /// that this volume is an older copy, so it has to be heard first.
+    pub(crate) fn may_lead(&self, node: u64) -> bool {
+        let state = self.state.lock();
+        !state.is_older_copy && state.compared.as_ref().is_none_or(|nodes| nodes.contains(&node))
+    }
+
+    /// This volume's mark.
+    pub(crate) fn count(&self) -> u64 {
+        self.state.lock().durable
+    }
+
+    /// All marks, for other nodes.
+    pub(crate) fn marks(&self) -> Vec<VolumeMark> {
+        let state = self.state.lock();
+        let mut marks = encode(&state.marks);
+        let own = marks.iter_mut().filter(|mark| mark.node == self.node);
+        own.for_each(|mark| mark.count = state.durable);
+        marks
+    }
+
+    /// Takes in the marks that another node knows.
+    pub(crate) fn compare(self: &Arc<Self>, from: u64, marks: &[VolumeMark]) {
+        let mut state = self.state.lock();
+        let mut is_found_older = false;
+        for mark in marks {
+            if mark.count > state.marks.get(&mark.node).copied().unwrap_or(0) {
+                state.marks.insert(mark.node, mark.count);
+                state.is_dirty = true;
+                is_found_older |= mark.node == self.node;
+            }
+        }
+        state.is_older_copy |= is_found_older;
+        if let Some(nodes) = &mut state.compared {
+            nodes.insert(from);
+        }
+        drop(state);
+        if is_found_older {
+            self.save();
+        }
+    }
+
+    /// Records that every replica here has caught up with its leader.
+    pub(crate) fn caught_up(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        state.compared = None;
+        state.is_dirty |= std::mem::take(&mut state.is_older_copy);
+        drop(state);
+        self.save();
+    }
+
+    /// Raises this volume's mark if `progress`, a number that changes with the log, has changed.
+    /// Forgets retired nodes, and saves all changes. An idle cluster writes nothing.
+    pub(crate) fn advance(self: &Arc<Self>, progress: u64, is_retired: impl Fn(u64) -> bool) {
+        let nodes: Vec<u64> = self.state.lock().marks.keys().copied().collect();
+        let retired: Vec<u64> = nodes.into_iter().filter(|node| is_retired(*node)).collect();
+        let mut state = self.state.lock();
+        state.marks.retain(|node, _| !retired.contains(node));
+        // A mark that grew before the node has caught up could hide that the volume is older.
+        if state.compared.is_none() && state.progress.replace(progress) != Some(progress) {
+            *state.marks.entry(self.node).or_default() += 1;
+            state.is_dirty = true;
+        }
+        drop(state);
+        self.save();
+    }
+
+    /// Writes the record, unless it is unchanged or being written.
+    fn save(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        if !state.is_dirty || state.is_saving {
+            return;
+        }
+        (state.is_dirty, state.is_saving) = (false, true);
+        let count = state.marks.get(&self.node).copied().unwrap_or(0);
+        let record = VolumeRecord {
+            marks: encode(&state.marks),
+            is_older_copy: state.is_older_copy,
+        };
+        drop(state);
+        let volume = Arc::downgrade(self);
+        let saved = move |result: std::io::Result<()>| {
+            // A failed write ends the log, and the node with it.
+            if let (Ok(()), Some(volume)) = (result, volume.upgrade()) {
+                let mut state = volume.state.lock();
+                (state.durable, state.is_saving) = (count, false);
+            }
+        };
+        self.log.save_note(Note::VolumeMarks, &record, Box::new(saved));
+    }
+}
+
+fn encode(marks: &BTreeMap<u64, u64>) -> Vec<VolumeMark> {
+    let mark = |(node, count): (&u64, &u64)| VolumeMark {
+        node: *node,
+        count: *count,
+    };
+    marks.iter().map(mark).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::{LogOptions, RaftLog, Writing};
+
+    use super::*;
+
+    fn open(files: &tempfile::TempDir) -> (RaftLog, Arc<Volume>) {
+        let options = LogOptions {
+            writing: Writing::at_once(),
+            ..LogOptions::default()
+        };
+        let log = RaftLog::open(files.path(), options).unwrap();
+        let volume = Volume::open(1, log.group(0).unwrap()).unwrap();
+        (log, Arc::new(volume))
+    }
+
+    fn mark(node: u64, count: u64) -> VolumeMark {
+        VolumeMark { node, count }
+    }
+
+    #[test]
+    fn the_mark_grows_only_with_the_log() {
+        let files = tempfile::tempdir().unwrap();
+        let (_log, volume) = open(&files);
+        for progress in [10, 10, 11, 11] {
+            volume.advance(progress, |_| false);
+        }
+        assert_eq!(volume.count(), 2);
+    }
+
+    #[test]
+    fn an_older_copy_stays_one_across_restarts_until_it_has_caught_up() {
+        let files = tempfile::tempdir().unwrap();
+        let (log, volume) = open(&files);
+        volume.advance(10, |_| false);
+        volume.compare(2, &[mark(1, 1), mark(2, 9)]);
+        assert!(volume.may_lead(2));
+        volume.compare(2, &[mark(1, 5)]);
+        drop((volume, log));
+
+        let (_log, volume) = open(&files);
+        assert!(volume.is_older_copy() && !volume.may_lead(2));
+        volume.caught_up();
+        volume.compare(2, &[mark(1, 5)]);
+        assert!(volume.may_lead(2), "the same mark counts only once");
+        assert_eq!(volume.marks(), [mark(1, 5), mark(2, 9)]);
+    }
+}
