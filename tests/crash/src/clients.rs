@@ -79,6 +79,14 @@ impl Clients {
         })
     }
 
+    /// The client ids of the subscribers, and of the publishers of these streams.
+    pub fn ids(streams: &[Stream]) -> Vec<String> {
+        let subscribers = SUBSCRIBERS.iter().map(|subscriber| subscriber.0.to_owned());
+        subscribers
+            .chain(streams.iter().map(|stream| Publisher::client_id(stream.0)))
+            .collect()
+    }
+
     /// The run, for its history.
     pub fn run(&self) -> &Run {
         &self.run

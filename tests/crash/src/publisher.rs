@@ -35,9 +35,14 @@ struct UnderWay {
 }
 
 impl Publisher {
+    /// The client id of a topic's publisher.
+    pub(crate) fn client_id(topic: &str) -> String {
+        format!("publisher of {topic}")
+    }
+
     /// Creates a publisher that is not connected yet.
     pub fn new(run: Run, version: ProtocolVersion, topic: &str, qos: u8) -> Self {
-        let identity = Identity::new(&format!("publisher of {topic}"), version);
+        let identity = Identity::new(&Self::client_id(topic), version);
         let under_way = VecDeque::new();
         Publisher {
             run,

@@ -77,8 +77,9 @@ async fn at_last<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
 pub fn dial_any(world: &Arc<World>) -> Dial {
     let world = world.clone();
     Arc::new(move |_| {
-        let node = world.choices.lock().random_range(world.nodes());
-        Box::pin(open(node))
+        let nodes = world.installed();
+        let place = world.choices.lock().random_range(1..=nodes.len());
+        Box::pin(open(nodes[place - 1]))
     })
 }
 

@@ -46,7 +46,7 @@ impl Load {
             .note(format_args!("the load ends with {acknowledged} acknowledged"));
         let look_at_retained = async |run: &Run| -> Result<()> {
             for topic in RETAINED {
-                for node in self.world.nodes() {
+                for node in self.world.installed() {
                     let found = look(node, topic).await?;
                     run.history().found_retained(topic, found);
                 }

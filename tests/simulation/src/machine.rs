@@ -1,7 +1,7 @@
 //! A simulated machine: a disk, a clock, and the node that runs on it until it crashes.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,9 +10,10 @@ use broker::Broker;
 use broker::auth::Anonymous;
 use broker::config;
 use cluster::proto::{ForwardMessage, ShareMember};
-use cluster::{Clock, Cluster, Kicked, KickedBy, Observer, PeerConfig, ShardId};
+use cluster::{Clock, Cluster, Kicked, KickedBy, Observer, PeerConfig, RecoverError, ShardId, SurvivingDisk};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use storage::{Files, OnFatal, SimulatedDisk, Turn, Writing};
+use storage::{Files, LogOptions, OnFatal, SimulatedDisk, Turn, Writing};
 use tokio::sync::Notify;
 use turmoil::net::TcpListener;
 
@@ -23,6 +24,7 @@ use crate::simulation::Options;
 /// Port for MQTT clients.
 pub(crate) const MQTT_PORT: u16 = 1883;
 const PEER_PORT: u16 = 7883;
+const DATA_DIR: &str = "/data";
 /// Time that a sync of a normal disk takes.
 const SYNC: Duration = Duration::from_micros(300);
 const LOOK: Duration = Duration::from_millis(10);
@@ -31,14 +33,51 @@ pub(crate) fn name(number: usize) -> String {
     format!("node-{number}")
 }
 
-fn peer_address(number: usize) -> String {
-    format!("{}:{PEER_PORT}", name(number))
+/// The configuration that a machine's node reads at its next start.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    /// The machine runs a node, and the load balancer sends clients to it.
+    pub is_installed: bool,
+    /// Port for other nodes.
+    pub peer_port: u16,
+    /// Addresses of the seeds.
+    pub seeds: Vec<String>,
+    /// Time for which the node serves clients without hearing from a leader.
+    pub lease: Duration,
+    /// Time after which a silent node is declared down.
+    pub down_after: Duration,
+    /// Replicas of each shard.
+    pub replication_factor: usize,
+    /// Clients need a tenant. Those of the simulation have none.
+    pub has_tenants: bool,
 }
+
+impl Setup {
+    /// A first node without others has no seeds.
+    fn first(number: usize, options: &Options) -> Self {
+        let founders = options.nodes - options.spare;
+        let seeds = (1..=founders).filter(|_| options.spare == 0 || founders > 1);
+        Self {
+            is_installed: number <= founders,
+            peer_port: PEER_PORT,
+            seeds: seeds.map(|seed| format!("{}:{PEER_PORT}", name(seed))).collect(),
+            lease: options.lease,
+            down_after: options.down_after,
+            replication_factor: 3,
+            has_tenants: false,
+        }
+    }
+}
+
+/// Work that runs on a machine, with its clock and its network.
+pub(crate) type Job = Box<dyn FnOnce(Cluster) -> BoxFuture<'static, ()> + Send>;
 
 /// The parts of a node that survive its crashes, and its state as tests see it.
 pub(crate) struct Machine {
     pub(crate) number: usize,
     options: Options,
+    pub(crate) setup: Mutex<Setup>,
+    pub(crate) jobs: Mutex<Vec<Job>>,
     disk: Mutex<SimulatedDisk>,
     /// The last copy of the volume.
     copy: Mutex<Option<SimulatedDisk>>,
@@ -46,6 +85,7 @@ pub(crate) struct Machine {
     /// Time that a sync takes.
     pub(crate) sync_us: Arc<AtomicU64>,
     pub(crate) ready: AtomicBool,
+    pub(crate) running: AtomicBool,
     pub(crate) cluster: Mutex<Option<Cluster>>,
     /// Node id; 0 before the first start.
     pub(crate) id: AtomicU64,
@@ -61,6 +101,8 @@ impl Machine {
         let machine = Self {
             number,
             options: options.clone(),
+            setup: Mutex::new(Setup::first(number, options)),
+            jobs: Mutex::default(),
             disk: Mutex::new(SimulatedDisk::new(0)),
             copy: Mutex::new(None),
             clock: Arc::new(SimulatedClock {
@@ -69,6 +111,7 @@ impl Machine {
             }),
             sync_us: Arc::new(AtomicU64::new(SYNC.as_micros() as u64)),
             ready: AtomicBool::new(false),
+            running: AtomicBool::new(false),
             cluster: Mutex::new(None),
             id: AtomicU64::new(0),
             stop: Notify::new(),
@@ -102,12 +145,30 @@ impl Machine {
     /// Cuts the power. The node's tasks must be dropped afterwards.
     pub(crate) fn lose_power(&self) {
         self.disk.lock().crash();
+        self.running.store(false, Ordering::Relaxed);
         self.gone();
     }
 
     fn gone(&self) {
         self.ready.store(false, Ordering::Relaxed);
         *self.cluster.lock() = None;
+        self.jobs.lock().clear();
+    }
+
+    pub(crate) fn peer_address(&self) -> String {
+        format!("{}:{}", name(self.number), self.setup.lock().peer_port)
+    }
+
+    /// Does what `flotilla recover` does, while the node is not running.
+    pub(crate) fn recover(&self) -> Result<(), RecoverError> {
+        let options = LogOptions {
+            writing: Writing::at_once(),
+            ..LogOptions::default()
+        };
+        let files = Files::Simulated(self.disk.lock().clone());
+        SurvivingDisk::open_on(&files, Path::new(DATA_DIR), options)?
+            .recover()
+            .map(drop)
     }
 
     pub(crate) fn slow_disk(&self, sync: Option<Duration>) {
@@ -117,6 +178,10 @@ impl Machine {
 
     /// Runs the node from its start to its end.
     pub(crate) async fn run(self: Arc<Self>) -> turmoil::Result {
+        if !self.setup.lock().is_installed {
+            return Ok(());
+        }
+        self.running.store(true, Ordering::Relaxed);
         let started = self.start().await;
         let broker = started.map_err(|error| format!("{} did not start: {error}", name(self.number)))?;
         *self.cluster.lock() = Some(broker.cluster());
@@ -124,6 +189,9 @@ impl Machine {
         let listener = TcpListener::bind((IpAddr::V4(Ipv4Addr::UNSPECIFIED), MQTT_PORT)).await?;
         loop {
             self.ready.store(broker.is_ready(), Ordering::Relaxed);
+            for job in std::mem::take(&mut *self.jobs.lock()) {
+                tokio::spawn(job(broker.cluster()));
+            }
             tokio::select! {
                 biased;
                 accepted = listener.accept() => {
@@ -134,6 +202,7 @@ impl Machine {
                 () = self.stop.notified() => {
                     self.gone();
                     broker.shutdown().await;
+                    self.running.store(false, Ordering::Relaxed);
                     return Ok(());
                 }
             }
@@ -144,9 +213,12 @@ impl Machine {
         let mut config = config::Config::default();
         config.listeners.clear();
         config.node.name = name(self.number);
-        config.node.data_dir = PathBuf::from("/data");
+        config.node.data_dir = PathBuf::from(DATA_DIR);
         config.storage.shards = self.options.shards;
         config.durability.ack = self.options.ack;
+        if self.setup.lock().has_tenants {
+            config.tenants.from = vec![config::TenantSource::Claim];
+        }
         let authenticator = Arc::new(Anonymous);
         let clock = self.clock.clone();
         let open = |config, clock: Arc<dyn Clock>, observer: Arc<dyn Observer>| {
@@ -160,8 +232,8 @@ impl Machine {
     }
 
     fn cluster_config(&self, config: cluster::Config) -> cluster::Config {
-        let own = peer_address(self.number);
-        let seeds: Vec<String> = (1..=self.options.nodes).map(peer_address).collect();
+        let own = self.peer_address();
+        let setup = self.setup.lock().clone();
         let failure = self.failure.clone();
         let sync_us = self.sync_us.clone();
         cluster::Config {
@@ -177,10 +249,11 @@ impl Machine {
                 failure.lock().get_or_insert_with(|| reason.to_owned());
             }),
             peers: Some(PeerConfig {
-                expect: seeds.len(),
-                seeds,
-                lease: self.options.lease,
-                down_after: self.options.down_after,
+                expect: setup.seeds.len(),
+                seeds: setup.seeds,
+                lease: setup.lease,
+                down_after: setup.down_after,
+                replication_factor: setup.replication_factor,
                 replace_after: self.options.replace_after,
                 ..PeerConfig::new(Arc::new(SimulatedNet), &own)
             }),

@@ -19,7 +19,7 @@ use crate::{Fault, World, seeds};
 /// fail.
 pub(crate) const CLIENTS: &str = "clients";
 /// A test that takes longer is stuck.
-const STORY_MAX: Duration = Duration::from_secs(900);
+const STORY_MAX: Duration = Duration::from_secs(1800);
 /// Segments that a simulated connection buffers. Each holds up to one write.
 const TCP_CAPACITY: usize = 65_536;
 
@@ -28,8 +28,10 @@ const TCP_CAPACITY: usize = 65_536;
 pub struct Options {
     /// Seed of all random decisions.
     pub seed: u64,
-    /// Number of nodes.
+    /// Number of machines.
     pub nodes: usize,
+    /// Number of machines that start without a node. They have the highest numbers.
+    pub spare: usize,
     /// Number of shards.
     pub shards: u16,
     /// Durability of acknowledged messages.
@@ -58,6 +60,7 @@ impl Options {
             // Most runs have three nodes, the smallest cluster that survives a failure. One of the
             // first two seeds has five.
             nodes: if seed % 4 == 2 { 5 } else { 3 },
+            spare: 0,
             shards: 4,
             ack: AckLevel::QuorumSynced,
             lease: Duration::from_secs(3),
@@ -143,7 +146,7 @@ fn step_to_the_end(sim: &mut Sim<'_>, world: &World) -> Result<()> {
 
 fn failure(machine: &Arc<Machine>) -> Option<String> {
     let reason = machine.failure.lock().clone()?;
-    Some(format!("{}: the log failed: {reason}", name(machine.number)))
+    Some(format!("{}: its storage failed: {reason}", name(machine.number)))
 }
 
 fn happen(sim: &mut Sim<'_>, links: &mut Links, world: &World, fault: Fault) {

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
-use cluster::Cluster;
+use anyhow::{Context, Result, bail, ensure};
+use cluster::{Cluster, RecoverError};
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use crate::Fault;
-use crate::machine::Machine;
+use crate::machine::{Machine, Setup};
 use crate::simulation::Options;
 
 const LOOK: Duration = Duration::from_millis(20);
@@ -77,6 +79,11 @@ impl World {
         self.machines[node - 1].ready.load(Ordering::Relaxed)
     }
 
+    /// Whether a node has started, and has neither crashed nor finished its shutdown.
+    pub fn is_running(&self, node: usize) -> bool {
+        self.machines[node - 1].running.load(Ordering::Relaxed)
+    }
+
     /// The cluster handle of a running node. Calls that depend on the time must not be made from
     /// tests.
     pub fn cluster(&self, node: usize) -> Option<Cluster> {
@@ -88,9 +95,55 @@ impl World {
         Some(self.machines[node - 1].id.load(Ordering::Relaxed)).filter(|id| *id != 0)
     }
 
-    /// Numbers of all nodes.
+    /// Numbers of all machines.
     pub fn nodes(&self) -> std::ops::RangeInclusive<usize> {
         1..=self.machines.len()
+    }
+
+    /// Numbers of the machines that have a node, running or not.
+    pub fn installed(&self) -> Vec<usize> {
+        self.nodes()
+            .filter(|node| self.setup(*node).is_installed)
+            .collect()
+    }
+
+    /// The configuration of a machine.
+    pub fn setup(&self, node: usize) -> Setup {
+        self.machines[node - 1].setup.lock().clone()
+    }
+
+    /// Changes the configuration that a node reads at its next start.
+    pub fn configure(&self, node: usize, change: impl FnOnce(&mut Setup)) {
+        change(&mut self.machines[node - 1].setup.lock());
+    }
+
+    /// The address that a node advertises from its next start on.
+    pub fn peer_address(&self, node: usize) -> String {
+        self.machines[node - 1].peer_address()
+    }
+
+    /// Turns the disk of a node that is not running into a cluster of one.
+    pub fn recover(&self, node: usize) -> Result<(), RecoverError> {
+        self.note(format_args!("Recover({node})"));
+        self.machines[node - 1].recover()
+    }
+
+    /// Runs an operator's command on a node. An error: the node stopped before it was done.
+    pub async fn command<T, F>(
+        &self,
+        node: usize,
+        command: impl FnOnce(Cluster) -> F + Send + 'static,
+    ) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        ensure!(self.cluster(node).is_some(), "node {node} is not running");
+        let (sender, done) = oneshot::channel();
+        let job = move |cluster| async move { drop(sender.send(command(cluster).await)) }.boxed();
+        self.machines[node - 1].jobs.lock().push(Box::new(job));
+        done.await
+            .with_context(|| format!("node {node} stopped during a command"))
     }
 
     /// Waits until every node serves clients and every shard has its replicas.
@@ -102,7 +155,9 @@ impl World {
                 self.cluster(node)
                     .is_some_and(|cluster| cluster.status().is_settled())
             };
-            self.nodes().all(|node| self.is_ready(node) && settled(node))
+            self.installed()
+                .into_iter()
+                .all(|node| self.is_ready(node) && settled(node))
         })
         .await
     }

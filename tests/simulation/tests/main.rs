@@ -12,6 +12,7 @@ mod full_disk;
 mod lost_entries;
 mod one_owner;
 mod order;
+mod procedures;
 mod retained;
 mod routes;
 mod transfers;

@@ -1,0 +1,146 @@
+//! The procedures of the manual lose nothing and end in a complete cluster, in any order, under
+//! load, from one to seven nodes.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use cluster::FaultInjection;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use simulation::Procedure::{self, *};
+use simulation::{Options, for_seeds, is_caught, operate, run};
+
+use crate::common::sound;
+
+const MACHINES: usize = 7;
+
+/// A cluster that begins as one node.
+fn one_node(seed: u64) -> Options {
+    Options {
+        nodes: MACHINES,
+        spare: MACHINES - 1,
+        replace_after: Duration::from_secs(15),
+        // A long interval keeps the first memberships in the logs that new replicas are sent.
+        checkpoint_interval: Duration::from_secs(if seed % 2 == 1 { 600 } else { 10 }),
+        ..sound(seed, 20_000)
+    }
+}
+
+fn follow(options: &Options, procedures: &[Procedure], crashes: bool) -> Result<()> {
+    run(options, |world| operate(world, procedures.to_vec(), crashes))
+}
+
+#[test]
+fn random_procedures_with_crashes_lose_nothing() {
+    for_seeds("random_procedures_with_crashes_lose_nothing", |seed| {
+        let mut options = one_node(seed);
+        // Every third cluster is founded by three nodes together.
+        options.spare -= if seed % 3 == 0 { 2 } else { 0 };
+        follow(&options, &Procedure::draw(seed, 6, MACHINES), true)
+    });
+}
+
+/// Two consecutive seeds together apply every procedure.
+#[test]
+fn every_procedure_loses_nothing() {
+    for_seeds("every_procedure_loses_nothing", |seed| {
+        let mut procedures = [&Procedure::REPAIRS[..], &[Grow(MACHINES), ScaleIn(3), ScaleIn(1)]].concat();
+        procedures.shuffle(&mut SmallRng::seed_from_u64(seed.div_ceil(2)));
+        let (first, second) = procedures.split_at(procedures.len() / 2);
+        follow(&one_node(seed), if seed % 2 == 1 { first } else { second }, false)
+    });
+}
+
+fn catches(expected: &str, procedures: &[Procedure], disable: fn(&mut FaultInjection)) {
+    is_caught(expected, |seed| {
+        let mut options = one_node(seed);
+        disable(&mut options.faults);
+        follow(&options, procedures, false)
+    });
+}
+
+/// The first node leads alone for long, gives replicas away, and gets them back.
+const THERE_AND_BACK: [Procedure; 6] = [Grow(1), Grow(1), Grow(1), Grow(5), Drain, ScaleIn(3)];
+
+#[test]
+fn a_founder_gets_its_replicas_back_without_electing_itself() {
+    for_seeds(
+        "a_founder_gets_its_replicas_back_without_electing_itself",
+        |seed| follow(&one_node(seed), &THERE_AND_BACK, false),
+    );
+}
+
+#[test]
+fn a_replica_that_campaigns_while_it_is_filled_is_caught() {
+    catches(
+        "applied entries that a majority has lost",
+        &THERE_AND_BACK,
+        |faults| faults.votes_while_filling = true,
+    );
+}
+
+#[test]
+fn a_second_cluster_beside_the_first_is_caught() {
+    catches("two clusters serve", &[ReplaceDisks], |faults| {
+        faults.ignores_other_clusters = true
+    });
+}
+
+#[test]
+fn readiness_before_the_vote_is_caught() {
+    catches("all nodes are ready", &[ReplaceDisks], |faults| {
+        faults.ready_before_voting = true
+    });
+}
+
+#[test]
+fn giving_up_the_votes_of_an_absent_node_is_caught() {
+    catches("the majority serves", &[LongAbsence], |faults| {
+        faults.drops_absent_voters = true
+    });
+}
+
+#[test]
+fn forgetting_a_majority_is_caught() {
+    catches("every shard has all its voters", &[ForgetTwo], |faults| {
+        faults.forgets_unasked = true
+    });
+}
+
+#[test]
+fn seeds_that_are_asked_only_once_are_caught() {
+    catches("all nodes are ready", &[Grow(3), MoveAll], |faults| {
+        faults.no_greetings = true
+    });
+}
+
+#[test]
+fn trust_in_volumes_of_different_moments_is_caught() {
+    catches("volumes of different moments", &[RestoreAll], |faults| {
+        faults.trusts_older_volumes = true
+    });
+}
+
+#[test]
+fn outbox_numbers_that_a_recovery_has_lost_are_caught() {
+    catches("Lost(Arrival", &[Recover; 4], |faults| {
+        faults.keeps_lost_numbers = true
+    });
+}
+
+#[test]
+fn a_lease_that_the_others_do_not_know_is_caught() {
+    catches("knows it as down", &[ChangeLease], |faults| {
+        faults.own_settings = true
+    });
+}
+
+#[test]
+fn tenants_on_some_nodes_only_are_caught() {
+    catches(
+        "without a tenant with Success",
+        &[Grow(3), TryTenants],
+        |faults| faults.own_settings = true,
+    );
+}
