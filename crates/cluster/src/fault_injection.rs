@@ -96,4 +96,8 @@ flags! {
     own_settings,
     /// After a recovery, shards remember outbox numbers that the sending shard uses again.
     keeps_lost_numbers,
+    /// The ends of connections are abandoned with the other proposals of a node that is cut off.
+    drops_ends,
+    /// A leader of the meta group counts the members' silence while it has no quorum itself.
+    judges_without_quorum,
 }

@@ -193,8 +193,8 @@ impl Heartbeats {
         self.lives.lock().draining.iter().copied().collect()
     }
 
-    /// Records whether this node leads the meta group. Called often, so that the start of a
-    /// leadership is noticed.
+    /// Records whether this node leads the meta group with a quorum. Called often, so that the
+    /// start of a leadership is noticed.
     pub(crate) fn leading(&self, leads: bool) {
         self.leading_at(leads, Instant::now());
     }

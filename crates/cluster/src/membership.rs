@@ -32,7 +32,7 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 const RENEW_WITHIN: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// A leader grants leases only if a quorum has answered it within this time.
-const QUORUM_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const QUORUM_WITHIN: Duration = Duration::from_secs(1);
 const JOIN_WITHIN: Duration = Duration::from_secs(3);
 
 /// This node as a member, and what it knows of the other members' state.

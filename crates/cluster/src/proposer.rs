@@ -68,6 +68,16 @@ struct Proposal {
     done: BatchDone,
 }
 
+impl Proposal {
+    fn without_response(command: ShardCommand) -> Self {
+        Self {
+            bytes: command.encoded_len() + 64,
+            commands: vec![command],
+            done: Box::new(drop),
+        }
+    }
+}
+
 /// An entry that is proposed, but not known to be applied yet.
 struct Flight {
     number: Number,
@@ -108,22 +118,32 @@ impl Queue {
     /// Abandons all entries and proposals, and starts a new life. A single entry cannot be skipped,
     /// because the shard accepts no gaps in the numbers. Proposals that are still waiting are
     /// abandoned, too: they would overtake the lost messages when the publisher repeats these.
-    /// Returns the callbacks, in order.
-    fn begin_new_life(&mut self) -> Vec<BatchDone> {
-        self.life += 1;
-        self.sequence = 0;
-        self.under_way = 0;
-        self.failed = false;
-        self.retry_at = None;
-        self.due = None;
-        self.bytes = 0;
-        let flights = std::mem::take(&mut self.flights).into_iter();
-        let waiting = std::mem::take(&mut self.waiting).into_iter();
-        flights
-            .flat_map(|flight| flight.waiting)
-            .map(|(_, done)| done)
-            .chain(waiting.map(|proposal| proposal.done))
-            .collect()
+    ///
+    /// With `keeps_ends`, the ends of connections are proposed again in the new life. No client
+    /// repeats them, and without them wills are not published and sessions do not expire. The shard
+    /// ignores one that it has applied. Returns the callbacks, in order.
+    fn begin_new_life(&mut self, keeps_ends: bool) -> Vec<BatchDone> {
+        let (mut commands, mut callbacks) = (Vec::new(), Vec::new());
+        for flight in std::mem::take(&mut self.flights) {
+            let entry = ShardEntry::decode(flight.entry).expect("this proposer has encoded the entry");
+            commands.extend(entry.commands.into_iter().filter(is_end));
+            callbacks.extend(flight.waiting.into_iter().map(|(_, done)| done));
+        }
+        for proposal in std::mem::take(&mut self.waiting) {
+            commands.extend(proposal.commands.into_iter().filter(is_end));
+            callbacks.push(proposal.done);
+        }
+        let kept = commands.into_iter().filter(|_| keeps_ends && !self.stopping);
+        let waiting: VecDeque<Proposal> = kept.map(Proposal::without_response).collect();
+        *self = Self {
+            due: waiting.front().map(|_| Instant::now()),
+            bytes: waiting.iter().map(|proposal| proposal.bytes).sum(),
+            waiting,
+            life: self.life + 1,
+            stopping: self.stopping,
+            ..Self::default()
+        };
+        callbacks
     }
 }
 
@@ -193,16 +213,11 @@ impl Proposer {
     /// `within` at the latest. The limit on the queue does not apply, so use this for few commands
     /// only. A node that is stopping drops the command.
     pub(crate) fn propose_soon(&self, command: ShardCommand, within: Duration) {
-        let bytes = command.encoded_len() + 64;
+        let proposal = Proposal::without_response(command);
         let mut queue = self.queue.lock();
         if queue.stopping {
             return;
         }
-        let proposal = Proposal {
-            commands: vec![command],
-            bytes,
-            done: Box::new(drop),
-        };
         self.enqueue(&mut queue, proposal, Instant::now() + within);
     }
 
@@ -260,7 +275,7 @@ impl Proposer {
     /// Abandons all pending proposals, because this node is cut off. Its clients connect to other
     /// nodes, and their old commands must not be applied after new ones.
     pub(crate) fn give_up(&self) {
-        begin_new_life(self.queue.lock());
+        self.begin_new_life(self.queue.lock());
         self.changed.notify_one();
     }
 
@@ -269,7 +284,7 @@ impl Proposer {
     pub(crate) fn begin_life(&self, life: u64) {
         let mut queue = self.queue.lock();
         queue.life = queue.life.max(life.saturating_sub(1));
-        begin_new_life(queue);
+        self.begin_new_life(queue);
         self.changed.notify_one();
     }
 
@@ -296,7 +311,7 @@ impl Proposer {
             if self.faults.waits_for_ever() && queue.under_way > 0 {
                 return Next::Wait;
             }
-            begin_new_life(queue);
+            self.begin_new_life(queue);
             return self.next();
         }
         if queue.failed {
@@ -415,15 +430,20 @@ impl Proposer {
             done(Ok(responses.by_ref().take(count).collect()));
         }
     }
+
+    /// Abandons the pending proposals. The callbacks run after the lock is released.
+    fn begin_new_life(&self, mut queue: MutexGuard<'_, Queue>) {
+        let given_up = queue.begin_new_life(!self.faults.drops_ends());
+        drop(queue);
+        given_up
+            .into_iter()
+            .for_each(|done| done(Err(ProposeError::NoQuorum)));
+    }
 }
 
-/// Abandons everything. The callbacks run after the lock is released.
-fn begin_new_life(mut queue: MutexGuard<'_, Queue>) {
-    let given_up = queue.begin_new_life();
-    drop(queue);
-    given_up
-        .into_iter()
-        .for_each(|done| done(Err(ProposeError::NoQuorum)));
+/// Whether a command ends a connection.
+fn is_end(command: &ShardCommand) -> bool {
+    matches!(command.command, Some(Command::Disconnect(_)))
 }
 
 /// Whether a command's effect is read from this node's replica: a CONNECT, or a retained message

@@ -94,3 +94,40 @@ fn a_lease_that_never_ends_is_caught() {
         run(&options, async |world| cut_off(&world).await)
     });
 }
+
+/// The leader of the meta group is cut off for longer than `down_after`. Nobody replaces it, because
+/// the others cannot reach each other either. No node was silent towards a leader with a quorum.
+async fn leader_returns(world: &World) -> Result<()> {
+    world.settled(START).await?;
+    let incarnations = || -> Vec<Option<u64>> {
+        let incarnation = |node| world.cluster(node).map(|cluster| cluster.incarnation());
+        world.nodes().map(incarnation).collect()
+    };
+    let before = incarnations();
+    for node in world.nodes() {
+        world.fault(Fault::Partition(vec![node], (1..node).collect()));
+    }
+    sleep(world.options.down_after + Duration::from_secs(2)).await;
+    world.fault(Fault::Heal);
+    world.settled(START).await?;
+    // A node that was declared down has learned it by then, and has begun another incarnation.
+    sleep(FENCED_AFTER).await;
+    ensure!(incarnations() == before, "a healthy node was declared down");
+    Ok(())
+}
+
+#[test]
+fn a_leader_without_a_quorum_declares_no_node_down() {
+    for_seeds("a_leader_without_a_quorum_declares_no_node_down", |seed| {
+        run(&sound(seed, 6100), async |world| leader_returns(&world).await)
+    });
+}
+
+#[test]
+fn verdicts_of_a_leader_without_a_quorum_are_caught() {
+    is_caught("a healthy node was declared down", |seed| {
+        let mut options = sound(seed, 6100);
+        options.faults.judges_without_quorum = true;
+        run(&options, async |world| leader_returns(&world).await)
+    });
+}

@@ -12,6 +12,7 @@ use tracing::{info, warn};
 
 use super::leadership::give_lead_away;
 use crate::formation::first_voters;
+use crate::membership::QUORUM_WITHIN;
 use crate::node::Inner;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -34,7 +35,14 @@ pub(crate) async fn run(inner: Arc<Inner>) {
         }
         inner.refresh_members();
         let leads = inner.groups.meta.leads();
-        inner.membership.heartbeats.leading(leads);
+        // A leader that is cut off hears nobody. Its verdicts would be committed when it returns.
+        let has_quorum = inner
+            .groups
+            .meta
+            .since_quorum()
+            .is_some_and(|since| since <= QUORUM_WITHIN);
+        let judges = has_quorum || leads && inner.config.faults.judges_without_quorum();
+        inner.membership.heartbeats.leading(judges);
         if !leads || inner.lifecycle.is_stopping() {
             continue;
         }
