@@ -774,6 +774,11 @@ pub struct Append {
     /// regardless of Retain As Published.
     #[prost(bool, tag = "6")]
     pub retained: bool,
+    /// Set with `share_filter`: the source repeats no message below this `source_number`. Those from
+    /// here on are remembered one by one, because a repeated batch may select members in other shards,
+    /// so that they arrive in any order. Since protocol 4.
+    #[prost(uint64, optional, tag = "7")]
+    pub source_floor: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SequenceRange {
@@ -2255,7 +2260,7 @@ pub struct AnswerRecord {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AnnouncedRecord {}
 /// The last message applied from another shard's outbox.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SourceRecord {
     #[prost(uint32, tag = "1")]
     pub source_shard: u32,
@@ -2269,6 +2274,18 @@ pub struct SourceRecord {
     pub retained: bool,
     #[prost(string, repeated, tag = "5")]
     pub share_filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The highest `Append.source_floor`, and the appends that were applied from there on.
+    #[prost(uint64, tag = "6")]
+    pub floor: u64,
+    #[prost(message, repeated, tag = "7")]
+    pub shared: ::prost::alloc::vec::Vec<SharedNumbers>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SharedNumbers {
+    #[prost(string, tag = "1")]
+    pub share_filter: ::prost::alloc::string::String,
+    #[prost(uint64, repeated, tag = "2")]
+    pub numbers: ::prost::alloc::vec::Vec<u64>,
 }
 /// Key `s`, client: the owner of a session, its expiry and its will.
 #[derive(Clone, PartialEq, ::prost::Message)]

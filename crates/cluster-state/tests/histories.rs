@@ -153,6 +153,7 @@ fn append() -> impl Strategy<Value = Command> {
                     source_shard,
                     source_number,
                     retained,
+                    source_floor: (source_number % 2 == 1).then_some(source_number / 2),
                 })
             },
         )

@@ -45,3 +45,31 @@ fn a_rewind_frees_only_the_numbers_that_the_sender_has_lost() {
     }
     assert_eq!(shard.payloads("c"), ["old", "old", "old", "new 3"]);
 }
+
+fn for_member(number: u64, floor: u64) -> Append {
+    Append {
+        only_client: "c".into(),
+        share_filter: "$share/g/a".into(),
+        source_floor: Some(source_number(floor)),
+        ..from_outbox(number, &number.to_string())
+    }
+}
+
+#[test]
+fn messages_for_members_are_applied_once_in_any_order() {
+    let mut shard = Shard::new();
+    shard.subscriber("c", "$share/g/a", 1);
+    for number in [9, 5, 9, 5, 7] {
+        shard.append_with(for_member(number, 1));
+        shard.restart();
+    }
+    shard.append_with(for_member(20, 10));
+    shard.append_with(for_member(8, 1));
+    assert_eq!(shard.payloads("c"), ["9", "5", "7", "20"], "8 is below the floor");
+
+    assert_eq!(shard.state.last_applied_from(SOURCE), source_number(20));
+    rewind(&mut shard, 2);
+    shard.append_with(for_member(2, 1));
+    shard.append_with(for_member(3, 1));
+    assert_eq!(shard.payloads("c")[4..], ["3"]);
+}

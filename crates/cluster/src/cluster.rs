@@ -8,7 +8,7 @@ use std::time::Duration;
 use cluster_proto::{
     FetchQueue, ForwardMessage, Owner, Publication, ShardCommand, ShardResponse, ShareMember,
 };
-use cluster_state::{ShardState, shard_of};
+use cluster_state::{ShardState, shard_of, source_number};
 use tokio::time::timeout;
 use transport::PeerError;
 
@@ -30,6 +30,11 @@ pub type ForwardDone = Box<dyn FnOnce(Result<(), ProposeError>) + Send>;
 
 /// Time limit for announcing a subscription. Longer than it takes to declare a silent node down.
 const ANNOUNCE_WITHIN: Duration = Duration::from_secs(20);
+
+/// Most messages of an outbox that are sent before the first of them is marked as done.
+pub const OUTBOX_BATCH_MAX: usize = 256;
+/// The protocol version that has `Append.source_floor`.
+const FLOOR_PROTOCOL: u32 = 4;
 
 /// A running node's part in the cluster. Cheap to clone.
 #[derive(Clone)]
@@ -377,6 +382,14 @@ impl Cluster {
             .peers
             .as_ref()
             .is_some_and(|peers| peers.is_congested(node, lane_of(publisher)))
+    }
+
+    /// The lowest `source_number` that an outbox may still repeat while it sends this message.
+    /// `None`: some members do not know `Append.source_floor` yet.
+    pub fn source_floor(&self, outbox_number: u64) -> Option<u64> {
+        let first = outbox_number.saturating_sub(OUTBOX_BATCH_MAX as u64);
+        let is_known = self.protocol() >= FLOOR_PROTOCOL && !self.0.config.faults.shares_in_order();
+        is_known.then(|| source_number(first))
     }
 
     /// The pending messages of a shard's outbox with their numbers, oldest first. Empty unless this

@@ -100,4 +100,6 @@ flags! {
     drops_ends,
     /// A leader of the meta group counts the members' silence while it has no quorum itself.
     judges_without_quorum,
+    /// Shards expect the messages of shared subscriptions in the order of their outbox.
+    shares_in_order,
 }

@@ -76,7 +76,7 @@ mod view;
 mod volume;
 
 pub use clock::{Clock, SinceBoot, SystemClock};
-pub use cluster::{Cluster, Done, ForwardDone, NodeRoute, Unannounced};
+pub use cluster::{Cluster, Done, ForwardDone, NodeRoute, OUTBOX_BATCH_MAX, Unannounced};
 pub use cluster_clock::ClusterClock;
 pub use cluster_proto as proto;
 pub use cluster_proto::Totals;

@@ -15,6 +15,7 @@ mod order;
 mod procedures;
 mod retained;
 mod routes;
+mod shared;
 mod transfers;
 mod wills;
 mod without_followers;

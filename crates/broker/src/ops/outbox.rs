@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use access::Principal;
 use cluster::proto::{OutboxDone, ShardCommand, shard_command::Command};
-use cluster::{Outboxed, ProposeError, RefusalKind, ShardId};
+use cluster::{OUTBOX_BATCH_MAX, Outboxed, ProposeError, RefusalKind, ShardId};
 use foldhash::{HashSet, HashSetExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use mqtt_codec::ReasonCode;
@@ -26,8 +26,6 @@ use crate::routing::message::from_stored;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::retained_order::{self, RetainedPublish};
 
-/// Maximum number of messages read at a time.
-const MESSAGES_MAX: usize = 256;
 /// Maximum size of a part sent together, unless a single message is larger.
 const PART_BYTES_MAX: usize = 1 << 20;
 
@@ -77,7 +75,7 @@ async fn send_all(node: &Arc<Node>, shard: ShardId) -> Result<(), ProposeError> 
     // Send all messages in the same lane, so that their numbers increase at every destination.
     let lane: Arc<str> = format!("outbox {shard}").into();
     loop {
-        let messages = node.cluster.outbox(shard, MESSAGES_MAX)?;
+        let messages = node.cluster.outbox(shard, OUTBOX_BATCH_MAX)?;
         let Some(last) = messages.last() else {
             return Ok(());
         };

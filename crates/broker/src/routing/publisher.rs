@@ -324,6 +324,9 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                     let append = proto::Append {
                         only_client: chosen.client.to_string(),
                         share_filter: group.name.to_string(),
+                        source_floor: pending
+                            .source
+                            .and_then(|source| dispatcher.cluster.source_floor(source.number)),
                         ..self.append(pending)
                     };
                     self.propose(pending, shard, append);

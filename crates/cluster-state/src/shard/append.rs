@@ -48,10 +48,10 @@ impl ShardState {
             return answer::malformed();
         }
         let all = command.only_client.is_empty();
-        let source_command = if all {
-            SourceCommand::Append
-        } else {
-            SourceCommand::Share(&command.share_filter)
+        let source_command = match command.source_floor {
+            _ if all => SourceCommand::Append,
+            Some(floor) => SourceCommand::ShareFrom(&command.share_filter, floor),
+            None => SourceCommand::Share(&command.share_filter),
         };
         if self
             .sources

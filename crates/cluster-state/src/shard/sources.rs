@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_proto::{RewindSource, ShardResponse, SourceRecord};
+use cluster_proto::{RewindSource, ShardResponse, SharedNumbers, SourceRecord};
 
 use super::{ShardState, answer};
 
@@ -23,15 +23,73 @@ pub(crate) enum SourceCommand<'a> {
     /// Append to the queue of the selected member of this shared subscription. Selecting another
     /// member does not deliver the message again.
     Share(&'a str),
+    /// The same, with the lowest number that the source may still repeat. These commands may arrive
+    /// out of order.
+    ShareFrom(&'a str, u64),
 }
 
-#[derive(Default, Debug)]
 /// The last message applied from one source.
+#[derive(Default, Debug)]
 struct Applied {
     number: u64,
     appended: bool,
     retained: bool,
     shares: BTreeSet<String>,
+    window: Window,
+}
+
+impl Applied {
+    /// Turns to another message, of which no command is applied yet.
+    fn begin(&mut self, number: u64) {
+        (self.number, self.appended, self.retained) = (number, false, false);
+        self.shares.clear();
+    }
+}
+
+/// The `ShareFrom` commands applied from one source.
+#[derive(Default, Debug)]
+struct Window {
+    /// All below this number are done.
+    floor: u64,
+    /// The numbers from `floor` on, for each shared subscription.
+    numbers: BTreeMap<String, BTreeSet<u64>>,
+}
+
+impl Window {
+    fn has(&self, filter: &str, number: u64) -> bool {
+        number < self.floor
+            || self
+                .numbers
+                .get(filter)
+                .is_some_and(|numbers| numbers.contains(&number))
+    }
+
+    fn note(&mut self, filter: &str, number: u64, floor: u64) {
+        match self.numbers.get_mut(filter) {
+            Some(numbers) => drop(numbers.insert(number)),
+            None => drop(self.numbers.insert(filter.to_owned(), BTreeSet::from([number]))),
+        }
+        self.floor = self.floor.max(floor);
+        self.numbers.retain(|_, numbers| {
+            while numbers.first().is_some_and(|first| *first < self.floor) {
+                numbers.pop_first();
+            }
+            !numbers.is_empty()
+        });
+    }
+
+    fn last(&self) -> u64 {
+        let last = self.numbers.values().filter_map(BTreeSet::last);
+        last.copied().fold(self.floor.saturating_sub(1), u64::max)
+    }
+
+    fn rewind(&mut self, last: u64) {
+        self.floor = self.floor.min(last.saturating_add(1));
+        self.numbers.retain(|_, numbers| {
+            numbers.retain(|number| *number <= last);
+            !numbers.is_empty()
+        });
+    }
 }
 
 #[derive(Default, Debug)]
@@ -45,18 +103,19 @@ impl ShardState {
 
     /// The [`source_number`] of the last message applied from a shard's outbox. 0: none.
     pub fn last_applied_from(&self, source: u32) -> u64 {
-        self.sources.0.get(&source).map_or(0, |applied| applied.number)
+        self.sources
+            .0
+            .get(&source)
+            .map_or(0, |applied| applied.number.max(applied.window.last()))
     }
 
     pub(super) fn rewind_source(&mut self, command: &RewindSource) -> ShardResponse {
-        let applied = self.sources.0.get_mut(&command.source_shard);
-        if let Some(applied) = applied.filter(|applied| applied.number > command.number) {
-            *applied = Applied {
-                number: command.number,
-                appended: true,
-                retained: true,
-                shares: BTreeSet::new(),
-            };
+        if let Some(applied) = self.sources.0.get_mut(&command.source_shard) {
+            applied.window.rewind(command.number);
+            if applied.number > command.number {
+                applied.begin(command.number);
+                (applied.appended, applied.retained) = (true, true);
+            }
         }
         answer::done()
     }
@@ -68,10 +127,9 @@ impl Sources {
         let Some(applied) = source.and_then(|source| self.0.get(&source)) else {
             return false;
         };
-        if number != applied.number {
-            return number < applied.number;
-        }
         match command {
+            SourceCommand::ShareFrom(filter, _) => applied.window.has(filter, number),
+            _ if number != applied.number => number < applied.number,
             SourceCommand::Append => applied.appended,
             SourceCommand::Retain => applied.retained,
             SourceCommand::Share(filter) => applied.shares.contains(filter),
@@ -82,36 +140,45 @@ impl Sources {
     pub(crate) fn note(&mut self, source: Option<u32>, number: u64, command: SourceCommand<'_>) {
         let Some(source) = source else { return };
         let applied = self.0.entry(source).or_default();
-        if number > applied.number {
-            *applied = Applied {
-                number,
-                ..Applied::default()
-            };
+        if number > applied.number && !matches!(command, SourceCommand::ShareFrom(..)) {
+            applied.begin(number);
         }
         match command {
             SourceCommand::Append => applied.appended = true,
             SourceCommand::Retain => applied.retained = true,
             SourceCommand::Share(filter) => drop(applied.shares.insert(filter.to_owned())),
+            SourceCommand::ShareFrom(filter, floor) => applied.window.note(filter, number, floor),
         }
     }
 
     pub(crate) fn encode(&self) -> Vec<SourceRecord> {
+        let shared = |(filter, numbers): (&String, &BTreeSet<u64>)| SharedNumbers {
+            share_filter: filter.clone(),
+            numbers: numbers.iter().copied().collect(),
+        };
         let record = |(source, applied): (&u32, &Applied)| SourceRecord {
             source_shard: *source,
             number: applied.number,
             appended: applied.appended,
             retained: applied.retained,
             share_filters: applied.shares.iter().cloned().collect(),
+            floor: applied.window.floor,
+            shared: applied.window.numbers.iter().map(shared).collect(),
         };
         self.0.iter().map(record).collect()
     }
 
     pub(crate) fn restore(records: Vec<SourceRecord>) -> Self {
+        let shared = |shared: SharedNumbers| (shared.share_filter, shared.numbers.into_iter().collect());
         let applied = |record: SourceRecord| Applied {
             number: record.number,
             appended: record.appended,
             retained: record.retained,
             shares: record.share_filters.into_iter().collect(),
+            window: Window {
+                floor: record.floor,
+                numbers: record.shared.into_iter().map(shared).collect(),
+            },
         };
         Self(
             records
