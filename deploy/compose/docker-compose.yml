@@ -15,7 +15,8 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits:
-    nofile: 65536
+    # Above limits.connections_max: each connection takes a file descriptor.
+    nofile: 131072
   networks: [clients, peers]
 
 x-environment: &environment

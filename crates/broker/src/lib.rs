@@ -16,6 +16,7 @@ mod testing;
 
 pub use ::config;
 pub use auth::edited_file;
+pub use limits::descriptors::RESERVED as RESERVED_DESCRIPTORS;
 pub use net::ListenerError;
 pub use net::proxy_protocol;
 pub use net::tls::certificate_risk;

@@ -17,6 +17,7 @@ use tracing::{debug, warn};
 
 use crate::connection;
 use crate::limits::connection_slots::QuotaScope;
+use crate::limits::descriptors;
 use crate::limits::refusal::{Limited, Rejected};
 use crate::net::ListenerError;
 use crate::net::handshakes::{Arriving, HandshakeSlot, Handshakes, gave_way};
@@ -118,12 +119,6 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
             }
         };
         node.quotas.accepts.lock().charge(1, node.steady_ms() * 1000);
-        // Taken after a connection has come: taking a slot may drop another connection.
-        let place = tokio::select! {
-            place = handshakes.take() => place,
-            () = node.stopping.cancelled() => return,
-        };
-        configure(&stream, &listener);
         let origin = Origin {
             peer,
             listener: Arc::clone(&name),
@@ -131,6 +126,16 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
             permits_anonymous: listener.permits_anonymous(&node.config.auth),
             certificate: None,
         };
+        if !descriptors::leaves_reserve(&stream) {
+            refuse_without_descriptor(&node, &origin);
+            continue;
+        }
+        // Taken after a connection has come: taking a slot may drop another connection.
+        let place = tokio::select! {
+            place = handshakes.take() => place,
+            () = node.stopping.cancelled() => return,
+        };
+        configure(&stream, &listener);
         let task = Arrival {
             node: Arc::clone(&node),
             listener: Arc::clone(&listener),
@@ -141,6 +146,17 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
         };
         tokio::spawn(task.run(stream));
     }
+}
+
+/// Counts a connection that is closed at once, because it took a reserved file descriptor.
+fn refuse_without_descriptor(node: &Node, origin: &Origin) {
+    node.metrics.rejected(Rejected::Connections);
+    let cause = Cause::new(
+        RefusalKind::Limit,
+        "this node has no file descriptors left for clients",
+        "raise its limit of open files (LimitNOFILE, ulimit -n), or add nodes",
+    );
+    node.audit.refusals.note(Refused::connect(origin, cause));
 }
 
 /// Waits while connections come faster than `limits.connects_per_second_max`.

@@ -4,10 +4,6 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-/// File descriptors for everything but client connections: log, checkpoints, listeners, HTTP
-/// requests.
-const RESERVE: u64 = 512;
-
 /// Raises the limit, and warns if it is still too low for `limits.connections_max`.
 pub(crate) fn raise(connections_max: u32) {
     let limit = getrlimit(Resource::Nofile);
@@ -24,7 +20,7 @@ pub(crate) fn raise(connections_max: u32) {
     let Some(open_files_max) = getrlimit(Resource::Nofile).current else {
         return;
     };
-    let needed = u64::from(connections_max) + RESERVE;
+    let needed = u64::from(connections_max) + broker::RESERVED_DESCRIPTORS;
     if open_files_max < needed {
         warn!(
             open_files_max,

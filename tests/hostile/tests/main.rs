@@ -3,6 +3,7 @@
 mod admin;
 mod arriving;
 mod bursts;
+mod descriptors;
 mod load;
 mod overload;
 mod packets;

@@ -2,6 +2,7 @@
 //! memory.
 
 pub(crate) mod connection_slots;
+pub(crate) mod descriptors;
 pub(crate) mod log_limit;
 pub(crate) mod overload;
 pub(crate) mod queue_memory;
