@@ -216,7 +216,8 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// Removes a member, given by name or id, that is down and will never come back.
     fn forget(&self, node: &str) -> Change<'_>;
 
-    /// Determines whether a member, given by name or id, can be stopped without stopping the service.
+    /// Determines whether a member, given by name or id, can be stopped without stopping the
+    /// service.
     fn can_stop(&self, node: &str) -> Stopping<'_>;
 
     /// Determines which nodes would leave to reach this size, or why that is not possible.

@@ -64,7 +64,8 @@ pub(crate) fn bind(listener: &Listener, all: &[Listener]) -> Result<Bound, Liste
     })
 }
 
-/// Whether an IPv6 address leaves IPv4 to another listener on its port. Otherwise `[::]` takes both.
+/// Whether an IPv6 address leaves IPv4 to another listener on its port. Otherwise `[::]` takes
+/// both.
 fn is_ipv6_only(address: SocketAddr, all: &[Listener]) -> bool {
     let has_ipv4 = |other: &Listener| other.bind.is_ipv4() && other.bind.port() == address.port();
     address.is_ipv6() && address.ip().is_unspecified() && address.port() != 0 && all.iter().any(has_ipv4)

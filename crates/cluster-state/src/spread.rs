@@ -46,8 +46,8 @@ pub fn spread(placed: &[Vec<u64>], usable: &[Member], factor: usize) -> Vec<Vec<
 }
 
 /// Like [`spread`], for a cluster with `absent` members, which have been down for long. Their
-/// replicas move only to nodes that can take them. Otherwise they keep their place, so that no shard
-/// gets fewer replicas just because a node is away.
+/// replicas move only to nodes that can take them. Otherwise they keep their place, so that no
+/// shard gets fewer replicas just because a node is away.
 pub fn spread_around(placed: &[Vec<u64>], usable: &[Member], absent: &[u64], factor: usize) -> Vec<Vec<u64>> {
     let mut plan = spread(placed, usable, factor);
     for (nodes, before) in plan.iter_mut().zip(placed) {

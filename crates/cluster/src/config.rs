@@ -62,8 +62,8 @@ pub struct Config {
     pub name: String,
     /// Zone of the node. The replicas of a shard are spread over zones.
     pub zone: String,
-    /// The configured way of assigning clients to tenants. [`Cluster::tenants`](crate::Cluster::tenants)
-    /// has the one in use.
+    /// The configured way of assigning clients to tenants.
+    /// [`Cluster::tenants`](crate::Cluster::tenants) has the one in use.
     pub tenants: TenantSettings,
     /// The file system, real or simulated.
     pub files: Files,

@@ -127,8 +127,8 @@ impl<M: Machine> Group<M> {
     }
 
     /// Whether this replica has forgotten entries that it once acknowledged, and does not have them
-    /// back yet. It must neither vote nor campaign: the part of the log that it has may name it as a
-    /// voter, even as the only one.
+    /// back yet. It must neither vote nor campaign: the part of the log that it has may name it as
+    /// a voter, even as the only one.
     pub(crate) fn is_filling(&self) -> bool {
         self.refill_index.load(Ordering::Acquire) != 0 || self.volume.is_older_copy()
     }

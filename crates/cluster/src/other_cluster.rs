@@ -16,8 +16,8 @@ use crate::simulation_env;
 /// member about once a second.
 const FOUNDING_DELAY: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
-/// The file with the other cluster's address during a conflict. A restarted node asks there before it
-/// serves.
+/// The file with the other cluster's address during a conflict. A restarted node asks there before
+/// it serves.
 pub(crate) const FILE: &str = "OTHER_CLUSTER";
 
 /// Calls from nodes of other clusters.

@@ -119,9 +119,9 @@ impl Queue {
     /// because the shard accepts no gaps in the numbers. Proposals that are still waiting are
     /// abandoned, too: they would overtake the lost messages when the publisher repeats these.
     ///
-    /// With `keeps_ends`, the ends of connections are proposed again in the new life. No client
-    /// repeats them, and without them wills are not published and sessions do not expire. The shard
-    /// ignores one that it has applied. Returns the callbacks, in order.
+    /// The ends of connections are proposed again in the new life, if `keeps_ends` is set. No
+    /// client repeats them, and without them wills are not published and sessions do not expire.
+    /// The shard ignores one that it has applied. Returns the callbacks, in order.
     fn begin_new_life(&mut self, keeps_ends: bool) -> Vec<BatchDone> {
         let (mut commands, mut callbacks) = (Vec::new(), Vec::new());
         for flight in std::mem::take(&mut self.flights) {

@@ -99,8 +99,8 @@ impl Inner {
 }
 
 impl Cluster {
-    /// The tenant settings that all nodes use. `None`: the configured ones apply. A change increases
-    /// [`Cluster::access_generation`].
+    /// The tenant settings that all nodes use. `None`: the configured ones apply. A change
+    /// increases [`Cluster::access_generation`].
     pub fn tenants(&self) -> Option<TenantSettings> {
         self.0.groups.read_meta(|state| state.tenants().cloned())
     }

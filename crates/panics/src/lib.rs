@@ -23,7 +23,7 @@ thread_local! {
     static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// From now on, a panic in any thread or task is logged and ends the process, unless it is
+/// Makes a panic in any thread or task end the process after it is logged, unless it is
 /// [`contained`].
 pub fn exit_on_panic() {
     panic::set_hook(Box::new(|panic| match IS_CONTAINED.get() {

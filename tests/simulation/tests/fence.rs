@@ -95,8 +95,9 @@ fn a_lease_that_never_ends_is_caught() {
     });
 }
 
-/// The leader of the meta group is cut off for longer than `down_after`. Nobody replaces it, because
-/// the others cannot reach each other either. No node was silent towards a leader with a quorum.
+/// The leader of the meta group is cut off for longer than `down_after`. Nobody replaces it,
+/// because the others cannot reach each other either. No node was silent towards a leader with a
+/// quorum.
 async fn leader_returns(world: &World) -> Result<()> {
     world.settled(START).await?;
     let incarnations = || -> Vec<Option<u64>> {

@@ -1,5 +1,5 @@
-//! The backlog of members that leave a shared subscription reaches the other members, even if a node
-//! dies while it is handed over.
+//! The backlog of members that leave a shared subscription reaches the other members, even if a
+//! node dies while it is handed over.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

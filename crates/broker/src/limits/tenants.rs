@@ -278,7 +278,8 @@ impl Tenants {
         }));
     }
 
-    /// Whether a connected client would still get its tenant and its client id in the cluster's view.
+    /// Whether a connected client would still get its tenant and its client id in the cluster's
+    /// view.
     pub(crate) fn still_assigns(&self, principal: &Principal, tenant: Option<&Tenant>, client: &str) -> bool {
         match self.name_of(principal) {
             Ok(None) => tenant.is_none() && !self.is_of_a_tenant(client),

@@ -54,8 +54,8 @@ impl MetaState {
         }
     }
 
-    /// The tenant settings that all nodes use. `None`: the members have not declared theirs yet, and
-    /// each uses its own.
+    /// The tenant settings that all nodes use. `None`: the members have not declared theirs yet,
+    /// and each uses its own.
     pub fn tenants(&self) -> Option<&TenantSettings> {
         self.tenants.as_ref()
     }

@@ -129,8 +129,8 @@ pub(crate) fn too_few_copies(copies: usize, nodes: usize) -> String {
 }
 
 /// Nodes that are already leaving come first, then the highest ordinals, as in a StatefulSet, or
-/// the last names in natural order. The node that is asked comes last, because it learns nothing about the cluster
-/// after it has left.
+/// the last names in natural order. The node that is asked comes last, because it learns nothing
+/// about the cluster after it has left.
 fn going(status: &Status, to: usize) -> Vec<MemberStatus> {
     let ordinals = status
         .members

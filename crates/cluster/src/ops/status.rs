@@ -48,7 +48,7 @@ pub enum Hold {
 }
 
 impl Hold {
-    /// What was found, and what to do.
+    /// The finding, and its remedy.
     pub fn reason(&self) -> &str {
         match self {
             Self::OtherCluster(reason) => reason,

@@ -17,7 +17,7 @@ impl Operator {
     /// Replaces up to three disks. Each node is stopped or killed as soon as all are ready.
     pub(super) async fn replace_disks(&mut self) -> Result<()> {
         self.settle().await?;
-        // On busy machines, the votes follow the copies more slowly.
+        // Slow disks widen the gap between a complete copy and its vote.
         let sync = Duration::from_millis(self.random.random_range(1..120));
         self.world
             .nodes()

@@ -113,7 +113,8 @@ impl Operator {
         self.recover_from(nodes[0]).await
     }
 
-    /// Continues with one node's disk, or with an empty one if it lacks shards, and starts a new load.
+    /// Continues with one node's disk, or with an empty one if it lacks shards, and starts a new
+    /// load.
     async fn recover_from(&mut self, survivor: usize) -> Result<()> {
         let nodes = self.world.installed();
         let others: Vec<usize> = nodes.iter().copied().filter(|node| *node != survivor).collect();

@@ -15,8 +15,8 @@ use crate::{Fault, Setup, open};
 const LONG_TIMES: (Duration, Duration) = (Duration::from_secs(9), Duration::from_secs(11));
 
 impl Operator {
-    /// Restarts a node with another configuration, as soon as `can-stop` permits it. With fewer than
-    /// three nodes it never does, and the operator accepts the pause.
+    /// Restarts a node with another configuration, as soon as `can-stop` permits it. With fewer
+    /// than three nodes it never does, and the operator accepts the pause.
     async fn restart_with(&self, node: usize, change: impl FnOnce(&mut Setup)) -> Result<()> {
         if self.world.installed().len() >= 3 {
             let can_stop = async |cluster: Cluster| cluster.can_stop(cluster.node_id()).await;
