@@ -28,7 +28,7 @@ pub use options::{LogOptions, OnFatal, Writing};
 use removal::Removal;
 pub use removal::finish_removals;
 use truncation::TruncationRefused;
-use watermark::Watermark;
+use watermark::{SyncedFile, Watermark};
 pub use writer::Turn;
 use writer::{Kind, Operation, Writer};
 
@@ -55,6 +55,7 @@ const NODE: GroupId = GroupId::MAX;
 pub struct RaftLog {
     engine: Arc<LogEngine>,
     writer: Arc<Writer>,
+    synced: SyncedFile,
     thread: Mutex<Option<JoinHandle<()>>>,
     groups: Mutex<Groups>,
     /// The current limit for a group's cached entries, in bytes.
@@ -82,7 +83,8 @@ impl RaftLog {
     pub fn open_on(files: &Files, path: &Path, options: LogOptions) -> Result<Self, StorageError> {
         let mount = files.mount();
         mount.create_directory(path)?;
-        let mut watermark = Watermark::open(&mount, path)?;
+        let synced = SyncedFile::open(&mount, path);
+        let mut watermark = Watermark::open(&mount, path, &synced)?;
         let files = Arc::new(LogFiles::open(mount.clone(), path, options.reserve.clone())?);
         let open = || Engine::open_with_file_system(config(&files, &options), files.clone());
         let opened = open_unlocked(open, is_locked);
@@ -96,6 +98,7 @@ impl RaftLog {
             engine,
             thread: Mutex::new(start_thread(path, &writer, &options)?),
             writer,
+            synced,
             groups: Mutex::new(Groups {
                 open: BTreeMap::new(),
                 half_removed,
@@ -206,9 +209,12 @@ impl RaftLog {
     }
 
     /// Removes files without live entries. Returns the groups that keep old files in use: after a
-    /// checkpoint and a purge of these, the files can go. May block for long.
+    /// checkpoint and a purge of these, the files can go. Also records how much of the log is
+    /// durable. May block for long.
     pub fn collect_garbage(&self) -> Result<Vec<GroupId>, StorageError> {
-        self.writer.guard(|| Ok(self.engine.purge_expired_files()?))
+        let in_the_way = self.writer.guard(|| Ok(self.engine.purge_expired_files()?))?;
+        self.synced.record(self.writer.synced());
+        Ok(in_the_way)
     }
 
     /// The size on disk, in bytes.
@@ -223,6 +229,7 @@ impl RaftLog {
             // The thread catches all panics itself.
             let _ = thread.join();
         }
+        self.synced.record(self.writer.synced());
     }
 }
 

@@ -266,6 +266,35 @@ fn a_torn_tail_is_cut_at_the_last_whole_write() {
 }
 
 #[test]
+fn a_log_that_lost_its_end_after_a_stop_or_a_checkpoint_is_refused() {
+    let checkpoint = |log: &RaftLog| drop(log.collect_garbage().unwrap());
+    let records = [
+        ("stop", RaftLog::close as fn(&RaftLog)),
+        ("checkpoint", checkpoint),
+    ];
+    for (after, record) in records {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, group) = open_group(dir.path());
+        durably(|flushed| group.append(entries(1, 0..=9), flushed));
+        durably(|flushed| group.append(entries(1, 10..=19), flushed));
+        record(&log);
+        assert_eq!(indexes(&open_image(dir.path())).len(), 20);
+
+        let length = written_bytes(&newest_file(dir.path()));
+        for cut in [0, length / 4, length / 2, length - 1] {
+            let image = crash_image(dir.path());
+            let file = OpenOptions::new().write(true).open(newest_file(image.path()));
+            file.unwrap().set_len(cut).unwrap();
+
+            let refused = RaftLog::open(image.path(), LogOptions::default()).err();
+
+            let refused = refused.map(|error| error.to_string()).unwrap_or_default();
+            assert!(refused.contains("is damaged"), "{after}, cut at {cut}: {refused}");
+        }
+    }
+}
+
+#[test]
 fn damage_before_the_tail_is_an_error_and_not_a_shorter_log() {
     let dir = tempfile::tempdir().unwrap();
     let small = LogOptions {

@@ -1,9 +1,11 @@
 //! Distinguishes damage from an incomplete write at the end of the newest file. The engine removes
 //! the unreadable end in both cases. Each write records which earlier write was already durable. If
-//! the log ends before that one, durable data was lost.
+//! the log ends before that one, durable data was lost. A file that is cut short loses these records
+//! too, so the number is also kept in a file of its own.
 
 use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use raft_engine::LogBatch;
 
 use super::{LogEngine, NODE};
@@ -19,6 +21,44 @@ const NONCE_FILE: &str = "NONCE";
 /// The file that keeps the description of found damage. The engine has removed the damaged part by
 /// then, so later starts would not find it.
 const DAMAGED_FILE: &str = "DAMAGED";
+/// The file with the number of a durable write, and its inverse.
+const SYNCED_FILE: &str = "SYNCED";
+
+/// The number of a durable write, kept outside the files that it guards.
+pub(super) struct SyncedFile {
+    mount: Mount,
+    path: PathBuf,
+    recorded: Mutex<u64>,
+}
+
+impl SyncedFile {
+    pub(super) fn open(mount: &Mount, directory: &Path) -> Self {
+        let path = directory.join(SYNCED_FILE);
+        // The file is missing until the first checkpoint or stop.
+        let recorded = mount.read(&path).map_or(Some(0), |bytes| checked_number(&bytes));
+        if recorded.is_none() {
+            tracing::warn!(path = %path.display(), "the file is damaged: it is written again at the next checkpoint");
+        }
+        Self {
+            mount: mount.clone(),
+            path,
+            recorded: Mutex::new(recorded.unwrap_or(0)),
+        }
+    }
+
+    /// Records a durable write. After a failure, the number that the file has is still true.
+    pub(super) fn record(&self, synced: u64) {
+        let mut recorded = self.recorded.lock();
+        if synced <= *recorded {
+            return;
+        }
+        let bytes = [synced.to_be_bytes(), (!synced).to_be_bytes()];
+        match self.mount.replace(&self.path, bytes.as_flattened()) {
+            Ok(()) => *recorded = synced,
+            Err(error) => tracing::warn!(%error, "recording the end of the Raft log failed"),
+        }
+    }
+}
 
 /// The numbers of the last write and of the last durable one.
 #[derive(Debug)]
@@ -32,7 +72,7 @@ pub(super) struct Watermark {
 
 impl Watermark {
     /// Reads the records in the newest file. To be called before the engine opens it.
-    pub(super) fn open(mount: &Mount, directory: &Path) -> Result<Self, StorageError> {
+    pub(super) fn open(mount: &Mount, directory: &Path, file: &SyncedFile) -> Result<Self, StorageError> {
         if let Ok(detail) = mount.read(&directory.join(DAMAGED_FILE)) {
             return Err(damaged(directory, String::from_utf8_lossy(&detail).into_owned()));
         }
@@ -44,7 +84,7 @@ impl Watermark {
         Ok(Self {
             nonce,
             written: 0,
-            synced,
+            synced: synced.max(*file.recorded.lock()),
         })
     }
 
@@ -76,6 +116,11 @@ impl Watermark {
             words.extend_from_slice(&number.to_be_bytes());
         }
         batch.put(NODE, WRITTEN.to_vec(), words)
+    }
+
+    /// The number of the last write that is certainly durable.
+    pub(super) fn synced(&self) -> u64 {
+        self.synced
     }
 
     /// Records a completed write, which is durable if it was synced.
@@ -120,19 +165,21 @@ fn newest_claim(nonce: &[u8; NONCE_BYTES], bytes: &[u8]) -> u64 {
     let mut rest = bytes;
     while let Some(place) = rest.iter().position(|byte| *byte == nonce[0]) {
         rest = &rest[place..];
-        if rest.starts_with(nonce) {
-            let claim = rest.get(NONCE_BYTES + 8..).and_then(number);
-            let inverse = rest.get(NONCE_BYTES + 16..).and_then(number);
-            // The record itself may be incomplete.
-            if let (Some(claim), Some(inverse)) = (claim, inverse)
-                && claim == !inverse
-            {
-                newest = newest.max(claim);
-            }
+        // The record itself may be incomplete.
+        if rest.starts_with(nonce)
+            && let Some(claim) = rest.get(NONCE_BYTES + 8..).and_then(checked_number)
+        {
+            newest = newest.max(claim);
         }
         rest = &rest[1..];
     }
     newest
+}
+
+/// Reads a number that is followed by its inverse.
+fn checked_number(bytes: &[u8]) -> Option<u64> {
+    let (claim, inverse) = (number(bytes)?, number(bytes.get(8..)?)?);
+    (claim == !inverse).then_some(claim)
 }
 
 fn number(bytes: &[u8]) -> Option<u64> {

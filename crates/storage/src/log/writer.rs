@@ -195,6 +195,11 @@ impl Writer {
         self.sync
     }
 
+    /// The number of the last write that is certainly durable.
+    pub(super) fn synced(&self) -> u64 {
+        self.watermark.lock().synced()
+    }
+
     pub(super) fn force_sync(&self, forced: bool) {
         self.forced_sync.store(forced, Ordering::Release);
     }
