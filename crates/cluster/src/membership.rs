@@ -119,6 +119,10 @@ impl Inner {
             .map_or(Duration::from_secs(3), |peers| peers.lease);
         self.membership.lease.renew(asked, length);
         if self.membership.lease.is_ready() && !self.volume.is_older_copy() {
+            // A node that started alone was ready without catching up.
+            if !self.is_alone() {
+                self.volume.end_comparison();
+            }
             // The cluster may have raised its protocol only now. The next renewal tries again.
             self.declare_settings().await;
             return;

@@ -116,6 +116,11 @@ impl Volume {
         }
     }
 
+    /// Lets the mark grow from now on, and this node lead without hearing the others first.
+    pub(crate) fn end_comparison(&self) {
+        self.state.lock().compared = None;
+    }
+
     /// Records that every replica here has caught up with its leader.
     pub(crate) fn caught_up(self: &Arc<Self>) {
         let mut state = self.state.lock();

@@ -52,6 +52,15 @@ fn every_procedure_loses_nothing() {
     });
 }
 
+/// `TryTenants` restarts the node while it is alone.
+#[test]
+fn older_volumes_are_noticed_in_a_cluster_that_grew_from_a_restarted_node() {
+    for_seeds(
+        "older_volumes_are_noticed_in_a_cluster_that_grew_from_a_restarted_node",
+        |seed| follow(&one_node(seed), &[TryTenants, RestoreSmall], false),
+    );
+}
+
 fn catches(expected: &str, procedures: &[Procedure], disable: fn(&mut FaultInjection)) {
     is_caught(expected, |seed| {
         let mut options = one_node(seed);
