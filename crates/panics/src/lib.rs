@@ -68,7 +68,7 @@ pub fn catch<T>(work: impl FnOnce() -> T) -> thread::Result<T> {
 }
 
 fn log_and_exit(panic: &PanicHookInfo<'_>) -> ! {
-    // Without this thread, the process still ends unless the log blocks.
+    // A watchdog thread ends the process if logging blocks. Failing to start it is no error.
     let _ = thread::Builder::new().spawn(|| {
         thread::sleep(LOG_TIMEOUT);
         process::exit(EXIT_CODE)

@@ -18,7 +18,7 @@ const LINKS_MAX: usize = 40;
 pub enum NewFileMode {
     /// Only the owner can read it.
     Private,
-    /// Everybody can read it, whatever the umask is.
+    /// The file is readable by all users, regardless of the umask.
     Public,
     /// The umask decides.
     Umask,
