@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_proto::raft::{LeaderId, Vote};
-use cluster_proto::{AppendEntries, AppendEntriesAnswer, append_entries_answer::Answer};
+use cluster_proto::{AppendEntries, AppendEntriesAnswer, RequestVote, append_entries_answer::Answer};
 use openraft::error::Fatal;
 use openraft::impls::BasicNode;
 use openraft::raft::ReadPolicy;
@@ -133,10 +133,13 @@ impl<M: Machine> Group<M> {
         self.refill_index.load(Ordering::Acquire) != 0 || self.volume.is_older_copy()
     }
 
-    /// Whether this replica may vote for another one. Of two voters, the other has every committed
-    /// entry and cannot be elected without this one, so even an older copy votes for it.
-    pub(crate) fn may_vote(&self) -> bool {
-        !self.is_filling() || self.is_voter() && self.members().voters.len() == 2
+    /// Whether this replica may vote for a candidate. Of two voters, the other has every committed
+    /// entry and cannot be elected without this one, so even an older copy votes for it. Without a
+    /// leader, a restarted replica does not know that its membership is committed.
+    pub(crate) fn may_vote(&self, request: &RequestVote) -> bool {
+        let candidate = request.vote.and_then(|vote| vote.leader).unwrap_or_default();
+        let is_pair = || self.members().voters == BTreeSet::from([self.node, candidate.node]);
+        !self.is_filling() || self.refill_index.load(Ordering::Acquire) == 0 && is_pair()
     }
 
     /// Lets this replica campaign once its log is long enough.

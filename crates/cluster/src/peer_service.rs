@@ -447,8 +447,10 @@ impl Inner {
         let is_refused = match &call {
             // The leader transfers its leadership, which ends its lease, to a replica that has its
             // log. No vote pause is needed.
-            RaftCall::Vote(request) if request.leadership_transfer => !replica.may_vote(),
-            RaftCall::Vote(_) | RaftCall::PreVote(_) => replica.pauses_votes() || !replica.may_vote(),
+            RaftCall::Vote(request) if request.leadership_transfer => !replica.may_vote(request),
+            RaftCall::Vote(request) | RaftCall::PreVote(request) => {
+                replica.pauses_votes() || !replica.may_vote(request)
+            }
             RaftCall::Transfer(request) => request.to == self.node_id && replica.is_filling(),
             RaftCall::Append(_) => false,
         };

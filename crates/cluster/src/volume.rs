@@ -18,9 +18,8 @@ use storage::{GroupLog, Note, StorageError};
 
 /// The reason why a node on an older copy does not serve, for operators.
 pub(crate) const OLDER_COPY: &str = "the data directory is an older copy, so this node does not vote until \
-    it has caught up from a majority of other nodes. With two nodes, or if all volumes were restored from \
-    snapshots, there is none: stop all nodes, and run `flotilla recover` on the one that does not report \
-    this";
+    it has caught up from a majority of other nodes. If all volumes were restored from snapshots, there is \
+    none: stop all nodes, and run `flotilla recover` on the one that does not report this";
 /// The same for a copy on which the node is the meta group's only voter.
 pub(crate) const CANNOT_CATCH_UP: &str = "the data directory is an older copy from a time with one or two \
     nodes, and cannot catch up: start this node with an empty data directory. If there are still only two \

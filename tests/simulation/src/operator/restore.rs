@@ -18,26 +18,17 @@ const ELECTIONS: Duration = Duration::from_secs(8);
 impl Operator {
     pub(super) async fn restore_one(&mut self) -> Result<()> {
         self.settle().await?;
-        if let [one, other] = self.world.installed()[..] {
-            return self.restore_one_of_two(one, other).await;
-        }
-        let node = self.pick(1);
+        let node = match self.world.installed()[..] {
+            // Of two nodes, the only voter of the meta group cannot catch up.
+            [one, other] if self.status(one).meta_leader == self.world.id(one) => vec![other],
+            [one, _] => vec![one],
+            _ => self.pick(1),
+        };
         self.inject(&node, Fault::CopyDisk).await;
         self.pause(100..8000).await;
         self.inject(&node, Fault::RestoreDisk).await;
         self.inject(&node, Fault::Restart).await;
         self.wait_ready().await
-    }
-
-    /// The other node is no majority to catch up from, so the cluster is recovered from it.
-    async fn restore_one_of_two(&mut self, restored: usize, other: usize) -> Result<()> {
-        self.inject(&[restored], Fault::CopyDisk).await;
-        sleep(SNAPSHOT_GAP).await;
-        self.judge_load().await?;
-        self.inject(&[restored], Fault::RestoreDisk).await;
-        self.inject(&[restored], Fault::Restart).await;
-        sleep(ELECTIONS).await;
-        self.recover_from(other).await
     }
 
     /// The first node returns on a snapshot from before the cluster grew. It must not serve, or
