@@ -102,4 +102,6 @@ flags! {
     judges_without_quorum,
     /// Shards expect the messages of shared subscriptions in the order of their outbox.
     shares_in_order,
+    /// A node without a replica names the leader that it has only heard of.
+    passes_on_hints,
 }

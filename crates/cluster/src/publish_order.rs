@@ -118,11 +118,11 @@ impl Inner {
             return failed(Reason::NoReplica, None);
         };
         if slot.replica().is_none() {
-            return failed(Reason::NoReplica, slot.leader());
+            return slot.refusal(Reason::NoReplica);
         }
         match self.outbox_passed(slot.id, asked.number).await {
             true => call_response::Body::Done(Empty {}),
-            false => failed(Reason::Unknown, slot.leader()),
+            false => slot.refusal(Reason::Unknown),
         }
     }
 

@@ -157,7 +157,7 @@ impl Inner {
         let shard = u16::try_from(shard).ok();
         let slot = shard.and_then(|shard| self.groups.slot(shard));
         let Some(group) = slot.and_then(|slot| slot.led_here()) else {
-            return Err(failed(Reason::NotLeader, slot.and_then(|slot| slot.leader())));
+            return Err(not_leader(slot));
         };
         let index = group.read_index().await;
         let index = index.map_err(|leader| failed(Reason::NotLeader, leader))?;
@@ -242,7 +242,7 @@ impl Inner {
             .ok()
             .and_then(|shard| self.groups.slot(shard));
         let Some(group) = slot.and_then(|slot| slot.led_here()) else {
-            return failed(Reason::NotLeader, slot.and_then(|slot| slot.leader()));
+            return not_leader(slot);
         };
         let begun = Instant::now();
         let mut is_sure = false;
@@ -284,6 +284,13 @@ impl Inner {
             self.remote_queues.wake(client);
         }
     }
+}
+
+fn not_leader(slot: Option<&Arc<Slot>>) -> call_response::Body {
+    slot.map_or_else(
+        || failed(Reason::NotLeader, None),
+        |slot| slot.refusal(Reason::NotLeader),
+    )
 }
 
 fn read_index_request(slot: &Slot, with_membership: bool) -> call_request::Body {

@@ -20,7 +20,7 @@ use crate::leader_call::KnowsLeader;
 use crate::proposer::{Number, Proposer, Target, stamped};
 use crate::raft::{Callback, Payload, Responses, TypeConfig};
 use crate::shard::Shard;
-use crate::{Clock, ClusterClock, ShardId};
+use crate::{Clock, ClusterClock, FaultInjection, ShardId};
 
 /// Time limit for the leader to answer an entry. Then the entry is proposed again.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
@@ -46,6 +46,7 @@ pub(crate) struct Slot {
     piece: Arc<AtomicBool>,
     /// Number of ticks proposed so far for the present backlog of deadlines.
     pub(crate) pieces: AtomicUsize,
+    faults: FaultInjection,
 }
 
 /// Permit to propose an entry of `duties::catch_up`. The next one is available when this is
@@ -65,7 +66,11 @@ pub(crate) struct Foreign {
 }
 
 impl Slot {
-    pub(crate) fn new(id: ShardId, proposer: Proposer) -> (Self, mpsc::Receiver<Foreign>) {
+    pub(crate) fn new(
+        id: ShardId,
+        proposer: Proposer,
+        faults: FaultInjection,
+    ) -> (Self, mpsc::Receiver<Foreign>) {
         let (foreign, received) = mpsc::channel(FOREIGN_MAX);
         let slot = Self {
             id,
@@ -77,6 +82,7 @@ impl Slot {
             foreign,
             piece: Arc::default(),
             pieces: AtomicUsize::new(0),
+            faults,
         };
         (slot, received)
     }
@@ -115,6 +121,15 @@ impl Slot {
             0 => self.somebody(),
             hint => Some(hint),
         })
+    }
+
+    /// A refusal for another node. It names a leader only if this node's replica follows one. Nodes
+    /// that passed on hints could send a caller in a circle for ever.
+    pub(crate) fn refusal(&self, reason: Reason) -> call_response::Body {
+        match self.faults.passes_on_hints() {
+            true => failed(reason, self.leader()),
+            false => failed(reason, self.replica().and_then(|group| group.leader())),
+        }
     }
 
     fn somebody(&self) -> Option<u64> {
@@ -176,7 +191,7 @@ pub(crate) async fn run_foreign(
 ) {
     while let Some(Some(Foreign { entry, reply })) = stop.run_until_cancelled(received.recv()).await {
         let Some(group) = slot.replica() else {
-            reply.send(failed(Reason::NoReplica, slot.leader()));
+            reply.send(slot.refusal(Reason::NoReplica));
             continue;
         };
         if !group.leads() {
@@ -185,7 +200,7 @@ pub(crate) async fn run_foreign(
         }
         if !clock.is_known() {
             // The time is known shortly after the start. The other node tries again.
-            reply.send(failed(Reason::NoQuorum, slot.leader()));
+            reply.send(slot.refusal(Reason::NoQuorum));
             continue;
         }
         let slot = slot.clone();
@@ -197,7 +212,7 @@ pub(crate) async fn run_foreign(
                     responses: responses.shard,
                     meta: responses.meta,
                 }),
-                Err(()) => failed(Reason::NoQuorum, slot.leader()),
+                Err(()) => slot.refusal(Reason::NoQuorum),
             });
         })
         .await;
@@ -276,6 +291,10 @@ impl Target for ShardTarget {
         }
         let leader = self.slot.leader().filter(|leader| *leader != self.node);
         let (Some(leader), Some(peers)) = (leader, &self.peers) else {
+            // A hint that names this node is out of date.
+            if !self.slot.faults.passes_on_hints() {
+                self.slot.learn_leader(0);
+            }
             return proposer.finished(number, Err(()));
         };
         let propose = Propose {

@@ -265,7 +265,7 @@ fn make_slots(config: &Config, node_id: u64, life: u64) -> (Vec<Arc<Slot>>, Fore
     let slots = (0..config.shards).map(|id| {
         let bytes_max = config.proposal_queue_bytes as usize;
         let proposer = Proposer::new(node_id, life, bytes_max, config.propose_timeout, config.faults);
-        let (slot, received) = Slot::new(id, proposer);
+        let (slot, received) = Slot::new(id, proposer, config.faults);
         let slot = Arc::new(slot);
         foreign.push((slot.clone(), received));
         slot

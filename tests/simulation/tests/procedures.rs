@@ -49,16 +49,17 @@ fn every_procedure(seed: u64) -> Result<()> {
     follow(&one_node(seed), if seed % 2 == 1 { first } else { second }, false)
 }
 
-/// Begins with the second pair of seeds. The next test has seed 1.
 #[test]
 fn every_procedure_loses_nothing() {
-    for_seeds("every_procedure_loses_nothing", |seed| every_procedure(seed + 2));
+    for_seeds("every_procedure_loses_nothing", every_procedure);
 }
 
+/// No checkpoint covers the shards' memberships if the seed is odd.
 #[test]
-#[ignore = "known fault, cause unknown: a client gets no packet for 10 s after the growth"]
-fn clients_are_answered_after_two_recovered_nodes_grow_to_seven() -> Result<()> {
-    every_procedure(1)
+fn one_of_two_volumes_is_restored_and_catches_up() {
+    for_seeds("one_of_two_volumes_is_restored_and_catches_up", |seed| {
+        follow(&one_node(seed), &[RestoreOne], false)
+    });
 }
 
 /// `TryTenants` restarts the node while it is alone.
@@ -96,6 +97,16 @@ fn a_replica_that_campaigns_while_it_is_filled_is_caught() {
         &THERE_AND_BACK,
         |faults| faults.votes_while_filling = true,
     );
+}
+
+/// Shards move away from both of the first two nodes, which had named each other as their leaders.
+const AWAY_FROM_BOTH: [Procedure; 2] = [Grow(2), Grow(MACHINES)];
+
+#[test]
+fn nodes_find_the_leaders_of_shards_that_have_moved_away() {
+    for_seeds("nodes_find_the_leaders_of_shards_that_have_moved_away", |seed| {
+        follow(&one_node(seed), &AWAY_FROM_BOTH, false)
+    });
 }
 
 #[test]

@@ -92,7 +92,8 @@ impl Replica {
 
     /// A replica that must not vote yet must not ask for votes either.
     fn may_campaign(&self) -> Result<(), RPCError<TypeConfig>> {
-        match self.network.vote_pause.is_on() || !self.network.volume.may_lead(self.target) {
+        self.may_replicate()?;
+        match self.network.vote_pause.is_on() {
             true => Err(unreachable("this replica has just started and does not campaign yet").into()),
             false => Ok(()),
         }
