@@ -2054,9 +2054,12 @@ pub struct BarrierAnswer {
     /// announced.
     #[prost(uint64, tag = "1")]
     pub meta_index: u64,
+    /// The node serves clients. Older versions do not report it.
+    #[prost(bool, tag = "2")]
+    pub serves: bool,
 }
 /// Renews a node's lease, which allows it to serve clients. Sent to the meta group's leader.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewLease {
     #[prost(uint64, tag = "1")]
     pub node: u64,
@@ -2079,10 +2082,52 @@ pub struct RenewLease {
     /// The count of the node's `VolumeMark`. 0: not reported.
     #[prost(uint64, tag = "8")]
     pub volume_count: u64,
+    /// Older versions do not report it.
+    #[prost(message, optional, tag = "9")]
+    pub health: ::core::option::Option<HealthReport>,
+}
+/// What a node observes of itself and of its peers. "Late" means a second behind; a lasting symptom
+/// has been late for most of a lease.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HealthReport {
+    /// The lasting symptom of the node's own disk or replicas.
+    #[prost(enumeration = "Symptom", tag = "1")]
+    pub symptom: i32,
+    /// Its disk or one of its replicas is late now.
+    #[prost(bool, tag = "2")]
+    pub is_late: bool,
+    /// Peers whose answers are late now.
+    #[prost(uint64, repeated, tag = "3")]
+    pub late_peers: ::prost::alloc::vec::Vec<u64>,
+    /// Those of `late_peers` for which that lasts.
+    #[prost(uint64, repeated, tag = "4")]
+    pub unreachable_peers: ::prost::alloc::vec::Vec<u64>,
+    /// The round trip to the nearest half of its peers. 0: unknown.
+    #[prost(uint32, tag = "5")]
+    pub round_trip_ms: u32,
+    /// The node's last finding, until it has been healthy for long enough.
+    #[prost(message, optional, tag = "6")]
+    pub recovering: ::core::option::Option<Finding>,
+    /// The node has stopped serving for the rest of this incarnation, and can be declared down.
+    #[prost(bool, tag = "7")]
+    pub is_out: bool,
+}
+/// The meta group leader's finding about a sick node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Finding {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(enumeration = "Symptom", tag = "2")]
+    pub symptom: i32,
+    #[prost(enumeration = "Restriction", tag = "3")]
+    pub restriction: i32,
+    /// The symptom has ended, but the node has not been healthy for long enough yet.
+    #[prost(bool, tag = "4")]
+    pub is_recovering: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Lease {
-    /// False if the node was declared down. It must join with a new incarnation.
+    /// False if the node was declared down, or is sick. It must join with a new incarnation.
     #[prost(bool, tag = "1")]
     pub granted: bool,
     /// The commit index of the meta group's log.
@@ -2102,6 +2147,9 @@ pub struct Lease {
     pub unready: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, repeated, tag = "7")]
     pub marks: ::prost::alloc::vec::Vec<VolumeMark>,
+    /// The sick nodes.
+    #[prost(message, repeated, tag = "8")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberClock {
@@ -2205,6 +2253,77 @@ pub struct ForwardResponse {
     /// Set if the opening was refused.
     #[prost(message, optional, tag = "2")]
     pub refused: ::core::option::Option<Failed>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Symptom {
+    None = 0,
+    /// Writes to its log do not complete.
+    Disk = 1,
+    /// A replica does not apply committed entries.
+    Apply = 2,
+    /// It does not answer a peer, or a peer does not answer it.
+    Unreachable = 3,
+    /// Its links are much slower than those between the other nodes.
+    SlowLinks = 4,
+}
+impl Symptom {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "SYMPTOM_NONE",
+            Self::Disk => "SYMPTOM_DISK",
+            Self::Apply => "SYMPTOM_APPLY",
+            Self::Unreachable => "SYMPTOM_UNREACHABLE",
+            Self::SlowLinks => "SYMPTOM_SLOW_LINKS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SYMPTOM_NONE" => Some(Self::None),
+            "SYMPTOM_DISK" => Some(Self::Disk),
+            "SYMPTOM_APPLY" => Some(Self::Apply),
+            "SYMPTOM_UNREACHABLE" => Some(Self::Unreachable),
+            "SYMPTOM_SLOW_LINKS" => Some(Self::SlowLinks),
+            _ => None,
+        }
+    }
+}
+/// What a sick node has to give up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Restriction {
+    /// Nothing: the cluster has no healthy majority without it.
+    None = 0,
+    Leadership = 1,
+    /// Its clients, and its leaderships.
+    Service = 2,
+}
+impl Restriction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "RESTRICTION_NONE",
+            Self::Leadership => "RESTRICTION_LEADERSHIP",
+            Self::Service => "RESTRICTION_SERVICE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RESTRICTION_NONE" => Some(Self::None),
+            "RESTRICTION_LEADERSHIP" => Some(Self::Leadership),
+            "RESTRICTION_SERVICE" => Some(Self::Service),
+            _ => None,
+        }
+    }
 }
 /// Identifies a message: the index of its Raft entry and the position of its command in that entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -225,6 +225,7 @@ impl TwoNodes {
             shards_held: 16,
             shards_led: 8,
             clock_ahead_ms: None,
+            symptom: None,
         }
     }
 }

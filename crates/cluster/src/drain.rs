@@ -48,14 +48,6 @@ impl Inner {
             false => self.membership.draining.heard.lock().contains(&node),
         }
     }
-
-    /// Other members that can take over leaderships, the ready ones first.
-    pub(crate) fn successors(&self) -> Vec<u64> {
-        let mut live = self.groups.live_members();
-        live.retain(|node| !self.is_draining(*node));
-        live.sort_by_key(|node| self.membership.draining.is_unready(*node));
-        live
-    }
 }
 
 impl Cluster {

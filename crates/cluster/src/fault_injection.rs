@@ -104,4 +104,10 @@ flags! {
     shares_in_order,
     /// A node without a replica names the leader that it has only heard of.
     passes_on_hints,
+    /// The meta group's leader finds no node sick.
+    ignores_symptoms,
+    /// A node is taken out although the others are no healthy majority.
+    restricts_without_majority,
+    /// Heartbeats and votes time out after 200 ms, however slow the link is.
+    short_deadlines,
 }

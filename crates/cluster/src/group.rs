@@ -103,7 +103,14 @@ impl<M: Machine> Group<M> {
             true => KeptLog::nothing(id, log.clone()),
             false => KeptLog::new(id, log.clone()),
         });
-        let network = Network::new(id, peers, vote_pause.clone(), volume.clone(), kept_log.clone());
+        let network = Network::new(
+            id,
+            peers,
+            vote_pause.clone(),
+            volume.clone(),
+            kept_log.clone(),
+            faults,
+        );
         let (node, log_store) = (volume.node, LogStore::new(log.clone()));
         let raft = Raft::new(node, Arc::new(config), network, log_store, state_machine).await;
         let raft = raft.map_err(|error| failed(error.to_string()))?;
@@ -360,6 +367,13 @@ impl<M: Machine> Group<M> {
         matched
             .and_then(Option::as_ref)
             .is_some_and(|id| id.index + NEARLY >= last && id.index >= membership_index(&metrics))
+    }
+
+    /// The highest index that this replica knows to be committed.
+    pub(crate) fn committed_index(&self) -> u64 {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.cluster_committed.as_ref().map_or(0, |id| id.index)
     }
 
     /// Number of entries that the slowest replica lacks; none if this node does not lead.

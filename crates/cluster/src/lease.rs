@@ -11,9 +11,15 @@ use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::settings::Agreed;
+
 /// A member counts as running if it has renewed its lease within this time. It renews it twice a
 /// second.
 const HERE_WITHIN: Duration = Duration::from_millis(1500);
+/// Time after an election in which the old leader may still grant leases, with a margin for a node
+/// to stop serving. Its last quorum is a Raft lease (0.8 s) older than the election, and counts for
+/// a second.
+const OVERLAP: Duration = Duration::from_millis(400);
 
 /// This node's own lease.
 pub(crate) struct Lease {
@@ -118,6 +124,11 @@ impl Lease {
         self.until_ms.fetch_max(until, Ordering::AcqRel);
     }
 
+    /// Ends the lease now.
+    pub(crate) fn give_up(&self) {
+        self.until_ms.store(0, Ordering::Release);
+    }
+
     /// Time until the lease expires.
     pub(crate) fn left(&self) -> Duration {
         let now = self.elapsed_ms(Instant::now());
@@ -133,6 +144,8 @@ impl Lease {
 #[derive(Default)]
 pub(crate) struct Heartbeats {
     lives: Mutex<Lives>,
+    /// The last other leader of the meta group, and the time of its last call.
+    former_leader: Mutex<Option<(u64, Instant)>>,
 }
 
 #[derive(Default)]
@@ -141,6 +154,8 @@ struct Lives {
     heard: HashMap<u64, Instant>,
     draining: BTreeSet<u64>,
     unready: BTreeSet<u64>,
+    /// The incarnations of sick nodes that have stopped serving.
+    out: HashMap<u64, u64>,
     /// The latest version of the cluster protocol that each node supports.
     protocols: HashMap<u64, u32>,
 }
@@ -154,6 +169,32 @@ impl Heartbeats {
             true => lives.draining.insert(node),
             false => lives.draining.remove(&node),
         };
+    }
+
+    /// Records that a sick member has stopped serving for the rest of an incarnation.
+    pub(crate) fn note_out(&self, node: u64, incarnation: u64) {
+        self.lives.lock().out.insert(node, incarnation);
+    }
+
+    /// Records a call from the meta group's leader.
+    pub(crate) fn note_leader(&self, node: u64) {
+        *self.former_leader.lock() = Some((node, Instant::now()));
+    }
+
+    /// Whether a member is to be declared down. It gets no further lease in this incarnation.
+    pub(crate) fn is_overdue(&self, node: u64, incarnation: u64, agreed: &Agreed) -> bool {
+        let is_out = self.lives.lock().out.get(&node) == Some(&incarnation);
+        is_out || self.is_silent_at(node, (agreed.lease, agreed.down_after), Instant::now())
+    }
+
+    /// The silence of the former leader began with its last call, before the election. That counts
+    /// as soon as every lease that it has granted itself is over.
+    fn is_silent_at(&self, node: u64, (lease, down_after): (Duration, Duration), now: Instant) -> bool {
+        let silence = self.silent_at(node, now);
+        let former = self.former_leader.lock().filter(|(leader, _)| *leader == node);
+        let is_new = !self.lives.lock().heard.contains_key(&node);
+        let is_gone = former.is_some_and(|(_, called)| is_new && now >= called + down_after);
+        silence >= down_after || is_gone && silence >= lease + OVERLAP
     }
 
     /// Records whether a member serves clients.
@@ -258,6 +299,23 @@ mod tests {
 
         assert_eq!(heard.silent_at(7, begun + 10 * SECOND), SECOND);
         assert_eq!(heard.silent_at(8, begun + 10 * SECOND), SECOND);
+    }
+
+    #[test]
+    fn the_former_leader_is_silent_since_its_last_call_but_its_lease_must_be_over() {
+        let is_silent = |node, elected_ms, now_ms| {
+            let (heard, died) = (Heartbeats::default(), Instant::now());
+            *heard.former_leader.lock() = Some((7, died));
+            heard.leading_at(true, died + Duration::from_millis(elected_ms));
+            heard.is_silent_at(
+                node,
+                (3 * SECOND, 5 * SECOND),
+                died + Duration::from_millis(now_ms),
+            )
+        };
+        assert!(!is_silent(7, 1500, 4900) && is_silent(7, 1500, 5000));
+        assert!(!is_silent(7, 4000, 7300) && is_silent(7, 4000, 7400));
+        assert!(!is_silent(8, 1500, 6400) && is_silent(8, 1500, 6500));
     }
 
     #[test]

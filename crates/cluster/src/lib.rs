@@ -11,6 +11,7 @@
 //! | parts of a running node | `node`, `groups`, `membership`, `links`, `identity` |
 //! | start and shutdown | `start`, `alone`, `formation`, `greetings`, `readiness`, `lifecycle` |
 //! | guards against wrong disks and settings | `other_cluster`, `volume`, `settings` |
+//! | sick nodes and damaged files | `health`, `damage` |
 //! | a command's way into a shard's log | `proposer`, `slot` |
 //! | reads, here or at a shard's leader | `reads`, `leader_call`, `remote_queues` |
 //! | replicated state machines and their Raft groups | `shard`, `meta`, `group`, `raft` |
@@ -43,6 +44,7 @@ mod formation;
 mod greetings;
 mod group;
 mod groups;
+mod health;
 mod identity;
 mod leader_call;
 mod lease;
@@ -85,6 +87,7 @@ pub use config::{AckLevel, Config, PeerConfig, ProposeError, ShardId, StartError
 pub use ending::{Ended, Ending};
 #[doc(hidden)]
 pub use fault_injection::FaultInjection;
+pub use health::symptom_name;
 pub use observe::{Kicked, KickedBy, Observer, RetainedDone, SessionWaker};
 pub use ops::{
     ClusterRefusals, ConnectionSummary, Hold, LeaveState, LeaveTerms, MemberStatus, RecoverError,

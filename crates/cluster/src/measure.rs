@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_proto::Symptom;
 use metrics::{
     Counter, Gauge, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
 };
@@ -12,7 +13,7 @@ use transport::PeerStats;
 
 use crate::node::Inner;
 use crate::simulation_env;
-use crate::{MemberStatus, Status};
+use crate::{MemberStatus, Status, symptom_name};
 
 /// Interval at which the gauges are updated.
 const EVERY: Duration = Duration::from_secs(2);
@@ -48,6 +49,7 @@ struct Handles {
     shards_led: Gauge,
     replicas: Gauge,
     incomplete: Gauge,
+    leaderless: Gauge,
     differing_settings: Gauge,
     lag: Gauge,
     leader_changes: Counter,
@@ -74,6 +76,7 @@ impl Handles {
             shards_led: gauge!("flotilla_cluster_shards_led"),
             replicas: gauge!("flotilla_cluster_shard_replicas"),
             incomplete: gauge!("flotilla_cluster_shards_incomplete"),
+            leaderless: gauge!("flotilla_cluster_shards_without_leader"),
             differing_settings: gauge!("flotilla_cluster_settings_differing"),
             lag: gauge!("flotilla_replication_lag_entries"),
             leader_changes: counter!("flotilla_replication_leader_changes_total"),
@@ -109,7 +112,7 @@ impl Link {
         self.rtt.set(rtt.as_secs_f64());
         let queued = stats.map_or(0, |stats| {
             let lanes = stats.lanes.iter().map(|lane| lane.bytes).sum::<usize>();
-            stats.raft.bytes + stats.data.bytes + lanes
+            stats.raft.bytes + stats.data.bytes + stats.bulk.bytes + lanes
         });
         self.queue_bytes.set(queued as f64);
     }
@@ -121,6 +124,7 @@ impl Inner {
         let handles = Handles::new();
         let mut leaders = BTreeMap::new();
         let mut links = BTreeMap::new();
+        let mut symptoms = BTreeMap::new();
         for look in 0_u64.. {
             let status = self.status();
             self.measure(&status, &handles, &mut leaders);
@@ -129,6 +133,7 @@ impl Inner {
                 self.measure_store(&handles).await;
             }
             self.measure_links(&status.members, &mut links);
+            measure_health(&status.members, &mut symptoms);
             tokio::select! {
                 () = self.lifecycle.stop.cancelled() => return,
                 () = tokio::time::sleep(EVERY) => {}
@@ -140,6 +145,8 @@ impl Inner {
     fn measure_agreement(&self, status: &Status, handles: &Handles) {
         let incomplete = status.shards.iter().filter(|shard| !status.is_complete(shard));
         handles.incomplete.set(incomplete.count() as f64);
+        let leaderless = status.shards.iter().filter(|shard| shard.leader.is_none());
+        handles.leaderless.set(leaderless.count() as f64);
         let differing = self.groups.read_meta(|state| state.setting_differences().len());
         handles.differing_settings.set(differing as f64);
     }
@@ -223,8 +230,37 @@ impl Inner {
     }
 }
 
+/// Updates the gauges of the members' symptoms. `shown` has every gauge that was ever set.
+fn measure_health(members: &[MemberStatus], shown: &mut BTreeMap<(String, Symptom), Gauge>) {
+    for member in members {
+        for symptom in [
+            Symptom::Disk,
+            Symptom::Apply,
+            Symptom::Unreachable,
+            Symptom::SlowLinks,
+        ] {
+            shown.entry((member.name.clone(), symptom)).or_insert_with(|| {
+                gauge!("flotilla_cluster_member_sick", "member" => member.name.clone(), "symptom" => symptom_name(symptom))
+            });
+        }
+    }
+    for ((name, symptom), gauge) in shown {
+        let member = members.iter().find(|member| member.name == *name);
+        let found = member.and_then(|member| Some(member.finding?.symptom()));
+        gauge.set(f64::from(u8::from(found == Some(*symptom))));
+    }
+}
+
 fn describe() {
     describe_cluster();
+    describe_gauge!(
+        "flotilla_cluster_member_sick",
+        "1 while the member has the symptom (disk, apply, unreachable, slow_links), or has not been free of it for long enough"
+    );
+    describe_gauge!(
+        "flotilla_cluster_shards_without_leader",
+        "Shards without a known leader, or without a majority of voters that are up"
+    );
     describe_replication();
 }
 

@@ -2,15 +2,15 @@
 //! it or has declared it down, and is ready once it has caught up. When the lease expires, it stops
 //! serving clients.
 
-use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cluster_proto::{
-    Failed, JoinAnswer, JoinCluster, Lease as Granted, Member, RenewLease, VolumeMark, call_request,
-    call_response, failed::Reason, meta_command::Command,
+    Failed, JoinAnswer, JoinCluster, Lease as Granted, Member, RenewLease, Restriction, VolumeMark,
+    call_request, call_response, failed::Reason, meta_command::Command,
 };
 use cluster_state::MetaState;
 use parking_lot::Mutex;
@@ -77,19 +77,34 @@ impl Inner {
                 self.volume.advance(self.groups.progress(), is_retired);
             }
             let asked = Instant::now();
-            let lease = self.ask_lease().await;
-            if let Some(lease) = &lease {
-                self.compare_clocks(lease, asked);
-            }
-            match lease {
-                Some(lease) if lease.granted => self.granted(asked, lease).await,
-                Some(_) => self.join().await,
-                None => {
-                    self.look_for_leader();
-                    renew.reset_after(ASK_AGAIN_AFTER);
+            let Some(lease) = self.ask_lease().await else {
+                self.look_for_leader();
+                renew.reset_after(ASK_AGAIN_AFTER);
+                continue;
+            };
+            self.compare_clocks(&lease, asked);
+            if self.health.hear(&lease, self.membership.lease.is_ready()) == Restriction::Service {
+                if self.step_out() {
+                    // The leader declares this node down when it hears that it has stopped serving.
+                    renew.reset_immediately();
                 }
+            } else if self.health.set_out(false) {
+                self.begin_incarnation().await;
+            } else if lease.granted {
+                self.granted(asked, lease).await;
+            } else {
+                self.join().await;
             }
         }
+    }
+
+    /// Stops serving for the rest of this incarnation. False: it has done so before.
+    fn step_out(&self) -> bool {
+        self.membership.lease.give_up();
+        if self.membership.lease.set_ready(false) {
+            self.fence("this node is sick");
+        }
+        !self.health.set_out(true)
     }
 
     fn compare_clocks(&self, lease: &Granted, asked: Instant) {
@@ -110,7 +125,7 @@ impl Inner {
             // The volume is an older copy, and an earlier process used this incarnation. Shards
             // would take this process's entries for repetitions of the earlier ones.
             warn!("the data directory is an older copy of this node's: starting another incarnation");
-            return self.begin_incarnation();
+            return self.begin_incarnation().await;
         }
         self.membership.draining.hear(&lease);
         self.compare_volumes(self.node_id, &lease.marks);
@@ -201,6 +216,7 @@ impl Inner {
             draining: self.lifecycle.is_stopping() || self.membership.draining.is_on(),
             unready: !self.membership.lease.is_ready(),
             volume_count: self.volume.count(),
+            health: Some(self.health.report(self.membership.lease.is_ready())),
             ..RenewLease::default()
         };
         self.clock.add_own_clocks(&mut request);
@@ -225,19 +241,25 @@ impl Inner {
     /// Grants or refuses a member's lease, as the leader of the meta group. None: this node does
     /// not lead with a quorum.
     pub(crate) fn judge_lease(&self, request: &RenewLease) -> Option<Granted> {
-        if self.groups.meta.since_quorum()? > QUORUM_WITHIN {
+        // A new leader may not have applied the last verdicts of the old one yet.
+        if self.groups.meta.since_quorum()? > QUORUM_WITHIN || !self.groups.meta.leads_surely() {
             return None;
         }
         let known = self.groups.read_meta(|state| {
             let member = state.member(request.node)?;
             Some(!member.down && member.incarnation == request.incarnation)
         });
-        let granted = known.unwrap_or(false);
+        let (heartbeats, findings) = (&self.membership.heartbeats, self.diagnose(request));
+        if request.health.as_ref().is_some_and(|health| health.is_out) {
+            heartbeats.note_out(request.node, request.incarnation);
+        }
+        let mut own = findings.iter().filter(|finding| finding.node == request.node);
+        let granted = known.unwrap_or(false)
+            && own.all(|finding| finding.restriction() != Restriction::Service)
+            && !heartbeats.is_overdue(request.node, request.incarnation, &self.agreed());
         if granted {
-            self.membership.heartbeats.note(request.node, request.draining);
-            self.membership
-                .heartbeats
-                .note_readiness(request.node, request.unready);
+            heartbeats.note(request.node, request.draining);
+            heartbeats.note_readiness(request.node, request.unready);
             self.clock.note_clocks(request);
             let mark = VolumeMark {
                 node: request.node,
@@ -245,17 +267,12 @@ impl Inner {
             };
             self.compare_volumes(self.node_id, &[mark]);
         }
-        let metrics = self.groups.meta.raft.metrics();
-        let committed = metrics
-            .borrow_watched()
-            .cluster_committed
-            .as_ref()
-            .map_or(0, |id| id.index);
         let mut lease = Granted {
             granted,
-            meta_index: committed,
-            draining: self.membership.heartbeats.draining(),
-            unready: self.membership.heartbeats.unready(),
+            meta_index: self.groups.meta.committed_index(),
+            draining: heartbeats.draining(),
+            unready: heartbeats.unready(),
+            findings,
             marks: self.volume.marks(),
             ..Granted::default()
         };
@@ -296,7 +313,7 @@ impl Inner {
             .as_ref()
             .is_some_and(|member| member.down || member.incarnation > self.identity.incarnation());
         if over {
-            self.begin_incarnation();
+            self.begin_incarnation().await;
         }
         match self.ask_join(self.myself()).await {
             Some(answer) if answer.accepted => {
@@ -304,7 +321,7 @@ impl Inner {
                 self.groups.wait_meta(answer.meta_index, JOIN_WITHIN).await;
             }
             // This node was declared down and has not applied that yet.
-            Some(answer) if answer.is_over => self.begin_incarnation(),
+            Some(answer) if answer.is_over => self.begin_incarnation().await,
             Some(answer) if answer.is_retired => self.retire(),
             Some(answer) => self.log_rejection(&answer.reason),
             None => {}
@@ -346,11 +363,15 @@ impl Inner {
     }
 
     /// Begins another incarnation. The cluster has ended the connections of the present one.
-    fn begin_incarnation(&self) {
+    async fn begin_incarnation(&self) {
+        // If the disk hangs or fails, no lease of the present incarnation may be used meanwhile.
+        self.membership.has_joined.store(false, Ordering::Release);
         if self.membership.lease.set_ready(false) {
             self.fence("this node was declared down");
         }
-        match self.identity.begin_incarnation() {
+        let identity = self.identity.clone();
+        let begun = simulation_env::blocking(move || identity.begin_incarnation()).await;
+        match begun.map_err(io::Error::other).and_then(|begun| Ok(begun?)) {
             Ok(incarnation) => {
                 let life = first_life(incarnation);
                 let slots = self.groups.slots.iter();

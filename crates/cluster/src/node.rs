@@ -13,6 +13,7 @@ use crate::announcer::Announcer;
 use crate::barrier::RouteBarrier;
 use crate::disk::Disk;
 use crate::groups::{Groups, META_GROUP, META_WITHIN};
+use crate::health::Health;
 use crate::identity::NodeIdentity;
 use crate::leader_call::{Delivery, retry};
 use crate::lifecycle::Lifecycle;
@@ -35,6 +36,7 @@ pub(crate) struct Inner {
     pub(crate) identity: Arc<NodeIdentity>,
     pub(crate) groups: Groups,
     pub(crate) membership: Membership,
+    pub(crate) health: Health,
     pub(crate) links: Links,
     pub(crate) volume: Arc<Volume>,
     pub(crate) other_cluster: OtherCluster,

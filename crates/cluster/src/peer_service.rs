@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_proto::{
-    AdoptRequest, AdoptResponse, Barrier, BarrierAnswer, Empty, Failed, ForwardMessage, HelloRequest,
-    HelloResponse, Introduction, JoinCluster, Kick, Kicked, Member, Opening, Proposed, RenewLease,
-    SnapshotAnswer, SnapshotHeader, TransferLeaderAnswer, call_request, call_response, failed::Reason, kick,
+    AdoptRequest, AdoptResponse, AppendEntries, Barrier, BarrierAnswer, Empty, Failed, ForwardMessage,
+    HelloRequest, HelloResponse, Introduction, JoinCluster, Kick, Kicked, Member, Opening, Proposed,
+    RenewLease, SnapshotAnswer, SnapshotHeader, TransferLeader, TransferLeaderAnswer, call_request,
+    call_response, failed::Reason, kick,
 };
 use cluster_state::MetaState;
 use futures_util::future::BoxFuture;
@@ -277,6 +278,15 @@ impl Inner {
     /// task each.
     fn answer(self: Arc<Self>, from: &Introduction, body: call_request::Body, reply: Reply) {
         use call_request::Body;
+        if let Body::AppendEntries(AppendEntries {
+            group: META_GROUP, ..
+        })
+        | Body::TransferLeader(TransferLeader {
+            group: META_GROUP, ..
+        }) = body
+        {
+            self.membership.heartbeats.note_leader(from.node);
+        }
         match body {
             Body::AppendEntries(request) => self.raft_call(request.group, RaftCall::Append(request), reply),
             Body::Vote(request) => self.raft_call(request.group, RaftCall::Vote(request), reply),
@@ -405,7 +415,8 @@ impl Inner {
     }
 
     async fn answer_barrier(&self, barrier: Barrier) -> call_response::Body {
-        let answer = |meta_index| call_response::Body::Barrier(BarrierAnswer { meta_index });
+        let serves = self.is_ready();
+        let answer = |meta_index| call_response::Body::Barrier(BarrierAnswer { meta_index, serves });
         if !barrier.announced && self.membership.lease.promise(barrier.meta_index) {
             return answer(barrier.meta_index);
         }
@@ -463,10 +474,10 @@ impl Inner {
 
 /// A request of the Raft protocol.
 enum RaftCall {
-    Append(cluster_proto::AppendEntries),
+    Append(AppendEntries),
     Vote(cluster_proto::RequestVote),
     PreVote(cluster_proto::RequestVote),
-    Transfer(cluster_proto::TransferLeader),
+    Transfer(TransferLeader),
 }
 
 impl RaftCall {

@@ -19,6 +19,7 @@ use crate::data_dir::{open_data_dir, storage_failed};
 use crate::disk::Disk;
 use crate::group::Group;
 use crate::groups::{Groups, META_GROUP};
+use crate::health::Health;
 use crate::identity::{NodeIdentity, first_life};
 use crate::lifecycle::Lifecycle;
 use crate::links::Links;
@@ -230,6 +231,7 @@ async fn assemble(
         groups: Groups::new(meta, slots, files.log, shard_context).await?,
         identity: Arc::new(NodeIdentity::new(files.identity, files.data_dir)),
         membership: Membership::default(),
+        health: Health::new(node_id),
         links: Links::new(node_id, peers),
         volume,
         other_cluster: OtherCluster::new(files.other_cluster),
@@ -336,6 +338,8 @@ impl Inner {
         if self.links.peers.is_some() {
             self.refresh_members();
             tasks.spawn(self.clone().run_greetings());
+            tasks.spawn(self.clone().run_watch());
+            tasks.spawn(self.clone().run_hand_over());
         }
         tasks.spawn(self.clone().run_lease());
         tasks.spawn(self.clone().run_fence());

@@ -188,6 +188,9 @@ fn member_view(member: &cluster::MemberStatus, status: &cluster::Status) -> Memb
         shards_held: member.replicas as u32,
         shards_led: led as u32,
         clock_ahead_ms: member.clock_ahead_ms,
+        symptom: member
+            .finding
+            .map(|finding| cluster::symptom_name(finding.symptom()).to_owned()),
     }
 }
 

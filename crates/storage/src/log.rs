@@ -166,6 +166,12 @@ impl RaftLog {
         self.writer.fail(reason);
     }
 
+    /// The numbers of operations that were queued, and written, since the log was opened. Does not
+    /// wait for the disk.
+    pub fn operations(&self) -> (u64, u64) {
+        self.writer.operations()
+    }
+
     /// Syncs entries even if [`LogOptions::sync`] is off, or stops doing so.
     pub fn force_sync(&self, forced: bool) {
         self.writer.force_sync(forced);

@@ -25,6 +25,7 @@ mod server;
 mod snapshot;
 mod tcp;
 mod tls;
+mod window;
 
 mod generated {
     #![allow(

@@ -81,3 +81,9 @@ pub(crate) const STOP_WITHIN: Duration = Duration::from_secs(1);
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Shortest interval between two checks of the certificate files.
 pub(crate) const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest round trip that extends the deadlines of calls.
+pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+/// The slowest link on which bulk data arrives before its deadline, in bytes a second.
+pub(crate) const BULK_RATE_MIN: f64 = 32.0 * 1024.0;
+/// The longest that the deadline of a call is extended for its bulk data.
+pub(crate) const BULK_WITHIN_MAX: Duration = Duration::from_secs(60);

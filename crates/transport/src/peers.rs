@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use cluster_proto::{
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::calls::{Calls, client};
@@ -20,14 +21,15 @@ use crate::connection::connect;
 use crate::dial::PeerLocation;
 use crate::error::{PeerError, error_of};
 use crate::lane::{ForwardDone, Lane};
-use crate::limits::LANES;
+use crate::limits::{BULK_RATE_MIN, BULK_WITHIN_MAX, LANES, ROUND_TRIP_MAX};
 use crate::net::Net;
 use crate::snapshot;
+use crate::window::Window;
 
 /// The stream of a call. Calls on different streams do not delay each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Channel {
-    /// Raft traffic: heartbeats, votes, log entries.
+    /// Raft traffic: heartbeats, votes, small batches of log entries.
     Raft,
     /// Everything else.
     Data,
@@ -47,6 +49,8 @@ pub struct PeerStats {
     pub raft: LinkStats,
     /// Calls of [`Channel::Data`].
     pub data: LinkStats,
+    /// Calls of [`Peers::call_bulk`].
+    pub bulk: LinkStats,
     /// The lanes, by number.
     pub lanes: Vec<LaneStats>,
 }
@@ -97,6 +101,9 @@ struct Node {
     raft: Arc<Calls>,
     data: Arc<Calls>,
     waiting: Arc<Calls>,
+    bulk: Arc<Calls>,
+    window: Window,
+    round_trip_us: AtomicU64,
     lanes: Vec<Arc<Lane>>,
     /// Permit to send a snapshot, one at a time.
     snapshots: Semaphore,
@@ -218,7 +225,7 @@ impl Peers {
 
     /// Calls a node. The call is enqueued before this returns, so the calls of a channel are sent
     /// in the order in which they were made. The returned future waits for the answer. Dropping it
-    /// cancels the call if it is not sent yet.
+    /// cancels the call if it is not sent yet. The deadline is `within` plus two round trips.
     pub fn call(
         &self,
         node: u64,
@@ -232,7 +239,7 @@ impl Peers {
                 Channel::Data => &node.data,
                 Channel::Waiting => &node.waiting,
             };
-            calls.call(&node.peer, body, within)
+            calls.call(&node.peer, body, within + 2 * node.round_trip())
         });
         async move {
             match waiting {
@@ -240,6 +247,44 @@ impl Peers {
                 None => Err(PeerError::Gone),
             }
         }
+    }
+
+    /// Records the round trip of the link to a node, which extends the deadlines of calls.
+    pub fn set_round_trip(&self, node: u64, round_trip: Duration) {
+        if let Some(node) = self.node(node) {
+            let micros = round_trip.min(ROUND_TRIP_MAX).as_micros() as u64;
+            node.round_trip_us.store(micros, Ordering::Relaxed);
+        }
+    }
+
+    /// The size of a bulk request that the link to a node carries in a fraction of a second.
+    pub fn bulk_bytes(&self, node: u64) -> usize {
+        self.node(node).map_or(0, |node| node.window.limit() / 4)
+    }
+
+    /// Calls a node with a request of about `bytes`, on a connection for bulk data. The call waits
+    /// while much is in flight, so calls may overtake each other. The deadline begins when it is
+    /// sent, and allows for the data ahead of it.
+    ///
+    /// # Errors
+    /// As for [`Self::call`].
+    pub async fn call_bulk(
+        &self,
+        node: u64,
+        body: call_request::Body,
+        bytes: usize,
+        within: Duration,
+    ) -> Result<call_response::Body, PeerError> {
+        let node = self.node(node).ok_or(PeerError::Gone)?;
+        let room = node.window.enter(bytes).await;
+        let transfer = Duration::from_secs_f64(room.queued as f64 / BULK_RATE_MIN).min(BULK_WITHIN_MAX);
+        let (begun, round_trip) = (Instant::now(), node.round_trip());
+        let within = within + 2 * round_trip + transfer;
+        let answer = node.bulk.call(&node.peer, body, within).await;
+        if matches!(answer, Ok(_) | Err(PeerError::Late | PeerError::Lost(_))) {
+            room.finish(begun.elapsed().saturating_sub(round_trip));
+        }
+        answer
     }
 
     /// Sends a snapshot of a group's state. Each node gets one snapshot at a time. `read` runs
@@ -349,9 +394,16 @@ impl Node {
             raft: Calls::new(),
             data: Calls::new(),
             waiting: Calls::new(),
+            bulk: Calls::new(),
+            window: Window::new(),
+            round_trip_us: AtomicU64::new(0),
             lanes: (0..LANES).map(Lane::new).collect(),
             snapshots: Semaphore::new(1),
         }
+    }
+
+    fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.round_trip_us.load(Ordering::Relaxed))
     }
 
     fn close(&self) {
@@ -359,6 +411,7 @@ impl Node {
         self.raft.close();
         self.data.close();
         self.waiting.close();
+        self.bulk.close();
         for lane in &self.lanes {
             lane.close();
         }
@@ -370,6 +423,7 @@ impl Node {
             address: self.peer.address(),
             raft: self.raft.stats(),
             data: self.data.stats(),
+            bulk: self.bulk.stats(),
             lanes: self.lanes.iter().map(|lane| lane.stats()).collect(),
         }
     }

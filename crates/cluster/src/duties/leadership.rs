@@ -1,6 +1,7 @@
-//! Transfers of leaderships: to the preferred replica of a shard, and away from a node that stops
-//! or is out of service.
+//! Transfers of leaderships: to the preferred replica of a shard, and away from a node that stops,
+//! is out of service or is sick.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::HashMap;
@@ -19,50 +20,82 @@ const TRANSFER_EVERY: Duration = Duration::from_secs(5);
 /// Time limit for a node to transfer everything that it leads.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(4);
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(200);
+/// Interval at which a node checks whether it should lead.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// The last transfer of each shard's leadership by this node.
 pub(super) type Transfers = HashMap<ShardId, Instant>;
 
 impl Inner {
     /// Transfers all leaderships that another node can take, within a time limit. Called before the
-    /// node stops, and while it is out of service.
+    /// node stops or is drained.
     pub(crate) async fn hand_over(&self) {
         if self.is_alone() || self.links.peers.is_none() {
             return;
         }
-        let meta = &self.groups.meta;
         let begun = Instant::now();
-        while begun.elapsed() < HAND_OVER_WITHIN {
-            let mut leading = 0;
-            let successors = self.successors();
-            for group in self.groups.led_here() {
-                leading += usize::from(give_lead_away(&group, &successors).await);
-            }
-            if meta.leads() {
-                leading += usize::from(give_lead_away(meta, &successors).await);
-            }
-            if leading == 0 {
-                return;
-            }
+        while begun.elapsed() < HAND_OVER_WITHIN && self.give_all_away(&self.successors()).await {
             sleep(HAND_OVER_PAUSE).await;
         }
     }
 
+    /// Transfers leaderships while this node should have none. It can still be elected, since a
+    /// group may have no other candidate.
+    pub(crate) async fn run_hand_over(self: Arc<Self>) {
+        let handing_over = async {
+            loop {
+                let mut successors = self.successors();
+                if self.is_fit_to_lead(self.node_id) {
+                    // A node without a lease delivers no outboxes, and others may not reach it.
+                    let serving = self.health.serving_peers();
+                    successors.retain(|node| serving.contains(node) && !self.membership.lease.is_held());
+                }
+                self.give_all_away(&successors).await;
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        self.lifecycle.stop.run_until_cancelled(handing_over).await;
+    }
+
+    /// Begins to transfer every leadership. False: there is none that a successor can take.
+    async fn give_all_away(&self, successors: &[u64]) -> bool {
+        if successors.is_empty() {
+            return false;
+        }
+        let mut is_leading = false;
+        for group in self.groups.led_here() {
+            is_leading |= give_lead_away(&group, successors).await;
+        }
+        let meta = &self.groups.meta;
+        (meta.leads() && give_lead_away(meta, successors).await) || is_leading
+    }
+
+    fn is_fit_to_lead(&self, node: u64) -> bool {
+        !self.is_draining(node) && !self.health.is_unfit(node)
+    }
+
+    /// Other members that can take over leaderships, the ready ones first.
+    fn successors(&self) -> Vec<u64> {
+        let mut live = self.groups.live_members();
+        live.retain(|node| self.is_fit_to_lead(*node));
+        live.sort_by_key(|node| self.membership.draining.is_unready(*node));
+        live
+    }
+
     /// The preferred leader of a shard that this node leads: the first replica of its placement, so
-    /// that leaders are spread over the nodes. A node that is out of service, or not part of the
-    /// placement, prefers any other replica to itself, if possible a ready one.
+    /// that leaders are spread over the nodes. A node that is not part of the placement prefers any
+    /// other replica to itself, if possible a ready one.
     pub(super) fn preferred_leader(&self, shard: ShardId) -> Option<u64> {
         self.groups.read_meta(|state| {
             let replicas = state.replicas(shard);
             let live = |node: u64| state.member(node).is_some_and(|member| !member.down);
-            let may_lead = |node: &u64| live(*node) && !self.is_draining(*node);
+            let may_lead = |node: &u64| live(*node) && self.is_fit_to_lead(*node);
             let is_unready = |node: &u64| self.membership.draining.is_unready(*node);
             let first = replicas
                 .first()
                 .copied()
                 .filter(|node| may_lead(node) && !is_unready(node));
-            let is_out = self.membership.draining.is_on() || self.membership.lease.is_barred();
-            let gives_away = is_out || !replicas.contains(&self.node_id);
+            let gives_away = !replicas.contains(&self.node_id);
             let others = replicas
                 .iter()
                 .copied()
@@ -92,7 +125,7 @@ impl Inner {
 
 /// Transfers a group's leadership to one of `successors`. False: none of them is a voter that has
 /// caught up.
-pub(super) async fn give_lead_away<M: Machine>(group: &Group<M>, successors: &[u64]) -> bool {
+async fn give_lead_away<M: Machine>(group: &Group<M>, successors: &[u64]) -> bool {
     let members = group.members();
     let successor = successors
         .iter()

@@ -10,8 +10,8 @@ use cluster_state::spread_around;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{info, warn};
 
-use super::leadership::give_lead_away;
 use crate::formation::first_voters;
+use crate::health::symptom_name;
 use crate::membership::QUORUM_WITHIN;
 use crate::node::Inner;
 
@@ -46,11 +46,6 @@ pub(crate) async fn run(inner: Arc<Inner>) {
         if !leads || inner.lifecycle.is_stopping() {
             continue;
         }
-        // A node that is out of service can still be elected. It transfers the leadership.
-        if inner.membership.draining.is_on() && give_lead_away(&inner.groups.meta, &inner.successors()).await
-        {
-            continue;
-        }
         inner.found_state().await;
         inner.declare_down().await;
         inner.raise_protocol().await;
@@ -77,19 +72,19 @@ impl Inner {
         if self.peer_config().is_none() || !self.groups.meta.leads_surely() {
             return;
         }
-        let down_after = self.agreed().down_after;
+        let (agreed, heartbeats) = (self.agreed(), &self.membership.heartbeats);
         for node in self.groups.live_members() {
-            if self.membership.heartbeats.silent_for(node) < down_after {
-                continue;
-            }
-            let Some(incarnation) = self.incarnation_of(node) else {
+            let incarnation = self.incarnation_of(node);
+            let Some(incarnation) = incarnation.filter(|last| heartbeats.is_overdue(node, *last, &agreed))
+            else {
                 continue;
             };
             warn!(
                 target: "audit",
                 event = "member down",
                 node = format!("{node:016x}"),
-                "a node is silent: declared down"
+                symptom = self.health.finding(node).map(|finding| symptom_name(finding.symptom())),
+                "a node is silent or sick: declared down"
             );
             let down = NodeDown {
                 node,

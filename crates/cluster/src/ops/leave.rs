@@ -101,6 +101,7 @@ mod tests {
             draining: false,
             replicas: 1,
             clock_ahead_ms: None,
+            finding: None,
         };
         Status {
             node: 1,

@@ -191,6 +191,7 @@ mod tests {
             draining: false,
             replicas: 1,
             clock_ahead_ms: None,
+            finding: None,
         });
         let members: Vec<_> = members.collect();
         let nodes: Vec<u64> = members.iter().map(|member| member.node).collect();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_proto::{Leave, Retire, meta_command::Command};
+use cluster_proto::{Finding, Leave, Retire, meta_command::Command};
 use cluster_state::MetaState;
 use tracing::info;
 
@@ -76,6 +76,8 @@ pub struct MemberStatus {
     pub leaving: bool,
     /// The node is out of service for a while, or is being taken out.
     pub draining: bool,
+    /// The node's symptom and its restriction, if it is sick.
+    pub finding: Option<Finding>,
     /// Number of shards in which the node votes.
     pub replicas: usize,
     /// Difference between the node's clock and the cluster's time in milliseconds, if it is known.
@@ -198,6 +200,7 @@ impl Inner {
             down: member.down,
             leaving: member.leaving,
             draining: self.is_draining(member.node),
+            finding: self.health.finding(member.node),
         });
         let members = members.collect();
         Status {

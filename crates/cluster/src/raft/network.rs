@@ -5,7 +5,9 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{SnapshotHeader, call_request, call_response};
+use cluster_proto::{
+    AppendEntries, SnapshotHeader, append_entries_answer::Answer, call_request, call_response,
+};
 use openraft::BasicNode;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -13,6 +15,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use prost::Message;
 use storage::GroupId;
 use tokio::time::Instant;
 use transport::{Channel, PeerError, Peers};
@@ -21,9 +24,13 @@ use super::convert::{self, rpc};
 use super::types::{Snapshot, TypeConfig, VoteOf};
 use super::{KeptLog, SnapshotData, VotePause};
 use crate::measure::{self, Snapshotting};
-use crate::simulation_env;
 use crate::volume::Volume;
+use crate::{FaultInjection, simulation_env};
 
+/// Time limit for heartbeats and votes. Later answers are useless: leases and elections end before.
+const SIGNAL_WITHIN: Duration = Duration::from_millis(800);
+/// Larger batches of entries are bulk data, which must not delay heartbeats.
+const SMALL_BYTES_MAX: usize = 16 << 10;
 /// Time limit for sending entries. Longer than for heartbeats, because a disk may be slow.
 const APPEND_WITHIN: Duration = Duration::from_secs(3);
 /// Time limit for a snapshot to arrive and be installed.
@@ -38,6 +45,7 @@ pub(crate) struct Network {
     vote_pause: Arc<VotePause>,
     volume: Arc<Volume>,
     kept_log: Arc<KeptLog>,
+    signal_within: Duration,
 }
 
 impl Network {
@@ -47,8 +55,10 @@ impl Network {
         vote_pause: Arc<VotePause>,
         volume: Arc<Volume>,
         kept_log: Arc<KeptLog>,
+        faults: FaultInjection,
     ) -> Self {
         Self {
+            signal_within: SIGNAL_WITHIN / if faults.short_deadlines() { 4 } else { 1 },
             group,
             peers,
             vote_pause,
@@ -70,16 +80,32 @@ impl Replica {
         body: call_request::Body,
         within: Duration,
     ) -> Result<call_response::Body, RPCError<TypeConfig>> {
-        let Some(peers) = &self.network.peers else {
-            return Err(unreachable("no cluster peers are configured").into());
-        };
-        let answer = peers.call(self.target, Channel::Raft, body, within).await;
-        answer.map_err(|error| match error {
-            // The peer was reached but refused or was too slow. This error makes openraft retry at
-            // once.
-            PeerError::Failed(_) | PeerError::Late => RPCError::Network(NetworkError::new(&error)),
-            _ => unreachable(&error.to_string()).into(),
-        })
+        let answer = self.peers()?.call(self.target, Channel::Raft, body, within);
+        answer.await.map_err(rpc_error)
+    }
+
+    fn peers(&self) -> Result<&Peers, Unreachable<TypeConfig>> {
+        let peers = self.network.peers.as_ref();
+        peers.ok_or_else(|| unreachable("no cluster peers are configured"))
+    }
+
+    /// Sends entries in parts that fit the link, until one is not accepted.
+    async fn append_in_parts(
+        &self,
+        mut rest: AppendEntries,
+    ) -> Result<call_response::Body, RPCError<TypeConfig>> {
+        let peers = self.peers()?;
+        loop {
+            let (part, bytes) = split_first(&mut rest, peers.bulk_bytes(self.target));
+            let body = call_request::Body::AppendEntries(part);
+            let answer = peers.call_bulk(self.target, body, bytes, APPEND_WITHIN).await;
+            let answer = answer.map_err(rpc_error)?;
+            let is_accepted = matches!(&answer, call_response::Body::AppendEntries(appended)
+                if matches!(appended.answer, Some(Answer::Success(_))));
+            if !is_accepted || rest.entries.is_empty() {
+                return Ok(answer);
+            }
+        }
     }
 
     /// An only voter needs no vote to lead. It must not send a log that may be an older copy.
@@ -97,6 +123,33 @@ impl Replica {
             true => Err(unreachable("this replica has just started and does not campaign yet").into()),
             false => Ok(()),
         }
+    }
+}
+
+/// Takes the first entries of a request, up to this size but at least one. Also returns their size.
+fn split_first(rest: &mut AppendEntries, bytes_max: usize) -> (AppendEntries, usize) {
+    let (mut count, mut bytes) = (0, 0);
+    for size in rest.entries.iter().map(Message::encoded_len) {
+        if count > 0 && bytes + size > bytes_max {
+            break;
+        }
+        (count, bytes) = (count + 1, bytes + size);
+    }
+    let entries: Vec<_> = rest.entries.drain(..count).collect();
+    let last = entries.last().and_then(|entry| entry.log_id);
+    let part = AppendEntries {
+        previous: std::mem::replace(&mut rest.previous, last),
+        entries,
+        ..*rest
+    };
+    (part, bytes)
+}
+
+fn rpc_error(error: PeerError) -> RPCError<TypeConfig> {
+    match error {
+        // The peer was reached but refused or was too slow. This error makes openraft retry at once.
+        PeerError::Failed(_) | PeerError::Late => RPCError::Network(NetworkError::new(&error)),
+        _ => unreachable(&error.to_string()).into(),
     }
 }
 
@@ -129,15 +182,24 @@ impl RaftNetworkV2<TypeConfig> for Replica {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.may_replicate()?;
-        let within = match request.entries.is_empty() {
-            true => option.soft_ttl(),
-            false => APPEND_WITHIN,
+        let request = rpc::append_to_proto(self.network.group, request);
+        let bytes: usize = request.entries.iter().map(Message::encoded_len).sum();
+        let within = if bytes == 0 {
+            self.network.signal_within
+        } else {
+            APPEND_WITHIN
         };
-        let body = call_request::Body::AppendEntries(rpc::append_to_proto(self.network.group, request));
-        match self.call(body, within).await? {
+        let answer = match bytes > SMALL_BYTES_MAX {
+            true => self.append_in_parts(request).await,
+            false => {
+                self.call(call_request::Body::AppendEntries(request), within)
+                    .await
+            }
+        };
+        match answer? {
             call_response::Body::AppendEntries(answer) => rpc::appended(&answer).ok_or_else(unexpected),
             _ => Err(unexpected()),
         }
@@ -146,7 +208,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         // The leader has transferred its leadership to this replica: its lease has ended, and this
         // replica has its log.
@@ -154,7 +216,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
             self.may_campaign()?;
         }
         let body = call_request::Body::Vote(rpc::vote_request_to_proto(self.network.group, &request));
-        match self.call(body, option.soft_ttl()).await? {
+        match self.call(body, self.network.signal_within).await? {
             call_response::Body::Vote(answer) => Ok(rpc::voted(&answer)),
             _ => Err(unexpected()),
         }
@@ -165,11 +227,11 @@ impl RaftNetworkV2<TypeConfig> for Replica {
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.may_campaign()?;
         let body = call_request::Body::PreVote(rpc::vote_request_to_proto(self.network.group, &request));
-        match self.call(body, option.soft_ttl()).await? {
+        match self.call(body, self.network.signal_within).await? {
             call_response::Body::Vote(answer) => Ok(rpc::voted(&answer)),
             _ => Err(unexpected()),
         }
@@ -182,9 +244,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let Some(peers) = self.network.peers.clone() else {
-            return Err(unreachable("no cluster peers are configured").into());
-        };
+        let peers = self.peers()?.clone();
         self.may_replicate()?;
         let (target, group) = (self.target, self.network.group);
         let contained = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
@@ -223,10 +283,10 @@ impl RaftNetworkV2<TypeConfig> for Replica {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let body = call_request::Body::TransferLeader(rpc::transfer_to_proto(self.network.group, &request));
-        match self.call(body, option.soft_ttl()).await? {
+        match self.call(body, self.network.signal_within).await? {
             call_response::Body::TransferLeader(answer) if answer.accepted => Ok(Ok(())),
             call_response::Body::TransferLeader(answer) => Err(unreachable(&answer.reason).into()),
             _ => Err(unexpected()),

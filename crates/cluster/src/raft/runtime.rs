@@ -13,6 +13,8 @@ use crate::simulation_env;
 
 /// Interval at which groups check whether a heartbeat or an election is due.
 const TICK: Duration = Duration::from_millis(150);
+/// Longer than the deadlines of heartbeats and votes on the slowest link.
+const TIMEOUT_MIN: Duration = Duration::from_secs(3);
 
 /// The tokio runtime. In a simulation, random election timeouts come from its seed.
 #[derive(Debug)]
@@ -51,11 +53,14 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep(simulation_env::together(wait, TICK))
     }
 
+    /// openraft uses this for its calls. It would drop the answer to a heartbeat after one heartbeat
+    /// interval, so a leader on a slower link would never have a quorum. `network` sets the
+    /// deadlines instead.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        TokioRuntime::timeout(duration.max(TIMEOUT_MIN), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

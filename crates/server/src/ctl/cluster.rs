@@ -108,6 +108,7 @@ mod tests {
             shards_held: 16,
             shards_led: 5,
             clock_ahead_ms: None,
+            symptom: None,
         }
     }
 

@@ -107,6 +107,7 @@ mod tests {
             shards_held: *shards_held,
             shards_led: 0,
             clock_ahead_ms: None,
+            symptom: None,
         };
         ScaleIn {
             to: 3,

@@ -191,7 +191,7 @@ fn member_alarms(cluster: &ClusterStatus, numbers: &[NodeNumbers]) -> Vec<Alarm>
     let mut alarms = Vec::new();
     let is_down = |member: &&MemberStatus| member.state == MemberState::Down;
     let down: Vec<&MemberStatus> = cluster.members.iter().filter(is_down).collect();
-    for member in &down {
+    for member in down.iter().filter(|member| member.symptom.is_none()) {
         let what_to_do = match cluster.members.len() {
             1 => "",
             _ => " Restart it, or remove it with `flotilla ctl cluster forget` if it is gone for good.",
@@ -233,9 +233,26 @@ fn member_alarms(cluster: &ClusterStatus, numbers: &[NodeNumbers]) -> Vec<Alarm>
         ));
     }
     for member in &cluster.members {
+        alarms.extend(sick_alarm(member));
         alarms.extend(clock_alarm(member));
     }
     alarms
+}
+
+fn sick_alarm(member: &MemberStatus) -> Option<Alarm> {
+    let cause = match member.symptom.as_deref()? {
+        "disk" => "Its disk does not complete writes.",
+        "apply" => "Its replicas fall behind.",
+        "slow_links" => "Its links are much slower than those of the other nodes.",
+        _ => "It does not reach another node, or is not reached by one.",
+    };
+    Some(alarm(
+        Severity::Warning,
+        "member_sick",
+        "FlotillaNodeSick",
+        format!("{} is sick", member.name),
+        format!("{cause} It takes up its work again once it has stayed healthy for a while."),
+    ))
 }
 
 fn clock_alarm(member: &MemberStatus) -> Option<Alarm> {
@@ -276,6 +293,7 @@ mod tests {
             shards_held: 2,
             shards_led: 1,
             clock_ahead_ms: None,
+            symptom: None,
         }
     }
 

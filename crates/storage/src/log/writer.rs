@@ -4,7 +4,7 @@
 use std::any::Any;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -67,6 +67,8 @@ struct Queue {
     /// Bounded by the callers: a group has only a few entries in flight, and waits for all other
     /// operations.
     waiting: Vec<Operation>,
+    /// Number of operations that were ever queued.
+    queued: u64,
     /// The reason why new operations are refused.
     ended: Option<&'static str>,
     /// A [`Turn`] was given and is not finished.
@@ -85,6 +87,8 @@ pub(super) struct Writer {
     writing: Writing,
     watermark: Mutex<Watermark>,
     queue: Mutex<Queue>,
+    /// Number of operations that were ever written.
+    written: AtomicU64,
     wake: Condvar,
     measure: Measure,
 }
@@ -125,6 +129,7 @@ impl Writer {
             writing: options.writing.clone(),
             watermark: Mutex::new(watermark),
             queue: Mutex::default(),
+            written: AtomicU64::new(0),
             wake: Condvar::new(),
             measure: Measure::new(),
         }
@@ -138,6 +143,7 @@ impl Writer {
             return Queued::Refused(operation.flushed, reason);
         }
         queue.waiting.push(operation);
+        queue.queued += 1;
         match self.writing {
             Writing::Thread => {
                 // Release the lock before waking the thread. Otherwise the thread may be given the
@@ -198,6 +204,10 @@ impl Writer {
     /// The number of the last write that is certainly durable.
     pub(super) fn synced(&self) -> u64 {
         self.watermark.lock().synced()
+    }
+
+    pub(super) fn operations(&self) -> (u64, u64) {
+        (self.queue.lock().queued, self.written.load(Ordering::Relaxed))
     }
 
     pub(super) fn force_sync(&self, forced: bool) {
@@ -269,6 +279,7 @@ impl Writer {
             self.fail(failure.as_deref().unwrap_or(FAILED));
             return answer_failed(operations);
         }
+        self.written.fetch_add(operations.len() as u64, Ordering::Relaxed);
         for Operation { kind, flushed } in operations {
             if let Kind::Append {
                 group,

@@ -1,0 +1,194 @@
+//! The health of nodes. Each node watches its disk, its replicas and its peers, and reports with
+//! each renewal of its lease. The meta group's leader names the sick nodes in its answers.
+//!
+//! A sick node gives up its leaderships. Unless only its links are slow, it also stops serving and
+//! is declared down, so that nobody waits for it. Its replicas go on voting. It returns after a
+//! probation, which it counts itself, so none of this is in the replicated log.
+
+mod diagnosis;
+mod lag;
+mod probation;
+mod watch;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cluster_proto::{Finding, HealthReport, Lease, RenewLease, Restriction, Symptom};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use crate::node::Inner;
+use diagnosis::{Observations, finding};
+use probation::Probation;
+
+/// The protocol version in which nodes report their health.
+const PROTOCOL: u32 = 4;
+
+/// This node's health, and what it knows of the others'.
+pub(crate) struct Health {
+    node: u64,
+    state: Mutex<State>,
+    /// The members' latest reports, while this node leads the meta group.
+    reports: Mutex<BTreeMap<u64, (Instant, HealthReport)>>,
+}
+
+#[derive(Default)]
+struct State {
+    observed: HealthReport,
+    /// The peers that answer promptly and serve clients.
+    serving: Vec<u64>,
+    probation: Probation,
+    /// This incarnation has stopped serving for good.
+    is_out: bool,
+    /// The time of the leader's last answer.
+    heard: Option<Instant>,
+    findings: Vec<Finding>,
+    committed_meta: u64,
+}
+
+impl Health {
+    pub(crate) fn new(node: u64) -> Self {
+        Self {
+            node,
+            state: Mutex::default(),
+            reports: Mutex::default(),
+        }
+    }
+
+    fn observed(&self, report: HealthReport, serving: Vec<u64>, lease: Duration) {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        // A node that has lost its lease while others serve is the sick one.
+        if state.heard.is_some_and(|heard| now > heard + lease) && !serving.is_empty() {
+            let cut_off = finding(self.node, Symptom::Unreachable, Restriction::Leadership);
+            state.probation.note(cut_off, now);
+        }
+        (state.observed, state.serving) = (report, serving);
+    }
+
+    fn committed_meta(&self) -> u64 {
+        self.state.lock().committed_meta
+    }
+
+    /// The report for a renewal. A node that is still catching up is expected to be behind, and
+    /// nobody waits for it.
+    pub(crate) fn report(&self, is_ready: bool) -> HealthReport {
+        let state = self.state.lock();
+        let mut report = HealthReport {
+            recovering: state.probation.finding(Instant::now()),
+            is_out: state.is_out,
+            ..state.observed.clone()
+        };
+        if !is_ready && !state.is_out {
+            report.set_symptom(Symptom::None);
+        }
+        report
+    }
+
+    /// Takes in the leader's findings. Returns this node's restriction.
+    pub(crate) fn hear(&self, lease: &Lease, is_ready: bool) -> Restriction {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        let own = |findings: &[Finding]| findings.iter().copied().find(|finding| finding.node == self.node);
+        let (before, own) = (own(&state.findings), own(&lease.findings));
+        (state.heard, state.committed_meta) = (Some(now), lease.meta_index);
+        state.findings.clone_from(&lease.findings);
+        let restriction = own.map_or(Restriction::None, |own| own.restriction());
+        // A node that has not served yet has harmed nobody. It only waits for the symptom to end.
+        let is_on_probation = is_ready || state.probation.finding(now).is_some();
+        match own {
+            Some(_) if restriction == Restriction::None => state.probation.end(),
+            Some(own) if !own.is_recovering && is_on_probation => state.probation.note(own, now),
+            _ => {}
+        }
+        drop(state);
+        log_change(before, own);
+        restriction
+    }
+
+    /// Records whether this incarnation has stopped serving for good. Returns the value before.
+    pub(crate) fn set_out(&self, is_out: bool) -> bool {
+        std::mem::replace(&mut self.state.lock().is_out, is_out)
+    }
+
+    /// The leader's last finding about a node.
+    pub(crate) fn finding(&self, node: u64) -> Option<Finding> {
+        let state = self.state.lock();
+        let heard = state
+            .findings
+            .iter()
+            .copied()
+            .find(|finding| finding.node == node);
+        // A node that cannot reach the leader still knows its own symptom.
+        let symptom = state.observed.symptom();
+        let has_own = node == self.node && symptom != Symptom::None && state.heard.is_some();
+        heard.or_else(|| has_own.then(|| finding(node, symptom, Restriction::None)))
+    }
+
+    /// Whether a node is too sick to lead, or does not answer this one.
+    pub(crate) fn is_unfit(&self, node: u64) -> bool {
+        let state = self.state.lock();
+        let restricts =
+            |finding: &Finding| finding.node == node && finding.restriction() != Restriction::None;
+        state.findings.iter().any(restricts) || state.observed.late_peers.contains(&node)
+    }
+
+    /// The peers that answer promptly and serve clients.
+    pub(crate) fn serving_peers(&self) -> Vec<u64> {
+        self.state.lock().serving.clone()
+    }
+}
+
+impl Inner {
+    /// Takes in a member's report, and names the sick nodes. Called on the meta group's leader.
+    pub(crate) fn diagnose(&self, request: &RenewLease) -> Vec<Finding> {
+        if self.protocol() < PROTOCOL || self.is_alone() || self.config.faults.ignores_symptoms() {
+            return Vec::new();
+        }
+        let members: Vec<(u64, bool)> = self
+            .groups
+            .read_meta(|state| state.members().map(|member| (member.node, member.down)).collect());
+        let (now, age_max) = (Instant::now(), self.agreed().lease);
+        let mut reports = self.health.reports.lock();
+        reports.extend(request.health.clone().map(|report| (request.node, (now, report))));
+        reports.retain(|node, (at, _)| now < *at + age_max && members.iter().any(|(id, _)| id == node));
+        let reports = reports.iter().map(|(node, (_, report))| (*node, report.clone()));
+        let live = members.iter().filter(|(_, down)| !down).map(|(node, _)| *node);
+        let observations = Observations {
+            reports: &reports.collect(),
+            live: &live.collect::<Vec<_>>(),
+            members: members.len(),
+            leader: self.node_id,
+        };
+        match self.config.faults.restricts_without_majority() {
+            true => observations.suspects(),
+            false => observations.findings(),
+        }
+    }
+}
+
+/// The name of a symptom in logs, metrics and the API.
+pub fn symptom_name(symptom: Symptom) -> &'static str {
+    match symptom {
+        Symptom::None => "none",
+        Symptom::Disk => "disk",
+        Symptom::Apply => "apply",
+        Symptom::Unreachable => "unreachable",
+        Symptom::SlowLinks => "slow_links",
+    }
+}
+
+fn log_change(before: Option<Finding>, now: Option<Finding>) {
+    let restriction = |finding: Option<Finding>| finding.map(|finding| finding.restriction());
+    if restriction(before) == restriction(now) {
+        return;
+    }
+    let Some(now) = now else {
+        return info!("this node is healthy again");
+    };
+    let effect = match now.restriction() {
+        Restriction::None => "none, because the others are no healthy majority",
+        Restriction::Leadership => "it leads no group",
+        Restriction::Service => "it serves no clients",
+    };
+    warn!(symptom = symptom_name(now.symptom()), effect, "this node is sick");
+}

@@ -1,0 +1,274 @@
+//! The meta group leader's diagnosis: from the members' reports to the sick nodes. A node is
+//! restricted only if a majority of the members is healthy without it, so slowness that all nodes
+//! share takes none of them out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_proto::{Finding, HealthReport, Restriction, Symptom};
+
+/// Shorter round trips are never slow.
+const SLOW_ROUND_TRIP_MS: u32 = 100;
+/// Links are slow if a majority of the members has round trips that are this many times shorter.
+const SLOW_FACTOR: u32 = 4;
+
+/// The state of the cluster as the leader knows it.
+pub(super) struct Observations<'a> {
+    /// The recent reports. A silent node has none, and is declared down without a diagnosis.
+    pub(super) reports: &'a BTreeMap<u64, HealthReport>,
+    /// The members that are not declared down.
+    pub(super) live: &'a [u64],
+    /// The number of all members.
+    pub(super) members: usize,
+    pub(super) leader: u64,
+}
+
+impl Observations<'_> {
+    /// The sick nodes, with their restrictions.
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let mut findings = self.suspects();
+        let is_out = |finding: &&Finding| finding.restriction() == Restriction::Service;
+        let out: BTreeSet<u64> = findings
+            .iter()
+            .filter(is_out)
+            .map(|finding| finding.node)
+            .collect();
+        for finding in &mut findings {
+            if !self.can_do_without(finding, &out) {
+                finding.set_restriction(Restriction::None);
+            }
+        }
+        findings
+    }
+
+    /// The nodes with a symptom or in probation, with the restrictions that they should get.
+    pub(super) fn suspects(&self) -> Vec<Finding> {
+        let mut found = BTreeMap::new();
+        for (node, report) in self.reports {
+            if report.symptom() != Symptom::None {
+                found.insert(*node, finding(*node, report.symptom(), Restriction::Service));
+            }
+        }
+        while let Some(node) = self.worst_connected(&found) {
+            found.insert(node, finding(node, Symptom::Unreachable, Restriction::Service));
+        }
+        for (node, report) in self.reports {
+            let slow = finding(*node, Symptom::SlowLinks, Restriction::Leadership);
+            let recovering = report.recovering.map(|last| Finding {
+                node: *node,
+                is_recovering: true,
+                ..last
+            });
+            let mild = recovering
+                .into_iter()
+                .chain(self.has_slow_links(report).then_some(slow));
+            if let Some(strongest) = mild.max_by_key(|finding| finding.restriction) {
+                found.entry(*node).or_insert(strongest);
+            }
+        }
+        found.into_values().collect()
+    }
+
+    /// One end of a broken link between nodes without a finding. It is the end with more late
+    /// links, else one that is restricted already, else a follower, else the one that is not
+    /// reached.
+    fn worst_connected(&self, found: &BTreeMap<u64, Finding>) -> Option<u64> {
+        let nodes = || self.reports.iter().filter(|(node, _)| !found.contains_key(node));
+        let is_end = |(node, report): &(&u64, &HealthReport)| {
+            nodes().any(|(other, theirs)| {
+                report.unreachable_peers.contains(other) || theirs.unreachable_peers.contains(node)
+            })
+        };
+        let blame = |(node, report): &(&u64, &HealthReport)| {
+            let accuses = |theirs: &HealthReport| theirs.late_peers.contains(node);
+            let late = nodes().filter(|(other, theirs)| report.late_peers.contains(other) || accuses(theirs));
+            let accusers = nodes().filter(|(_, theirs)| accuses(theirs));
+            (
+                late.count(),
+                is_out(report),
+                **node != self.leader,
+                accusers.count(),
+            )
+        };
+        nodes().filter(is_end).max_by_key(blame).map(|(node, _)| *node)
+    }
+
+    fn has_slow_links(&self, report: &HealthReport) -> bool {
+        let fast = 1..=report.round_trip_ms / SLOW_FACTOR;
+        let faster = self
+            .reports
+            .values()
+            .filter(|other| fast.contains(&other.round_trip_ms));
+        report.round_trip_ms >= SLOW_ROUND_TRIP_MS && faster.count() * 2 > self.members
+    }
+
+    /// Whether the other nodes are a healthy majority. For a new restriction, none of them may be
+    /// late. One that is in force outlasts their short delays, and a change of the leader.
+    fn can_do_without(&self, finding: &Finding, out: &BTreeSet<u64>) -> bool {
+        let own = &self.reports[&finding.node];
+        let is_in_force = own.is_out
+            || own
+                .recovering
+                .is_some_and(|last| last.restriction >= finding.restriction);
+        let is_gone =
+            |peer: &u64| out.contains(peer) || *peer == finding.node || !self.reports.contains_key(peer);
+        let is_prompt = |report: &HealthReport| !report.is_late && report.late_peers.iter().all(is_gone);
+        let others = self
+            .live
+            .iter()
+            .filter(|node| !out.contains(node) && **node != finding.node);
+        let healthy = others.filter(|node| is_in_force || self.reports.get(node).is_some_and(is_prompt));
+        healthy.count() * 2 > self.members
+    }
+}
+
+fn is_out(report: &HealthReport) -> bool {
+    let restriction = report.recovering.map(|last| last.restriction());
+    report.is_out || restriction == Some(Restriction::Service)
+}
+
+pub(super) fn finding(node: u64, symptom: Symptom, restriction: Restriction) -> Finding {
+    Finding {
+        node,
+        symptom: symptom.into(),
+        restriction: restriction.into(),
+        is_recovering: false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Restriction::{Leadership, Service};
+
+    fn healthy() -> HealthReport {
+        HealthReport {
+            round_trip_ms: 1,
+            ..HealthReport::default()
+        }
+    }
+
+    fn stalled() -> HealthReport {
+        HealthReport {
+            symptom: Symptom::Disk.into(),
+            is_late: true,
+            ..healthy()
+        }
+    }
+
+    fn cut_from(peers: &[u64]) -> HealthReport {
+        HealthReport {
+            late_peers: peers.to_vec(),
+            unreachable_peers: peers.to_vec(),
+            ..healthy()
+        }
+    }
+
+    fn far(round_trip_ms: u32) -> HealthReport {
+        HealthReport {
+            round_trip_ms,
+            ..healthy()
+        }
+    }
+
+    fn recovering() -> HealthReport {
+        HealthReport {
+            recovering: Some(finding(0, Symptom::Disk, Service)),
+            is_out: true,
+            ..healthy()
+        }
+    }
+
+    /// The restricted nodes. The reports are those of nodes 1, 2, …, of which 1 leads.
+    fn restricted(members: usize, reports: &[HealthReport]) -> Vec<(u64, Restriction)> {
+        let reports: BTreeMap<u64, HealthReport> = (1..).zip(reports.iter().cloned()).collect();
+        let live: Vec<u64> = reports.keys().copied().collect();
+        let observations = Observations {
+            reports: &reports,
+            live: &live,
+            members,
+            leader: 1,
+        };
+        let findings = observations.findings().into_iter();
+        let restrictions = findings.map(|finding| (finding.node, finding.restriction()));
+        restrictions
+            .filter(|(_, restriction)| *restriction != Restriction::None)
+            .collect()
+    }
+
+    #[test]
+    fn a_node_with_a_stalled_disk_is_taken_out() {
+        assert_eq!(restricted(3, &[stalled(), healthy(), healthy()]), [(1, Service)]);
+        let two_of_five = [stalled(), healthy(), stalled(), healthy(), healthy()];
+        assert_eq!(restricted(5, &two_of_five), [(1, Service), (3, Service)]);
+    }
+
+    #[test]
+    fn slowness_that_others_share_takes_no_node_out() {
+        let late = HealthReport {
+            is_late: true,
+            ..healthy()
+        };
+        assert_eq!(restricted(3, &[stalled(), late, healthy()]), []);
+        assert_eq!(restricted(3, &[stalled(), stalled(), healthy()]), []);
+        assert_eq!(restricted(3, &[far(300), far(300), far(280)]), []);
+        let all_cut = [cut_from(&[2, 3]), cut_from(&[1, 3]), cut_from(&[1, 2])];
+        assert_eq!(restricted(3, &all_cut), []);
+    }
+
+    #[test]
+    fn a_node_that_the_majority_needs_is_not_taken_out() {
+        assert_eq!(restricted(2, &[healthy(), stalled()]), []);
+        assert_eq!(restricted(3, &[healthy(), recovering()]), []);
+    }
+
+    #[test]
+    fn one_end_of_a_broken_link_is_taken_out() {
+        assert_eq!(
+            restricted(3, &[healthy(), cut_from(&[3]), cut_from(&[2])]),
+            [(3, Service)]
+        );
+        assert_eq!(
+            restricted(3, &[healthy(), healthy(), cut_from(&[2])]),
+            [(2, Service)]
+        );
+        assert_eq!(
+            restricted(3, &[healthy(), cut_from(&[1]), healthy()]),
+            [(2, Service)]
+        );
+        let starved_leader = [healthy(), cut_from(&[1]), cut_from(&[1])];
+        assert_eq!(restricted(3, &starved_leader), [(1, Service)]);
+    }
+
+    #[test]
+    fn the_end_with_more_late_links_is_taken_out_before_all_of_them_last() {
+        let begins = HealthReport {
+            late_peers: vec![4, 5],
+            ..cut_from(&[5])
+        };
+        let reports = [healthy(), begins, healthy(), healthy(), healthy()];
+        assert_eq!(restricted(5, &reports), [(2, Service)]);
+    }
+
+    #[test]
+    fn a_silent_node_gets_nobody_else_taken_out() {
+        assert_eq!(restricted(3, &[cut_from(&[3]), cut_from(&[3])]), []);
+    }
+
+    #[test]
+    fn a_node_on_slow_links_only_gives_up_leadership() {
+        assert_eq!(
+            restricted(3, &[far(300), healthy(), healthy()]),
+            [(1, Leadership)]
+        );
+        assert_eq!(restricted(3, &[far(60), healthy(), healthy()]), []);
+    }
+
+    #[test]
+    fn a_recovering_node_stays_out_while_another_is_late() {
+        let late = HealthReport {
+            is_late: true,
+            ..healthy()
+        };
+        assert_eq!(restricted(3, &[late, healthy(), recovering()]), [(3, Service)]);
+    }
+}

@@ -1,0 +1,93 @@
+//! Measurement of work that falls behind: a disk, a replica, or a peer that does not answer. Time
+//! is counted in observations, so a pause of this process is not blamed on others.
+
+use std::time::Duration;
+
+/// Interval between two observations.
+pub(super) const INTERVAL: Duration = Duration::from_millis(500);
+/// Work is late once it has waited this long.
+const LATE: Duration = Duration::from_secs(1);
+/// Time without lateness cancels this fraction of it. Work that is late again and again, as on a
+/// starved processor, therefore counts as lasting, too.
+const FORGETTING: u32 = 8;
+
+/// The delay of one kind of work.
+#[derive(Debug, Default)]
+pub(super) struct Lag {
+    /// The work that was requested when the present wait began.
+    awaited: u64,
+    waited: Duration,
+    /// Recent time during which the work was late.
+    lateness: Duration,
+    is_lasting: bool,
+}
+
+impl Lag {
+    /// Takes two growing counts: the requested and the completed work. Work that has been stuck for
+    /// `limit` has a lasting delay.
+    pub(super) fn observe(&mut self, requested: u64, completed: u64, limit: Duration) {
+        match completed >= self.awaited.min(requested) {
+            true => (self.awaited, self.waited) = (requested, Duration::ZERO),
+            false => self.waited += INTERVAL,
+        }
+        let lateness_max = limit.saturating_sub(LATE).max(LATE);
+        self.lateness = match self.is_late() {
+            true => (self.lateness + INTERVAL).min(lateness_max),
+            false => self.lateness.saturating_sub(INTERVAL / FORGETTING),
+        };
+        self.is_lasting = self.lateness >= lateness_max;
+    }
+
+    pub(super) fn is_late(&self) -> bool {
+        self.waited >= LATE
+    }
+
+    /// Whether the work is late, and has been for long.
+    pub(super) fn is_lasting(&self) -> bool {
+        self.is_lasting
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds until the delay lasts, if work is stuck for `stuck` of every `period`
+    /// observations.
+    fn seconds_until_lasting(stuck: u64, period: u64) -> Option<f64> {
+        let (mut lag, mut completed) = (Lag::default(), 0);
+        let found = (1..1000).find(|requested| {
+            if (requested - 1) % period >= stuck {
+                completed = *requested;
+            }
+            lag.observe(*requested, completed, Duration::from_secs(3));
+            lag.is_lasting()
+        });
+        found.map(|observations| observations as f64 * INTERVAL.as_secs_f64())
+    }
+
+    #[test]
+    fn stuck_work_lasts_after_the_limit() {
+        assert_eq!(seconds_until_lasting(1000, 1000), Some(3.0));
+    }
+
+    #[test]
+    fn repeated_pauses_last() {
+        assert_eq!(seconds_until_lasting(4, 5), Some(7.0));
+    }
+
+    #[test]
+    fn short_or_rare_pauses_never_last() {
+        assert_eq!(seconds_until_lasting(2, 3), None);
+        assert_eq!(seconds_until_lasting(5, 60), None);
+    }
+
+    #[test]
+    fn the_delay_ends_with_the_work() {
+        let mut lag = Lag::default();
+        (0..10).for_each(|_| lag.observe(1, 0, Duration::from_secs(3)));
+        assert!(lag.is_lasting());
+        lag.observe(1, 1, Duration::from_secs(3));
+        assert!(!lag.is_late() && !lag.is_lasting());
+    }
+}

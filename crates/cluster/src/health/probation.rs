@@ -1,0 +1,80 @@
+//! The time for which a node stays restricted after its symptom has ended. It doubles with each
+//! relapse, so that a node with an intermittent fault disturbs the cluster less and less often.
+
+use std::time::Duration;
+
+use cluster_proto::Finding;
+use tokio::time::Instant;
+
+const DELAY_FIRST: Duration = Duration::from_secs(10);
+const DELAY_MAX: Duration = Duration::from_secs(320);
+/// After this long without a symptom, the delay is the first one again.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(900);
+
+/// This node's last finding, and the time for which it must be healthy.
+#[derive(Debug, Default)]
+pub(super) struct Probation {
+    finding: Option<Finding>,
+    last_symptom: Option<Instant>,
+    delay: Duration,
+}
+
+impl Probation {
+    /// Records a symptom that is present now. The stronger restriction stays.
+    pub(super) fn note(&mut self, finding: Finding, now: Instant) {
+        let Some(known) = self.finding(now) else {
+            let is_relapse = self.last_symptom.is_some_and(|last| now < last + FORGOTTEN_AFTER);
+            self.delay = match is_relapse {
+                true => (self.delay * 2).min(DELAY_MAX),
+                false => DELAY_FIRST,
+            };
+            (self.finding, self.last_symptom) = (Some(finding), Some(now));
+            return;
+        };
+        if finding.restriction >= known.restriction {
+            (self.finding, self.last_symptom) = (Some(finding), Some(now));
+        }
+    }
+
+    /// Ends the probation early, because the cluster needs this node.
+    pub(super) fn end(&mut self) {
+        self.finding = None;
+    }
+
+    /// The finding that still restricts this node.
+    pub(super) fn finding(&self, now: Instant) -> Option<Finding> {
+        let is_on = self.last_symptom.is_some_and(|last| now < last + self.delay);
+        self.finding.filter(|_| is_on)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Notes a symptom, and returns the seconds until the probation ends.
+    fn length(probation: &mut Probation, now: &mut Instant) -> u64 {
+        probation.note(Finding::default(), *now);
+        let is_over = |seconds: &u64| probation.finding(*now + Duration::from_secs(*seconds)).is_none();
+        let seconds = (0..).find(is_over).unwrap();
+        *now += Duration::from_secs(seconds);
+        seconds
+    }
+
+    #[test]
+    fn the_delay_doubles_with_each_relapse_and_is_forgotten() {
+        let (mut probation, mut now) = (Probation::default(), Instant::now());
+        let lengths = [(); 7].map(|()| length(&mut probation, &mut now));
+        assert_eq!(lengths, [10, 20, 40, 80, 160, 320, 320]);
+        now += FORGOTTEN_AFTER;
+        assert_eq!(length(&mut probation, &mut now), 10);
+    }
+
+    #[test]
+    fn a_symptom_that_goes_on_is_no_relapse() {
+        let (mut probation, mut now) = (Probation::default(), Instant::now());
+        probation.note(Finding::default(), now);
+        now += DELAY_FIRST / 2;
+        assert_eq!(length(&mut probation, &mut now), 10);
+    }
+}

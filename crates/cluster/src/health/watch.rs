@@ -1,0 +1,166 @@
+//! A node's observations of its own disk and replicas, and its probes of the other members.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_proto::{Barrier, HealthReport, Symptom, call_request, call_response};
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::time::{Instant, MissedTickBehavior, interval};
+use transport::{Channel, Peers};
+
+use super::lag::{INTERVAL, Lag};
+use crate::groups::{Groups, META_GROUP};
+use crate::node::Inner;
+use crate::raft::Machine;
+
+/// Time limit for one probe. The peer is late until one is answered.
+const PROBE_WITHIN: Duration = Duration::from_secs(2);
+/// The round trip is the shortest of this many probes. Others may have waited for a connection.
+const ROUND_TRIPS: usize = 4;
+
+/// A probe's node, and if it was answered, its round trip and whether the node serves clients.
+type Probed = (u64, Option<(Duration, bool)>);
+
+#[derive(Default)]
+struct Watch {
+    disk: Lag,
+    /// By group.
+    replicas: BTreeMap<u64, Lag>,
+    links: BTreeMap<u64, Link>,
+    probes: FuturesUnordered<BoxFuture<'static, Probed>>,
+}
+
+#[derive(Default)]
+struct Link {
+    lag: Lag,
+    answered: u64,
+    is_asked: bool,
+    round_trips: VecDeque<Duration>,
+    serves: bool,
+}
+
+impl Inner {
+    /// Keeps this node's report up to date until the node stops.
+    pub(crate) async fn run_watch(self: Arc<Self>) {
+        let Some(peers) = &self.links.peers else { return };
+        let mut watch = Watch::default();
+        let mut ticks = interval(INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                () = self.lifecycle.stop.cancelled() => return,
+                Some(probed) = watch.probes.next() => watch.hear(probed),
+                _ = ticks.tick() => {
+                    let limit = self.agreed().lease;
+                    watch.observe_own(&self.groups, self.health.committed_meta(), limit);
+                    watch.probe(&self.groups, peers, self.node_id, limit);
+                    if !self.config.faults.short_deadlines() {
+                        watch.round_trips().for_each(|(node, time)| peers.set_round_trip(node, time));
+                    }
+                    self.health.observed(watch.report(), watch.serving(), limit);
+                }
+            }
+        }
+    }
+}
+
+impl Watch {
+    fn observe_own(&mut self, groups: &Groups, committed_meta: u64, limit: Duration) {
+        let (queued, written) = groups.log.operations();
+        self.disk.observe(queued, written, limit);
+        // A replica without a vote is being filled or removed.
+        let voters = groups.replicas().filter(|replica| replica.is_voter());
+        let shards = voters.map(|replica| {
+            (
+                replica.id,
+                replica.committed_index(),
+                replica.machine.applied_index(),
+            )
+        });
+        let mut before = std::mem::take(&mut self.replicas);
+        for (group, committed, applied) in shards.chain([(META_GROUP, committed_meta, groups.meta_applied())])
+        {
+            let mut lag = before.remove(&group).unwrap_or_default();
+            lag.observe(committed, applied, limit);
+            self.replicas.insert(group, lag);
+        }
+    }
+
+    /// Asks each member that has answered the last probe. Members that are down are asked, too:
+    /// they must not return while their links are broken.
+    fn probe(&mut self, groups: &Groups, peers: &Peers, own: u64, limit: Duration) {
+        let members: Vec<u64> = groups.read_meta(|state| state.members().map(|member| member.node).collect());
+        self.links.retain(|node, _| members.contains(node));
+        for node in members.into_iter().filter(|node| *node != own) {
+            let link = self.links.entry(node).or_default();
+            link.lag.observe(link.answered + 1, link.answered, limit);
+            if !std::mem::replace(&mut link.is_asked, true) {
+                self.probes.push(probe(peers, node));
+            }
+        }
+    }
+
+    fn hear(&mut self, (node, answer): Probed) {
+        let Some(link) = self.links.get_mut(&node) else {
+            return;
+        };
+        (link.is_asked, link.serves) = (false, answer.is_some_and(|(_, serves)| serves));
+        if let Some((round_trip, _)) = answer {
+            link.answered += 1;
+            link.round_trips.push_front(round_trip);
+            link.round_trips.truncate(ROUND_TRIPS);
+        }
+    }
+
+    fn round_trips(&self) -> impl Iterator<Item = (u64, Duration)> {
+        let links = self.links.iter().filter(|(_, link)| !link.lag.is_late());
+        links.filter_map(|(node, link)| Some((*node, *link.round_trips.iter().min()?)))
+    }
+
+    fn peers(&self, is_chosen: impl Fn(&Link) -> bool) -> Vec<u64> {
+        let links = self.links.iter().filter(|(_, link)| is_chosen(link));
+        links.map(|(node, _)| *node).collect()
+    }
+
+    fn serving(&self) -> Vec<u64> {
+        self.peers(|link| link.serves && !link.lag.is_late())
+    }
+
+    fn report(&self) -> HealthReport {
+        let symptom = match () {
+            () if self.disk.is_lasting() => Symptom::Disk,
+            () if self.replicas.values().any(Lag::is_lasting) => Symptom::Apply,
+            () => Symptom::None,
+        };
+        let mut round_trips: Vec<Duration> = self.round_trips().map(|(_, time)| time).collect();
+        round_trips.sort_unstable();
+        let nearest_half = round_trips.get(self.links.len().saturating_sub(1) / 2);
+        HealthReport {
+            symptom: symptom.into(),
+            is_late: self.disk.is_late() || self.replicas.values().any(Lag::is_late),
+            late_peers: self.peers(|link| link.lag.is_late()),
+            unreachable_peers: self.peers(|link| link.lag.is_lasting()),
+            round_trip_ms: nearest_half.map_or(0, |time| (time.as_millis() as u32).max(1)),
+            ..HealthReport::default()
+        }
+    }
+}
+
+/// An empty barrier, which every version answers at once. It takes the stream of real barriers and
+/// proposals.
+fn probe(peers: &Peers, node: u64) -> BoxFuture<'static, Probed> {
+    let body = call_request::Body::Barrier(Barrier::default());
+    let (begun, call) = (
+        Instant::now(),
+        peers.call(node, Channel::Data, body, PROBE_WITHIN),
+    );
+    let probed = move |answer| match answer {
+        Ok(call_response::Body::Barrier(answer)) => (node, Some((begun.elapsed(), answer.serves))),
+        _ => (node, None),
+    };
+    call.map(probed).boxed()
+}

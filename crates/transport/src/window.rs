@@ -1,0 +1,141 @@
+//! Limit on the bulk data in flight to one peer. It follows the speed of the link, so that about
+//! half a second of data is queued. More would delay heartbeats and keep-alive pings on a thin link.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::limits::CALL_BYTES_MAX;
+
+const BYTES_MIN: usize = 128 << 10;
+const BYTES_FIRST: usize = 1 << 20;
+const BYTES_MAX: usize = CALL_BYTES_MAX / 2;
+/// The wanted time from sending a request to its answer, without the link's round trip.
+const DELAY: Duration = Duration::from_millis(500);
+
+/// The bytes in flight to a peer, and their limit.
+pub(crate) struct Window {
+    state: Mutex<State>,
+    /// Keeps waiting requests in order.
+    turn: tokio::sync::Mutex<()>,
+    freed: Notify,
+}
+
+struct State {
+    limit: usize,
+    in_flight: usize,
+}
+
+/// Room for one request. It is given back when this is dropped.
+pub(crate) struct Room<'a> {
+    window: &'a Window,
+    bytes: usize,
+    /// Bytes in flight when the request was sent, its own included.
+    pub(crate) queued: usize,
+}
+
+impl Window {
+    pub(crate) fn new() -> Self {
+        Self {
+            state: Mutex::new(State {
+                limit: BYTES_FIRST,
+                in_flight: 0,
+            }),
+            turn: tokio::sync::Mutex::default(),
+            freed: Notify::new(),
+        }
+    }
+
+    pub(crate) fn limit(&self) -> usize {
+        self.state.lock().limit
+    }
+
+    /// Waits for room. A request above the limit is sent alone.
+    pub(crate) async fn enter(&self, bytes: usize) -> Room<'_> {
+        let _turn = self.turn.lock().await;
+        loop {
+            if let Some(room) = self.try_enter(bytes) {
+                return room;
+            }
+            self.freed.notified().await;
+        }
+    }
+
+    fn try_enter(&self, bytes: usize) -> Option<Room<'_>> {
+        let mut state = self.state.lock();
+        if state.in_flight > 0 && state.in_flight + bytes > state.limit {
+            return None;
+        }
+        state.in_flight += bytes;
+        Some(Room {
+            window: self,
+            bytes,
+            queued: state.in_flight,
+        })
+    }
+}
+
+impl Room<'_> {
+    /// Adapts the limit to the time that the request took, without the link's round trip. The limit
+    /// grows only while it is in use.
+    pub(crate) fn finish(self, took: Duration) {
+        let mut state = self.window.state.lock();
+        if took > 2 * DELAY {
+            let fitting = self.queued as f64 * DELAY.div_duration_f64(took);
+            state.limit = state.limit.min(fitting as usize).max(BYTES_MIN);
+        } else if took < DELAY / 2 && self.queued * 8 >= state.limit {
+            state.limit = (state.limit + self.bytes).min(BYTES_MAX);
+        }
+    }
+}
+
+impl Drop for Room<'_> {
+    fn drop(&mut self) {
+        self.window.state.lock().in_flight -= self.bytes;
+        self.window.freed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends full windows in four parts over a link with this many bytes a second.
+    fn limit_after_rounds(rate: f64) -> usize {
+        let window = Window::new();
+        for _ in 0..20 {
+            let part = window.limit() / 4;
+            let rooms: Vec<Room> = std::iter::from_fn(|| window.try_enter(part)).collect();
+            assert_eq!(rooms.len(), 4);
+            for room in rooms {
+                let took = Duration::from_secs_f64(room.queued as f64 / rate);
+                room.finish(took);
+            }
+        }
+        window.limit()
+    }
+
+    #[test]
+    fn at_most_a_second_of_data_is_queued_on_a_thin_link() {
+        for rate in [200e3, 1e6, 10e6] {
+            let queued_s = limit_after_rounds(rate) as f64 / rate;
+            assert!((0.2..=1.0).contains(&queued_s), "{queued_s} s at {rate} B/s");
+        }
+    }
+
+    #[test]
+    fn a_fast_link_gets_the_largest_window() {
+        assert_eq!(limit_after_rounds(1e9), BYTES_MAX);
+    }
+
+    #[test]
+    fn a_request_above_the_limit_is_sent_alone() {
+        let window = Window::new();
+        let small = window.try_enter(1);
+        assert!(window.try_enter(2 * BYTES_FIRST).is_none());
+        drop(small);
+        let large = window.try_enter(2 * BYTES_FIRST);
+        assert!(large.is_some() && window.try_enter(1).is_none());
+    }
+}
