@@ -501,7 +501,7 @@ pub struct Origin {
 pub struct ShardCommand {
     #[prost(
         oneof = "shard_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     pub command: ::core::option::Option<shard_command::Command>,
 }
@@ -547,6 +547,8 @@ pub mod shard_command {
         RestoreMessage(super::RestoreMessage),
         #[prost(message, tag = "19")]
         RewindSource(super::RewindSource),
+        #[prost(message, tag = "20")]
+        Assign(super::Assignments),
     }
 }
 /// Forgets the messages of another shard's outbox after this `source_number`. That shard has lost
@@ -686,6 +688,9 @@ pub struct Connect {
     /// limit. Since protocol 2, as in Tick and EndSession.
     #[prost(uint32, tag = "13")]
     pub release_max: u32,
+    /// The most deliveries that the connection has in flight. 0: unknown. Since protocol 4.
+    #[prost(uint32, tag = "14")]
+    pub window: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Disconnect {
@@ -830,6 +835,27 @@ pub struct Release {
     #[prost(uint32, tag = "3")]
     pub packet_id: u32,
 }
+/// Records which members of shared subscriptions get QoS 2 messages of the outbox. The first
+/// assignment stays, so that a repeated message reaches no second member. Since protocol 4.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Assignments {
+    #[prost(message, repeated, tag = "1")]
+    pub assignments: ::prost::alloc::vec::Vec<Assignment>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Assignment {
+    /// The message's number in the outbox.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The complete `$share/name/filter`.
+    #[prost(string, tag = "2")]
+    pub share_filter: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub client: ::prost::alloc::string::String,
+    /// The shard that queues the message for the member. Absent: its session is not persistent.
+    #[prost(uint32, optional, tag = "4")]
+    pub shard: ::core::option::Option<u32>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OutboxDone {
     #[prost(uint64, tag = "1")]
@@ -924,7 +950,7 @@ pub struct RestoreMessage {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardResponse {
-    #[prost(oneof = "shard_response::Response", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "shard_response::Response", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub response: ::core::option::Option<shard_response::Response>,
 }
 /// Nested message and enum types in `ShardResponse`.
@@ -948,6 +974,9 @@ pub mod shard_response {
         Owned(super::Owner),
         #[prost(message, tag = "8")]
         Ending(super::Ending),
+        /// The answer to `assign`: the earlier assignments that stay in place of requested ones.
+        #[prost(message, tag = "9")]
+        Assigned(super::Assignments),
     }
 }
 /// The session is over, and a part of what it held was released: repeat the command.
@@ -999,6 +1028,9 @@ pub struct Connected {
     /// New messages of the client must wait for it. 0: none.
     #[prost(uint64, tag = "11")]
     pub outbox_number: u64,
+    /// The most deliveries that earlier connections can have left in flight. 0: unknown.
+    #[prost(uint32, tag = "12")]
+    pub window_before: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Subscribed {
@@ -1396,6 +1428,9 @@ pub struct VolumeRecord {
 pub struct HelloRequest {
     #[prost(message, optional, tag = "1")]
     pub introduction: ::core::option::Option<Introduction>,
+    /// The caller's files are damaged. It asks whether the cluster can do without them.
+    #[prost(bool, tag = "2")]
+    pub asks_to_refill: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HelloResponse {
@@ -1407,6 +1442,10 @@ pub struct HelloResponse {
     /// The members of the cluster, as known to this node.
     #[prost(message, repeated, tag = "3")]
     pub members: ::prost::alloc::vec::Vec<Member>,
+    /// The answer to `asks_to_refill`. Empty: every group has a majority of ready voters without the
+    /// caller. Absent: no answer, as from an older version.
+    #[prost(string, optional, tag = "4")]
+    pub refill_refusal: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AdoptRequest {
@@ -2266,6 +2305,8 @@ pub enum Symptom {
     Unreachable = 3,
     /// Its links are much slower than those between the other nodes.
     SlowLinks = 4,
+    /// Its log or its state store is damaged.
+    Damage = 5,
 }
 impl Symptom {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2279,6 +2320,7 @@ impl Symptom {
             Self::Apply => "SYMPTOM_APPLY",
             Self::Unreachable => "SYMPTOM_UNREACHABLE",
             Self::SlowLinks => "SYMPTOM_SLOW_LINKS",
+            Self::Damage => "SYMPTOM_DAMAGE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2289,6 +2331,7 @@ impl Symptom {
             "SYMPTOM_APPLY" => Some(Self::Apply),
             "SYMPTOM_UNREACHABLE" => Some(Self::Unreachable),
             "SYMPTOM_SLOW_LINKS" => Some(Self::SlowLinks),
+            "SYMPTOM_DAMAGE" => Some(Self::Damage),
             _ => None,
         }
     }
@@ -2350,6 +2393,9 @@ pub struct ShardRecord {
     /// The index of the last entry that withdrew an announced filter.
     #[prost(uint64, tag = "6")]
     pub unannounced_at: u64,
+    /// The assignments of messages that are still in the outbox.
+    #[prost(message, repeated, tag = "7")]
+    pub assignments: ::prost::alloc::vec::Vec<Assignment>,
 }
 /// The last entry applied from one node. Records are ordered by when their node was last heard from.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2431,6 +2477,9 @@ pub struct SessionRecord {
     pub queue_bytes_max: u64,
     #[prost(bool, tag = "10")]
     pub drop_oldest: bool,
+    /// The largest `Connect.window` since no delivery was in flight. 0: unknown.
+    #[prost(uint32, tag = "11")]
+    pub window: u32,
 }
 /// Key `k`, client: the sequence numbers of a session's queue, and the QoS 2 messages received from
 /// the client.

@@ -57,8 +57,8 @@ pub struct MemberStatus {
     /// `None` if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_ahead_ms: Option<i64>,
-    /// The reason why it is sick: `disk`, `apply`, `unreachable` or `slow_links`. `None` if it is
-    /// healthy.
+    /// The reason why it is sick: `disk`, `apply`, `unreachable`, `slow_links` or `damage`. `None`
+    /// if it is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub symptom: Option<String>,
 }

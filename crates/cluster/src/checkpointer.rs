@@ -28,10 +28,11 @@ pub(crate) async fn run_checkpoints(inner: Arc<Inner>) {
             _ = look.tick() => {}
         }
         // A group that has failed would keep serving its last state. Stop the node instead.
-        let mut groups = inner.groups.replicas();
-        let failure = groups.find_map(|group| group.failure());
-        if let Some(reason) = failure.or_else(|| inner.groups.meta.failure()) {
-            inner.groups.log.fail(&reason);
+        if let Some(reason) = inner.groups.failure() {
+            // After damage, the node restarts to repair it.
+            if !inner.may_repair() {
+                inner.groups.log.fail(&reason);
+            }
             return;
         }
         let all = taken.elapsed() >= config.checkpoint_interval;

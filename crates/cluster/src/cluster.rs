@@ -392,6 +392,12 @@ impl Cluster {
         is_known.then(|| source_number(first))
     }
 
+    /// Whether all members support the assignment of an outbox's messages to members of shared
+    /// subscriptions.
+    pub fn records_assignments(&self) -> bool {
+        self.protocol() >= FLOOR_PROTOCOL && !self.0.config.faults.chooses_again()
+    }
+
     /// The pending messages of a shard's outbox with their numbers, oldest first. Empty unless this
     /// node leads the shard and is ready: otherwise its routes may be out of date. May read from
     /// disk.

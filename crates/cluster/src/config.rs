@@ -45,6 +45,8 @@ pub struct Config {
     pub checkpoint_interval: Duration,
     /// A shard is checkpointed earlier if its log has grown by this many bytes.
     pub checkpoint_log_bytes: u64,
+    /// Time from the start to the first verification of the stored data, and between later ones.
+    pub verify_after: (Duration, Duration),
     /// Size of a file of the Raft log.
     pub log_file_bytes: u64,
     /// If the Raft log is larger than this, groups that keep old files in use are checkpointed
@@ -149,6 +151,7 @@ impl Default for Config {
             queue_memory_elsewhere: Arc::default(),
             checkpoint_interval: Duration::from_secs(10),
             checkpoint_log_bytes: 64 << 20,
+            verify_after: (Duration::from_secs(60), Duration::from_secs(6 * 3600)),
             log_file_bytes: LogOptions::default().file_bytes,
             log_collect_bytes: LogOptions::default().collect_bytes,
             ack: AckLevel::QuorumSynced,
@@ -193,6 +196,12 @@ pub enum StartError {
     /// The data directory, the log or the state store could not be opened.
     #[error("{0}")]
     Storage(String),
+    /// The log or the state store is damaged, and the node knows no peer to get its data from.
+    #[error("{0}")]
+    Damaged(String),
+    /// The log or the state store is damaged. The next start tries to repair that from the peers.
+    #[error("{0}")]
+    Repairable(String),
     /// A group did not become ready.
     #[error("group {group}: {reason}")]
     Group {

@@ -49,7 +49,10 @@ pub(crate) async fn open_data_dir(
 }
 
 pub(crate) fn storage_failed(error: StorageError) -> StartError {
-    StartError::Storage(error.to_string())
+    match error.is_damage() {
+        true => StartError::Damaged(error.to_string()),
+        false => StartError::Storage(error.to_string()),
+    }
 }
 
 #[cfg(test)]

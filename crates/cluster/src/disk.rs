@@ -47,6 +47,11 @@ impl Disk {
         }
     }
 
+    /// Whether the disk is nearly full.
+    pub(crate) fn is_short(&self) -> bool {
+        self.is_short.load(Ordering::Relaxed)
+    }
+
     /// Permission to write a checkpoint of this size. None: the disk has no room for it. Running
     /// out of space would make the state store fail. A node that is not alone may take that risk,
     /// since others have its data.
@@ -67,7 +72,7 @@ impl Cluster {
     /// Whether the node refuses new data because its disk is nearly full. Always false unless the
     /// node is alone.
     pub fn is_short_of_disk(&self) -> bool {
-        self.0.is_alone() && self.0.disk.is_short.load(Ordering::Relaxed)
+        self.0.is_alone() && self.0.disk.is_short()
     }
 }
 
@@ -112,7 +117,7 @@ impl Inner {
         } = space;
         let replicas = self.groups.replicas();
         let unwritten_bytes = replicas.map(|replica| replica.machine.unwritten_bytes()).sum();
-        let was_short = self.disk.is_short.load(Ordering::Relaxed);
+        let was_short = self.disk.is_short();
         let is_short = is_short(was_short, space, unwritten_bytes);
         self.disk.is_short.store(is_short, Ordering::Relaxed);
         gauges.free.set(free_bytes as f64);

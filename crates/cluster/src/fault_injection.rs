@@ -110,4 +110,14 @@ flags! {
     restricts_without_majority,
     /// Heartbeats and votes time out after 200 ms, however slow the link is.
     short_deadlines,
+    /// A heartbeat is answered only when all earlier entries are synced.
+    heartbeats_wait,
+    /// A node does not repair its damaged files.
+    ignores_damage,
+    /// A node sets its damaged files aside without asking whether the cluster can do without them.
+    repairs_unasked,
+    /// A queued message without a body is skipped.
+    skips_missing_bodies,
+    /// A repeated QoS 2 message of an outbox may go to another member of a shared subscription.
+    chooses_again,
 }

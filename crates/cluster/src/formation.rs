@@ -144,6 +144,7 @@ impl Inner {
         let asking = config
             .seeds
             .iter()
+            .chain(&self.recorded_peers)
             .map(async |seed| (seed, self.say_hello(seed).await));
         let me = self.introduction();
         let mut everybody = BTreeMap::from([(me.node, me.clone())]);
@@ -156,6 +157,9 @@ impl Inner {
             };
             if other.founded && !other.cluster_id.is_empty() {
                 return SeedAnswers::Join(Box::new(answer));
+            }
+            if !self.recorded_peers.is_empty() {
+                continue;
             }
             self.links
                 .hear_from(other.node, other.incarnation, &other.address);
@@ -172,6 +176,9 @@ impl Inner {
                 ));
             }
             everybody.insert(other.node, other);
+        }
+        if !self.recorded_peers.is_empty() {
+            return SeedAnswers::Wait("no other member of this node's cluster answers".to_owned());
         }
         if !silent.is_empty() {
             return SeedAnswers::Wait(format!("no answer from {}", silent.join(", ")));

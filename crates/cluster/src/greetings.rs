@@ -66,6 +66,7 @@ impl Inner {
         let peers = self.links.peers.as_ref().ok_or(PeerError::Gone)?;
         let request = HelloRequest {
             introduction: Some(self.introduction()),
+            asks_to_refill: false,
         };
         peers.hello(address, request, HELLO_TIMEOUT).await
     }

@@ -3,15 +3,18 @@
 
 use openraft::async_runtime::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_proto::raft::{LeaderId, Vote};
-use cluster_proto::{AppendEntries, AppendEntriesAnswer, RequestVote, append_entries_answer::Answer};
+use cluster_proto::{
+    AppendEntries, AppendEntriesAnswer, RequestVote, VoteAnswer, append_entries_answer::Answer,
+};
 use openraft::error::Fatal;
 use openraft::impls::BasicNode;
-use openraft::raft::ReadPolicy;
+use openraft::raft::{AppendEntriesResponse, ReadPolicy};
 use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState, SnapshotPolicy};
 use storage::{GroupId, GroupLog, Note};
 use tokio::time::timeout;
@@ -20,7 +23,8 @@ use transport::Peers;
 use crate::data_dir::storage_failed;
 use crate::raft::convert::rpc;
 use crate::raft::{
-    KeptLog, LogStore, Machine, Network, StateMachine, TypeConfig, VotePause, brings_all_committed,
+    HeartbeatAnswers, KeptLog, LogStore, Machine, Network, StateMachine, TypeConfig, VotePause,
+    brings_all_committed, end_of,
 };
 use crate::volume::Volume;
 use crate::{FaultInjection, StartError};
@@ -33,6 +37,8 @@ const CHANGE_MAX: Duration = Duration::from_secs(20);
 /// voter or the leader.
 const NEARLY: u64 = 64;
 
+/// Time for which a heartbeat waits for the disk.
+const HEARTBEAT_WAIT: Duration = Duration::from_millis(100);
 /// Slightly less than two ticks, so that every second tick sends a heartbeat.
 const HEARTBEAT_MS: u64 = 280;
 /// A follower waits for the longest election timeout, which is also the leader's lease, then for
@@ -54,9 +60,11 @@ pub(crate) struct Group<M: Machine> {
     pub(crate) raft: Raft<TypeConfig, StateMachine>,
     pub(crate) machine: Arc<M>,
     vote_pause: Arc<VotePause>,
+    /// Absent only with fault injection.
+    heartbeats: Option<HeartbeatAnswers>,
     volume: Arc<Volume>,
     kept_log: Arc<KeptLog>,
-    log: GroupLog,
+    pub(crate) log: GroupLog,
     /// This replica is being filled until its log has this index. 0: it is complete.
     refill_index: AtomicU64,
     /// Set when a leader's log contradicts what this replica has applied.
@@ -94,7 +102,10 @@ impl<M: Machine> Group<M> {
             ..config(id, faults)
         };
         let config = config.validate().map_err(|error| failed(error.to_string()))?;
-        let state_machine = StateMachine(machine.clone());
+        let state_machine = StateMachine {
+            machine: machine.clone(),
+            log: log.clone(),
+        };
         let vote_pause = Arc::new(match faults.votes_at_once() {
             true => VotePause::none(),
             false => VotePause::begin(&log, Duration::from_millis(ELECTION_MAX_MS)),
@@ -120,6 +131,8 @@ impl<M: Machine> Group<M> {
             raft,
             machine,
             vote_pause,
+            heartbeats: (!faults.heartbeats_wait())
+                .then(|| HeartbeatAnswers::new(Duration::from_millis(ELECTION_MAX_MS))),
             volume,
             kept_log,
             log,
@@ -189,13 +202,40 @@ impl<M: Machine> Group<M> {
             return Err(DIVERGED.to_owned());
         }
         let has_all_committed = brings_all_committed(&request);
+        let (is_heartbeat, end) = (request.entries.is_empty(), end_of(&request));
+        let heartbeats = self.heartbeats.as_ref().zip(end);
         let request = rpc::append(request).map_err(|error| error.to_string())?;
-        let appended = self.raft.append_entries(request).await;
+        let mut appending = pin!(self.raft.append_entries(request));
+        let appended = match heartbeats.filter(|_| is_heartbeat) {
+            None => appending.await,
+            Some((heartbeats, end)) => match timeout(HEARTBEAT_WAIT, &mut appending).await {
+                Ok(appended) => appended,
+                Err(_) if heartbeats.promise(end, || self.vote()) => Ok(AppendEntriesResponse::Success),
+                Err(_) => appending.await,
+            },
+        };
         let answer = rpc::appended_to_proto(&appended.map_err(|error| error.to_string())?);
         let is_accepted = matches!(answer.answer, Some(Answer::Success(_)));
+        if let Some((heartbeats, end)) = heartbeats.filter(|_| is_accepted) {
+            heartbeats.acknowledged(end);
+        }
         self.vote_pause.accepted(is_accepted && has_all_committed);
         self.finish_refill();
         Ok(answer)
+    }
+
+    /// Handles a candidate's request for this replica's vote. `None`: the vote is promised.
+    pub(crate) async fn grant_vote(&self, request: &RequestVote) -> Option<Result<VoteAnswer, String>> {
+        let _ballot = match &self.heartbeats {
+            Some(heartbeats) => Some(heartbeats.ballot(request.leadership_transfer)?),
+            None => None,
+        };
+        let answer = self.raft.vote(rpc::vote_request(request)).await;
+        Some(
+            answer
+                .map(|answer| rpc::voted_to_proto(&answer))
+                .map_err(|error| error.to_string()),
+        )
     }
 
     /// The error that ended the group. `None`: it runs, or was stopped on purpose.

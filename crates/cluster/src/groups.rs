@@ -1,7 +1,7 @@
 //! The Raft groups of this node: the meta group, and one group for each shard that is placed here.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,6 +47,8 @@ pub(crate) struct Groups {
     pub(crate) started_as_only_voter: bool,
     /// The leader of the meta group as another node reported it; 0: unknown.
     meta_hint: AtomicU64,
+    /// The log's writes are late. The replicas may wait for them, and miss an election meanwhile.
+    pub(crate) is_stalled: AtomicBool,
 }
 
 impl Groups {
@@ -65,6 +67,7 @@ impl Groups {
             log: Arc::new(log),
             shard_context,
             meta_hint: AtomicU64::new(0),
+            is_stalled: AtomicBool::new(false),
         })
     }
 
@@ -109,7 +112,10 @@ impl Groups {
 
     /// The presumed leader of the meta group.
     pub(crate) fn meta_leader(&self) -> Option<u64> {
-        let known = self.meta.leader();
+        let known = self
+            .meta
+            .leader()
+            .filter(|_| !self.is_stalled.load(Ordering::Relaxed));
         known.or_else(|| Some(self.meta_hint.load(Ordering::Relaxed)).filter(|hint| *hint != 0))
     }
 
@@ -134,6 +140,12 @@ impl Groups {
     /// Whether a node is a member that is not declared down.
     pub(crate) fn is_live(&self, node: u64) -> bool {
         self.read_meta(|state| state.member(node).is_some_and(|member| !member.down))
+    }
+
+    /// The error that ended one of the groups.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let shard = self.replicas().find_map(|group| group.failure());
+        shard.or_else(|| self.meta.failure())
     }
 
     /// A number that changes whenever a replica on this node applies an entry.

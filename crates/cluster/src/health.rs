@@ -79,7 +79,7 @@ impl Health {
             is_out: state.is_out,
             ..state.observed.clone()
         };
-        if !is_ready && !state.is_out {
+        if !is_ready && !state.is_out && report.symptom() != Symptom::Damage {
             report.set_symptom(Symptom::None);
         }
         report
@@ -127,9 +127,22 @@ impl Health {
     /// Whether a node is too sick to lead, or does not answer this one.
     pub(crate) fn is_unfit(&self, node: u64) -> bool {
         let state = self.state.lock();
-        let restricts =
-            |finding: &Finding| finding.node == node && finding.restriction() != Restriction::None;
+        // A damaged leader could not send its data to others, even if the cluster needs it to serve.
+        let restricts = |finding: &Finding| {
+            finding.node == node
+                && (finding.restriction() != Restriction::None || finding.symptom() == Symptom::Damage)
+        };
         state.findings.iter().any(restricts) || state.observed.late_peers.contains(&node)
+    }
+
+    /// The damaged node with the lowest id. It is repaired first.
+    pub(crate) fn first_damaged(&self) -> Option<u64> {
+        let state = self.state.lock();
+        let damaged = state
+            .findings
+            .iter()
+            .filter(|finding| finding.symptom() == Symptom::Damage);
+        damaged.map(|finding| finding.node).min()
     }
 
     /// The peers that answer promptly and serve clients.
@@ -174,6 +187,7 @@ pub fn symptom_name(symptom: Symptom) -> &'static str {
         Symptom::Apply => "apply",
         Symptom::Unreachable => "unreachable",
         Symptom::SlowLinks => "slow_links",
+        Symptom::Damage => "damage",
     }
 }
 

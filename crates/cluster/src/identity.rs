@@ -1,5 +1,6 @@
 //! The node's identity on its disk: its cluster, and its incarnation, which counts its starts.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -13,15 +14,15 @@ pub(crate) struct NodeIdentity {
     incarnation: AtomicU64,
     /// Empty until the node belongs to a cluster.
     cluster_id: Mutex<String>,
-    data_dir: Mutex<DataDir>,
+    pub(crate) data_dir: Arc<DataDir>,
 }
 
 impl NodeIdentity {
-    pub(crate) fn new(identity: Identity, data_dir: DataDir) -> Self {
+    pub(crate) fn new(identity: Identity, data_dir: Arc<DataDir>) -> Self {
         Self {
             incarnation: AtomicU64::new(identity.incarnation),
             cluster_id: Mutex::new(identity.cluster_id.unwrap_or_default()),
-            data_dir: Mutex::new(data_dir),
+            data_dir,
         }
     }
 
@@ -32,7 +33,7 @@ impl NodeIdentity {
 
     /// Begins the next incarnation, once it is on the disk.
     pub(crate) fn begin_incarnation(&self) -> Result<u64, StorageError> {
-        let identity = self.data_dir.lock().bump_incarnation()?;
+        let identity = self.data_dir.bump_incarnation()?;
         self.incarnation.store(identity.incarnation, Ordering::Release);
         Ok(identity.incarnation)
     }
@@ -48,7 +49,7 @@ impl NodeIdentity {
 
     /// Records the cluster that the node belongs to.
     pub(crate) fn adopt_cluster(&self, cluster_id: &str) -> Result<(), StartError> {
-        let adopted = self.data_dir.lock().adopt(cluster_id);
+        let adopted = self.data_dir.adopt(cluster_id);
         adopted.map_err(storage_failed)?;
         *self.cluster_id.lock() = cluster_id.to_owned();
         Ok(())
@@ -56,7 +57,7 @@ impl NodeIdentity {
 
     /// Records a cluster that the node founds alone. It replaces one that the node has no log of.
     pub(crate) fn found_cluster(&self, cluster_id: &str) -> Result<(), StartError> {
-        let changed = self.data_dir.lock().change_cluster(cluster_id);
+        let changed = self.data_dir.change_cluster(cluster_id);
         changed.map_err(storage_failed)?;
         *self.cluster_id.lock() = cluster_id.to_owned();
         Ok(())
@@ -64,7 +65,7 @@ impl NodeIdentity {
 
     /// Writes a small file in the data directory. Blocks.
     pub(crate) fn write_text(&self, file: &str, text: &str) -> Result<(), StorageError> {
-        self.data_dir.lock().write_text(file, text)
+        self.data_dir.write_text(file, text)
     }
 }
 

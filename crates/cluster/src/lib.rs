@@ -34,6 +34,7 @@ mod clock_record;
 mod cluster;
 mod cluster_clock;
 mod config;
+mod damage;
 mod data_dir;
 mod disk;
 mod drain;

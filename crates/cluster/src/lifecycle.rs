@@ -26,6 +26,8 @@ pub(crate) struct Lifecycle {
     stopping: AtomicBool,
     /// Ends the background tasks, after the last proposal.
     pub(crate) stop: CancellationToken,
+    /// Cancelled to ask the program to stop this node and start it again.
+    pub(crate) restart: CancellationToken,
     tasks: Mutex<Tasks>,
 }
 

@@ -238,6 +238,7 @@ fn measure_health(members: &[MemberStatus], shown: &mut BTreeMap<(String, Sympto
             Symptom::Apply,
             Symptom::Unreachable,
             Symptom::SlowLinks,
+            Symptom::Damage,
         ] {
             shown.entry((member.name.clone(), symptom)).or_insert_with(|| {
                 gauge!("flotilla_cluster_member_sick", "member" => member.name.clone(), "symptom" => symptom_name(symptom))
@@ -255,7 +256,7 @@ fn describe() {
     describe_cluster();
     describe_gauge!(
         "flotilla_cluster_member_sick",
-        "1 while the member has the symptom (disk, apply, unreachable, slow_links), or has not been free of it for long enough"
+        "1 while the member has the symptom (disk, apply, unreachable, slow_links, damage), or has not been free of it for long enough"
     );
     describe_gauge!(
         "flotilla_cluster_shards_without_leader",

@@ -220,8 +220,8 @@ impl Inner {
             ..RenewLease::default()
         };
         self.clock.add_own_clocks(&mut request);
-        if self.groups.meta.leads() {
-            return self.judge_lease(&request);
+        if let Some(lease) = self.judge_lease(&request) {
+            return Some(lease);
         }
         let delivery = Delivery {
             channel: Channel::Raft,
@@ -295,7 +295,7 @@ impl Inner {
 
     /// Asks any peer next if the leader is unknown: it may know the leader.
     fn look_for_leader(&self) {
-        if self.groups.meta.leader().is_some() {
+        if self.groups.meta_leader().is_some() {
             return;
         }
         let Some(peers) = &self.links.peers else { return };

@@ -38,6 +38,9 @@ pub(crate) struct Inner {
     pub(crate) membership: Membership,
     pub(crate) health: Health,
     pub(crate) links: Links,
+    /// The addresses that the other members had before this start. A node that has any never founds
+    /// a cluster.
+    pub(crate) recorded_peers: Vec<String>,
     pub(crate) volume: Arc<Volume>,
     pub(crate) other_cluster: OtherCluster,
     pub(crate) clock: Arc<ClusterClock>,

@@ -13,18 +13,17 @@ use cluster_proto::{
 use cluster_state::MetaState;
 use futures_util::future::BoxFuture;
 use metrics::counter;
-use openraft::Raft;
 use tracing::{debug, warn};
 use transport::{PeerService, Proof, Reply};
 
-use crate::KickedBy;
 use crate::group::Group;
 use crate::groups::META_GROUP;
 use crate::node::Inner;
 use crate::raft::convert::{self, rpc};
-use crate::raft::{Machine, StateMachine, TypeConfig, received_snapshot};
+use crate::raft::{Machine, received_snapshot};
 use crate::slot::failed;
 use crate::volume::CANNOT_CATCH_UP;
+use crate::{KickedBy, simulation_env};
 
 /// Time limit for a barrier. The node that asks repeats its request.
 const BARRIER_WITHIN: Duration = Duration::from_millis(900);
@@ -135,11 +134,15 @@ impl PeerService for Service {
             let Ok(node) = self.node() else {
                 return HelloResponse::default();
             };
+            let mut refill_refusal = None;
             if let Some(other) = request.introduction {
                 debug!(address = other.address, name = other.name, "hello");
                 node.note_stranger(&other, &proof);
                 if node.is_peer(&other) && node.judge_proof(&other, &proof).is_ok() {
                     node.meet(&other);
+                    if request.asks_to_refill {
+                        refill_refusal = Some(node.refill_refusal(other.node).await);
+                    }
                 }
             }
             let mut members: Vec<_> = node.groups.read_meta(|state| state.members().cloned().collect());
@@ -150,6 +153,7 @@ impl PeerService for Service {
                 introduction: Some(node.introduction()),
                 meta_leader: node.groups.meta_leader().unwrap_or(0),
                 members,
+                refill_refusal,
             }
         })
     }
@@ -240,7 +244,7 @@ impl PeerService for Service {
         Box::pin(async move {
             let node = self.node()?;
             if header.group == 0 {
-                return install(&node.groups.meta.raft, &header, data).await;
+                return install(&node.groups.meta, &header, data).await;
             }
             let slot = node.groups.slot((header.group - 1) as u16);
             let Some(group) = slot.and_then(|slot| slot.replica()) else {
@@ -249,28 +253,34 @@ impl PeerService for Service {
                     ..Failed::default()
                 });
             };
-            install(&group.raft, &header, data).await
+            install(&group, &header, data).await
         })
     }
 }
 
-async fn install(
-    raft: &Raft<TypeConfig, StateMachine>,
+async fn install<M: Machine>(
+    group: &Group<M>,
     header: &SnapshotHeader,
     data: Bytes,
 ) -> Result<SnapshotAnswer, Failed> {
     let vote = convert::vote(&header.vote.unwrap_or_default());
-    let snapshot = received_snapshot(header.applied.as_ref().unwrap_or(&Default::default()), data);
-    match raft.install_full_snapshot(vote, snapshot).await {
-        Ok(response) => Ok(SnapshotAnswer {
-            vote: Some(convert::vote_to_proto(&response.vote)),
-        }),
-        Err(error) => Err(Failed {
-            reason: Reason::Unknown.into(),
-            leader: 0,
-            detail: error.to_string(),
-        }),
-    }
+    let failure = |detail: String| Failed {
+        reason: Reason::Unknown.into(),
+        leader: 0,
+        detail,
+    };
+    // An error during the installation would end the group, so the snapshot is checked first.
+    let (machine, applied) = (group.machine.clone(), header.applied.clone().unwrap_or_default());
+    let checked = simulation_env::blocking(move || received_snapshot(&*machine, &applied, data)).await;
+    let snapshot = checked
+        .map_err(|error| error.to_string())
+        .flatten()
+        .map_err(failure)?;
+    let response = group.raft.install_full_snapshot(vote, snapshot).await;
+    let response = response.map_err(|error| failure(error.to_string()))?;
+    Ok(SnapshotAnswer {
+        vote: Some(convert::vote_to_proto(&response.vote)),
+    })
 }
 
 impl Inner {
@@ -398,7 +408,7 @@ impl Inner {
         heartbeats.note_protocol(from.node, from.protocol_max);
         match self.judge_lease(request) {
             Some(lease) => call_response::Body::Lease(lease),
-            None => failed(Reason::NotLeader, self.groups.meta_leader()),
+            None => failed(Reason::NotLeader, self.groups.meta.leader()),
         }
     }
 
@@ -410,7 +420,7 @@ impl Inner {
         };
         match answer {
             Some(answer) => call_response::Body::Join(answer),
-            None => failed(Reason::NotLeader, self.groups.meta_leader()),
+            None => failed(Reason::NotLeader, self.groups.meta.leader()),
         }
     }
 
@@ -488,11 +498,10 @@ impl RaftCall {
                 let appended = group.append(request).await;
                 appended.map(call_response::Body::AppendEntries)
             }
-            RaftCall::Vote(request) => raft
-                .vote(rpc::vote_request(&request))
-                .await
-                .map(|answer| call_response::Body::Vote(rpc::voted_to_proto(&answer)))
-                .map_err(|error| error.to_string()),
+            RaftCall::Vote(request) => match group.grant_vote(&request).await {
+                Some(answer) => answer.map(call_response::Body::Vote),
+                None => return failed(Reason::NoReplica, None),
+            },
             RaftCall::PreVote(request) => raft
                 .pre_vote(rpc::vote_request(&request))
                 .await

@@ -14,6 +14,8 @@ const RELEASED_AT_ONCE: u32 = 1_000;
 /// Every so many parts, their size grows by `RELEASED_AT_ONCE`, so that a client does not wait long
 /// for the end of a very large old session.
 const PARTS_OF_A_SIZE: u32 = 20;
+/// The first protocol version that supports `Connect.window`.
+const WINDOW_SINCE: u32 = 4;
 /// The first protocol version that supports `release_max`.
 const SINCE: u32 = 2;
 
@@ -35,6 +37,9 @@ impl Cluster {
     /// The shard has no leader with a quorum, or this node is stopping.
     pub async fn connect(&self, mut connect: Connect) -> Result<ShardResponse, ProposeError> {
         let shard = self.shard_of_client(&connect.client);
+        if self.protocol() < WINDOW_SINCE {
+            connect.window = 0;
+        }
         let mut first_owner = None;
         let mut answer = self
             .request_in_parts(shard, &mut first_owner, |release_max, is_ending| {

@@ -66,7 +66,7 @@ pub(crate) struct Shard {
     purgeable: AtomicU64,
     checkpointed: Mutex<Option<proto::Applied>>,
     log: GroupLog,
-    bodies: Arc<BodyReader>,
+    bodies: BodyReader,
     wakers: Mutex<Wakers>,
     loading: Mutex<HashMap<Arc<str>, Loading>>,
     /// Bytes of entries applied since the last checkpoint.
@@ -115,9 +115,10 @@ impl Shard {
         log: GroupLog,
     ) -> Result<Self, StorageError> {
         let (store, spilled) = checkpoint::open_stores(&node.kv, group)?;
-        let bodies = Arc::new(BodyReader::new(spilled.reader(), log.clone()));
+        let bodies = BodyReader::new(spilled.reader(), log.clone());
         let checkpointed = crate::meta::read_applied(&store)?;
         let (state, disk) = Disk::restore(store, spilled)?;
+        disk.check_log(&state, &log)?;
         let memory = Memory {
             state,
             applied: checkpointed.clone().unwrap_or_default(),
@@ -495,6 +496,13 @@ impl Machine for Shard {
 
     fn records(&self) -> Result<proto::Snapshot, StorageError> {
         self.read_snapshot()
+    }
+
+    fn check_complete(&self, snapshot: &proto::Snapshot) -> Result<(), String> {
+        match self.node.faults.skips_missing_bodies() {
+            true => Ok(()),
+            false => checkpoint::check_bodies(snapshot),
+        }
     }
 
     fn install(&self, snapshot: proto::Snapshot) -> Result<(), StorageError> {

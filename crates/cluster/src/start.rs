@@ -34,8 +34,8 @@ use crate::shard::{FarOwners, ShardContext};
 use crate::slot::{self, Foreign, ShardTarget, Slot};
 use crate::volume::Volume;
 use crate::{
-    AckLevel, Clock, Cluster, ClusterClock, Config, Observer, ShardId, StartError, checkpointer, duties,
-    protocol, settings, simulation_env,
+    AckLevel, Clock, Cluster, ClusterClock, Config, Observer, ShardId, StartError, checkpointer, damage,
+    duties, protocol, settings, simulation_env,
 };
 
 /// Page cache of the state store. The store holds checkpoints, which are read at start and for
@@ -46,7 +46,8 @@ const NOTICE_WITHIN: Duration = Duration::from_secs(1);
 
 /// The opened files of a node.
 struct Files {
-    data_dir: DataDir,
+    data_dir: Arc<DataDir>,
+    recorded_peers: Vec<String>,
     identity: Identity,
     reserve: DiskReserve,
     log: RaftLog,
@@ -82,10 +83,19 @@ impl Cluster {
         observer: Arc<dyn Observer>,
     ) -> Result<Cluster, StartError> {
         let data_dir = open_data_dir(&config.files, &config.data_dir, config.data_dir_wait).await?;
-        let opening = config.clone();
-        let files = simulation_env::blocking(move || open_files(data_dir, &opening)).await;
-        let files = files.map_err(|error| StartError::Storage(error.to_string()))??;
-        Self::start_on(files, config, clock, observer).await
+        let repaired = damage::repair_if_requested(&data_dir, &config).await;
+        repaired.map_err(storage_failed)?;
+        let data_dir = Arc::new(data_dir);
+        let (opened, opening) = (data_dir.clone(), config.clone());
+        let files = simulation_env::blocking(move || open_files(opened, &opening)).await;
+        let started = match files.map_err(|error| StartError::Storage(error.to_string()))? {
+            Ok(files) => Self::start_on(files, config.clone(), clock, observer).await,
+            Err(error) => Err(error),
+        };
+        started.map_err(|error| match error {
+            StartError::Damaged(damage) => damage::request_repair(&data_dir, &config, damage),
+            error => error,
+        })
     }
 
     async fn start_on(
@@ -108,7 +118,7 @@ impl Cluster {
         let cluster = Cluster(inner.clone());
         if let Err(error) = inner.begin().await {
             cluster.shutdown().await;
-            return Err(error);
+            return Err(caused_by_damage(&inner.groups.log, error));
         }
         Ok(cluster)
     }
@@ -120,7 +130,7 @@ impl Cluster {
     }
 }
 
-fn open_files(data_dir: DataDir, config: &Config) -> Result<Files, StartError> {
+fn open_files(data_dir: Arc<DataDir>, config: &Config) -> Result<Files, StartError> {
     let reserve = DiskReserve::new(&config.files, data_dir.path());
     reserve.release().map_err(storage_failed)?;
     let identity = data_dir.start_identity(config.shards).map_err(storage_failed)?;
@@ -150,6 +160,7 @@ fn open_files(data_dir: DataDir, config: &Config) -> Result<Files, StartError> {
     let clock_record = data_dir.read_text(clock_record::FILE).map_err(storage_failed)?;
     Ok(Files {
         other_cluster: data_dir.read_text(other_cluster::FILE).map_err(storage_failed)?,
+        recorded_peers: damage::recorded_peers(&data_dir).map_err(storage_failed)?,
         clock_record: clock_record.as_deref().and_then(ClockRecord::parse),
         data_dir,
         identity,
@@ -157,6 +168,12 @@ fn open_files(data_dir: DataDir, config: &Config) -> Result<Files, StartError> {
         log,
         kv,
     })
+}
+
+/// The damage behind a group's failure, if there is any. openraft passes on only its text.
+fn caused_by_damage(log: &RaftLog, error: StartError) -> StartError {
+    log.damage()
+        .map_or(error, |damage| StartError::Damaged(damage.to_owned()))
 }
 
 /// Binds the address for peers, if the node has peers.
@@ -223,7 +240,8 @@ async fn assemble(
         volume.clone(),
         config.faults,
     )
-    .await?;
+    .await
+    .map_err(|error| caused_by_damage(&files.log, error))?;
     files.log.force_sync(true);
     let (slots, foreign) = make_slots(&config, node_id, first_life(incarnation));
     let inner = Arc::new(Inner {
@@ -233,6 +251,7 @@ async fn assemble(
         membership: Membership::default(),
         health: Health::new(node_id),
         links: Links::new(node_id, peers),
+        recorded_peers: files.recorded_peers,
         volume,
         other_cluster: OtherCluster::new(files.other_cluster),
         clock,
@@ -290,7 +309,9 @@ impl Inner {
     /// Starts the groups and the background tasks.
     async fn begin(self: &Arc<Self>) -> Result<(), StartError> {
         let groups = &self.groups;
-        let has_seeds = self.peer_config().is_some_and(|peers| !peers.seeds.is_empty());
+        let has_seeds = self
+            .peer_config()
+            .is_some_and(|peers| !peers.seeds.is_empty() || !self.recorded_peers.is_empty());
         if !groups.is_founded() && !has_seeds {
             self.form_without_seeds().await?;
         }
@@ -338,11 +359,11 @@ impl Inner {
         if self.links.peers.is_some() {
             self.refresh_members();
             tasks.spawn(self.clone().run_greetings());
-            tasks.spawn(self.clone().run_watch());
             tasks.spawn(self.clone().run_hand_over());
         }
         tasks.spawn(self.clone().run_lease());
         tasks.spawn(self.clone().run_fence());
+        tasks.spawn(self.clone().run_watch());
         tasks.spawn(clock_record::run(
             self.clock.clone(),
             self.identity.clone(),
@@ -350,6 +371,7 @@ impl Inner {
         ));
         tasks.spawn(self.clone().run_measure());
         tasks.spawn(self.clone().run_disk());
+        tasks.spawn(self.clone().run_damage());
         tasks.spawn(self.clone().run_announcer());
         tasks.spawn(self.clone().run_removals());
         tasks.spawn(self.clone().run_remote_queues());

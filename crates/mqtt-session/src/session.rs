@@ -58,6 +58,9 @@ pub struct Session {
     problem_information: bool,
     keep_alive: KeepAlive,
     sent_before: u64,
+    /// Number of further deliveries that the client may have in flight from earlier connections: of
+    /// all, and of those with QoS 2.
+    in_flight_before: (u16, u16),
 }
 
 /// State of a persistent session from earlier connections.
@@ -67,6 +70,9 @@ pub struct ResumedSession {
     pub first_sequence: u64,
     /// Deliveries below this number may have been sent before, and carry DUP.
     pub sent_before: u64,
+    /// The most deliveries that earlier connections can have left in flight. After a crash, every
+    /// delivery is below `sent_before`. `None`: unknown.
+    pub window_before: Option<u16>,
     /// Packet ids of QoS 2 messages whose PUBREL has not been received.
     pub unreleased: Vec<PacketId>,
 }
@@ -82,6 +88,7 @@ impl Session {
     ) -> Self {
         let durable = resumed.is_some();
         let resumed = resumed.unwrap_or_default();
+        let window_before = resumed.window_before.unwrap_or(u16::MAX);
         // A session in memory only keeps the packet id of a QoS 2 message.
         let unreleased_bytes_max = if durable {
             limits.queue_bytes_max
@@ -100,6 +107,7 @@ impl Session {
             problem_information: handshake.problem_information,
             keep_alive: KeepAlive::new(handshake.keep_alive, now_ms),
             sent_before: resumed.sent_before,
+            in_flight_before: (window_before, window_before),
             limits,
         }
     }
@@ -571,9 +579,10 @@ impl Session {
     ) -> DeliveryOutcome {
         let packet_id = (delivery.qos > QoS::AtMostOnce).then(|| packet_id_of(sequence));
         let repeated = packet_id.is_some() && self.durable && sequence < self.sent_before;
+        let was_in_flight = repeated && self.take_in_flight_before(delivery.qos);
         let remaining = match delivery.expires_at {
             // A redelivery is sent even if the message has expired. [MQTT-4.3.3-7]
-            Some(expires_at) if expires_at <= now_ms && !repeated => return DeliveryOutcome::Expired,
+            Some(expires_at) if expires_at <= now_ms && !was_in_flight => return DeliveryOutcome::Expired,
             // The client receives the remaining interval. [MQTT-3.3.2-6]
             Some(expires_at) => Some(seconds_left(expires_at, now_ms)),
             None => None,
@@ -610,6 +619,21 @@ impl Session {
             QoS::ExactlyOnce => self.outbound.begin(sequence, DeliveryStage::AwaitsPubRec),
         }
         DeliveryOutcome::Sent
+    }
+
+    /// Whether the next repeated delivery fits the window of earlier connections. QoS 2 is counted by
+    /// itself: the acknowledgements of QoS 1 before it may have been lost, and the client must not be
+    /// left with a packet id that is never released.
+    fn take_in_flight_before(&mut self, qos: QoS) -> bool {
+        let (all, qos_2) = &mut self.in_flight_before;
+        let fits = if qos == QoS::ExactlyOnce {
+            *qos_2 > 0
+        } else {
+            *all > 0
+        };
+        *all = all.saturating_sub(1);
+        *qos_2 = qos_2.saturating_sub(u16::from(qos == QoS::ExactlyOnce));
+        fits
     }
 
     /// Whether the packet is within the client's Maximum Packet Size. [MQTT-3.1.2-24]

@@ -7,17 +7,22 @@ mod screen;
 pub(crate) mod security;
 
 use std::io;
+use std::ops::ControlFlow;
+use std::os::unix::process::CommandExt;
+use std::pin::pin;
+use std::process::Command;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use admin::views::ListenerView;
 use admin::{Access, Admin, BuildInfo, Health};
 use anyhow::Context;
-use broker::Broker;
 use broker::config::{self as broker_config, Config, Token};
+use broker::{Broker, BrokerError};
+use cluster::StartError;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing::{debug, info, warn};
+use tracing::{debug, error, info, warn};
 
 use crate::arguments::ConfigFlags;
 use crate::cluster_admin::{NodeAdmin, SharedBroker};
@@ -63,7 +68,30 @@ fn run_node(flags: &ConfigFlags) -> anyhow::Result<()> {
     // timers may panic while the runtime shuts down.
     panics::stop_exiting_on_panic();
     runtime.shutdown_background();
-    result
+    match result? {
+        Next::Exit => Ok(()),
+        Next::Restart => Err(restart()).context("restarting to repair damaged files: start the node again"),
+    }
+}
+
+/// What the process does after its node has stopped.
+enum Next {
+    Exit,
+    /// The next start repairs damaged files.
+    Restart,
+}
+
+/// Replaces this process by a new one with the same id and arguments, so that no supervisor is
+/// needed. Returns only if that fails.
+fn restart() -> io::Error {
+    // The program's file may have been replaced since the start.
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut arguments = std::env::args_os();
+    command
+        .arg0(arguments.next().unwrap_or_default())
+        .args(arguments)
+        .exec()
 }
 
 fn runtime(worker_threads: u16) -> anyhow::Result<Runtime> {
@@ -83,7 +111,7 @@ async fn serve(
     loaded: config::Loaded,
     mut report: StartReport,
     log: Arc<LogControl>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Next> {
     let systemd = Notifier::from_environment();
     tokio::spawn(systemd.clone().run_watchdog());
     tokio::spawn(release_idle_hash_memory());
@@ -98,13 +126,11 @@ async fn serve(
     report.admin_listens(&admin);
     let (settings, mut config) = (loaded.settings(), loaded.config);
     config.admin.bind = admin.address();
-    let broker = tokio::select! {
-        broker = Broker::start(config.clone()) => broker.context("starting the broker")?,
-        name = stop_signals.next() => {
-            info!(signal = name, "stopped before the start was complete");
-            return Ok(());
-        }
+    let broker = match start_broker(config.clone(), &mut stop_signals).await? {
+        ControlFlow::Continue(broker) => broker,
+        ControlFlow::Break(next) => return Ok(next),
     };
+    let mut restart = pin!(broker.cluster().restart_requested());
     report.broker_listens(&broker);
     let listeners = listener_views(&config, &broker);
     let broker: SharedBroker = Arc::new(RwLock::new(Some(broker)));
@@ -134,24 +160,54 @@ async fn serve(
     set_health_checks(&health, &broker);
     systemd.ready();
 
-    let name = loop {
+    let (reason, next) = loop {
         tokio::select! {
-            name = stop_signals.next() => break name,
+            name = stop_signals.next() => break (name, Next::Exit),
+            () = &mut restart => break ("none: restarting to repair damaged files", Next::Restart),
             // The result is logged and counted by the reloader.
             _ = reload_signal.recv() => drop(reloader.reload("SIGHUP").await),
         }
     };
-    info!(signal = name, limit = ?stop_timeout, "stopping");
+    info!(signal = reason, limit = ?stop_timeout, "stopping");
     health.set_stopping();
-    systemd.stopping();
-    tokio::select! {
-        () = stop_broker(&broker) => info!("stopped"),
-        () = tokio::time::sleep(stop_timeout) => warn!("not everything stopped within node.stop_timeout"),
-        name = stop_signals.next() => warn!(signal = name, "second stop signal: exiting without \
-                                                            waiting for clients"),
+    if matches!(next, Next::Exit) {
+        systemd.stopping();
     }
+    let is_interrupted = stop_within(&broker, stop_timeout, &mut stop_signals).await;
     admin.shutdown().await;
-    Ok(())
+    Ok(if is_interrupted { Next::Exit } else { next })
+}
+
+async fn start_broker(
+    config: Config,
+    stop_signals: &mut StopSignals,
+) -> anyhow::Result<ControlFlow<Next, Broker>> {
+    tokio::select! {
+        started = Broker::start(config) => match started {
+            Err(BrokerError::Cluster(StartError::Repairable(damage))) => {
+                error!(damage, "this node's files are damaged: restarting to repair them");
+                Ok(ControlFlow::Break(Next::Restart))
+            }
+            started => started.map(ControlFlow::Continue).context("starting the broker"),
+        },
+        name = stop_signals.next() => {
+            info!(signal = name, "stopped before the start was complete");
+            Ok(ControlFlow::Break(Next::Exit))
+        }
+    }
+}
+
+/// Stops the broker. True: a signal has ended the wait.
+async fn stop_within(broker: &SharedBroker, limit: Duration, stop_signals: &mut StopSignals) -> bool {
+    tokio::select! {
+        () = stop_broker(broker) => info!("stopped"),
+        () = tokio::time::sleep(limit) => warn!("not everything stopped within node.stop_timeout"),
+        name = stop_signals.next() => {
+            warn!(signal = name, "second stop signal: exiting without waiting for clients");
+            return true;
+        }
+    }
+    false
 }
 
 async fn release_idle_hash_memory() {

@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 
 /// Advice for damage that the node cannot repair. The damaged files should be kept until the node
 /// has its data again.
-const RESTORE: &str = "If other nodes of the cluster are running, stop this one, move its data directory away and start it again: it joins \
-                       as a new node and gets its data from the others. Restore the only node of a cluster from a backup";
+const RESTORE: &str = "If the node cannot repair this from a majority of other nodes, stop it, move its data directory away \
+                       and start it again. Restore the only node of a cluster from a backup";
+/// The error number EIO.
+const INPUT_OUTPUT: i32 = 5;
 
 /// A failed operation on the data directory.
 #[derive(Debug, thiserror::Error)]
@@ -102,6 +104,21 @@ pub enum StorageError {
 }
 
 impl StorageError {
+    /// Whether stored data of the log or the state store is missing or unreadable.
+    pub fn is_damage(&self) -> bool {
+        use raft_engine::Error as Log;
+        match self {
+            Self::DataDamaged { .. }
+            | Self::Damaged { .. }
+            | Self::Log(Log::Corruption(_) | Log::Codec(_) | Log::Protobuf(_))
+            | Self::State(sled::Error::Corruption { .. }) => true,
+            Self::Log(Log::Io(error)) | Self::State(sled::Error::Io(error)) => {
+                error.kind() == io::ErrorKind::UnexpectedEof || error.raw_os_error() == Some(INPUT_OUTPUT)
+            }
+            _ => false,
+        }
+    }
+
     /// Converts an operating system error about a file.
     pub(crate) fn of_file(path: &Path, source: io::Error) -> Self {
         let path = path.to_path_buf();

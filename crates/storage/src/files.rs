@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::fs::{Advice, fadvise};
 use tracing::info;
 
 use crate::kv::ShrinkingKv;
@@ -125,6 +126,40 @@ impl Mount {
             Self::Simulated(disk) => disk.remove(path)?,
         }
         Ok(is_empty)
+    }
+
+    /// Whether there is a file or a directory with files.
+    pub(crate) fn exists(&self, path: &Path) -> bool {
+        match self {
+            Self::Real => path.exists(),
+            Self::Simulated(disk) => !disk.list(path).is_empty(),
+        }
+    }
+
+    /// Moves a directory, or removes it without `to`. It need not exist. The change is durable when
+    /// this returns.
+    pub(crate) fn move_directory(&self, from: &Path, to: Option<&Path>) -> Result<(), StorageError> {
+        let moved = match (self, to) {
+            (Self::Real, _) if !from.exists() => return Ok(()),
+            (Self::Real, Some(to)) => fs::rename(from, to),
+            (Self::Real, None) => fs::remove_dir_all(from),
+            (Self::Simulated(disk), _) => disk.move_directory(from, to),
+        };
+        moved.map_err(failed(from))?;
+        let mut parents = [to, Some(from)].into_iter().filter_map(|path| path?.parent());
+        parents.try_for_each(|parent| self.sync_directory(parent))
+    }
+
+    /// Drops the files of a directory from the system's page cache, so that they are read from the
+    /// disk again. This is only advice, so failures are ignored.
+    pub(crate) fn drop_cached(&self, directory: &Path) {
+        let Self::Real = self else { return };
+        for path in self.list(directory).unwrap_or_default() {
+            match path.is_dir() {
+                true => self.drop_cached(&path),
+                false => drop(File::open(path).map(|file| fadvise(file, 0, None, Advice::DontNeed))),
+            }
+        }
     }
 
     /// Returns a random number. A simulated disk draws it from its seed.

@@ -1,6 +1,8 @@
 //! The node's identity: a random number stored with its data, independent of the host name. A node
 //! with an empty disk is a new node.
 
+mod set_aside;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -47,12 +49,14 @@ impl DataDir {
         let files = files.mount();
         files.create_directory(path)?;
         let lock = files.lock(&path.join("LOCK"))?;
-        Ok(Self {
+        let data_dir = Self {
             path: path.to_path_buf(),
             files,
             _lock: lock,
             changing: Mutex::default(),
-        })
+        };
+        data_dir.finish_setting_aside()?;
+        Ok(data_dir)
     }
 
     /// The path of the directory.

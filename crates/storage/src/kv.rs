@@ -4,6 +4,7 @@
 mod memory;
 mod shrinking;
 mod sled;
+mod verify;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -44,6 +45,11 @@ pub trait Kv: Send + Sync + 'static {
     /// Gives free space back to the file system. Writers wait meanwhile, for some seconds at the
     /// most. An error means that the store cannot be used any more.
     fn shrink(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+    /// Verifies the files behind pages that reads would take from the cache. Writers wait for a
+    /// part of that time.
+    fn verify_cached(&self) -> Result<(), StorageError> {
         Ok(())
     }
     /// The size on disk, in bytes.

@@ -20,4 +20,4 @@ pub use log::{
 };
 pub use reserve::{DiskReserve, DiskSpace};
 pub use simulated::SimulatedDisk;
-pub use state::{Change, StateStore, VisitRecord};
+pub use state::{Change, StateStore, VisitRecord, verify_records};

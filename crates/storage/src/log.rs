@@ -120,7 +120,11 @@ impl RaftLog {
             None => {
                 let simulated = self.writer.is_simulated();
                 let open = || Group::open(&self.engine, id, &self.cache_bytes_max, simulated);
-                let group = Arc::new(self.writer.guard(open)?);
+                let group = self
+                    .writer
+                    .guard(open)
+                    .inspect_err(|error| self.note_damage(error));
+                let group = Arc::new(group?);
                 groups.open.insert(id, group.clone());
                 group
             }
@@ -172,6 +176,16 @@ impl RaftLog {
         self.writer.operations()
     }
 
+    /// The first damage that was found in the node's files since the log was opened.
+    pub fn damage(&self) -> Option<&str> {
+        self.writer.damage.get().map(String::as_str)
+    }
+
+    /// Records an error about any of the node's files, if it reveals damage.
+    pub fn note_damage(&self, error: &StorageError) {
+        self.writer.note_damage(error);
+    }
+
     /// Syncs entries even if [`LogOptions::sync`] is off, or stops doing so.
     pub fn force_sync(&self, forced: bool) {
         self.writer.force_sync(forced);
@@ -218,7 +232,8 @@ impl RaftLog {
     /// checkpoint and a purge of these, the files can go. Also records how much of the log is
     /// durable. May block for long.
     pub fn collect_garbage(&self) -> Result<Vec<GroupId>, StorageError> {
-        let in_the_way = self.writer.guard(|| Ok(self.engine.purge_expired_files()?))?;
+        let in_the_way = self.writer.guard(|| Ok(self.engine.purge_expired_files()?));
+        let in_the_way = in_the_way.inspect_err(|error| self.note_damage(error))?;
         self.synced.record(self.writer.synced());
         Ok(in_the_way)
     }

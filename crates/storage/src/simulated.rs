@@ -106,6 +106,18 @@ impl SimulatedDisk {
         self.0.lock().damage(path, offset)
     }
 
+    /// Cuts a file short, durably.
+    pub fn cut(&self, path: &Path, length: usize) -> io::Result<()> {
+        self.0.lock().cut(path, length)
+    }
+
+    /// Removes all message bodies from the state stores, durably.
+    pub fn lose_bodies(&self) {
+        for trees in self.0.lock().stores.values_mut() {
+            trees.lose(|tree| tree == crate::state::bodies_tree(tree));
+        }
+    }
+
     /// Mounts the disk until the next crash.
     pub(crate) fn mount(&self) -> Mounted {
         Mounted::new(self.clone(), self.0.lock().power)

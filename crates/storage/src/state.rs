@@ -152,6 +152,12 @@ impl StateStore {
     }
 }
 
+/// Reads the pages with a group's records, which verifies their checksums. It may be called while a
+/// checkpoint is written.
+pub fn verify_records(kv: &dyn Kv, group: GroupId) -> Result<(), StorageError> {
+    kv.range(group, &[], &mut |_, _| ControlFlow::Continue(()))
+}
+
 fn read_record(kv: &dyn Kv, tree: u64, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
     match kv.get(tree, key)? {
         Some(value) => join(kv, tree, key, &value).map(Some),

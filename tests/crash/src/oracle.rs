@@ -16,6 +16,8 @@ pub enum Promise {
     AtLeastOnce,
     /// QoS 2 for both.
     ExactlyOnce,
+    /// QoS 2 for the members of a shared subscription together. They receive in any order.
+    OnceInGroup,
 }
 
 /// One message for one subscriber.
@@ -273,13 +275,13 @@ impl Subscription {
             let plain = plain_arrivals.entry(number).or_default();
             *plain += u32::from(first || !dup);
             let allowed = match self.promise {
-                Promise::ExactlyOnce => first,
+                Promise::ExactlyOnce | Promise::OnceInGroup => first,
                 Promise::AtLeastOnce => *plain <= stream.times_sent(number),
             };
             let latest = seen.last().copied().unwrap_or(number);
             if !allowed {
                 broken.push(Broken::Duplicated(arrival(number)));
-            } else if first && latest > number {
+            } else if first && latest > number && self.promise != Promise::OnceInGroup {
                 broken.push(Broken::Reordered(arrival(number), latest));
             }
         }

@@ -20,6 +20,8 @@ pub struct Subscriber {
     identity: Identity,
     /// Topic, QoS of the subscription, and the resulting promise.
     topics: Vec<(String, u8, Promise)>,
+    /// The name in the history: the client id, or the shared subscription of a member.
+    receiver: String,
     /// Packet ids of QoS 2 messages that wait for PUBREL. [MQTT-4.3.3-10]
     kept: BTreeSet<u16>,
     sleepy: bool,
@@ -42,21 +44,28 @@ impl Subscriber {
             run,
             identity,
             topics: topics.to_vec(),
+            receiver: name.to_owned(),
             kept: BTreeSet::new(),
             sleepy,
             random,
         }
     }
 
-    /// Subscribes; an error unless every subscription is granted.
+    /// Subscribes; an error unless every subscription is granted. A member of a shared subscription
+    /// has no other one.
     pub async fn subscribe(&mut self) -> Result<()> {
         let mut client = self.identity.connect(&self.run).await?;
         for (topic, qos, promise) in &self.topics {
             let granted = client.subscribe(topic, *qos).await?;
             ensure!(granted as u8 == *qos, "{topic}: granted {granted:?}");
-            self.run
-                .history()
-                .subscribed(&self.identity.client_id, topic, *promise);
+            let shared = topic
+                .strip_prefix("$share/")
+                .and_then(|rest| rest.split_once('/'));
+            if let Some((group, _)) = shared {
+                group.clone_into(&mut self.receiver);
+            }
+            let topic = shared.map_or(topic.as_str(), |(_, filter)| filter);
+            self.run.history().subscribed(&self.receiver, topic, *promise);
         }
         self.identity.leaves();
         client.disconnect().await
@@ -109,7 +118,7 @@ impl Subscriber {
             let number = payload::number_of(&publish.publication.payload()).unwrap_or(u64::MAX);
             self.run
                 .history()
-                .received(&self.identity.client_id, topic, number, publish.dup);
+                .received(&self.receiver, topic, number, publish.dup);
         }
         match publish.qos {
             QoS::ExactlyOnce => client.send_pubrec(packet_id).await,

@@ -8,7 +8,6 @@ use anyhow::{Context, Result, ensure};
 use crash::Dial;
 use harness::{Client, ConnectOptions};
 use mqtt_codec::{ConnAck, ReasonCode};
-use rand::Rng;
 use tokio::time::{Instant, sleep, timeout};
 use turmoil::net::TcpStream;
 
@@ -76,11 +75,7 @@ async fn at_last<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
 /// Connects each client to a random node, like a simple load balancer.
 pub fn dial_any(world: &Arc<World>) -> Dial {
     let world = world.clone();
-    Arc::new(move |_| {
-        let nodes = world.installed();
-        let place = world.choices.lock().random_range(1..=nodes.len());
-        Box::pin(open(nodes[place - 1]))
-    })
+    Arc::new(move |_| Box::pin(open(world.any_node())))
 }
 
 /// Placeholder address: the simulated network connects clients by node number.

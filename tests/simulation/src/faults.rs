@@ -38,12 +38,31 @@ pub enum Fault {
     Heal,
     /// Messages between two nodes take up to this long.
     SlowLink(usize, usize, Duration),
+    /// Messages between two nodes take this much longer.
+    FarLink(usize, usize, Duration),
+    /// Messages from and to the node wait, as if its process were stopped.
+    Hold(usize),
+    /// The messages that waited go on.
+    Release(usize),
+    /// The node's files are damaged.
+    Damage(usize, Damage),
     /// Each sync of the node's disk takes this long. `None` restores the normal time.
     SlowDisk(usize, Option<Duration>),
     /// The node's wall clock jumps forward.
     ClockJump(usize, Duration),
     /// The node's wall clock jumps back.
     ClockSetBack(usize, Duration),
+}
+
+/// A kind of damage to a node's files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Damage {
+    /// The newest file of the log loses half of its content.
+    CutLog,
+    /// Bits change all over the log.
+    FlippedBits,
+    /// The state store loses all message bodies.
+    LostBodies,
 }
 
 impl fmt::Display for Fault {

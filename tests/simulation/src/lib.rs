@@ -20,10 +20,10 @@ mod simulation;
 mod world;
 
 pub use dial::{connect, connect_at_last, dial_any, look, open};
-pub use faults::{Fault, trouble};
-pub use load::Load;
+pub use faults::{Damage, Fault, trouble};
+pub use load::{Features, Load};
 pub use machine::Setup;
-pub use operator::{Procedure, operate};
+pub use operator::{Procedure, Sickness, operate};
 pub use seeds::{for_seeds, is_caught};
 pub use simulation::{Options, run, run_and_tell};
 pub use world::{World, wait_until};

@@ -25,6 +25,8 @@ pub(crate) struct Links {
 
 struct Link {
     ends: (IpAddr, IpAddr),
+    /// The part of the latency that is always there.
+    base: Duration,
     max: Duration,
     now: Duration,
 }
@@ -40,6 +42,7 @@ impl Links {
             for other in addresses.range(one + 1..).map(|(_, other)| *other) {
                 links.push(Link {
                     ends: (*address, other),
+                    base: Duration::ZERO,
                     max: LATENCY_MAX,
                     now: Duration::MAX,
                 });
@@ -54,22 +57,34 @@ impl Links {
 
     /// Slows the link between two nodes.
     pub(crate) fn slow(&mut self, one: usize, other: usize, max: Duration) {
+        self.between(one, other).for_each(|link| link.max = max);
+    }
+
+    /// Adds a constant latency to the link between two nodes.
+    pub(crate) fn lengthen(&mut self, one: usize, other: usize, base: Duration) {
+        self.between(one, other).for_each(|link| link.base = base);
+    }
+
+    fn between(&mut self, one: usize, other: usize) -> impl Iterator<Item = &mut Link> {
         let (one, other) = (self.addresses[&one], self.addresses[&other]);
         let ends = [(one, other), (other, one)];
-        let concerned = self.links.iter_mut().filter(|link| ends.contains(&link.ends));
-        concerned.for_each(|link| link.max = max);
+        self.links
+            .iter_mut()
+            .filter(move |link| ends.contains(&link.ends))
     }
 
     /// Restores the normal latency of all links.
     pub(crate) fn heal(&mut self) {
-        self.links.iter_mut().for_each(|link| link.max = LATENCY_MAX);
+        for link in &mut self.links {
+            (link.base, link.max) = (Duration::ZERO, LATENCY_MAX);
+        }
     }
 
     /// Draws the latencies of the next millisecond. Most are short, and a few reach the maximum.
     pub(crate) fn draw(&mut self, sim: &Sim<'_>) {
         for link in &mut self.links {
             let part = -(1.0 - self.random.random::<f64>()).ln() / 5.0;
-            let latency = LATENCY_MIN + (link.max - LATENCY_MIN).mul_f64(part.min(1.0));
+            let latency = link.base + LATENCY_MIN + (link.max - LATENCY_MIN).mul_f64(part.min(1.0));
             // Latencies have an effect in whole milliseconds only.
             if latency.as_millis() != link.now.as_millis() {
                 link.now = latency;

@@ -1,41 +1,110 @@
 //! Publishers and subscribers behind a simulated load balancer that record every promise.
 
+mod backlog;
+mod visits;
+mod wills;
+mod workers;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use crash::{Clients, Run, Stream};
+use futures_util::future::OptionFuture;
 use tokio::sync::watch;
 
 use crate::World;
 use crate::dial::{dial_any, look, nowhere};
+use backlog::Backlog;
+use visits::Visits;
+pub(crate) use visits::{STEP_WITHIN, visit_all};
+use wills::Wills;
+use workers::Workers;
 
 /// Pause between two messages of a publisher.
 const PAUSE: Duration = Duration::from_millis(40);
 const RETAINED: [&str; 2] = ["state/0", "state/1"];
 
+/// The features that a load uses besides persistent sessions and retained messages.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Features {
+    /// Workers that come and go share QoS 2 messages.
+    pub workers: bool,
+    /// Devices with a will lose their connections.
+    pub wills: bool,
+    /// Messages wait for absent sessions until the end.
+    pub backlog: bool,
+    /// New clients connect, subscribe and get a message from another node.
+    pub visits: bool,
+}
+
+impl Features {
+    /// All features.
+    pub const ALL: Self = Self {
+        workers: true,
+        wills: true,
+        backlog: true,
+        visits: true,
+    };
+}
+
 /// A running load. `judge` ends it.
 pub struct Load {
     world: Arc<World>,
     clients: Clients,
+    workers: Option<Workers>,
+    wills: Option<Wills>,
+    backlog: Option<Backlog>,
+    visits: Option<Visits>,
+}
+
+/// A run behind the load balancer, and the sender that ends it.
+fn balanced_run(world: &Arc<World>) -> (Run, watch::Sender<bool>) {
+    let (stop, over) = watch::channel(false);
+    let (_, address) = watch::channel(nowhere());
+    let run = Run {
+        dial: dial_any(world),
+        pause: PAUSE,
+        ..Run::new(address, over)
+    };
+    (run, stop)
+}
+
+/// Starts a feature if it is chosen.
+async fn start_if<T>(is_chosen: bool, start: impl Future<Output = Result<T>>) -> Result<Option<T>> {
+    match is_chosen {
+        true => start.await.map(Some),
+        false => Ok(None),
+    }
 }
 
 impl Load {
     /// Starts subscribers to all streams, one publisher for each stream, and a publisher of
     /// retained messages.
     pub async fn start(world: &Arc<World>, streams: &[Stream]) -> Result<Self> {
-        let (stop, over) = watch::channel(false);
-        let (_, address) = watch::channel(nowhere());
-        let run = Run {
-            dial: dial_any(world),
-            pause: PAUSE,
-            ..Run::new(address, over)
-        };
+        let (run, stop) = balanced_run(world);
         let clients = Clients::start(|_| run.clone(), stop, streams, &RETAINED).await?;
+        // The sessions of an earlier load may still exist.
+        let (features, name) = (world.options.features, world.elapsed_ms());
         Ok(Self {
             world: world.clone(),
             clients,
+            workers: start_if(features.workers, Workers::start(world, name))
+                .await
+                .context("starting the workers")?,
+            wills: start_if(features.wills, Wills::start(world, name))
+                .await
+                .context("starting the devices")?,
+            backlog: start_if(features.backlog, Backlog::fill(world, name))
+                .await
+                .context("filling the backlog")?,
+            visits: features.visits.then(|| Visits::start(world)),
         })
+    }
+
+    /// The time from which on all visits between these nodes were served within a second.
+    pub(crate) fn prompt_since_ms(&self, nodes: &[usize]) -> Option<u64> {
+        self.visits.as_ref().map(|visits| visits.prompt_since_ms(nodes))
     }
 
     /// Ends the load and checks every promise.
@@ -53,7 +122,14 @@ impl Load {
             }
             Ok(())
         };
-        self.clients.judge(look_at_retained).await?;
+        self.visits.map(Visits::judge).transpose()?;
+        tokio::try_join!(
+            biased;
+            self.clients.judge(look_at_retained),
+            async { OptionFuture::from(self.workers.map(Workers::judge)).await.transpose() },
+            async { OptionFuture::from(self.wills.map(Wills::judge)).await.transpose() },
+            async { OptionFuture::from(self.backlog.map(Backlog::judge)).await.transpose() },
+        )?;
         let (acknowledged, received) = run.history().totals();
         self.world
             .note(format_args!("{acknowledged} acknowledged, {received} delivered"));

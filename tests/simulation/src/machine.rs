@@ -2,21 +2,26 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use broker::Broker;
 use broker::auth::Anonymous;
 use broker::config;
+use broker::{Broker, BrokerError};
 use cluster::proto::{ForwardMessage, ShareMember};
-use cluster::{Clock, Cluster, Kicked, KickedBy, Observer, PeerConfig, RecoverError, ShardId, SurvivingDisk};
+use cluster::{
+    Clock, Cluster, Kicked, KickedBy, Observer, PeerConfig, RecoverError, ShardId, StartError, SurvivingDisk,
+};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use storage::{Files, LogOptions, OnFatal, SimulatedDisk, Turn, Writing};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use turmoil::net::TcpListener;
 
+use crate::Damage;
 use crate::clock::SimulatedClock;
 use crate::net::SimulatedNet;
 use crate::simulation::Options;
@@ -28,6 +33,7 @@ const DATA_DIR: &str = "/data";
 /// Time that a sync of a normal disk takes.
 const SYNC: Duration = Duration::from_micros(300);
 const LOOK: Duration = Duration::from_millis(10);
+const STALL_LOOK: Duration = Duration::from_millis(500);
 
 pub(crate) fn name(number: usize) -> String {
     format!("node-{number}")
@@ -91,6 +97,8 @@ pub(crate) struct Machine {
     pub(crate) id: AtomicU64,
     /// Asks the node to stop normally.
     pub(crate) stop: Notify,
+    /// The node has ended, and asks to be started again.
+    pub(crate) restarts: AtomicBool,
     wipes: AtomicU64,
     /// Reason why the node stopped by itself. No fault may cause this.
     pub(crate) failure: Arc<Mutex<Option<String>>>,
@@ -115,6 +123,7 @@ impl Machine {
             cluster: Mutex::new(None),
             id: AtomicU64::new(0),
             stop: Notify::new(),
+            restarts: AtomicBool::new(false),
             wipes: AtomicU64::new(0),
             failure: Arc::default(),
         };
@@ -171,6 +180,23 @@ impl Machine {
             .map(drop)
     }
 
+    pub(crate) fn damage(&self, damage: Damage) {
+        let disk = self.disk.lock();
+        let mut files = disk.files(&Path::new(DATA_DIR).join("log"));
+        files.retain(|path| path.extension().is_some_and(|end| end == "raftlog"));
+        let newest = files.last().expect("the node has run");
+        let bytes = disk.read(newest).expect("the file was just listed");
+        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+        let damaged = match damage {
+            Damage::CutLog => disk.cut(newest, used / 2),
+            Damage::FlippedBits => (100..used)
+                .step_by(37)
+                .try_for_each(|offset| disk.damage(newest, offset)),
+            Damage::LostBodies => return disk.lose_bodies(),
+        };
+        damaged.expect("the file was just read");
+    }
+
     pub(crate) fn slow_disk(&self, sync: Option<Duration>) {
         let sync = sync.unwrap_or(SYNC);
         self.sync_us.store(sync.as_micros() as u64, Ordering::Relaxed);
@@ -183,10 +209,15 @@ impl Machine {
         }
         self.running.store(true, Ordering::Relaxed);
         let started = self.start().await;
+        if let Err(BrokerError::Cluster(StartError::Repairable(_))) = started {
+            self.restarts.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
         let broker = started.map_err(|error| format!("{} did not start: {error}", name(self.number)))?;
         *self.cluster.lock() = Some(broker.cluster());
         self.id.store(broker.node_id(), Ordering::Relaxed);
         let listener = TcpListener::bind((IpAddr::V4(Ipv4Addr::UNSPECIFIED), MQTT_PORT)).await?;
+        let mut restart = pin!(broker.cluster().restart_requested());
         loop {
             self.ready.store(broker.is_ready(), Ordering::Relaxed);
             for job in std::mem::take(&mut *self.jobs.lock()) {
@@ -199,6 +230,12 @@ impl Machine {
                     broker.serve_stream(stream, peer, "simulated");
                 }
                 () = tokio::time::sleep(LOOK) => {}
+                () = &mut restart => {
+                    self.gone();
+                    broker.shutdown().await;
+                    self.restarts.store(true, Ordering::Relaxed);
+                    return Ok(());
+                }
                 () = self.stop.notified() => {
                     self.gone();
                     broker.shutdown().await;
@@ -209,7 +246,7 @@ impl Machine {
         }
     }
 
-    async fn start(&self) -> Result<Broker, broker::BrokerError> {
+    async fn start(&self) -> Result<Broker, BrokerError> {
         let mut config = config::Config::default();
         config.listeners.clear();
         config.node.name = name(self.number);
@@ -239,9 +276,15 @@ impl Machine {
         cluster::Config {
             files: Files::Simulated(self.disk.lock().clone()),
             writing: Writing::Turns(Arc::new(move |turn: Turn| {
-                let sync = Duration::from_micros(sync_us.load(Ordering::Relaxed));
+                let (sync_us, begun) = (sync_us.clone(), Instant::now());
+                let left = move || {
+                    Duration::from_micros(sync_us.load(Ordering::Relaxed)).checked_sub(begun.elapsed())
+                };
                 tokio::spawn(async move {
-                    tokio::time::sleep(sync).await;
+                    // A hanging sync ends when the disk recovers.
+                    while let Some(left) = left().filter(|left| !left.is_zero()) {
+                        tokio::time::sleep(left.min(STALL_LOOK)).await;
+                    }
                     turn.write();
                 });
             })),
@@ -259,6 +302,7 @@ impl Machine {
             }),
             faults: self.options.faults,
             checkpoint_interval: self.options.checkpoint_interval,
+            verify_after: (self.options.verify_interval, self.options.verify_interval),
             ..config
         }
     }

@@ -6,6 +6,7 @@ mod repair;
 mod resize;
 mod restore;
 mod settings;
+mod sickness;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,9 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};
 
+pub use sickness::Sickness;
+
+use crate::load::{STEP_WITHIN, visit_all};
 use crate::{Fault, Load, World, connect_at_last, wait_until};
 
 /// Time limit for each wait of the operator.
@@ -67,6 +71,10 @@ pub enum Procedure {
     RestoreAll,
     /// All disks but one are lost.
     Recover,
+    /// All nodes lose their power at once.
+    PowerLoss,
+    /// Nodes are sick for a while, and the operator does nothing.
+    Suffer(Sickness),
 }
 
 impl Procedure {
@@ -101,10 +109,31 @@ impl Procedure {
         (0..count).map(&mut draw).collect()
     }
 
+    /// A random sequence for this many machines. Half of it are sicknesses.
+    pub fn draw_with_sickness(seed: u64, count: usize, machines: usize) -> Vec<Self> {
+        let mut random = SmallRng::seed_from_u64(seed ^ 0x51c4);
+        let mut procedures = Self::draw(seed, 20 * count, machines);
+        procedures.retain(|procedure| procedure.nodes_min() <= machines);
+        procedures.truncate(count);
+        for procedure in &mut procedures {
+            match random.random_range(0..8) {
+                0..4 => *procedure = Self::Suffer(Sickness::ALL[random.random_range(0..Sickness::ALL.len())]),
+                4 => *procedure = Self::PowerLoss,
+                _ => {}
+            }
+        }
+        procedures
+    }
+
     /// The nodes that the procedure needs. A smaller cluster grows first.
     fn nodes_min(self) -> usize {
         match self {
-            Self::Grow(_) | Self::MoveAll | Self::TryTenants | Self::ChangeFactor | Self::RestoreSmall => 1,
+            Self::Grow(_)
+            | Self::MoveAll
+            | Self::TryTenants
+            | Self::ChangeFactor
+            | Self::RestoreSmall
+            | Self::PowerLoss => 1,
             Self::ScaleIn(nodes) => nodes + 1,
             Self::Leave | Self::Drain | Self::MoveOne | Self::RestoreOne => 2,
             Self::Forget => 4,
@@ -132,6 +161,10 @@ pub async fn operate(world: Arc<World>, procedures: Vec<Procedure>, crashes: boo
             world.note(format_args!("{procedure:?} on {:?}", world.installed()));
             let applied = operator.apply(procedure).await;
             applied.with_context(|| format!("{procedure:?}; {}", describe(&world)))?;
+            if world.options.features.visits {
+                let served = visit_all(&world, &world.installed(), STEP_WITHIN).await;
+                served.with_context(|| format!("after {procedure:?}; {}", describe(&world)))?;
+            }
             operator.crash_between().await?;
         }
         operator.settle().await.with_context(|| describe(&world))?;
@@ -173,6 +206,11 @@ impl Operator {
             Procedure::RestoreSmall => self.restore_from_before_growth().await,
             Procedure::RestoreAll => self.restore_all().await,
             Procedure::Recover => self.lose_majority().await,
+            Procedure::PowerLoss => {
+                self.power_cycle(&self.world.installed()).await;
+                self.wait_ready().await
+            }
+            Procedure::Suffer(sickness) => self.suffer(sickness).await,
         }
     }
 
@@ -331,6 +369,18 @@ fn describe(world: &World) -> String {
             status.meta_leader.as_ref().map(number),
             numbers(&status.meta_voters),
         );
+        for member in status
+            .members
+            .iter()
+            .filter(|member| member.down || member.finding.is_some())
+        {
+            text += &format!(
+                "\n  node {}: down {}, {:?}",
+                number(&member.node),
+                member.down,
+                member.finding
+            );
+        }
         for shard in &status.shards {
             let (leader, voters) = (shard.leader.as_ref().map(number), numbers(&shard.voters));
             text += &format!(

@@ -13,7 +13,7 @@ use turmoil::Sim;
 
 use crate::links::Links;
 use crate::machine::{Machine, name};
-use crate::{Fault, World, seeds};
+use crate::{Fault, Features, World, seeds};
 
 /// Host of all clients. Faults do not affect it, but clients lose their connections to nodes that
 /// fail.
@@ -44,6 +44,10 @@ pub struct Options {
     pub replace_after: Duration,
     /// Longest time between two checkpoints of a shard that changed.
     pub checkpoint_interval: Duration,
+    /// Time between two verifications of a node's stored data.
+    pub verify_interval: Duration,
+    /// The features that a [`Load`](crate::Load) uses.
+    pub features: Features,
     /// Fault injection: disks ignore syncs.
     pub forgetful_disks: bool,
     /// Fault injection: nodes do not hear that a session has another owner.
@@ -67,6 +71,8 @@ impl Options {
             down_after: Duration::from_secs(5),
             replace_after: Duration::from_secs(600),
             checkpoint_interval: Duration::from_secs(10),
+            verify_interval: Duration::from_secs(60),
+            features: Features::default(),
             forgetful_disks: false,
             deaf: false,
             faults: FaultInjection::default(),
@@ -137,6 +143,12 @@ fn step_to_the_end(sim: &mut Sim<'_>, world: &World) -> Result<()> {
         world
             .elapsed_ms
             .store(sim.elapsed().as_millis() as u64, Ordering::Relaxed);
+        for machine in &world.machines {
+            if machine.restarts.swap(false, Ordering::Relaxed) {
+                world.note(format_args!("node {} restarts itself", machine.number));
+                sim.bounce(name(machine.number));
+            }
+        }
         let faults = std::mem::take(&mut *world.faults.lock());
         for fault in faults {
             happen(sim, &mut links, world, fault);
@@ -188,6 +200,16 @@ fn happen(sim: &mut Sim<'_>, links: &mut Links, world: &World, fault: Fault) {
             links.heal();
         }
         Fault::SlowLink(one, other, delay) => links.slow(one, other, delay),
+        Fault::FarLink(one, other, delay) => links.lengthen(one, other, delay),
+        Fault::Hold(node) => world
+            .nodes()
+            .filter(|other| *other != node)
+            .for_each(|other| sim.hold(name(node), name(other))),
+        Fault::Release(node) => world
+            .nodes()
+            .filter(|other| *other != node)
+            .for_each(|other| sim.release(name(node), name(other))),
+        Fault::Damage(node, damage) => machine(node).damage(damage),
         Fault::SlowDisk(node, sync) => machine(node).slow_disk(sync),
         Fault::ClockJump(node, ahead) => {
             let ahead = ahead.as_millis() as i64;

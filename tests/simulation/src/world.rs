@@ -9,8 +9,8 @@ use anyhow::{Context, Result, bail, ensure};
 use cluster::{Cluster, RecoverError};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -34,7 +34,7 @@ pub struct World {
     /// Number of fault sequences so far. Each has other random numbers.
     troubles: AtomicU64,
     /// Random choice of nodes for new connections.
-    pub(crate) choices: Mutex<SmallRng>,
+    choices: Mutex<SmallRng>,
 }
 
 impl World {
@@ -105,6 +105,12 @@ impl World {
         self.nodes()
             .filter(|node| self.setup(*node).is_installed)
             .collect()
+    }
+
+    /// A random installed node, as a simple load balancer picks it.
+    pub(crate) fn any_node(&self) -> usize {
+        let nodes = self.installed();
+        nodes[self.choices.lock().random_range(1..=nodes.len()) - 1]
     }
 
     /// The configuration of a machine.

@@ -115,9 +115,11 @@ async fn away_and_back(world: &World) -> Result<()> {
     holders.iter().for_each(|node| world.fault(Fault::Restart(*node)));
     world.settled(2 * START).await?;
     for (node, number) in world.nodes().cycle().zip(0..CLIENTS) {
-        let mut client = connect_at_last(node, session(number)).await?;
+        let mut client = connect_at_last(node, session(number))
+            .await
+            .context("the shard is missing")?;
         ensure!(client.connack().session_present, "session {number} is missing");
-        client.receive().await?;
+        client.receive().await.context("the queued message is missing")?;
     }
     for node in world.nodes() {
         let found = look(node, "state").await?;

@@ -186,7 +186,7 @@ fn entries_in_the_memory_of_a_quorum_survive_one_crash() {
 
 #[test]
 fn a_vote_without_the_lost_entries_is_caught() {
-    is_caught("lost message", |seed| {
+    is_caught("applied entries that a majority has lost", |seed| {
         let mut options = unsynced(seed);
         options.faults.votes_at_once = true;
         run(&options, async |world| one_loss(&world).await)

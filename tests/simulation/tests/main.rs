@@ -5,6 +5,7 @@ mod checkpoints;
 mod clocks;
 mod common;
 mod determinism;
+mod everything;
 mod exactly_once;
 mod fence;
 mod founded_once;

@@ -99,14 +99,14 @@ fn a_replica_that_campaigns_while_it_is_filled_is_caught() {
     );
 }
 
-/// Shards move away from both of the first two nodes, which had named each other as their leaders.
-const AWAY_FROM_BOTH: [Procedure; 2] = [Grow(2), Grow(MACHINES)];
-
+/// The first two nodes have named each other as leaders, and lose their replicas of a shard.
 #[test]
-fn nodes_find_the_leaders_of_shards_that_have_moved_away() {
-    for_seeds("nodes_find_the_leaders_of_shards_that_have_moved_away", |seed| {
-        follow(&one_node(seed), &AWAY_FROM_BOTH, false)
-    });
+fn hints_that_lead_in_a_circle_are_caught() {
+    catches(
+        "no packet came",
+        &[Grow(2), MoveOne, MoveOne, Grow(MACHINES)],
+        |faults| faults.passes_on_hints = true,
+    );
 }
 
 #[test]

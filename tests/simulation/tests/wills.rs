@@ -165,6 +165,8 @@ fn abandoning_the_ends_of_connections_is_caught() {
     is_caught("these wills are lost", |seed| {
         let mut options = late_verdicts(seed);
         options.faults.drops_ends = true;
+        // A node that is found unreachable is declared down, which ends its connections, too.
+        options.faults.ignores_symptoms = true;
         run(&options, async |world| short_partitions(&world).await)
     });
 }

@@ -21,6 +21,7 @@ use crate::node::Node;
 use crate::observe::cause::{CHECK_RULES, Cause};
 use crate::observe::refusals::Refused;
 use crate::ops::observer::OutboxSignal;
+use crate::routing::assignment::assign;
 use crate::routing::distribute::{PublishedMessage, REFUSED, RoutingResult, distribute};
 use crate::routing::message::from_stored;
 use crate::routing::outbox_dedup::OutboxId;
@@ -80,6 +81,7 @@ async fn send_all(node: &Arc<Node>, shard: ShardId) -> Result<(), ProposeError> 
             return Ok(());
         };
         let up_to = last.number;
+        assign(&node.dispatcher, shard, &messages).await?;
         // Send a part before each retained message, which takes another path to its subscribers,
         // and whenever it reaches the maximum size, since a part is one log entry.
         let mut part = Vec::new();

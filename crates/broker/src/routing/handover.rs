@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use cluster::ProposeError;
 use cluster::proto::{self, ShardCommand, shard_command::Command};
+use cluster::{ProposeError, ShardId};
 use mqtt_codec::{QoS, ReasonCode};
 use mqtt_session::Delivery;
 use smallvec::SmallVec;
@@ -75,6 +75,19 @@ pub(crate) fn choose(
         qos: message.qos,
         except,
     })
+}
+
+/// Members that the routes show as connected, but that have disconnected as the shard with their
+/// sessions knows. A message that one of them has left should go to another member.
+pub(crate) fn gone(dispatcher: &Dispatcher, group: &ShareGroup, shard: ShardId) -> SmallVec<[ByteString; 1]> {
+    let is_connected = |client: &str| {
+        let session = dispatcher.cluster.session_info(client);
+        session.is_some_and(|session| session.connected)
+    };
+    match dispatcher.share_policy.prefer_connected {
+        true => group.gone(shard, dispatcher.cluster.node_id(), is_connected),
+        false => SmallVec::new(),
+    }
 }
 
 /// Hands over messages in order. Returns the last error, or success.

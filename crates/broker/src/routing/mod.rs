@@ -1,5 +1,6 @@
 //! Routing of messages: from a topic to this node's mailboxes, to other nodes and to shards.
 
+pub(crate) mod assignment;
 pub(crate) mod dispatcher;
 pub(crate) mod distribute;
 pub(crate) mod forward;

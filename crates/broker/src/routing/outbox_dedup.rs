@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cluster::ShardId;
-use foldhash::HashSet;
+use cluster::proto::Assignment;
+use foldhash::{HashMap, HashSet};
 use parking_lot::Mutex;
 
 /// Identifier of a message in a shard's outbox.
@@ -15,14 +16,19 @@ pub(crate) struct OutboxId {
     pub(crate) number: u64,
 }
 
+/// A message for a shared subscription: its shard, its number and the group.
+type ShareKey = (ShardId, u64, Arc<str>);
+
 /// The highest number seen of each shard. That is enough, since an outbox is sent in order.
 #[derive(Debug)]
 pub(crate) struct OutboxDedup {
     /// One above the highest number, for each shard.
     next: Vec<AtomicU64>,
-    /// Messages in progress that a member of a shared subscription has, by shard, number and group.
-    /// No shard keeps the session of these members.
-    shared: Mutex<HashSet<(ShardId, u64, Arc<str>)>>,
+    /// Messages in progress that a member of a shared subscription has. No shard keeps the session
+    /// of these members.
+    shared: Mutex<HashSet<ShareKey>>,
+    /// The committed members for messages in progress.
+    assigned: Mutex<HashMap<ShareKey, Assignment>>,
 }
 
 impl OutboxDedup {
@@ -30,6 +36,7 @@ impl OutboxDedup {
         Self {
             next: (0..shards).map(|_| AtomicU64::new(0)).collect(),
             shared: Mutex::default(),
+            assigned: Mutex::default(),
         }
     }
 
@@ -52,11 +59,26 @@ impl OutboxDedup {
         self.shared.lock().contains(&key)
     }
 
+    /// Keeps the members for a shard's messages. A later one for the same key replaces an earlier.
+    pub(crate) fn assign(&self, shard: ShardId, assignments: impl Iterator<Item = Assignment>) {
+        let keyed = |one: Assignment| ((shard, one.number, one.share_filter.as_str().into()), one);
+        self.assigned.lock().extend(assignments.map(keyed));
+    }
+
+    pub(crate) fn assigned(&self, source: OutboxId, group: &Arc<str>) -> Option<Assignment> {
+        let key = (source.shard, source.number, Arc::clone(group));
+        self.assigned.lock().get(&key).cloned()
+    }
+
     /// Forgets messages up to a number: the outbox does not send them again.
     pub(crate) fn done(&self, shard: ShardId, up_to: u64) {
-        let mut shared = self.shared.lock();
+        let stays = |(known, number, _): &ShareKey| *known != shard || *number > up_to;
+        let (mut shared, mut assigned) = (self.shared.lock(), self.assigned.lock());
         if !shared.is_empty() {
-            shared.retain(|(known, number, _)| *known != shard || *number > up_to);
+            shared.retain(stays);
+        }
+        if !assigned.is_empty() {
+            assigned.retain(|key, _| stays(key));
         }
     }
 }

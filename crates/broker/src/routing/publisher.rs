@@ -237,14 +237,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             nodes: SmallVec::new(),
             is_taken: false,
         };
-        let is_connected = |client: &str| {
-            let session = dispatcher.cluster.session_info(client);
-            session.is_some_and(|session| session.connected)
-        };
-        let gone = match dispatcher.share_policy.prefer_connected {
-            true => group.gone(source.shard, dispatcher.cluster.node_id(), is_connected),
-            false => SmallVec::new(),
-        };
+        let gone = handover::gone(dispatcher, group, source.shard);
         self.share(dispatcher, &mut pending, group, gone);
     }
 
@@ -290,6 +283,37 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         Some(batch)
     }
 
+    /// Adds a message for the queue of a member's persistent session.
+    fn queue_for(
+        &mut self,
+        dispatcher: &Dispatcher,
+        pending: &mut PendingRoute<T>,
+        shard: ShardId,
+        client: ByteString,
+        group: &ShareGroup,
+    ) {
+        let append = proto::Append {
+            only_client: client.to_string(),
+            share_filter: group.name.to_string(),
+            source_floor: pending
+                .source
+                .and_then(|source| dispatcher.cluster.source_floor(source.number)),
+            ..self.append(pending)
+        };
+        self.propose(pending, shard, append);
+        let mut proposals = self.outgoing.proposals.iter_mut();
+        if let Some(proposal) = proposals.find(|proposal| proposal.shard == shard) {
+            proposal.keep(Handover {
+                group: Arc::clone(&group.name),
+                message: pending.message.clone(),
+                publisher: Arc::clone(&self.client),
+                source: None,
+                except: SmallVec::from_iter([client]),
+                hops: 0,
+            });
+        }
+    }
+
     /// Gives a message to one member of a shared subscription. Members in `gone` are chosen only if
     /// there is no other.
     fn share(
@@ -309,9 +333,15 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             return dispatcher.metrics.dropped_overload.increment(1);
         }
         let mut except = gone.clone();
+        let mut assigned = pending
+            .source
+            .and_then(|source| dispatcher.outbox_dedup.assigned(source, &group.name))
+            .and_then(|assignment| {
+                group.assigned(assignment, pending.message.qos, dispatcher.cluster.node_id())
+            });
         for _ in 0..2 + usize::from(!gone.is_empty()) {
-            let Some(chosen) = handover::choose(dispatcher, group, &self.client, &pending.message, &except)
-            else {
+            let choose = || handover::choose(dispatcher, group, &self.client, &pending.message, &except);
+            let Some(chosen) = assigned.take().or_else(choose) else {
                 if gone.is_empty() {
                     break;
                 }
@@ -321,28 +351,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             };
             match chosen.place {
                 MemberRoute::Shard(shard) => {
-                    let append = proto::Append {
-                        only_client: chosen.client.to_string(),
-                        share_filter: group.name.to_string(),
-                        source_floor: pending
-                            .source
-                            .and_then(|source| dispatcher.cluster.source_floor(source.number)),
-                        ..self.append(pending)
-                    };
-                    self.propose(pending, shard, append);
-                    let kept = Handover {
-                        group: Arc::clone(&group.name),
-                        message: pending.message.clone(),
-                        publisher: Arc::clone(&self.client),
-                        source: None,
-                        except: SmallVec::from_iter([chosen.client]),
-                        hops: 0,
-                    };
-                    let proposals = &mut self.outgoing.proposals;
-                    let proposal = proposals.iter_mut().find(|proposal| proposal.shard == shard);
-                    return proposal
-                        .into_iter()
-                        .for_each(|proposal| proposal.keep(kept.clone()));
+                    return self.queue_for(dispatcher, pending, shard, chosen.client, group);
                 }
                 MemberRoute::Local { mailbox, grant } => {
                     let delivery = Box::new(delivery_for(&pending.message, &grant, &group.name));

@@ -323,6 +323,24 @@ impl ShareGroup {
         self.members.lock().list.is_empty()
     }
 
+    /// The route to an assigned member. A persistent session is tried even if it has left the group,
+    /// since its shard knows whether it has the message. `None`: another member has to be chosen.
+    pub(crate) fn assigned(&self, assignment: proto::Assignment, qos: QoS, this_node: u64) -> Option<Chosen> {
+        let place = match assignment.shard {
+            Some(shard) => MemberRoute::Shard(ShardId::try_from(shard).ok()?),
+            None => {
+                let members = self.members.lock();
+                let member = members
+                    .list
+                    .iter()
+                    .find(|member| member.client == assignment.client)?;
+                member.place(qos, this_node)?
+            }
+        };
+        let client = assignment.client.into();
+        Some(Chosen { client, place })
+    }
+
     /// Chooses the member that gets a message. `None`: none can take it.
     pub(crate) fn choose(&self, choice: &Choice<'_>) -> Option<Chosen> {
         let mut members = self.members.lock();

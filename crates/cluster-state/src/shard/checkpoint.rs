@@ -9,6 +9,7 @@ use prost::Message;
 
 use super::ShardState;
 use super::announce::Announcements;
+use super::assignments::Assignments;
 use super::messages::{MessageId, Messages};
 use super::origins::Origins;
 use super::outbox::Outbox;
@@ -77,6 +78,7 @@ impl ShardState {
             last_epoch: self.last_epoch,
             next_outbox_number: self.outbox.next_number(),
             sources: self.sources.encode(),
+            assignments: self.assignments.encode(),
             origins: self.origins.encode(),
             unannounced_at: self.announcements.withdrawn_at(),
         }
@@ -151,6 +153,7 @@ impl RecordsByKind {
             last_epoch: shard.last_epoch,
             outbox: Outbox::restore(shard.next_outbox_number),
             sources: Sources::restore(shard.sources),
+            assignments: Assignments::restore(shard.assignments),
             origins: Origins::restore(shard.origins),
             announcements: Announcements::restore(shard.unannounced_at),
             messages: self.messages,
@@ -203,6 +206,7 @@ impl ShardState {
             expires_at_ms: record.expires_at_ms,
             will: record.will,
             will_due_ms: record.will_due_ms,
+            window: record.window,
             limits: QueueLimits {
                 messages_max: record.queue_messages_max,
                 bytes_max: record.queue_bytes_max,

@@ -65,6 +65,7 @@ impl ShardState {
         self.owners.insert(session.owner_key(client));
         self.totals.connected += 1;
         let response = connected(session, session_present, previous);
+        session.set_window(command.window);
         self.sessions.replace_will(id, command.will);
         self.sessions.session_changed(id);
         answer::of(Response::Connected(response))
@@ -347,6 +348,7 @@ pub(super) fn connected(session: &Session, session_present: bool, previous: Opti
         inbound_packet_ids: session.inbound.keys().copied().map(u32::from).collect(),
         sent_before: session.queue.sent_before(),
         outbox_number: 0,
+        window_before: session.window,
     }
 }
 

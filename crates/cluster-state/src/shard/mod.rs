@@ -8,6 +8,7 @@ mod acknowledge;
 mod announce;
 mod answer;
 mod append;
+mod assignments;
 mod backlog;
 mod backup;
 mod check;
@@ -48,6 +49,7 @@ pub use view::{OwnedSession, QueueItem, SessionView};
 
 use announce::Announcements;
 use append::Match;
+use assignments::Assignments;
 use messages::Messages;
 use origins::Origins;
 use outbox::Outbox;
@@ -95,6 +97,7 @@ pub struct ShardState {
     outbox: Outbox,
     retained: Retained,
     sources: Sources,
+    assignments: Assignments,
     timers: Timers,
     origins: Origins,
     announcements: Announcements,
@@ -177,6 +180,7 @@ impl ShardState {
             Command::Inbound(inbound) => self.inbound(context, inbound, effects),
             Command::Release(release) => self.release(&release, effects),
             Command::OutboxDone(done) => self.outbox_done(&done, effects),
+            Command::Assign(assign) => self.assign(assign.assignments),
             Command::RewindSource(rewind) => self.rewind_source(&rewind),
             Command::Retain(retain) => self.retain(context, retain),
             Command::Tick(tick) => self.tick(context, &tick, effects),

@@ -83,6 +83,9 @@ pub(crate) struct Session {
     /// Set while disconnected if a will is to be published.
     pub(crate) will_due_ms: Option<u64>,
     pub(crate) limits: QueueLimits,
+    /// The most deliveries that can be in flight, over all connections that have left some. 0:
+    /// unknown.
+    pub(crate) window: u32,
     pub(crate) subscriptions: BTreeMap<Arc<str>, Options>,
     pub(crate) queue: Queue,
     pub(crate) sweep: Sweep,
@@ -104,6 +107,16 @@ impl Session {
     /// Whether the session has not expired. A connected session never expires.
     pub(crate) fn is_alive(&self, now_ms: u64) -> bool {
         self.connected || self.expires_at_ms.is_none_or(|at| at > now_ms)
+    }
+
+    /// Takes in the window of a new connection.
+    pub(crate) fn set_window(&mut self, window: u32) {
+        let has_in_flight = self.queue.first_sequence() < self.queue.sent_before();
+        self.window = match has_in_flight {
+            true if self.window == 0 || window == 0 => 0,
+            true => self.window.max(window),
+            false => window,
+        };
     }
 
     /// The session's entry in `ShardState::owners` while it is connected.
@@ -128,6 +141,7 @@ impl Session {
             queue_messages_max: self.limits.messages_max,
             queue_bytes_max: self.limits.bytes_max,
             drop_oldest: self.limits.drop_oldest,
+            window: self.window,
         }
         .encode_to_vec()
     }

@@ -168,6 +168,7 @@ impl Inner {
         let bodies_log = log.clone();
         let machine = simulation_env::blocking(move || Shard::open(shard, id, context, bodies_log)).await;
         let machine = machine.map_err(|error| StartError::Storage(error.to_string()))?;
+        let machine = machine.inspect_err(|error| log.note_damage(error));
         let machine = Arc::new(machine.map_err(storage_failed)?);
         let (peers, faults) = (self.links.peers.clone(), self.config.faults);
         let group = Arc::new(Group::start(id, log, machine, peers, self.volume.clone(), faults).await?);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_proto::{Barrier, HealthReport, Symptom, call_request, call_response};
@@ -26,6 +27,7 @@ type Probed = (u64, Option<(Duration, bool)>);
 
 #[derive(Default)]
 struct Watch {
+    is_damaged: bool,
     disk: Lag,
     /// By group.
     replicas: BTreeMap<u64, Lag>,
@@ -45,7 +47,6 @@ struct Link {
 impl Inner {
     /// Keeps this node's report up to date until the node stops.
     pub(crate) async fn run_watch(self: Arc<Self>) {
-        let Some(peers) = &self.links.peers else { return };
         let mut watch = Watch::default();
         let mut ticks = interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -57,9 +58,10 @@ impl Inner {
                 _ = ticks.tick() => {
                     let limit = self.agreed().lease;
                     watch.observe_own(&self.groups, self.health.committed_meta(), limit);
-                    watch.probe(&self.groups, peers, self.node_id, limit);
-                    if !self.config.faults.short_deadlines() {
-                        watch.round_trips().for_each(|(node, time)| peers.set_round_trip(node, time));
+                    if let Some(peers) = &self.links.peers {
+                        watch.probe(&self.groups, peers, self.node_id, limit);
+                        let measured = watch.round_trips().filter(|_| !self.config.faults.short_deadlines());
+                        measured.for_each(|(node, time)| peers.set_round_trip(node, time));
                     }
                     self.health.observed(watch.report(), watch.serving(), limit);
                 }
@@ -70,8 +72,10 @@ impl Inner {
 
 impl Watch {
     fn observe_own(&mut self, groups: &Groups, committed_meta: u64, limit: Duration) {
+        self.is_damaged = groups.log.damage().is_some();
         let (queued, written) = groups.log.operations();
         self.disk.observe(queued, written, limit);
+        groups.is_stalled.store(self.disk.is_late(), Ordering::Relaxed);
         // A replica without a vote is being filled or removed.
         let voters = groups.replicas().filter(|replica| replica.is_voter());
         let shards = voters.map(|replica| {
@@ -132,6 +136,7 @@ impl Watch {
 
     fn report(&self) -> HealthReport {
         let symptom = match () {
+            () if self.is_damaged => Symptom::Damage,
             () if self.disk.is_lasting() => Symptom::Disk,
             () if self.replicas.values().any(Lag::is_lasting) => Symptom::Apply,
             () => Symptom::None,

@@ -41,7 +41,10 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, (tempfile::TempDir, RaftLo
         let dir = tempfile::tempdir().unwrap();
         let log = RaftLog::open(&dir.path().join("log"), LogOptions::default()).unwrap();
         let kv = Arc::new(SledKv::open(&dir.path().join("state"), 1 << 20).unwrap());
-        let machine = StateMachine(Arc::new(open_meta(kv)));
+        let machine = StateMachine {
+            machine: Arc::new(open_meta(kv)),
+            log: log.group(0).unwrap(),
+        };
         let store = LogStore::new(log.group(0).unwrap());
         Ok(((dir, log), store, machine))
     }

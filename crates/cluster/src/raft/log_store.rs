@@ -153,9 +153,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .await
     }
 
+    /// Does not wait for the disk, because the group sends no heartbeats meanwhile. Later writes stay
+    /// in order, and a failed one ends the log.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        let upto = convert::log_id_to_proto(&upto);
-        self.flushed(|log, flushed| log.purge(upto, flushed)).await
+        self.0.purge(convert::log_id_to_proto(&upto), Box::new(drop));
+        Ok(())
     }
 }
 

@@ -48,6 +48,10 @@ pub(crate) trait Machine: Send + Sync + 'static {
     fn checkpointed(&self) -> Option<proto::Applied>;
     /// All records of the last checkpoint. Blocks.
     fn records(&self) -> Result<proto::Snapshot, StorageError>;
+    /// Checks that a peer's snapshot has everything that its records refer to.
+    fn check_complete(&self, _: &proto::Snapshot) -> Result<(), String> {
+        Ok(())
+    }
     /// Replaces the state with a peer's, and returns when it is durable. Blocks.
     fn install(&self, snapshot: proto::Snapshot) -> Result<(), StorageError>;
 }
@@ -75,9 +79,9 @@ impl Applied {
 /// costs no memory.
 pub(crate) enum SnapshotData {
     /// A checkpoint in this node's state store.
-    Stored(Arc<dyn Machine>),
-    /// An encoded `Snapshot` from a peer.
-    Encoded(Bytes),
+    Stored(StateMachine),
+    /// A peer's snapshot.
+    Received(proto::Snapshot),
 }
 
 impl SnapshotData {
@@ -92,19 +96,35 @@ impl SnapshotData {
     /// Reads the records and the log position they belong to. Blocks.
     pub(crate) fn read(self) -> Result<proto::Snapshot, StorageError> {
         match self {
-            Self::Stored(machine) => machine.records(),
-            Self::Encoded(bytes) => proto::Snapshot::decode(bytes).map_err(|error| StorageError::Damaged {
-                what: "a snapshot",
-                detail: error.to_string(),
-            }),
+            Self::Stored(stored) => stored.call(|machine| machine.records()),
+            Self::Received(snapshot) => Ok(snapshot),
         }
     }
 }
 
 /// Adapter from a machine to openraft. Not generic, so that openraft is compiled only once.
-pub(crate) struct StateMachine(pub(crate) Arc<dyn Machine>);
+#[derive(Clone)]
+pub(crate) struct StateMachine {
+    pub(crate) machine: Arc<dyn Machine>,
+    /// The group's log, which records damage.
+    pub(crate) log: GroupLog,
+}
 
 impl StateMachine {
+    fn call<T>(&self, work: impl FnOnce(&dyn Machine) -> Result<T, StorageError>) -> Result<T, StorageError> {
+        work(&*self.machine).inspect_err(|error| self.log.note_damage(error))
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Machine) -> Result<T, StorageError> + Send + 'static,
+    ) -> io::Result<T> {
+        let this = self.clone();
+        Ok(simulation_env::blocking(move || this.call(work))
+            .await
+            .map_err(io::Error::other)??)
+    }
+
     fn snapshot(&self, applied: &proto::Applied) -> Snapshot {
         let (last_log_id, last_membership) = state(applied);
         Snapshot {
@@ -112,21 +132,28 @@ impl StateMachine {
                 last_log_id,
                 last_membership,
             },
-            snapshot: SnapshotData::Stored(self.0.clone()),
+            snapshot: SnapshotData::Stored(self.clone()),
         }
     }
 }
 
-/// A snapshot received from a peer.
-pub(crate) fn received_snapshot(applied: &proto::Applied, data: Bytes) -> Snapshot {
+/// Decodes and checks a snapshot from a peer. Blocks.
+pub(crate) fn received_snapshot(
+    machine: &dyn Machine,
+    applied: &proto::Applied,
+    data: Bytes,
+) -> Result<Snapshot, String> {
+    let records =
+        proto::Snapshot::decode(data).map_err(|error| format!("the snapshot is damaged: {error}"))?;
+    machine.check_complete(&records)?;
     let (last_log_id, last_membership) = state(applied);
-    Snapshot {
+    Ok(Snapshot {
         meta: SnapshotMeta {
             last_log_id,
             last_membership,
         },
-        snapshot: SnapshotData::Encoded(data),
-    }
+        snapshot: SnapshotData::Received(records),
+    })
 }
 
 fn state(applied: &proto::Applied) -> (Option<LogId>, StoredMembership) {
@@ -138,18 +165,12 @@ fn state(applied: &proto::Applied) -> (Option<LogId>, StoredMembership) {
     (applied.log_id.as_ref().map(convert::log_id), membership)
 }
 
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
-) -> io::Result<T> {
-    Ok(simulation_env::blocking(work).await.map_err(io::Error::other)??)
-}
-
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        Ok(state(&self.0.applied()))
+        Ok(state(&self.machine.applied()))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
@@ -164,29 +185,29 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 EntryPayload::Normal(Payload(bytes)) => (None, Some(bytes)),
                 EntryPayload::Membership(members) => (Some(convert::membership_to_proto(&members)), None),
             };
-            let responses = self.0.apply(Applied { log_id, membership }, payload)?;
+            let responses = self.machine.apply(Applied { log_id, membership }, payload)?;
             if let Some(responder) = responder {
                 responder.send(responses);
             }
         }
-        self.0.round_applied();
+        self.machine.round_applied();
         Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
-        Self(self.0.clone())
+        self.clone()
     }
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
-        let machine = self.0.clone();
         let began = Instant::now();
-        blocking(move || machine.install(snapshot.read()?)).await?;
+        self.blocking(move |machine| machine.install(snapshot.read()?))
+            .await?;
         measure::snapshot(Snapshotting::Install, began.elapsed());
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(self.0.checkpointed().map(|applied| self.snapshot(&applied)))
+        Ok(self.machine.checkpointed().map(|applied| self.snapshot(&applied)))
     }
 }
 
@@ -194,14 +215,12 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let machine = self.0.clone();
-        blocking(move || machine.prepare_checkpoint()).await?;
-        if let Some(log) = self.0.log() {
+        self.blocking(move |machine| machine.prepare_checkpoint()).await?;
+        if let Some(log) = self.machine.log() {
             LogStore::new(log.clone()).synced().await?;
         }
-        let machine = self.0.clone();
         let began = Instant::now();
-        let applied = blocking(move || machine.checkpoint()).await?;
+        let applied = self.blocking(move |machine| machine.checkpoint()).await?;
         measure::snapshot(Snapshotting::Write, began.elapsed());
         Ok(self.snapshot(&applied))
     }

@@ -6,10 +6,51 @@ use cluster_state::MessageId;
 use prost::Message;
 use storage::{GroupLog, StorageError};
 
+use super::Shard;
+
 /// Prefix of spilled bodies. The rest of the key is the message id.
 pub(super) const BODY: u8 = b'm';
 
+/// A read costs at least as much as this many bytes.
+const READ_BYTES_MIN: usize = 512;
+
 type ReadRecord = Box<dyn Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError> + Send + Sync>;
+
+impl Shard {
+    /// Reads a body from disk, and records damage. None: nothing refers to the message any more.
+    /// Blocks.
+    pub(super) fn read_body(
+        &self,
+        id: MessageId,
+        entry: &mut DecodedEntry,
+    ) -> Result<Option<Publication>, StorageError> {
+        let is_needed = || self.read(|state| state.is_live(id)) && !self.node.faults.skips_missing_bodies();
+        let body = match self.bodies.read(id, entry) {
+            Ok(None) if is_needed() => Err(missing(id)),
+            body => body,
+        };
+        body.inspect_err(|error| self.log.note_damage(error))
+    }
+
+    /// Reads the first bodies from disk, up to about this size. Returns their number. Blocks.
+    pub(crate) fn verify_bodies(&self, ids: &[MessageId], bytes_max: usize) -> Result<usize, StorageError> {
+        let (mut entry, mut bytes, mut count) = (DecodedEntry::default(), 0, 0);
+        while count < ids.len() && bytes < bytes_max {
+            let body = self.read_body(ids[count], &mut entry)?;
+            bytes += body.map_or(0, |body| body.encoded_len()).max(READ_BYTES_MIN);
+            count += 1;
+        }
+        Ok(count)
+    }
+}
+
+/// The error for a message whose body is neither in the log nor in the state store.
+pub(super) fn missing(id: MessageId) -> StorageError {
+    StorageError::Damaged {
+        what: "a queued message",
+        detail: format!("the body from log entry {} is missing", id.index),
+    }
+}
 
 /// Reads message bodies from disk. Blocks.
 pub(super) struct BodyReader {
@@ -28,12 +69,8 @@ impl BodyReader {
         }
     }
 
-    /// Reads a body from the state store or the log. None: nothing refers to the message any more.
-    pub(super) fn read(
-        &self,
-        id: MessageId,
-        entry: &mut DecodedEntry,
-    ) -> Result<Option<Publication>, StorageError> {
+    /// Reads a body from the state store or the log. None: it is in neither.
+    fn read(&self, id: MessageId, entry: &mut DecodedEntry) -> Result<Option<Publication>, StorageError> {
         if let Some(body) = self.spilled(id)? {
             return Ok(Some(body));
         }

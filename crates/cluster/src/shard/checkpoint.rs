@@ -14,10 +14,10 @@ use cluster_proto::Publication;
 use cluster_proto::raft as proto;
 use cluster_state::{Changes, MessageId, ShardState};
 use prost::Message;
-use storage::{Change, GroupId, SharedKv, StateStore, StorageError};
+use storage::{Change, GroupId, GroupLog, SharedKv, StateStore, StorageError};
 
 use super::Shard;
-use super::bodies::{BODY, DecodedEntry, body_key, split_key};
+use super::bodies::{BODY, DecodedEntry, body_key, missing, split_key};
 use super::spilled::Spilled;
 use crate::meta::{APPLIED, read_records, replace_records};
 
@@ -81,6 +81,16 @@ impl Disk {
         ))
     }
 
+    /// Checks that the log reaches the last body that is not spilled. openraft would take a log
+    /// that ends before the checkpoint for one that a snapshot has replaced, and purge it.
+    pub(super) fn check_log(&self, state: &ShardState, log: &GroupLog) -> Result<(), StorageError> {
+        let logged = log.state().last.map_or(0, |last| last.index);
+        match state.last_live_message() {
+            Some(last) if last.index > self.record.up_to.max(logged) => Err(missing(last)),
+            _ => Ok(()),
+        }
+    }
+
     /// Lists bodies as unreferenced before they are written. If the checkpoint that refers to them
     /// is never written, the next one finds them in the list and removes them.
     fn announce(&mut self, ids: impl IntoIterator<Item = MessageId>) -> Result<(), StorageError> {
@@ -117,15 +127,19 @@ impl Shard {
     /// log.
     pub(crate) fn purgeable_at_rest(&self) -> u64 {
         let purgeable = self.purgeable();
-        let last = self.read(ShardState::last_live_message);
-        if last.is_some_and(|message| message.index > purgeable) {
-            return purgeable;
+        let checkpointed = self.checkpointed.lock().as_ref().map_or(0, crate::meta::index_of);
+        // After a later entry, the checkpoint may refer to bodies that the state has released.
+        let is_needed = self.read_applied(|state, applied| {
+            applied != checkpointed
+                || state
+                    .last_live_message()
+                    .is_some_and(|last| last.index > purgeable)
+        });
+        if is_needed {
+            purgeable
+        } else {
+            checkpointed.max(purgeable)
         }
-        let checkpointed = self.checkpointed.lock();
-        checkpointed
-            .as_ref()
-            .map_or(0, crate::meta::index_of)
-            .max(purgeable)
     }
 
     /// Growth of retained messages, wills and filters since the last checkpoint, in bytes.
@@ -257,7 +271,7 @@ impl Shard {
     ) -> Result<Option<Publication>, StorageError> {
         match self.node.bodies.get(self.id, std::iter::once(id)).pop().flatten() {
             Some(body) => Ok(Some(body.as_ref().clone())),
-            None => self.bodies.read(id, entry),
+            None => self.read_body(id, entry),
         }
     }
 
@@ -267,20 +281,17 @@ impl Shard {
         let disk = self.disk.lock();
         let mut snapshot = read_records(&disk.store)?;
         snapshot.records.retain(|record| record.key != Spilled::KEY);
-        let records = snapshot
-            .records
-            .iter()
-            .filter(|record| record.key.first() == Some(&MESSAGE));
-        let referenced: Vec<MessageId> = records.filter_map(|record| split_key(&record.key)).collect();
+        let mut lacking = referenced(&snapshot);
         disk.bodies.scan(&[BODY], &mut |key, value| {
-            if split_key(key).is_some_and(|id| disk.spilled.contains(&id)) {
+            if split_key(key).is_some_and(|id| lacking.remove(&id)) {
                 let (key, value) = (Bytes::copy_from_slice(key), value.into());
                 snapshot.records.push(proto::Record { key, value });
             }
             Ok(())
         })?;
         let mut entry = DecodedEntry::default();
-        for id in referenced.into_iter().filter(|id| !disk.spilled.contains(id)) {
+        for id in lacking {
+            // The receiver refuses a snapshot without a released message's body, and gets the next.
             if let Some(body) = self.body(id, &mut entry)? {
                 snapshot.records.push(proto::Record {
                     key: Bytes::from(body_key(id)),
@@ -347,6 +358,29 @@ impl Shard {
         for (_, waker) in wakers {
             waker.queue_grew();
         }
+    }
+}
+
+/// The messages that the records of a snapshot refer to.
+fn referenced(snapshot: &proto::Snapshot) -> BTreeSet<MessageId> {
+    ids_with_prefix(snapshot, MESSAGE).collect()
+}
+
+fn ids_with_prefix(snapshot: &proto::Snapshot, prefix: u8) -> impl Iterator<Item = MessageId> {
+    let keys = snapshot.records.iter().map(|record| &record.key);
+    keys.filter(move |key| key.first() == Some(&prefix))
+        .filter_map(|key| split_key(key))
+}
+
+/// Checks that a snapshot has the body of each of its messages.
+pub(super) fn check_bodies(snapshot: &proto::Snapshot) -> Result<(), String> {
+    let mut lacking = referenced(snapshot);
+    for id in ids_with_prefix(snapshot, BODY) {
+        lacking.remove(&id);
+    }
+    match lacking.len() {
+        0 => Ok(()),
+        count => Err(format!("the snapshot lacks the bodies of {count} messages")),
     }
 }
 

@@ -11,7 +11,7 @@ use storage::StorageError;
 use tokio::time::sleep;
 
 use super::Shard;
-use super::bodies::{BodyReader, DecodedEntry};
+use super::bodies::DecodedEntry;
 use crate::bodies::size;
 use crate::simulation_env;
 use crate::{Fetch, Outboxed, Queued};
@@ -62,13 +62,8 @@ impl Shard {
         for (item, body) in items.iter().zip(bodies) {
             match body.map(Some).or_else(|| loaded.get(&item.message).cloned()) {
                 Some(Some(body)) => messages.push(queued(item, body)),
-                Some(None) => {
-                    tracing::warn!(
-                        client,
-                        sequence = item.sequence,
-                        "a queued message has no body: skipping it"
-                    )
-                }
+                // The message was released before its body was read.
+                Some(None) => {}
                 None if messages.is_empty() => {
                     let missing = items.iter().filter(|item| !loaded.contains_key(&item.message));
                     self.load(client, missing.map(|item| item.message).collect(), bytes_max);
@@ -123,7 +118,7 @@ impl Shard {
         self.loading.lock().insert(client.clone(), Loading::Reading);
         let shard = self.clone();
         simulation_env::blocking_on(&self.node.runtime, move || {
-            match read_bodies(&shard.bodies, &ids, bytes_max) {
+            match read_bodies(|id, entry| shard.read_body(id, entry), &ids, bytes_max) {
                 Ok(loaded) => shard.loaded(client, loaded),
                 Err(error) => {
                     tracing::error!(%error, shard = shard.id, client = &*client,
@@ -204,7 +199,8 @@ impl Shard {
             let publication = match body {
                 Ok(Some(publication)) => publication,
                 _ if !messages.is_empty() => break,
-                Ok(None) => return Err(missing_body(item.number)),
+                // The message has left the outbox meanwhile.
+                Ok(None) => continue,
                 Err(error) => return Err(error),
             };
             messages.push(Outboxed {
@@ -218,20 +214,13 @@ impl Shard {
     }
 }
 
-fn missing_body(number: u64) -> StorageError {
-    StorageError::Damaged {
-        what: "a message of the outbox",
-        detail: format!("number {number} has no body"),
-    }
-}
-
 /// Reads the bodies of messages until one fails. Only a message that nothing refers to any more has
 /// no body.
 ///
 /// # Errors
 /// The first message cannot be read.
 fn read_bodies(
-    reader: &BodyReader,
+    read: impl Fn(MessageId, &mut DecodedEntry) -> Result<Option<Publication>, StorageError>,
     ids: &[MessageId],
     bytes_max: usize,
 ) -> Result<HashMap<MessageId, Option<Arc<Publication>>>, StorageError> {
@@ -239,7 +228,7 @@ fn read_bodies(
     let mut entry = DecodedEntry::default();
     let mut bytes = 0;
     for id in ids {
-        let body = match reader.read(*id, &mut entry) {
+        let body = match read(*id, &mut entry) {
             Ok(body) => body.map(Arc::new),
             Err(error) if loaded.is_empty() => return Err(error),
             // The next fetch starts with this message and reports the error.
@@ -270,9 +259,6 @@ fn queued(item: &QueueItem, publication: Arc<Publication>) -> Queued {
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use prost::Message;
-    use storage::{LogOptions, RaftLog};
-
     use super::*;
 
     fn id(index: u64) -> MessageId {
@@ -281,17 +267,12 @@ mod tests {
 
     #[test]
     fn an_unreadable_message_is_not_treated_as_deleted() {
-        let files = tempfile::tempdir().unwrap();
-        let log = RaftLog::open(files.path(), LogOptions::default()).unwrap();
-        let fails = Arc::new(AtomicBool::new(true));
-        let failing = Arc::clone(&fails);
-        let third = super::super::bodies::body_key(id(3));
-        let record = move |key: &[u8]| match key == third && failing.load(Ordering::Relaxed) {
-            true => Err(missing_body(3)),
-            false => Ok(Some(Publication::default().encode_to_vec())),
+        let fails = AtomicBool::new(true);
+        let body = |message, _: &mut DecodedEntry| match message == id(3) && fails.load(Ordering::Relaxed) {
+            true => Err(super::super::bodies::missing(message)),
+            false => Ok(Some(Publication::default())),
         };
-        let reader = BodyReader::new(record, log.group(1).unwrap());
-        let read = |ids: &[MessageId]| read_bodies(&reader, ids, usize::MAX);
+        let read = |ids: &[MessageId]| read_bodies(body, ids, usize::MAX);
 
         let before = read(&[id(1), id(2), id(3), id(4)]).unwrap();
         assert_eq!(before.len(), 2, "the messages before it are delivered");

@@ -71,14 +71,18 @@ fn shown(status: &ClusterStatus) -> String {
             off_s.abs()
         ))
     });
-    let clocks: String = clocks.collect();
-    let clocks = if clocks.is_empty() {
-        clocks
+    let sick = status
+        .members
+        .iter()
+        .filter_map(|member| Some(format!("{} is sick: {}\n", member.name, member.symptom.as_ref()?)));
+    let notes: String = sick.chain(clocks).collect();
+    let notes = if notes.is_empty() {
+        notes
     } else {
-        format!("\n{clocks}")
+        format!("\n{notes}")
     };
     format!(
-        "cluster {}, {} shards; {} is {ready}\n\n{}{clocks}",
+        "cluster {}, {} shards; {} is {ready}\n\n{}{notes}",
         or_dash(&status.cluster_id),
         status.shards,
         status.node,

@@ -243,6 +243,7 @@ fn sick_alarm(member: &MemberStatus) -> Option<Alarm> {
     let cause = match member.symptom.as_deref()? {
         "disk" => "Its disk does not complete writes.",
         "apply" => "Its replicas fall behind.",
+        "damage" => "Its files are damaged. It replaces them as soon as the cluster can do without it.",
         "slow_links" => "Its links are much slower than those of the other nodes.",
         _ => "It does not reach another node, or is not reached by one.",
     };
@@ -251,7 +252,7 @@ fn sick_alarm(member: &MemberStatus) -> Option<Alarm> {
         "member_sick",
         "FlotillaNodeSick",
         format!("{} is sick", member.name),
-        format!("{cause} It takes up its work again once it has stayed healthy for a while."),
+        cause.to_owned(),
     ))
 }
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, RwLock};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::{Kv, SledKv, Visit, Write};
+use super::{Kv, SledKv, Visit, Write, verify};
 use crate::{StorageError, files, reserve};
 
 /// Limits that decide whether a store is copied, and when a copy is abandoned.
@@ -47,6 +47,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 const BATCH_RECORDS: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
 const COPY_CACHE_BYTES: u64 = 8 << 20;
+/// A larger store is not copied to verify it. Its cache hides only a small part of it.
+const VERIFIED_BYTES_MAX: u64 = 512 << 20;
 /// The longest wait for sled's threads to let go of a closed store.
 const CLOSED_WITHIN: Duration = Duration::from_secs(2);
 /// The longest wait for a moment without readers. Checkpoints wait meanwhile.
@@ -62,6 +64,8 @@ pub(crate) struct ShrinkingKv {
     store: RwLock<Option<SledKv>>,
     /// Shared by writers, and held exclusively by the copy.
     writes: RwLock<()>,
+    /// Held while the directory of the copy is in use.
+    copying: Mutex<()>,
     schedule: Mutex<Schedule>,
 }
 
@@ -117,6 +121,7 @@ impl ShrinkingKv {
             limits: LIMITS,
             store: RwLock::new(Some(SledKv::open(path, cache_bytes)?)),
             writes: RwLock::default(),
+            copying: Mutex::default(),
             schedule: Mutex::new(Schedule::new()),
         })
     }
@@ -133,6 +138,9 @@ impl ShrinkingKv {
 
     /// Replaces the store by a copy without its free space, if that is much smaller.
     fn shrink_now(&self) -> Result<(), StorageError> {
+        let Some(_copying) = self.copying.try_lock() else {
+            return Ok(());
+        };
         let _writes = self.writes.write();
         let bytes_before = self.with(Kv::size_on_disk)?;
         if bytes_before < self.limits.store_bytes_min {
@@ -161,6 +169,24 @@ impl ShrinkingKv {
             }
         }
         Ok(())
+    }
+
+    /// Copies the store's files while nothing is written, and reads the copy.
+    fn verify_copy(&self) -> Result<(), StorageError> {
+        let (_copying, copy) = (self.copying.lock(), copy_path(&self.path));
+        let bytes = self.with(Kv::size_on_disk)?;
+        let space = reserve::space_of(&self.path).map_err(files::failed(&self.path))?;
+        // The copy must not bring the disk close to full.
+        if bytes > VERIFIED_BYTES_MAX || space.free_bytes < 2 * bytes + space.total_bytes / 10 {
+            return Ok(());
+        }
+        remove_copy(&copy)?;
+        let writes = self.writes.write();
+        self.with(Kv::checkpoint)?;
+        let copied = verify::copy_files(&self.path, &copy).map_err(files::failed(&copy));
+        drop(writes);
+        let read = copied.and_then(|()| verify::read_all(&copy));
+        read.and(remove_copy(&copy))
     }
 
     /// Copies all records to a new store, which is complete on the disk when this returns `None`.
@@ -344,6 +370,18 @@ impl Kv for ShrinkingKv {
             tracing::warn!(path = %self.path.display(), %error, "state store not shrunk");
         }
         self.with(|_| Ok(()))
+    }
+
+    fn verify_cached(&self) -> Result<(), StorageError> {
+        // sled may rewrite a page in a read, which would spoil one copy.
+        match self.verify_copy().or_else(|_| self.verify_copy()) {
+            Err(StorageError::DataDamaged { what, detail, .. }) => Err(StorageError::DataDamaged {
+                what,
+                path: self.path.clone(),
+                detail,
+            }),
+            verified => verified,
+        }
     }
 
     fn size_on_disk(&self) -> Result<u64, StorageError> {

@@ -106,6 +106,16 @@ impl SledKv {
         Ok(self.db.open_tree(tree.to_be_bytes())?)
     }
 
+    /// Calls sled, which panics on some kinds of damage when it reads a page.
+    fn guarded<T>(&self, call: impl FnOnce() -> sled::Result<T>) -> Result<T, StorageError> {
+        match panics::catch(call) {
+            Ok(Err(sled::Error::Corruption { .. })) | Err(_) => {
+                Err(damaged(&self.path, "sled cannot read a page".into()))
+            }
+            Ok(result) => Ok(result?),
+        }
+    }
+
     fn sync(&self, name: &str) -> Result<(), StorageError> {
         let path = self.path.join(name);
         let synced = File::open(&path).and_then(|file| file.sync_data());
@@ -221,13 +231,14 @@ fn is_without_data(path: &Path) -> bool {
 
 impl Kv for SledKv {
     fn get(&self, tree: u64, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        Ok(self.tree(tree)?.get(key)?.map(|value| value.to_vec()))
+        let tree = self.tree(tree)?;
+        Ok(self.guarded(|| tree.get(key))?.map(|value| value.to_vec()))
     }
 
     fn range(&self, tree: u64, prefix: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         let (tree, mut bytes) = (self.tree(tree)?, 0);
-        for pair in tree.scan_prefix(prefix) {
-            let (key, value) = pair?;
+        let mut pairs = tree.scan_prefix(prefix);
+        while let Some((key, value)) = self.guarded(|| pairs.next().transpose())? {
             // Each of the 256 parts of sled's cache evicts only after 64 accesses. A scan alone
             // would leave thousands of pages in memory, however large they are.
             bytes += key.len() + value.len();
@@ -252,7 +263,8 @@ impl Kv for SledKv {
                 None => batch.remove(key),
             }
         }
-        self.tree(tree)?.apply_batch(batch)?;
+        let tree = self.tree(tree)?;
+        self.guarded(|| tree.apply_batch(batch))?;
         self.collect(count, bytes)
     }
 

@@ -244,6 +244,7 @@ impl GroupLog {
             entries.extend(cached);
             Ok(entries)
         })
+        .inspect_err(|error| self.note_damage(error))
     }
 
     /// Returns the first entries of a range, up to this size, but at least one if there is any. May
@@ -254,6 +255,28 @@ impl GroupLog {
             // The next call returns the entries in memory.
             (on_disk, _) => self.read(on_disk, Some(bytes_max)),
         })
+        .inspect_err(|error| self.note_damage(error))
+    }
+
+    /// Reads written entries from an index on, up to this size, from the disk even if they are in
+    /// memory. That verifies their checksums. Returns the index to continue at, or `None` at the end.
+    pub fn verify(&self, from: u64, bytes_max: usize) -> Result<Option<u64>, StorageError> {
+        let read = read_repeatedly(self.group.id, || {
+            let memory = self.group.memory.lock();
+            let written = from.max(memory.first_index())..memory.flushed_next;
+            drop(memory);
+            self.read(written, Some(bytes_max))
+        });
+        let entries = read.inspect_err(|error| self.note_damage(error))?;
+        Ok(entries.last().map(|last| payload::index(last) + 1))
+    }
+
+    /// Records an error about this group's log or state, if it reveals damage. A group that was
+    /// removed lacks its data for a good reason.
+    pub fn note_damage(&self, error: &StorageError) {
+        if !self.group.memory.lock().removed {
+            self.writer.note_damage(error);
+        }
     }
 
     /// Like [`Self::first_entries`], without reading from disk. `None`: the first entry is not in
@@ -267,10 +290,8 @@ impl GroupLog {
     /// to this size.
     fn split(&self, range: Range<u64>, bytes_max: usize) -> (Range<u64>, Vec<Entry>) {
         let memory = self.group.memory.lock();
-        let purged = memory.state.purged.as_ref();
-        let first = purged.map_or(memory.begins_at, |purged| purged.index + 1);
         let next = memory.state.next_index();
-        let range = range.start.max(first)..range.end.min(next);
+        let range = range.start.max(memory.first_index())..range.end.min(next);
         let cache_first = memory.cache.front().map_or(next, payload::index);
         let cached = range.start.max(cache_first)..range.end;
         let entries = match cached.is_empty() {
@@ -409,6 +430,11 @@ impl LogState {
 }
 
 impl Memory {
+    fn first_index(&self) -> u64 {
+        let purged = self.state.purged.as_ref();
+        purged.map_or(self.begins_at, |purged| purged.index + 1)
+    }
+
     /// Evicts the oldest entries. Those that the engine does not have yet stay in memory.
     fn evict_to(&mut self, bytes_max: usize) {
         let flushed_next = self.flushed_next;

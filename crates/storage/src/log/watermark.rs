@@ -68,6 +68,8 @@ pub(super) struct Watermark {
     written: u64,
     /// The number of the last write that is certainly durable.
     synced: u64,
+    /// The newest file as it was before the engine opened it, until it is checked.
+    newest: Option<(PathBuf, Vec<u8>)>,
 }
 
 impl Watermark {
@@ -77,18 +79,26 @@ impl Watermark {
             return Err(damaged(directory, String::from_utf8_lossy(&detail).into_owned()));
         }
         let nonce = open_nonce(mount, directory)?;
-        let synced = match newest_file(mount, directory)? {
-            Some(path) => newest_claim(&nonce, &mount.read(&path).map_err(failed(&path))?),
-            None => 0,
+        let read = |path: PathBuf| {
+            mount
+                .read(&path)
+                .map_err(failed(&path))
+                .map(|bytes| (path, bytes))
         };
+        let newest = newest_file(mount, directory)?.map(read).transpose()?;
+        let synced = newest
+            .as_ref()
+            .map_or(0, |(_, bytes)| newest_claim(&nonce, bytes));
         Ok(Self {
             nonce,
+            newest,
             written: 0,
             synced: synced.max(*file.recorded.lock()),
         })
     }
 
-    /// Returns an error if the engine found less than was durable.
+    /// Returns an error if the engine found less than was durable. It has cut the newest file by
+    /// then, so the whole file is saved beside it: this may be the last copy of the data.
     pub(super) fn check(
         &mut self,
         mount: &Mount,
@@ -98,6 +108,7 @@ impl Watermark {
         let found = engine.get(NODE, WRITTEN);
         let numbers = found.as_ref().and_then(|words| words.get(NONCE_BYTES..));
         self.written = numbers.and_then(number).unwrap_or(0);
+        let newest = self.newest.take();
         if self.written >= self.synced {
             return Ok(());
         }
@@ -106,6 +117,9 @@ impl Watermark {
             self.written, self.synced
         );
         mount.replace(&directory.join(DAMAGED_FILE), detail.as_bytes())?;
+        if let Some((path, bytes)) = newest {
+            mount.replace(&path.with_extension("damaged"), &bytes)?;
+        }
         Err(damaged(directory, detail))
     }
 

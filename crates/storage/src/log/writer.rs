@@ -5,7 +5,7 @@ use std::any::Any;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use cluster_proto::raft::{Entry, LogId};
@@ -89,6 +89,8 @@ pub(super) struct Writer {
     queue: Mutex<Queue>,
     /// Number of operations that were ever written.
     written: AtomicU64,
+    /// The first damage that was found in the node's files.
+    pub(super) damage: OnceLock<String>,
     wake: Condvar,
     measure: Measure,
 }
@@ -130,6 +132,7 @@ impl Writer {
             watermark: Mutex::new(watermark),
             queue: Mutex::default(),
             written: AtomicU64::new(0),
+            damage: OnceLock::new(),
             wake: Condvar::new(),
             measure: Measure::new(),
         }
@@ -204,6 +207,13 @@ impl Writer {
     /// The number of the last write that is certainly durable.
     pub(super) fn synced(&self) -> u64 {
         self.watermark.lock().synced()
+    }
+
+    /// Records an error if it reveals damage.
+    pub(super) fn note_damage(&self, error: &StorageError) {
+        if error.is_damage() {
+            self.damage.get_or_init(|| error.to_string());
+        }
     }
 
     pub(super) fn operations(&self) -> (u64, u64) {

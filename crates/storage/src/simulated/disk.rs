@@ -138,6 +138,27 @@ impl Disk {
         found.then_some(()).ok_or_else(not_found)
     }
 
+    pub(super) fn move_directory(&mut self, from: &Path, to: Option<&Path>) -> io::Result<()> {
+        let moved = |path: &Path| Some(to?.join(path.strip_prefix(from).ok()?));
+        for path in self.names.below(from) {
+            match moved(&path) {
+                Some(new) => self.names.rename(&path, &new),
+                None => self.names.remove(&path),
+            };
+            self.names.sync_directory(path.parent().unwrap_or(from));
+        }
+        let stores: Vec<_> = self
+            .stores
+            .extract_if(.., |path, _| path.starts_with(from))
+            .collect();
+        let stores = stores
+            .into_iter()
+            .filter_map(|(path, trees)| Some((moved(&path)?, trees)));
+        self.stores.extend(stores);
+        self.count();
+        Ok(())
+    }
+
     pub(super) fn content(&self, file: FileNumber) -> io::Result<&Content> {
         self.contents.get(&file).ok_or_else(not_found)
     }
@@ -206,6 +227,13 @@ impl Disk {
         let mut bytes = vec![0; content.length()];
         content.read(0, &mut bytes);
         Ok(bytes)
+    }
+
+    pub(super) fn cut(&mut self, path: &Path, length: usize) -> io::Result<()> {
+        let content = self.content_mut(self.open(path)?)?;
+        content.set_length(length);
+        content.sync();
+        Ok(())
     }
 
     pub(super) fn damage(&mut self, path: &Path, offset: usize) -> io::Result<()> {

@@ -75,6 +75,11 @@ impl Mounted {
         self.with(|disk| disk.remove(path))
     }
 
+    /// Moves or removes the files and stores below a directory, durably.
+    pub(crate) fn move_directory(&self, from: &Path, to: Option<&Path>) -> io::Result<()> {
+        self.with(|disk| disk.move_directory(from, to))
+    }
+
     pub(crate) fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.with(|disk| disk.read(path))
     }

@@ -50,6 +50,12 @@ impl Trees {
         self.unsynced.clear();
     }
 
+    /// Loses the chosen trees.
+    pub(super) fn lose(&mut self, is_lost: impl Fn(u64) -> bool) {
+        self.seen.retain(|tree, _| !is_lost(*tree));
+        self.synced.retain(|tree, _| !is_lost(*tree));
+    }
+
     pub(super) fn crash(&mut self, random: &mut SmallRng) {
         let kept = random.random_range(0..=self.unsynced.len());
         for batch in self.unsynced.drain(..).take(kept) {

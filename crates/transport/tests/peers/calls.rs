@@ -215,6 +215,7 @@ async fn hello_and_adopt_need_only_an_address() {
         let server = Running::start(&*two, address, &fake, &Received::new()).await;
         let peers = peers(one);
         let hello = HelloRequest {
+            asks_to_refill: false,
             introduction: Some(Introduction {
                 seeds: "a,b".to_owned(),
                 ..introduction(1)

@@ -373,6 +373,7 @@ impl<S: Stream> Arrival<'_, S> {
             heard_out,
             existing_only,
             release_max: 0,
+            window: handshake.window.into(),
         }
     }
 }
@@ -421,6 +422,9 @@ fn resumed(connected: &Connected) -> ResumedSession {
     ResumedSession {
         first_sequence: connected.first_sequence,
         sent_before: connected.sent_before,
+        window_before: u16::try_from(connected.window_before)
+            .ok()
+            .filter(|window| *window > 0),
         unreleased: unreleased.filter_map(|id| PacketId::new(*id as u16)).collect(),
     }
 }

@@ -1,0 +1,75 @@
+//! Assignment of an outbox's QoS 2 messages to members of shared subscriptions. The choice is
+//! committed before a message is sent, so that a repetition on any node reaches the same member.
+
+use std::sync::Arc;
+
+use cluster::proto::{
+    Assignment, Assignments, ShardCommand, shard_command::Command, shard_response::Response,
+};
+use cluster::{Outboxed, ProposeError, ShardId};
+
+use crate::routing::dispatcher::Dispatcher;
+use crate::routing::handover;
+use crate::routing::message::from_stored;
+use crate::routing::share::MemberRoute;
+
+/// Commits the members for these messages, and keeps them for `Publisher`.
+pub(crate) async fn assign(
+    dispatcher: &Dispatcher,
+    shard: ShardId,
+    messages: &[Outboxed],
+) -> Result<(), ProposeError> {
+    if dispatcher.router.groups() == 0 || !dispatcher.cluster.records_assignments() {
+        return Ok(());
+    }
+    let messages = messages.iter().filter(|message| message.publication.qos == 2);
+    let assignments: Vec<Assignment> = messages
+        .flat_map(|message| choose(dispatcher, shard, message))
+        .collect();
+    if assignments.is_empty() {
+        return Ok(());
+    }
+    let command = ShardCommand {
+        command: Some(Command::Assign(Assignments {
+            assignments: assignments.clone(),
+        })),
+    };
+    let Some(Response::Assigned(earlier)) = dispatcher.cluster.request(shard, command).await?.response else {
+        // Another leader has delivered the messages.
+        return Err(ProposeError::Busy);
+    };
+    dispatcher
+        .outbox_dedup
+        .assign(shard, assignments.into_iter().chain(earlier.assignments));
+    Ok(())
+}
+
+/// Chooses a member of each shared subscription that gets a message.
+fn choose(dispatcher: &Dispatcher, shard: ShardId, outboxed: &Outboxed) -> Vec<Assignment> {
+    let (stored, router) = (&outboxed.publication, &dispatcher.router);
+    let Some(message) = from_stored(stored) else {
+        return Vec::new();
+    };
+    let groups: Vec<Arc<_>> = match &outboxed.share {
+        Some(name) => router.group(name).into_iter().collect(),
+        None => router.route(&stored.topic, &dispatcher.cluster).groups,
+    };
+    let assign = |group: Arc<_>| {
+        let gone = outboxed
+            .share
+            .as_ref()
+            .map(|_| handover::gone(dispatcher, &group, shard));
+        let choose = |except: &[_]| handover::choose(dispatcher, &group, &stored.publisher, &message, except);
+        let chosen = choose(&gone.unwrap_or_default()).or_else(|| choose(&[]))?;
+        Some(Assignment {
+            number: outboxed.number,
+            share_filter: group.name.to_string(),
+            client: chosen.client.to_string(),
+            shard: match chosen.place {
+                MemberRoute::Shard(shard) => Some(shard.into()),
+                _ => None,
+            },
+        })
+    };
+    groups.into_iter().filter_map(assign).collect()
+}

@@ -1,0 +1,50 @@
+//! The members of shared subscriptions that QoS 2 messages of the outbox go to. A message is sent
+//! again after a failure, perhaps by another node, and must then reach the same member.
+
+use std::collections::BTreeMap;
+
+use cluster_proto::{Assignment, ShardResponse, shard_response::Response};
+
+use super::{ShardState, answer};
+
+/// Assignments by outbox number and shared subscription.
+#[derive(Default, Debug)]
+pub(crate) struct Assignments(BTreeMap<(u64, String), Assignment>);
+
+impl Assignments {
+    pub(crate) fn restore(records: Vec<Assignment>) -> Self {
+        Self(records.into_iter().map(|record| (key(&record), record)).collect())
+    }
+
+    pub(crate) fn encode(&self) -> Vec<Assignment> {
+        self.0.values().cloned().collect()
+    }
+
+    /// Forgets the messages that have left the outbox.
+    pub(crate) fn forget_up_to(&mut self, number: u64) {
+        self.0.retain(|(known, _), _| *known > number);
+    }
+}
+
+fn key(assignment: &Assignment) -> (u64, String) {
+    (assignment.number, assignment.share_filter.clone())
+}
+
+impl ShardState {
+    pub(super) fn assign(&mut self, requested: Vec<Assignment>) -> ShardResponse {
+        let pending = self.outbox.passed() + 1..self.outbox.next_number();
+        let mut assignments = Vec::new();
+        for assignment in requested {
+            // A former leader must not send messages that the next one has delivered.
+            if !pending.contains(&assignment.number) {
+                return answer::malformed();
+            }
+            let first = self.assignments.0.entry(key(&assignment));
+            let first = first.or_insert_with(|| assignment.clone());
+            if *first != assignment {
+                assignments.push(first.clone());
+            }
+        }
+        answer::of(Response::Assigned(cluster_proto::Assignments { assignments }))
+    }
+}

@@ -1,0 +1,97 @@
+//! Setting damaged files aside. The node then is a new node of the same cluster: with its old id and
+//! an empty log, it would vote as if it had never acknowledged anything.
+
+use super::{DataDir, Identity};
+use crate::StorageError;
+
+/// The directories of the Raft log and the state store.
+const PARTS: [&str; 2] = ["log", "state"];
+/// The directory with the files that were set aside last.
+const ASIDE: &str = "damaged";
+/// This file has text while the files are moved. A start completes the move.
+const MOVING: &str = "SETTING_ASIDE";
+
+impl DataDir {
+    /// Moves the log and the state store into the directory `damaged`, in place of earlier ones, and
+    /// draws a new node id. `reason` is kept with them.
+    pub fn set_aside(&self, reason: &str) -> Result<(), StorageError> {
+        self.remove_set_aside()?;
+        self.files.create_directory(&self.path.join(ASIDE))?;
+        let identity = self.read_text("IDENTITY")?.unwrap_or_default();
+        self.write_text(&format!("{ASIDE}/IDENTITY"), &identity)?;
+        self.write_text(&format!("{ASIDE}/REASON"), reason)?;
+        self.write_text(MOVING, reason)?;
+        self.finish_setting_aside()
+    }
+
+    /// Completes a move that a crash has interrupted. To be called before the log is opened.
+    pub(super) fn finish_setting_aside(&self) -> Result<(), StorageError> {
+        if self.read_text(MOVING)?.is_none_or(|text| text.is_empty()) {
+            return Ok(());
+        }
+        for part in PARTS {
+            let aside = self.path.join(ASIDE).join(part);
+            self.files.move_directory(&self.path.join(part), Some(&aside))?;
+        }
+        self.change(None, |identity| {
+            let cluster_id = identity.cluster_id.take();
+            *identity = Identity {
+                cluster_id,
+                ..Identity::draw(identity.shards, &self.files)
+            };
+            Ok(())
+        })?;
+        self.write_text(MOVING, "")
+    }
+
+    /// Whether files that were set aside still exist.
+    pub fn has_set_aside(&self) -> bool {
+        self.files.exists(&self.path.join(ASIDE))
+    }
+
+    /// Removes the files that were set aside.
+    pub fn remove_set_aside(&self) -> Result<(), StorageError> {
+        self.files.move_directory(&self.path.join(ASIDE), None)
+    }
+
+    /// Drops the log and the state store from the system's page cache.
+    pub fn drop_cached(&self) {
+        PARTS
+            .iter()
+            .for_each(|part| self.files.drop_cached(&self.path.join(part)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{Files, SimulatedDisk};
+
+    #[test]
+    fn a_power_failure_leaves_the_old_id_with_its_log_or_a_new_id_without() {
+        for step in 1.. {
+            let disk = SimulatedDisk::new(step);
+            let open = || DataDir::open_on(&Files::Simulated(disk.clone()), Path::new("/data")).unwrap();
+            let data_dir = open();
+            data_dir.start_identity(4).unwrap();
+            let old = data_dir.adopt("cluster").unwrap();
+            data_dir.write_text("log/1", "entries").unwrap();
+            disk.fail_power_at(disk.operations() + step);
+            let is_complete = data_dir.set_aside("a reason").is_ok();
+            disk.crash();
+
+            let data_dir = open();
+            let now = data_dir.start_identity(4).unwrap();
+            let has = |name| data_dir.read_text(name).unwrap().is_some();
+            assert_eq!(now.node_id == old.node_id, has("log/1"), "step {step}");
+            assert_ne!(has("log/1"), has("damaged/log/1"), "step {step}");
+            assert_eq!(now.cluster_id, old.cluster_id);
+            if is_complete {
+                assert!(now.node_id != old.node_id && data_dir.has_set_aside());
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Verification of sled's files past its cache. A small store is read from memory only, so damage
+//! would stay hidden until the next start. Its files are copied, and the copy is opened and read.
+
+use std::fs;
+use std::io;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use super::{Kv, SledKv};
+use crate::StorageError;
+
+const CACHE_BYTES: u64 = 8 << 20;
+
+/// Copies a directory with its subdirectories.
+pub(super) fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        match entry.file_type()?.is_dir() {
+            true => copy_files(&entry.path(), &to.join(entry.file_name()))?,
+            false => drop(fs::copy(entry.path(), to.join(entry.file_name()))?),
+        }
+    }
+    Ok(())
+}
+
+/// Opens a store and reads all its records.
+pub(super) fn read_all(path: &Path) -> Result<(), StorageError> {
+    let store = SledKv::open(path, CACHE_BYTES)?;
+    let mut trees = store.trees().into_iter();
+    trees.try_for_each(|tree| store.range(tree, &[], &mut |_, _| ControlFlow::Continue(())))
+}

@@ -1,0 +1,310 @@
+//! Sick nodes. Whatever is wrong with one node, the others keep their clients, serve normally within
+//! ten seconds, and name the node. It returns by itself when the cause has ended.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cluster::MemberStatus;
+use rand::Rng;
+use tokio::time::sleep;
+
+use super::Operator;
+use crate::load::{STEP_WITHIN, visit_all};
+use crate::{Damage, Fault, wait_until};
+
+/// Time beyond `down_after` in which the others serve normally: ten seconds by default.
+const MARGIN: Duration = Duration::from_secs(5);
+/// Time limit for a return. It includes the longest probation.
+const RETURN_WITHIN: Duration = Duration::from_secs(400);
+/// The latency in each direction of a slow link.
+const FAR: Duration = Duration::from_millis(150);
+const HANGING: Duration = Duration::from_secs(3600);
+const LOOK: Duration = Duration::from_millis(50);
+
+/// A fault that lasts for a while. It hits the meta group's leader in half of the cases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sickness {
+    /// The node loses its power.
+    Dead,
+    /// The node's disk hangs.
+    StalledDisk,
+    /// Each sync of the node's disk takes 1.5 seconds.
+    SlowDisk,
+    /// The node runs for 0.2 seconds in every two.
+    Starved,
+    /// The node and one other cannot reach each other.
+    PartialLink,
+    /// Nothing gets from the node to one other.
+    OneWayLink,
+    /// The node reaches no other.
+    CutOff,
+    /// The node is cut off for about as long as one of the cluster's timeouts.
+    ShortCut,
+    /// The node's links have a round trip of 300 ms.
+    SlowLinks,
+    /// All links have a round trip of 300 ms.
+    AllLinksSlow,
+    /// All disks hang for five seconds.
+    AllDisksStalled,
+    /// The node's files are damaged.
+    Damaged(Damage),
+    /// Two running nodes lose their message bodies at the same time.
+    TwoDamaged,
+}
+
+impl Sickness {
+    /// Every sickness.
+    pub const ALL: [Self; 15] = [
+        Self::Dead,
+        Self::StalledDisk,
+        Self::SlowDisk,
+        Self::Starved,
+        Self::PartialLink,
+        Self::OneWayLink,
+        Self::CutOff,
+        Self::ShortCut,
+        Self::SlowLinks,
+        Self::AllLinksSlow,
+        Self::AllDisksStalled,
+        Self::Damaged(Damage::CutLog),
+        Self::Damaged(Damage::FlippedBits),
+        Self::Damaged(Damage::LostBodies),
+        Self::TwoDamaged,
+    ];
+}
+
+impl Operator {
+    pub(super) async fn suffer(&mut self, sickness: Sickness) -> Result<()> {
+        self.settle().await?;
+        self.wait_healthy().await?;
+        let (node, other) = self.pick_sick();
+        let (all, others) = (self.world.installed(), self.all_but(&[node]));
+        self.world
+            .note(format_args!("node {node} falls sick, beside node {other}"));
+        match sickness {
+            Sickness::Damaged(damage) => return self.damage(node, damage).await,
+            Sickness::TwoDamaged => return self.damage_two([node, other]).await,
+            Sickness::ShortCut => self.cut_briefly(node).await,
+            Sickness::AllDisksStalled => self.stall_all_disks().await?,
+            Sickness::Starved => tokio::select! {
+                biased;
+                endured = self.endure(sickness, std::slice::from_ref(&node)) => endured?,
+                () = self.starve(node) => {}
+            },
+            _ => {
+                let (faults, suspects) = faults(sickness, (node, other), &all);
+                faults.into_iter().for_each(|fault| self.world.fault(fault));
+                self.endure(sickness, &suspects).await?;
+            }
+        }
+        match sickness {
+            Sickness::Dead => self.world.fault(Fault::Restart(node)),
+            Sickness::Starved => self.world.fault(Fault::Release(node)),
+            _ => self.world.fault(Fault::Heal),
+        }
+        self.inject(&all, |node| Fault::SlowDisk(node, None)).await;
+        self.keep_ready(&others, sickness, self.wait_healthy()).await
+    }
+
+    /// A node and another one. The first leads the meta group in half of the cases.
+    fn pick_sick(&mut self) -> (usize, usize) {
+        let mut nodes = self.pick(usize::MAX);
+        let leader = self.status(nodes[0]).meta_leader;
+        if self.random.random_bool(0.5) {
+            nodes.sort_by_key(|node| self.world.id(*node) != leader);
+        }
+        (nodes[0], nodes[1])
+    }
+
+    fn all_but(&self, nodes: &[usize]) -> Vec<usize> {
+        let mut all = self.world.installed();
+        all.retain(|node| !nodes.contains(node));
+        all
+    }
+
+    /// The longest `down_after` of all nodes.
+    fn down_after(&self) -> Duration {
+        let nodes = self.world.installed().into_iter();
+        nodes
+            .map(|node| self.world.setup(node).down_after)
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Checks the cluster while one of `suspects` is sick, or while all nodes share a fault.
+    async fn endure(&self, sickness: Sickness, suspects: &[usize]) -> Result<()> {
+        let (healthy, begun_ms) = (self.all_but(suspects), self.world.elapsed_ms());
+        let checked = async {
+            sleep(self.down_after() + MARGIN).await;
+            let mut serving = self.world.installed();
+            serving.retain(|node| {
+                self.world.is_ready(*node) && (suspects.len() > 1 || !suspects.contains(node))
+            });
+            ensure!(
+                serving.len() + 1 >= self.world.installed().len(),
+                "only nodes {serving:?} are ready"
+            );
+            // A new filter of a persistent session takes about ten round trips.
+            let within = STEP_WITHIN * if sickness == Sickness::AllLinksSlow { 2 } else { 1 };
+            visit_all(&self.world, &serving, within).await?;
+            let is_named = |member: &MemberStatus| member.down || member.finding.is_some();
+            let named: Vec<u64> = self
+                .status(serving[0])
+                .members
+                .into_iter()
+                .filter(is_named)
+                .map(|member| member.node)
+                .collect();
+            let is_suspect = |id: &u64| suspects.iter().any(|node| self.world.id(*node) == Some(*id));
+            ensure!(
+                named.len() == suspects.len().min(1) && named.iter().all(is_suspect),
+                "the sick node is not named: {named:?}"
+            );
+            Ok(serving)
+        };
+        let serving = self.keep_ready(&healthy, sickness, checked).await?;
+        if let Some(prompt_ms) = self.load.as_ref().and_then(|load| load.prompt_since_ms(&serving)) {
+            println!(
+                "sickness | {sickness:?} | normal after {} ms",
+                prompt_ms.saturating_sub(begun_ms)
+            );
+        }
+        Ok(())
+    }
+
+    /// Waits for `work`. An error if one of these nodes is not ready meanwhile, and so closes its
+    /// connections. The other end of a broken link may be the one that is taken out.
+    async fn keep_ready<T>(
+        &self,
+        nodes: &[usize],
+        sickness: Sickness,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let nodes: Vec<usize> = nodes
+            .iter()
+            .copied()
+            .filter(|node| self.world.is_ready(*node))
+            .collect();
+        let watch = async {
+            loop {
+                let unready = nodes.iter().find(|node| !self.world.is_ready(**node));
+                ensure!(
+                    unready.is_none(),
+                    "a healthy node has dropped its clients during {sickness:?}: {unready:?}"
+                );
+                sleep(LOOK).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            done = work => done,
+            dropped = watch => dropped,
+        }
+    }
+
+    /// Waits until all nodes are ready, and none is named as sick.
+    async fn wait_healthy(&self) -> Result<()> {
+        let is_healthy = |node: usize| {
+            let mut members = self.status(node).members.into_iter();
+            self.world.is_ready(node) && members.all(|member| !member.down && member.finding.is_none())
+        };
+        let are_healthy = || self.world.installed().into_iter().all(is_healthy);
+        wait_until("all nodes are healthy again", RETURN_WITHIN, are_healthy).await
+    }
+
+    async fn starve(&self, node: usize) {
+        // The longer the lease, the longer a node may be slow.
+        let stopped = self.down_after() * 2 / 5;
+        loop {
+            self.world.fault(Fault::Hold(node));
+            sleep(stopped).await;
+            self.world.fault(Fault::Release(node));
+            sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    async fn cut_briefly(&mut self, node: usize) {
+        let timeouts = [
+            Duration::from_millis(1300),
+            self.world.setup(node).lease,
+            self.down_after(),
+        ];
+        let timeout = timeouts[self.random.random_range(0..timeouts.len())];
+        self.world
+            .fault(Fault::Partition(vec![node], self.all_but(&[node])));
+        sleep(timeout - Duration::from_millis(700)).await;
+        self.pause(0..2000).await;
+    }
+
+    /// Every node keeps its clients, since no others are better off.
+    async fn stall_all_disks(&self) -> Result<()> {
+        let nodes = self.world.installed();
+        let stall = async {
+            self.inject(&nodes, |node| Fault::SlowDisk(node, Some(HANGING)))
+                .await;
+            sleep(MARGIN).await;
+            self.inject(&nodes, |node| Fault::SlowDisk(node, None)).await;
+            sleep(MARGIN).await;
+            Ok(())
+        };
+        self.keep_ready(&nodes, Sickness::AllDisksStalled, stall).await
+    }
+
+    /// A running node has to find flipped bits. The other kinds hit it while it is stopped.
+    async fn damage(&self, node: usize, damage: Damage) -> Result<()> {
+        let (id, others) = (self.world.id(node), self.all_but(&[node]));
+        let repair = async {
+            if damage != Damage::FlippedBits {
+                self.stop(node).await?;
+            }
+            self.world.fault(Fault::Damage(node, damage));
+            if damage != Damage::FlippedBits {
+                self.inject(&[node], Fault::Restart).await;
+            }
+            // A store may have had no bodies to lose.
+            if damage == Damage::LostBodies {
+                self.await_verification().await;
+            } else {
+                wait_until("the node has a new id", RETURN_WITHIN, || {
+                    self.world.id(node) != id
+                })
+                .await?;
+            }
+            self.wait_healthy().await
+        };
+        self.keep_ready(&others, Sickness::Damaged(damage), repair).await
+    }
+
+    async fn damage_two(&self, nodes: [usize; 2]) -> Result<()> {
+        self.inject(&nodes, |node| Fault::Damage(node, Damage::LostBodies))
+            .await;
+        self.await_verification().await;
+        self.wait_healthy().await.context("after damage on two nodes")
+    }
+
+    /// Waits for as long as a node needs to find damage and to report it.
+    async fn await_verification(&self) {
+        sleep(self.world.options.verify_interval + 2 * MARGIN).await;
+    }
+}
+
+/// The faults of a sickness, and the nodes of which one is to be named.
+fn faults(sickness: Sickness, (node, other): (usize, usize), all: &[usize]) -> (Vec<Fault>, Vec<usize>) {
+    let others = || all.iter().copied().filter(|peer| *peer != node);
+    let far_from = |one: usize| {
+        all.iter()
+            .filter(move |peer| **peer != one)
+            .map(move |peer| Fault::FarLink(one, *peer, FAR))
+    };
+    let faults = match sickness {
+        Sickness::StalledDisk => vec![Fault::SlowDisk(node, Some(HANGING))],
+        Sickness::SlowDisk => vec![Fault::SlowDisk(node, Some(Duration::from_millis(1500)))],
+        Sickness::PartialLink => return (vec![Fault::Partition(vec![node], vec![other])], vec![node, other]),
+        Sickness::OneWayLink => return (vec![Fault::OneWay(node, other)], vec![node, other]),
+        Sickness::CutOff => vec![Fault::Partition(vec![node], others().collect())],
+        Sickness::SlowLinks => far_from(node).collect(),
+        Sickness::AllLinksSlow => return (all.iter().flat_map(|one| far_from(*one)).collect(), Vec::new()),
+        _ => vec![Fault::Crash(node)],
+    };
+    (faults, vec![node])
+}
