@@ -45,6 +45,30 @@ fn second_connect_with_the_same_client_id_takes_over_the_session() {
 }
 
 #[test]
+fn the_largest_window_counts_while_deliveries_may_be_in_flight() {
+    let mut shard = Shard::new();
+    let connect = |shard: &mut Shard, window| {
+        shard.connect_with(Connect {
+            window,
+            ..persistent("c")
+        })
+    };
+    let first = connect(&mut shard, 10);
+    shard.subscribe("c", first.epoch, subscription("a", 1));
+    shard.append(message("a", "1", 1));
+    assert_eq!(connect(&mut shard, 1).window_before, 10);
+    shard.restart();
+    let third = connect(&mut shard, 1);
+    assert_eq!(third.window_before, 10);
+    shard.acknowledge("c", third.epoch, 0, 0);
+    connect(&mut shard, 1);
+    shard.append(message("a", "2", 1));
+    assert_eq!(connect(&mut shard, 1).window_before, 1);
+    connect(&mut shard, 0);
+    assert_eq!(connect(&mut shard, 1).window_before, 0, "one window was unknown");
+}
+
+#[test]
 fn takeover_from_another_node_waits_until_its_connection_was_asked_to_close() {
     let mut shard = Shard::new();
     let first = shard.subscriber("c", "a", 1);

@@ -3,7 +3,10 @@
 
 use crate::common::{Shard, disconnect, message, persistent, subscription};
 use cluster_proto::shard_command::Command;
-use cluster_proto::{Append, Connect, Disconnect, NodeDown, OutboxDone, Unsubscribe};
+use cluster_proto::shard_response::Response;
+use cluster_proto::{
+    Append, Assignment, Assignments, Connect, Disconnect, NodeDown, OutboxDone, Unsubscribe,
+};
 use cluster_state::{DropReason, Effect, OutboxBody};
 
 /// Messages in the outbox for other members: the shared subscription and the payload.
@@ -39,6 +42,37 @@ fn member_of_two_shares(shard: &mut Shard) -> u64 {
 fn of_g(payloads: &[&str]) -> Vec<(String, String)> {
     let of_g = |payload: &&str| ("$share/g/a".to_owned(), (*payload).to_owned());
     payloads.iter().map(of_g).collect()
+}
+
+#[test]
+fn the_first_assignment_of_a_message_stays_until_it_is_delivered() {
+    let mut shard = Shard::new();
+    let epoch = member_of_two_shares(&mut shard);
+    shard.apply(Command::Disconnect(Disconnect {
+        sent_before: Some(0),
+        hand_over: vec!["$share/g/a".into()],
+        ..disconnect("c", epoch)
+    }));
+    let to = |client: &str| Assignments {
+        assignments: vec![Assignment {
+            number: 2,
+            share_filter: "$share/g/a".into(),
+            client: client.into(),
+            shard: Some(1),
+        }],
+    };
+    let accepted = Response::Assigned(Assignments::default());
+    assert_eq!(shard.apply(Command::Assign(to("first"))), accepted);
+    shard.restart();
+    assert_eq!(
+        shard.apply(Command::Assign(to("second"))),
+        Response::Assigned(to("first"))
+    );
+    shard.apply(Command::OutboxDone(OutboxDone { up_to: 2 }));
+    assert!(matches!(
+        shard.apply(Command::Assign(to("late"))),
+        Response::Rejected(_)
+    ));
 }
 
 #[test]

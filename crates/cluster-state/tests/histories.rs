@@ -109,6 +109,7 @@ fn connect() -> impl Strategy<Value = Command> {
                     heard_out,
                     existing_only,
                     release_max,
+                    window: release_max,
                 })
             },
         )
@@ -267,6 +268,10 @@ fn command() -> impl Strategy<Value = Command> {
         2 => (owner(), 0..4u32)
             .prop_map(|((client, epoch), packet_id)| Command::Release(Release { client, epoch, packet_id })),
         1 => numbers().prop_map(|up_to| Command::OutboxDone(OutboxDone { up_to })),
+        1 => (numbers(), client()).prop_map(|(number, client)| {
+            let assignment = cluster_proto::Assignment { number, client, ..Default::default() };
+            Command::Assign(cluster_proto::Assignments { assignments: vec![assignment] })
+        }),
         1 => (0..3_u32, numbers()).prop_map(|(source_shard, number)| {
             Command::RewindSource(cluster_proto::RewindSource { source_shard, number })
         }),

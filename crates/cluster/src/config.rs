@@ -196,7 +196,7 @@ pub enum StartError {
     /// The data directory, the log or the state store could not be opened.
     #[error("{0}")]
     Storage(String),
-    /// The log or the state store is damaged, and the node knows no peer to get its data from.
+    /// The log or the state store is damaged, and no peer can replace its data now.
     #[error("{0}")]
     Damaged(String),
     /// The log or the state store is damaged. The next start tries to repair that from the peers.

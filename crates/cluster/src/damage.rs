@@ -55,43 +55,57 @@ fn addresses(data_dir: &DataDir, config: &Config) -> Result<BTreeSet<String>, St
     Ok(all.filter(|address| *address != peers.advertise).collect())
 }
 
-/// Turns the error of a start into a request for a repair, if the node has peers.
-pub(crate) fn request_repair(data_dir: &DataDir, config: &Config, damage: String) -> StartError {
-    let requested = addresses(data_dir, config).and_then(|addresses| match addresses.is_empty() {
-        true => Ok(StartError::Damaged(damage)),
-        false => data_dir
-            .write_text(REPAIR_FILE, &damage)
-            .map(|()| StartError::Repairable(damage)),
+/// Turns the error of a start into a request for a repair, if the node has peers. After a `refusal`
+/// in this start, the node ends with an error, and only its next start asks again.
+pub(crate) fn request_repair(
+    data_dir: &DataDir,
+    config: &Config,
+    damage: String,
+    refusal: Option<String>,
+) -> StartError {
+    let requested = addresses(data_dir, config).and_then(|addresses| {
+        if addresses.is_empty() {
+            return Ok(StartError::Damaged(damage));
+        }
+        data_dir.write_text(REPAIR_FILE, &damage)?;
+        Ok(match refusal {
+            None => StartError::Repairable(damage),
+            Some(refusal) => StartError::Damaged(format!(
+                "{damage}. The next start asks again for a repair from other nodes, which is not possible now: {refusal}"
+            )),
+        })
     });
     requested.unwrap_or_else(storage_failed)
 }
 
-/// Sets the files aside if the last run has asked for that and a peer confirms it. Nothing else
-/// runs yet, so the short file operations do not need a thread of their own.
-pub(crate) async fn repair_if_requested(data_dir: &DataDir, config: &Config) -> Result<(), StorageError> {
+/// Sets the files aside if the last run has asked for that and a peer confirms it. Otherwise returns
+/// the reason against it. Nothing else runs yet, so the file operations need no thread of their own.
+pub(crate) async fn repair_if_requested(
+    data_dir: &DataDir,
+    config: &Config,
+) -> Result<Option<String>, StorageError> {
     let Some(damage) = data_dir.read_text(REPAIR_FILE)?.filter(|text| !text.is_empty()) else {
-        return Ok(());
+        return Ok(None);
     };
     damage_gauge("found").set(1.0);
     let confirmed = confirm_at_start(data_dir, config).await?;
     // If a crash comes first, the damage is found again.
     data_dir.write_text(REPAIR_FILE, "")?;
-    match confirmed {
-        Ok(()) => {
-            data_dir.set_aside(&damage)?;
-            warn!(
-                target: "audit",
-                event = "damage set aside",
-                damage,
-                "the damaged files were moved to the directory `damaged`: this node joins as a new one, and copies its data from the others"
-            );
-        }
-        Err(reason) => warn!(
+    if let Err(reason) = confirmed {
+        warn!(
             reason,
             "the damage cannot be repaired yet: trying the damaged files again"
-        ),
+        );
+        return Ok(Some(reason));
     }
-    Ok(())
+    data_dir.set_aside(&damage)?;
+    warn!(
+        target: "audit",
+        event = "damage set aside",
+        damage,
+        "the damaged files were moved to the directory `damaged`: this node joins as a new one, and copies its data from the others"
+    );
+    Ok(None)
 }
 
 async fn confirm_at_start(data_dir: &DataDir, config: &Config) -> Result<Result<(), String>, StorageError> {
@@ -151,7 +165,7 @@ impl Inner {
             return format!("{} is not ready", self.config.name);
         }
         Cluster(self.clone())
-            .can_stop(node)
+            .can_refill(node)
             .await
             .err()
             .unwrap_or_default()
@@ -230,8 +244,9 @@ impl Inner {
         }
         if self
             .health
-            .first_damaged()
-            .is_some_and(|first| first != self.node_id)
+            .damaged()
+            .first()
+            .is_some_and(|first| *first != self.node_id)
         {
             return Err("another damaged node is repaired first".to_owned());
         }

@@ -61,7 +61,7 @@ pub(crate) struct Group<M: Machine> {
     pub(crate) machine: Arc<M>,
     vote_pause: Arc<VotePause>,
     /// Absent only with fault injection.
-    heartbeats: Option<HeartbeatAnswers>,
+    heartbeats: Option<Arc<HeartbeatAnswers>>,
     volume: Arc<Volume>,
     kept_log: Arc<KeptLog>,
     pub(crate) log: GroupLog,
@@ -114,10 +114,11 @@ impl<M: Machine> Group<M> {
             true => KeptLog::nothing(id, log.clone()),
             false => KeptLog::new(id, log.clone()),
         });
+        let heartbeats = Arc::new(HeartbeatAnswers::new(Duration::from_millis(ELECTION_MAX_MS)));
         let network = Network::new(
             id,
             peers,
-            vote_pause.clone(),
+            (vote_pause.clone(), heartbeats.clone()),
             volume.clone(),
             kept_log.clone(),
             faults,
@@ -131,8 +132,7 @@ impl<M: Machine> Group<M> {
             raft,
             machine,
             vote_pause,
-            heartbeats: (!faults.heartbeats_wait())
-                .then(|| HeartbeatAnswers::new(Duration::from_millis(ELECTION_MAX_MS))),
+            heartbeats: (!faults.heartbeats_wait()).then_some(heartbeats),
             volume,
             kept_log,
             log,

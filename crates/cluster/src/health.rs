@@ -10,7 +10,7 @@ mod lag;
 mod probation;
 mod watch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_proto::{Finding, HealthReport, Lease, RenewLease, Restriction, Symptom};
@@ -135,14 +135,14 @@ impl Health {
         state.findings.iter().any(restricts) || state.observed.late_peers.contains(&node)
     }
 
-    /// The damaged node with the lowest id. It is repaired first.
-    pub(crate) fn first_damaged(&self) -> Option<u64> {
+    /// The nodes with damaged files.
+    pub(crate) fn damaged(&self) -> BTreeSet<u64> {
         let state = self.state.lock();
         let damaged = state
             .findings
             .iter()
             .filter(|finding| finding.symptom() == Symptom::Damage);
-        damaged.map(|finding| finding.node).min()
+        damaged.map(|finding| finding.node).collect()
     }
 
     /// The peers that answer promptly and serve clients.

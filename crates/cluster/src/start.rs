@@ -84,7 +84,7 @@ impl Cluster {
     ) -> Result<Cluster, StartError> {
         let data_dir = open_data_dir(&config.files, &config.data_dir, config.data_dir_wait).await?;
         let repaired = damage::repair_if_requested(&data_dir, &config).await;
-        repaired.map_err(storage_failed)?;
+        let refusal = repaired.map_err(storage_failed)?;
         let data_dir = Arc::new(data_dir);
         let (opened, opening) = (data_dir.clone(), config.clone());
         let files = simulation_env::blocking(move || open_files(opened, &opening)).await;
@@ -93,7 +93,7 @@ impl Cluster {
             Err(error) => Err(error),
         };
         started.map_err(|error| match error {
-            StartError::Damaged(damage) => damage::request_repair(&data_dir, &config, damage),
+            StartError::Damaged(damage) => damage::request_repair(&data_dir, &config, damage, refusal),
             error => error,
         })
     }

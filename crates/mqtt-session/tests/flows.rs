@@ -296,10 +296,43 @@ fn a_packet_above_the_clients_maximum_is_not_sent() {
 }
 
 #[test]
+fn only_expired_messages_that_fit_the_earlier_window_are_repeated() {
+    use DeliveryOutcome::{Expired, Sent};
+    use QoS::{AtLeastOnce, ExactlyOnce};
+    let outcomes = |window_before| {
+        let resumed = ResumedSession {
+            sent_before: 4,
+            window_before,
+            ..ResumedSession::default()
+        };
+        let mut server = Server::new(|_| {}, Some(resumed));
+        let send = |(sequence, qos)| {
+            let expired = Delivery {
+                expires_at: Some(1),
+                ..delivery(qos)
+            };
+            server
+                .session
+                .send_durable(sequence, &expired, 2, &mut server.out)
+        };
+        [
+            (0, AtLeastOnce),
+            (1, AtLeastOnce),
+            (2, ExactlyOnce),
+            (3, ExactlyOnce),
+        ]
+        .map(send)
+    };
+    assert_eq!(outcomes(Some(1)), [Sent, Expired, Sent, Expired]);
+    assert_eq!(outcomes(None), [Sent; 4]);
+}
+
+#[test]
 fn a_resumed_session_repeats_messages_with_dup_and_the_same_packet_ids() {
     let resumed = ResumedSession {
         first_sequence: 65_534,
         sent_before: 65_535,
+        window_before: None,
         unreleased: vec![id(3)],
     };
     let mut server = Server::new(|_| {}, Some(resumed));

@@ -128,7 +128,7 @@ async fn serve(
     config.admin.bind = admin.address();
     let broker = match start_broker(config.clone(), &mut stop_signals).await? {
         ControlFlow::Continue(broker) => broker,
-        ControlFlow::Break(next) => return Ok(next),
+        ControlFlow::Break(next) => return Ok(stop_signals.overrule(next).await),
     };
     let mut restart = pin!(broker.cluster().restart_requested());
     report.broker_listens(&broker);
@@ -175,7 +175,11 @@ async fn serve(
     }
     let is_interrupted = stop_within(&broker, stop_timeout, &mut stop_signals).await;
     admin.shutdown().await;
-    Ok(if is_interrupted { Next::Exit } else { next })
+    Ok(if is_interrupted {
+        Next::Exit
+    } else {
+        stop_signals.overrule(next).await
+    })
 }
 
 async fn start_broker(
@@ -318,6 +322,14 @@ impl StopSignals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
         })
+    }
+
+    /// A signal that has not been read yet would be lost in a restart.
+    async fn overrule(&mut self, next: Next) -> Next {
+        match tokio::time::timeout(Duration::ZERO, self.next()).await {
+            Ok(_) => Next::Exit,
+            Err(_) => next,
+        }
     }
 
     async fn next(&mut self) -> &'static str {

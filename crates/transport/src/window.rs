@@ -81,10 +81,11 @@ impl Room<'_> {
     /// grows only while it is in use.
     pub(crate) fn finish(self, took: Duration) {
         let mut state = self.window.state.lock();
+        let took_if_full = took.mul_f64(state.limit as f64 / self.queued.max(1) as f64);
         if took > 2 * DELAY {
             let fitting = self.queued as f64 * DELAY.div_duration_f64(took);
             state.limit = state.limit.min(fitting as usize).max(BYTES_MIN);
-        } else if took < DELAY / 2 && self.queued * 8 >= state.limit {
+        } else if took_if_full < DELAY && self.queued * 8 >= state.limit {
             state.limit = (state.limit + self.bytes).min(BYTES_MAX);
         }
     }

@@ -22,6 +22,7 @@ mod routing;
 mod rules;
 mod scale_in;
 mod shared;
+mod sick;
 mod standing_still;
 mod stored_access;
 mod strangers;

@@ -64,8 +64,9 @@ impl ShardState {
         };
         self.owners.insert(session.owner_key(client));
         self.totals.connected += 1;
-        let response = connected(session, session_present, previous);
+        // Before the answer, because a repeated command is answered from the state.
         session.set_window(command.window);
+        let response = connected(session, session_present, previous);
         self.sessions.replace_will(id, command.will);
         self.sessions.session_changed(id);
         answer::of(Response::Connected(response))

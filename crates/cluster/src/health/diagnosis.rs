@@ -44,7 +44,7 @@ impl Observations<'_> {
     pub(super) fn suspects(&self) -> Vec<Finding> {
         let mut found = BTreeMap::new();
         for (node, report) in self.reports {
-            if report.symptom() != Symptom::None {
+            if !matches!(report.symptom(), Symptom::None | Symptom::Damage) {
                 found.insert(*node, finding(*node, report.symptom(), Restriction::Service));
             }
         }
@@ -53,6 +53,8 @@ impl Observations<'_> {
         }
         for (node, report) in self.reports {
             let slow = finding(*node, Symptom::SlowLinks, Restriction::Leadership);
+            // A damaged node stops by itself, and only if the others can repair it.
+            let damaged = finding(*node, Symptom::Damage, Restriction::Leadership);
             let recovering = report.recovering.map(|last| Finding {
                 node: *node,
                 is_recovering: true,
@@ -60,7 +62,8 @@ impl Observations<'_> {
             });
             let mild = recovering
                 .into_iter()
-                .chain(self.has_slow_links(report).then_some(slow));
+                .chain(self.has_slow_links(report).then_some(slow))
+                .chain((report.symptom() == Symptom::Damage).then_some(damaged));
             if let Some(strongest) = mild.max_by_key(|finding| finding.restriction) {
                 found.entry(*node).or_insert(strongest);
             }
@@ -85,6 +88,7 @@ impl Observations<'_> {
             (
                 late.count(),
                 is_out(report),
+                report.recovering.is_some(),
                 **node != self.leader,
                 accusers.count(),
             )
@@ -247,6 +251,24 @@ mod tests {
         };
         let reports = [healthy(), begins, healthy(), healthy(), healthy()];
         assert_eq!(restricted(5, &reports), [(2, Service)]);
+    }
+
+    #[test]
+    fn a_node_that_returns_from_a_partition_gets_nobody_else_taken_out() {
+        let returning = HealthReport {
+            recovering: Some(finding(0, Symptom::Unreachable, Leadership)),
+            ..cut_from(&[3])
+        };
+        assert_eq!(restricted(3, &[healthy(), returning, healthy()]), [(2, Service)]);
+    }
+
+    #[test]
+    fn a_damaged_node_serves_until_it_can_be_repaired() {
+        let damaged = HealthReport {
+            symptom: Symptom::Damage.into(),
+            ..healthy()
+        };
+        assert_eq!(restricted(3, &[damaged, healthy(), healthy()]), [(1, Leadership)]);
     }
 
     #[test]

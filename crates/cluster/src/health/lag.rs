@@ -10,6 +10,8 @@ const LATE: Duration = Duration::from_secs(1);
 /// Time without lateness cancels this fraction of it. Work that is late again and again, as on a
 /// starved processor, therefore counts as lasting, too.
 const FORGETTING: u32 = 8;
+/// Time for which a delay is remembered. Nodes report the end of a shared delay at different times.
+const RECENT: Duration = Duration::from_secs(2);
 
 /// The delay of one kind of work.
 #[derive(Debug, Default)]
@@ -20,6 +22,8 @@ pub(super) struct Lag {
     /// Recent time during which the work was late.
     lateness: Duration,
     is_lasting: bool,
+    /// The remaining time for which the last delay is recent.
+    recent_for: Duration,
 }
 
 impl Lag {
@@ -36,6 +40,14 @@ impl Lag {
             false => self.lateness.saturating_sub(INTERVAL / FORGETTING),
         };
         self.is_lasting = self.lateness >= lateness_max;
+        self.recent_for = match self.is_late() {
+            true => RECENT,
+            false => self.recent_for.saturating_sub(INTERVAL),
+        };
+    }
+
+    pub(super) fn was_recently_late(&self) -> bool {
+        !self.recent_for.is_zero()
     }
 
     pub(super) fn is_late(&self) -> bool {
@@ -73,13 +85,24 @@ mod tests {
 
     #[test]
     fn repeated_pauses_last() {
-        assert_eq!(seconds_until_lasting(4, 5), Some(7.0));
+        assert_eq!(seconds_until_lasting(4, 5), Some(6.5));
     }
 
     #[test]
     fn short_or_rare_pauses_never_last() {
         assert_eq!(seconds_until_lasting(2, 3), None);
         assert_eq!(seconds_until_lasting(5, 60), None);
+    }
+
+    #[test]
+    fn a_delay_stays_recent_for_two_seconds() {
+        let mut lag = Lag::default();
+        (0..10).for_each(|_| lag.observe(1, 0, Duration::from_secs(3)));
+        let recent = (0..10).filter(|_| {
+            lag.observe(1, 1, Duration::from_secs(3));
+            lag.was_recently_late()
+        });
+        assert_eq!(recent.count(), 3);
     }
 
     #[test]

@@ -146,7 +146,7 @@ impl Watch {
         let nearest_half = round_trips.get(self.links.len().saturating_sub(1) / 2);
         HealthReport {
             symptom: symptom.into(),
-            is_late: self.disk.is_late() || self.replicas.values().any(Lag::is_late),
+            is_late: self.disk.was_recently_late() || self.replicas.values().any(Lag::was_recently_late),
             late_peers: self.peers(|link| link.lag.is_late()),
             unreachable_peers: self.peers(|link| link.lag.is_lasting()),
             round_trip_ms: nearest_half.map_or(0, |time| (time.as_millis() as u32).max(1)),

@@ -32,9 +32,24 @@ impl Cluster {
     pub async fn can_stop(&self, node: u64) -> Result<(), String> {
         let status = self.status();
         let quorums = self.quorums(&status).await;
+        check(&status, &quorums, node, &self.ready_nodes().await)
+    }
+
+    /// Checks that a node can stop, and that each of its groups has an undamaged copy to refill it.
+    pub(crate) async fn can_refill(&self, node: u64) -> Result<(), String> {
+        let status = self.status();
+        let quorums = self.quorums(&status).await;
+        let mut ready = self.ready_nodes().await;
+        check(&status, &quorums, node, &ready)?;
+        let damaged = self.0.health.damaged();
+        ready.retain(|other| *other != node && !damaged.contains(other));
+        check_sources(&quorums, node, &ready)
+    }
+
+    async fn ready_nodes(&self) -> BTreeSet<u64> {
         let numbers = self.numbers().await.into_iter();
         let ready = numbers.filter_map(|(node, numbers)| (!numbers?.unready).then_some(node));
-        check(&status, &quorums, node, &ready.collect())
+        ready.collect()
     }
 
     /// Checks that every group in which a node votes has a leader, which can replace the node.
@@ -121,9 +136,31 @@ fn check(status: &Status, quorums: &[Quorum], node: u64, ready: &BTreeSet<u64>) 
     Ok(())
 }
 
+fn check_sources(quorums: &[Quorum], node: u64, sources: &BTreeSet<u64>) -> Result<(), String> {
+    let mut concerned = quorums.iter().filter(|quorum| quorum.voters.contains(&node));
+    match concerned.find(|quorum| !quorum.voters.iter().any(|voter| sources.contains(voter))) {
+        Some(quorum) => Err(format!(
+            "all copies of {} are on damaged nodes: restore a backup",
+            quorum.group
+        )),
+        None => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refill_needs_an_undamaged_voter_in_each_group() {
+        let quorums = [Quorum {
+            group: "shard 7".to_owned(),
+            voters: vec![1, 2, 3],
+            is_confirmed: true,
+        }];
+        assert_eq!(check_sources(&quorums, 1, &[3].into()), Ok(()));
+        assert!(check_sources(&quorums, 1, &[4, 5].into()).is_err_and(|reason| reason.contains("shard 7")));
+    }
 
     fn can_stop(node: u64, voters: &[u64], is_confirmed: bool, ready: &[u64]) -> Result<(), String> {
         let quorum = Quorum {

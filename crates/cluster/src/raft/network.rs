@@ -22,7 +22,7 @@ use transport::{Channel, PeerError, Peers};
 
 use super::convert::{self, rpc};
 use super::types::{Snapshot, TypeConfig, VoteOf};
-use super::{KeptLog, SnapshotData, VotePause};
+use super::{HeartbeatAnswers, KeptLog, SnapshotData, VotePause};
 use crate::measure::{self, Snapshotting};
 use crate::volume::Volume;
 use crate::{FaultInjection, simulation_env};
@@ -43,6 +43,7 @@ pub(crate) struct Network {
     /// Absent on a node without peers.
     peers: Option<Peers>,
     vote_pause: Arc<VotePause>,
+    heartbeats: Arc<HeartbeatAnswers>,
     volume: Arc<Volume>,
     kept_log: Arc<KeptLog>,
     signal_within: Duration,
@@ -52,7 +53,7 @@ impl Network {
     pub(crate) fn new(
         group: GroupId,
         peers: Option<Peers>,
-        vote_pause: Arc<VotePause>,
+        (vote_pause, heartbeats): (Arc<VotePause>, Arc<HeartbeatAnswers>),
         volume: Arc<Volume>,
         kept_log: Arc<KeptLog>,
         faults: FaultInjection,
@@ -62,6 +63,7 @@ impl Network {
             group,
             peers,
             vote_pause,
+            heartbeats,
             volume,
             kept_log,
         }
@@ -215,6 +217,9 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         if !request.leadership_transfer {
             self.may_campaign()?;
         }
+        let ballot = self.network.heartbeats.ballot(request.leadership_transfer);
+        let _ballot =
+            ballot.ok_or_else(|| unreachable("this replica has promised its leader not to campaign"))?;
         let body = call_request::Body::Vote(rpc::vote_request_to_proto(self.network.group, &request));
         match self.call(body, self.network.signal_within).await? {
             call_response::Body::Vote(answer) => Ok(rpc::voted(&answer)),

@@ -24,9 +24,11 @@ impl Shard {
         id: MessageId,
         entry: &mut DecodedEntry,
     ) -> Result<Option<Publication>, StorageError> {
-        let is_needed = || self.read(|state| state.is_live(id)) && !self.node.faults.skips_missing_bodies();
+        let is_live = || self.read(|state| state.is_live(id));
         let body = match self.bodies.read(id, entry) {
-            Ok(None) if is_needed() => Err(missing(id)),
+            Ok(None) if is_live() && !self.node.faults.skips_missing_bodies() => Err(missing(id)),
+            // A large body has several records, and may have been removed between their reads.
+            Err(error) if error.is_damage() && !is_live() => Ok(None),
             body => body,
         };
         body.inspect_err(|error| self.log.note_damage(error))

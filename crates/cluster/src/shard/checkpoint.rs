@@ -324,8 +324,7 @@ impl Shard {
         replace_records(&mut disk.store, snapshot)?;
         self.node.kv.checkpoint()?;
         let (store, bodies) = open_stores(&self.node.kv, u64::from(self.id) + 1)?;
-        let (state, mut restored) = Disk::restore(store, bodies)?;
-        restored.remove_loose()?;
+        let (state, restored) = Disk::restore(store, bodies)?;
         *disk = restored;
         self.saved_pinned_bytes
             .store(state.pinned_bytes(), Ordering::Relaxed);
@@ -337,6 +336,8 @@ impl Shard {
         drop(memory);
         // Dropped without the lock, because freeing many records takes long.
         drop(replaced);
+        // Only now: a reader takes a missing body of the present state for damage.
+        disk.remove_loose()?;
         self.note_outbox(outbox_passed);
         *self.checkpointed.lock() = Some(applied);
         drop(disk);

@@ -415,6 +415,26 @@ mod tests {
     }
 
     #[test]
+    fn a_changed_byte_behind_the_cache_is_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
+        let kv = ShrinkingKv::open(&path, 1 << 20).unwrap();
+        kv.apply_batch(1, vec![(vec![1], Some(b"the value".to_vec()))])
+            .unwrap();
+        kv.verify_cached().unwrap();
+
+        let db = path.join(crate::kv::sled::DB_FILE);
+        let bytes = std::fs::read(&db).unwrap();
+        let offset = bytes.windows(9).rposition(|bytes| bytes == b"the value").unwrap();
+        let file = std::fs::OpenOptions::new().write(true).open(db).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&file, b"T", offset as u64).unwrap();
+
+        assert_eq!(kv.get(1, &[1]).unwrap().unwrap(), b"the value");
+        assert!(kv.verify_cached().unwrap_err().is_damage());
+        assert!(!copy_path(&path).exists());
+    }
+
+    #[test]
     fn a_store_is_replaced_only_if_the_disk_has_room_and_most_of_it_is_free() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");

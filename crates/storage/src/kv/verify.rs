@@ -4,6 +4,7 @@
 use std::fs;
 use std::io;
 use std::ops::ControlFlow;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use super::{Kv, SledKv};
@@ -13,7 +14,7 @@ const CACHE_BYTES: u64 = 8 << 20;
 
 /// Copies a directory with its subdirectories.
 pub(super) fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir(to)?;
+    fs::DirBuilder::new().mode(0o700).create(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         match entry.file_type()?.is_dir() {

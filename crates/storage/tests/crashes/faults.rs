@@ -205,12 +205,14 @@ fn damage_of_the_newest_file_is_no_torn_tail() {
     // The header of the first write, which others follow.
     node.disk.damage(&file, 34).unwrap();
     node.crash();
+    let whole = node.disk.read(&file).unwrap();
 
     for start in ["the first", "the second"] {
         let refused = node.open().unwrap_err();
         assert!(refused.contains("was on the disk"), "{start} start: {refused}");
         node.crash();
     }
+    assert_eq!(node.disk.read(&file.with_extension("damaged")).unwrap(), whole);
 }
 
 /// After garbage collection, only the newest of these files has the votes and entries of quiet

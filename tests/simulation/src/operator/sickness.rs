@@ -234,6 +234,9 @@ impl Operator {
             .fault(Fault::Partition(vec![node], self.all_but(&[node])));
         sleep(timeout - Duration::from_millis(700)).await;
         self.pause(0..2000).await;
+        self.world.fault(Fault::Heal);
+        // The node may still lose its lease.
+        sleep(self.world.setup(node).lease).await;
     }
 
     /// Every node keeps its clients, since no others are better off.
