@@ -231,6 +231,86 @@ tests:
           - labels: '{alertname="FlotillaSettingsDiffer"}'
             value: 1
 
+  - name: a sick node is named
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x20
+      - series: flotilla_cluster_member_sick{job="flotilla",instance="a",member="b",symptom="disk"}
+        values: 0x4 1x15
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 6m
+      - expr: count by (alertname, member, symptom) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - labels: '{alertname="FlotillaNodeSick",member="b",symptom="disk"}'
+            value: 1
+
+  - name: a shard without a leader is told, and an election is not
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x20
+      - series: flotilla_cluster_shards_without_leader{job="flotilla",instance="a"}
+        values: 0 2 0x4 1x12
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 2m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{alertname="FlotillaShardWithoutQuorum"}'
+            value: 1
+
+  - name: damage that is not repaired
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x20
+      - series: flotilla_storage_damage{job="flotilla",instance="a",state="found"}
+        values: 1x20
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 3m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - labels: '{alertname="FlotillaDataDamaged"}'
+            value: 1
+
+  - name: damage that was repaired
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x20
+      - series: flotilla_storage_damage{job="flotilla",instance="a",state="set_aside"}
+        values: 0x4 1x15
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 3m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - labels: '{alertname="FlotillaDamageRepaired"}'
+            value: 1
+
+  - name: a short disk outside Kubernetes
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x20
+      - series: flotilla_storage_is_short{job="flotilla",instance="a"}
+        values: 0x4 1x15
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 3m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - labels: '{alertname="FlotillaDiskShort"}'
+            value: 1
+
   - name: few file descriptors left
     interval: 1m
     input_series:

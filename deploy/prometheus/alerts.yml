@@ -65,6 +65,33 @@ groups:
           summary: Nodes have differed in {{ $value | printf "%.0f" }} configuration keys for half an hour
           description: These keys must agree between nodes. `flotilla ctl overview` names them.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaSettingsDiffer.md'
+      - alert: FlotillaDataDamaged
+        expr: flotilla_storage_damage{job="flotilla",state="found"} > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Node {{ $labels.instance }} has damaged files and cannot replace them
+          description: It is the only node, or the cluster has no majority without it.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaDataDamaged.md'
+      - alert: FlotillaDamageRepaired
+        expr: flotilla_storage_damage{job="flotilla",state="set_aside"} > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} has replaced damaged files
+          description: Nothing is lost, but its disk may be failing.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaDamageRepaired.md'
+      - alert: FlotillaDiskShort
+        expr: flotilla_storage_is_short{job="flotilla"} > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The disk of node {{ $labels.instance }} is nearly full
+          description: With a full disk, a node of a cluster stops. A single node already refuses new data.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaDiskShort.md'
       - alert: FlotillaFilesExhausted
         expr: process_open_fds{job="flotilla"} / process_max_fds{job="flotilla"} > 0.85
         for: 5m
@@ -122,6 +149,27 @@ groups:
           summary: Node {{ $labels.instance }} lost contact to the majority and closed its connections
           description: It was cut off from the other nodes, or paused, for cluster.lease_timeout.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaNodeFenced.md'
+      - alert: FlotillaNodeSick
+        expr: |
+          max by (namespace, release, member, symptom) (
+            max_over_time(flotilla_cluster_member_sick{job="flotilla"}[1m])
+          ) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.member }} is sick ({{ $labels.symptom }})
+          description: It gives up its work if the other nodes are a healthy majority, and returns by itself.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaNodeSick.md'
+      - alert: FlotillaShardWithoutQuorum
+        expr: min by (namespace, release) (flotilla_cluster_shards_without_leader{job="flotilla"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $value | printf "%.0f" }} shards have had no leader for a minute'
+          description: Their sessions and retained messages are not served until a majority of their copies is back.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaShardWithoutQuorum.md'
       - alert: FlotillaMembersMismatch
         expr: |
           max by (namespace, release) (sum by (namespace, release, instance) (flotilla_cluster_members{job="flotilla"}))
