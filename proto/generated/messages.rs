@@ -1028,7 +1028,7 @@ pub struct Connected {
     /// New messages of the client must wait for it. 0: none.
     #[prost(uint64, tag = "11")]
     pub outbox_number: u64,
-    /// The most deliveries that earlier connections can have left in flight. 0: unknown.
+    /// An upper limit for the deliveries that earlier connections have left in flight. 0: unknown.
     #[prost(uint32, tag = "12")]
     pub window_before: u32,
 }
@@ -2125,14 +2125,14 @@ pub struct RenewLease {
     #[prost(message, optional, tag = "9")]
     pub health: ::core::option::Option<HealthReport>,
 }
-/// What a node observes of itself and of its peers. "Late" means a second behind; a lasting symptom
+/// A node's view of itself and of its peers. "Late" means a second behind; a lasting symptom
 /// has been late for most of a lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HealthReport {
     /// The lasting symptom of the node's own disk or replicas.
     #[prost(enumeration = "Symptom", tag = "1")]
     pub symptom: i32,
-    /// Its disk or one of its replicas is late now.
+    /// The node's disk or one of its replicas is late, or just was.
     #[prost(bool, tag = "2")]
     pub is_late: bool,
     /// Peers whose answers are late now.
@@ -2301,11 +2301,11 @@ pub enum Symptom {
     Disk = 1,
     /// A replica does not apply committed entries.
     Apply = 2,
-    /// It does not answer a peer, or a peer does not answer it.
+    /// The node does not answer a peer, or a peer does not answer it.
     Unreachable = 3,
-    /// Its links are much slower than those between the other nodes.
+    /// The node's links are much slower than those between the other nodes.
     SlowLinks = 4,
-    /// Its log or its state store is damaged.
+    /// The node's log or state store is damaged.
     Damage = 5,
 }
 impl Symptom {
@@ -2336,14 +2336,14 @@ impl Symptom {
         }
     }
 }
-/// What a sick node has to give up.
+/// The duties that a sick node has to give up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Restriction {
     /// Nothing: the cluster has no healthy majority without it.
     None = 0,
     Leadership = 1,
-    /// Its clients, and its leaderships.
+    /// The node's clients and leaderships.
     Service = 2,
 }
 impl Restriction {

@@ -78,8 +78,9 @@ pub(crate) fn request_repair(
     requested.unwrap_or_else(storage_failed)
 }
 
-/// Sets the files aside if the last run has asked for that and a peer confirms it. Otherwise returns
-/// the reason against it. Nothing else runs yet, so the file operations need no thread of their own.
+/// Sets the files aside if the last run has asked for that and a peer confirms it. Otherwise
+/// returns the reason against it. Nothing else runs yet, so the file operations need no thread of
+/// their own.
 pub(crate) async fn repair_if_requested(
     data_dir: &DataDir,
     config: &Config,

@@ -127,7 +127,8 @@ impl Health {
     /// Whether a node is too sick to lead, or does not answer this one.
     pub(crate) fn is_unfit(&self, node: u64) -> bool {
         let state = self.state.lock();
-        // A damaged leader could not send its data to others, even if the cluster needs it to serve.
+        // A damaged leader could not send its data to others, even if the cluster needs it to
+        // serve.
         let restricts = |finding: &Finding| {
             finding.node == node
                 && (finding.restriction() != Restriction::None || finding.symptom() == Symptom::Damage)

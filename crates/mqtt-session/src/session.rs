@@ -621,9 +621,9 @@ impl Session {
         DeliveryOutcome::Sent
     }
 
-    /// Whether the next repeated delivery fits the window of earlier connections. QoS 2 is counted by
-    /// itself: the acknowledgements of QoS 1 before it may have been lost, and the client must not be
-    /// left with a packet id that is never released.
+    /// Whether the next repeated delivery fits the window of earlier connections. QoS 2 is counted
+    /// by itself: the acknowledgements of QoS 1 before it may have been lost, and the client must
+    /// not be left with a packet id that is never released.
     fn take_in_flight_before(&mut self, qos: QoS) -> bool {
         let (all, qos_2) = &mut self.in_flight_before;
         let fits = if qos == QoS::ExactlyOnce {

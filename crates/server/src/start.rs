@@ -74,7 +74,7 @@ fn run_node(flags: &ConfigFlags) -> anyhow::Result<()> {
     }
 }
 
-/// What the process does after its node has stopped.
+/// The next step of the process after its node has stopped.
 enum Next {
     Exit,
     /// The next start repairs damaged files.

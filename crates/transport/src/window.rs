@@ -1,5 +1,6 @@
 //! Limit on the bulk data in flight to one peer. It follows the speed of the link, so that about
-//! half a second of data is queued. More would delay heartbeats and keep-alive pings on a thin link.
+//! half a second of data is queued. More would delay heartbeats and keep-alive pings on a thin
+//! link.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! Everything together. The seed picks the cluster, the features of the load, and a sequence of
-//! procedures and sicknesses. Every promise must hold, and healthy nodes must serve in bounded time.
+//! procedures and sicknesses. Every promise must hold, and healthy nodes must serve in bounded
+//! time.
 
 use std::time::Duration;
 

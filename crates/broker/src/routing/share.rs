@@ -323,8 +323,9 @@ impl ShareGroup {
         self.members.lock().list.is_empty()
     }
 
-    /// The route to an assigned member. A persistent session is tried even if it has left the group,
-    /// since its shard knows whether it has the message. `None`: another member has to be chosen.
+    /// The route to an assigned member. A persistent session is tried even if it has left the
+    /// group, since its shard knows whether it has the message. `None`: another member has to be
+    /// chosen.
     pub(crate) fn assigned(&self, assignment: proto::Assignment, qos: QoS, this_node: u64) -> Option<Chosen> {
         let place = match assignment.shard {
             Some(shard) => MemberRoute::Shard(ShardId::try_from(shard).ok()?),

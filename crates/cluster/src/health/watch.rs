@@ -29,7 +29,7 @@ type Probed = (u64, Option<(Duration, bool)>);
 struct Watch {
     is_damaged: bool,
     disk: Lag,
-    /// By group.
+    /// The delay of each group's replica.
     replicas: BTreeMap<u64, Lag>,
     links: BTreeMap<u64, Link>,
     probes: FuturesUnordered<BoxFuture<'static, Probed>>,

@@ -2,9 +2,9 @@
 //! synced. If all disks were slow, no leader would have a quorum, and every node would lose its
 //! lease and its clients.
 //!
-//! Such an answer needs no disk. It repeats that the replica has entries which it has acknowledged
-//! to this leader before. It also promises to elect no other leader for the length of a lease, which
-//! is kept here: openraft may not have seen the heartbeat yet.
+//! The answer needs no disk. It repeats that the replica has entries which it has acknowledged
+//! to this leader before. It also promises to elect no other leader for the length of a lease,
+//! which is kept here: openraft may not have seen the heartbeat yet.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use cluster_proto::raft::Vote;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// What a replica has acknowledged and promised to its leader.
+/// A replica's acknowledgements and promises to its leader.
 pub(crate) struct HeartbeatAnswers {
     lease: Duration,
     state: Mutex<State>,
@@ -28,7 +28,8 @@ struct State {
     ballots: usize,
 }
 
-/// A request for this replica's vote that is being handled. No heartbeat is answered early meanwhile.
+/// A request for this replica's vote that is being handled. No heartbeat is answered early
+/// meanwhile.
 pub(crate) struct Ballot<'a>(&'a HeartbeatAnswers);
 
 impl HeartbeatAnswers {
@@ -47,8 +48,8 @@ impl HeartbeatAnswers {
         }
     }
 
-    /// Whether a heartbeat that ends at this position may be answered with success now. `own` is the
-    /// replica's vote.
+    /// Whether a heartbeat that ends at this position may be answered with success now. `own` is
+    /// the replica's vote.
     pub(crate) fn promise(&self, (vote, index): (Vote, u64), own: impl FnOnce() -> Option<Vote>) -> bool {
         let mut state = self.state.lock();
         let is_known = state

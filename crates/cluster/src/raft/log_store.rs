@@ -153,8 +153,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .await
     }
 
-    /// Does not wait for the disk, because the group sends no heartbeats meanwhile. Later writes stay
-    /// in order, and a failed one ends the log.
+    /// Does not wait for the disk, because the group sends no heartbeats meanwhile. Later writes
+    /// stay in order, and a failed one ends the log.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.0.purge(convert::log_id_to_proto(&upto), Box::new(drop));
         Ok(())

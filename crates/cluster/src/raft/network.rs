@@ -149,7 +149,8 @@ fn split_first(rest: &mut AppendEntries, bytes_max: usize) -> (AppendEntries, us
 
 fn rpc_error(error: PeerError) -> RPCError<TypeConfig> {
     match error {
-        // The peer was reached but refused or was too slow. This error makes openraft retry at once.
+        // The peer was reached but refused or was too slow. This error makes openraft retry at
+        // once.
         PeerError::Failed(_) | PeerError::Late => RPCError::Network(NetworkError::new(&error)),
         _ => unreachable(&error.to_string()).into(),
     }

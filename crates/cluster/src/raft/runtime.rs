@@ -53,9 +53,9 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep(simulation_env::together(wait, TICK))
     }
 
-    /// openraft uses this for its calls. It would drop the answer to a heartbeat after one heartbeat
-    /// interval, so a leader on a slower link would never have a quorum. `network` sets the
-    /// deadlines instead.
+    /// openraft uses this for its calls. It would drop the answer to a heartbeat after one
+    /// heartbeat interval, so a leader on a slower link would never have a quorum. `network` sets
+    /// the deadlines instead.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,

@@ -1,5 +1,5 @@
-//! Setting damaged files aside. The node then is a new node of the same cluster: with its old id and
-//! an empty log, it would vote as if it had never acknowledged anything.
+//! Setting damaged files aside. The node then is a new node of the same cluster: with its old id
+//! and an empty log, it would vote as if it had never acknowledged anything.
 
 use super::{DataDir, Identity};
 use crate::StorageError;
@@ -12,8 +12,8 @@ const ASIDE: &str = "damaged";
 const MOVING: &str = "SETTING_ASIDE";
 
 impl DataDir {
-    /// Moves the log and the state store into the directory `damaged`, in place of earlier ones, and
-    /// draws a new node id. `reason` is kept with them.
+    /// Moves the log and the state store into the directory `damaged`, in place of earlier ones,
+    /// and draws a new node id. `reason` is kept with them.
     pub fn set_aside(&self, reason: &str) -> Result<(), StorageError> {
         self.remove_set_aside()?;
         self.files.create_directory(&self.path.join(ASIDE))?;

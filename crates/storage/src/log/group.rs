@@ -259,7 +259,8 @@ impl GroupLog {
     }
 
     /// Reads written entries from an index on, up to this size, from the disk even if they are in
-    /// memory. That verifies their checksums. Returns the index to continue at, or `None` at the end.
+    /// memory. That verifies their checksums. Returns the index to continue at, or `None` at the
+    /// end.
     pub fn verify(&self, from: u64, bytes_max: usize) -> Result<Option<u64>, StorageError> {
         let read = read_repeatedly(self.group.id, || {
             let memory = self.group.memory.lock();

@@ -1,5 +1,5 @@
-//! Visits of new clients, which show whether nodes serve. A visitor connects and subscribes to a new
-//! filter. Another one publishes to it through any node, and the message must arrive.
+//! Visits of new clients, which show whether nodes serve. A visitor connects and subscribes to a
+//! new filter. Another one publishes to it through any node, and the message must arrive.
 
 use std::sync::Arc;
 use std::time::Duration;

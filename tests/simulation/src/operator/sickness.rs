@@ -1,5 +1,5 @@
-//! Sick nodes. Whatever is wrong with one node, the others keep their clients, serve normally within
-//! ten seconds, and name the node. It returns by itself when the cause has ended.
+//! Sick nodes. Whatever is wrong with one node, the others keep their clients, serve normally
+//! within ten seconds, and name the node. It returns by itself when the cause has ended.
 
 use std::time::Duration;
 
