@@ -38,6 +38,8 @@ struct State {
     observed: HealthReport,
     /// The peers that answer promptly and serve clients.
     serving: Vec<u64>,
+    /// This node leads the meta group, but the renewals of a majority do not reach it.
+    is_deaf: bool,
     probation: Probation,
     /// This incarnation has stopped serving for good.
     is_out: bool,
@@ -56,14 +58,19 @@ impl Health {
         }
     }
 
-    fn observed(&self, report: HealthReport, serving: Vec<u64>, lease: Duration) {
+    fn observed(&self, report: HealthReport, serving: Vec<u64>, is_deaf: bool, lease: Duration) {
         let (mut state, now) = (self.state.lock(), Instant::now());
         // A node that has lost its lease while others serve is the sick one.
-        if state.heard.is_some_and(|heard| now > heard + lease) && !serving.is_empty() {
+        if is_deaf || state.heard.is_some_and(|heard| now > heard + lease) && !serving.is_empty() {
             let cut_off = finding(self.node, Symptom::Unreachable, Restriction::Leadership);
             state.probation.note(cut_off, now);
         }
-        (state.observed, state.serving) = (report, serving);
+        (state.observed, state.serving, state.is_deaf) = (report, serving, is_deaf);
+    }
+
+    /// The time of a member's last report to this node.
+    fn reported_at(&self, node: u64) -> Option<Instant> {
+        self.reports.lock().get(&node).map(|(at, _)| *at)
     }
 
     fn committed_meta(&self) -> u64 {
@@ -133,7 +140,9 @@ impl Health {
             finding.node == node
                 && (finding.restriction() != Restriction::None || finding.symptom() == Symptom::Damage)
         };
-        state.findings.iter().any(restricts) || state.observed.late_peers.contains(&node)
+        state.findings.iter().any(restricts)
+            || state.observed.late_peers.contains(&node)
+            || state.is_deaf && node == self.node
     }
 
     /// The nodes with damaged files.

@@ -136,15 +136,33 @@ async fn damaged_files_stay_while_the_others_are_no_majority() -> Result<()> {
     expect_repaired(&cluster, 1, cluster.pid(1), 2 * RECOVERY).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn one_end_of_a_broken_link_is_taken_out_and_returns() -> Result<()> {
-    let cluster = three_with_links()?;
+async fn meta_leader(cluster: &Cluster) -> Result<usize> {
     let leads = |node: &usize| {
         let metrics = block_in_place(|| cluster.admin_get(*node, "/metrics"));
         metrics.is_ok_and(|metrics| metrics.contains("flotilla_cluster_is_leader 1"))
     };
     wait_for(async || cluster.all().iter().any(leads), RECOVERY).await?;
-    let leader = cluster.all().into_iter().find(leads).context("no leader")?;
+    cluster.all().into_iter().find(leads).context("no leader")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_nobody_can_call_is_taken_out() -> Result<()> {
+    let cluster = three_with_links()?;
+    queue_messages(&cluster).await?;
+    let leader = meta_leader(&cluster).await?;
+    let others = cluster.others(leader);
+    for other in &others {
+        cluster.link(*other, leader).cut(Cut::Silent);
+    }
+    wait_ready(&cluster, leader, false, RECOVERY).await?;
+    wait_ready(&cluster, others[0], true, RECOVERY).await?;
+    expect_messages(&cluster, others[0]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_end_of_a_broken_link_is_taken_out_and_returns() -> Result<()> {
+    let cluster = three_with_links()?;
+    let leader = meta_leader(&cluster).await?;
     let ends = cluster.others(leader);
     cluster.cut(ends[0], ends[1], Cut::Silent);
     wait_metric(&cluster, leader, "symptom=\"unreachable\"} 1", RECOVERY).await?;

@@ -12,6 +12,7 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use transport::{Channel, Peers};
 
+use super::Health;
 use super::lag::{INTERVAL, Lag};
 use crate::groups::{Groups, META_GROUP};
 use crate::node::Inner;
@@ -42,6 +43,10 @@ struct Link {
     is_asked: bool,
     round_trips: VecDeque<Duration>,
     serves: bool,
+    /// The peer's renewals, from the first one that this node gets as the leader.
+    renewals: Lag,
+    renewed: u64,
+    renewed_at: Option<Instant>,
 }
 
 impl Inner {
@@ -63,7 +68,8 @@ impl Inner {
                         let measured = watch.round_trips().filter(|_| !self.config.faults.short_deadlines());
                         measured.for_each(|(node, time)| peers.set_round_trip(node, time));
                     }
-                    self.health.observed(watch.report(), watch.serving(), limit);
+                    watch.observe_renewals(&self.health, self.groups.meta.leads(), limit);
+                    self.health.observed(watch.report(), watch.serving(), watch.is_deaf(), limit);
                 }
             }
         }
@@ -106,6 +112,27 @@ impl Watch {
                 self.probes.push(probe(peers, node));
             }
         }
+    }
+
+    fn observe_renewals(&mut self, health: &Health, leads: bool, limit: Duration) {
+        for (node, link) in &mut self.links {
+            let at = health.reported_at(*node);
+            let is_new = std::mem::replace(&mut link.renewed_at, at) != at && at.is_some();
+            link.renewed = if leads {
+                link.renewed + u64::from(is_new)
+            } else {
+                0
+            };
+            let awaited = link.renewed + u64::from(link.renewed > 0);
+            link.renewals.observe(awaited, link.renewed, limit);
+        }
+    }
+
+    /// Whether too many peers answer this leader, but cannot call it, as behind a firewall. It would
+    /// stay the leader while they lose their leases.
+    fn is_deaf(&self) -> bool {
+        let unheard = self.peers(|link| link.renewals.is_late() && !link.lag.is_late());
+        unheard.len() * 2 > self.links.len()
     }
 
     fn hear(&mut self, (node, answer): Probed) {
