@@ -99,6 +99,8 @@ pub(crate) struct Machine {
     pub(crate) stop: Notify,
     /// The node has ended, and asks to be started again.
     pub(crate) restarts: AtomicBool,
+    /// A test has damaged the node's files.
+    was_damaged: AtomicBool,
     wipes: AtomicU64,
     /// Reason why the node stopped by itself. No fault may cause this.
     pub(crate) failure: Arc<Mutex<Option<String>>>,
@@ -124,6 +126,7 @@ impl Machine {
             id: AtomicU64::new(0),
             stop: Notify::new(),
             restarts: AtomicBool::new(false),
+            was_damaged: AtomicBool::new(false),
             wipes: AtomicU64::new(0),
             failure: Arc::default(),
         };
@@ -181,6 +184,7 @@ impl Machine {
     }
 
     pub(crate) fn damage(&self, damage: Damage) {
+        self.was_damaged.store(true, Ordering::Relaxed);
         let disk = self.disk.lock();
         let mut files = disk.files(&Path::new(DATA_DIR).join("log"));
         files.retain(|path| path.extension().is_some_and(|end| end == "raftlog"));
@@ -202,6 +206,15 @@ impl Machine {
         self.sync_us.store(sync.as_micros() as u64, Ordering::Relaxed);
     }
 
+    /// A repair must not hide a fault by which the node has damaged its own files.
+    fn restart_for_repair(&self) -> turmoil::Result {
+        if !self.was_damaged.load(Ordering::Relaxed) {
+            return Err(format!("{} has damaged its own files", name(self.number)).into());
+        }
+        self.restarts.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// Runs the node from its start to its end.
     pub(crate) async fn run(self: Arc<Self>) -> turmoil::Result {
         if !self.setup.lock().is_installed {
@@ -210,8 +223,7 @@ impl Machine {
         self.running.store(true, Ordering::Relaxed);
         let started = self.start().await;
         if let Err(BrokerError::Cluster(StartError::Repairable(_))) = started {
-            self.restarts.store(true, Ordering::Relaxed);
-            return Ok(());
+            return self.restart_for_repair();
         }
         let broker = started.map_err(|error| format!("{} did not start: {error}", name(self.number)))?;
         *self.cluster.lock() = Some(broker.cluster());
@@ -233,8 +245,7 @@ impl Machine {
                 () = &mut restart => {
                     self.gone();
                     broker.shutdown().await;
-                    self.restarts.store(true, Ordering::Relaxed);
-                    return Ok(());
+                    return self.restart_for_repair();
                 }
                 () = self.stop.notified() => {
                     self.gone();

@@ -72,7 +72,7 @@ fn a_crash_after_a_checkpoint_loses_no_messages() {
 
 #[test]
 fn checkpoints_ahead_of_their_log_are_caught() {
-    is_caught("lacks message", |seed| {
+    is_caught("has damaged its own files", |seed| {
         let mut options = options(seed);
         options.faults.early_checkpoints = true;
         run(&options, async |world| behind(&world).await)
