@@ -79,7 +79,7 @@ async fn expect_repaired(cluster: &Cluster, node: usize, pid: Option<u32>, withi
     wait_ready(cluster, node, true, RECOVERY).await?;
     ensure!(cluster.pid(node) == pid);
     let reason = fs::read_to_string(cluster.data_dir(node).join("damaged/REASON"))?;
-    ensure!(reason.contains("is damaged"), "{reason}");
+    ensure!(reason.contains("the Raft log"), "{reason}");
     expect_messages(cluster, node).await
 }
 
