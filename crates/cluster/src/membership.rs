@@ -254,9 +254,12 @@ impl Inner {
             heartbeats.note_out(request.node, request.incarnation);
         }
         let mut own = findings.iter().filter(|finding| finding.node == request.node);
+        // A node without peers has no timeouts, and is never declared down.
+        let is_overdue = self.peer_config().is_some()
+            && heartbeats.is_overdue(request.node, request.incarnation, &self.agreed());
         let granted = known.unwrap_or(false)
             && own.all(|finding| finding.restriction() != Restriction::Service)
-            && !heartbeats.is_overdue(request.node, request.incarnation, &self.agreed());
+            && !is_overdue;
         if granted {
             heartbeats.note(request.node, request.draining);
             heartbeats.note_readiness(request.node, request.unready);
