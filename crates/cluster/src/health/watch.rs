@@ -128,8 +128,8 @@ impl Watch {
         }
     }
 
-    /// Whether too many peers answer this leader, but cannot call it, as behind a firewall. It would
-    /// stay the leader while they lose their leases.
+    /// Whether too many peers answer this leader, but cannot call it, as behind a firewall. It
+    /// would stay the leader while they lose their leases.
     fn is_deaf(&self) -> bool {
         let unheard = self.peers(|link| link.renewals.is_late() && !link.lag.is_late());
         unheard.len() * 2 > self.links.len()

@@ -30,26 +30,26 @@ impl Cluster {
     /// # Errors
     /// The reason why the node must not be stopped now, for the operator.
     pub async fn can_stop(&self, node: u64) -> Result<(), String> {
-        let status = self.status();
-        let quorums = self.quorums(&status).await;
-        check(&status, &quorums, node, &self.ready_nodes().await)
+        self.check_stop(node).await.map(drop)
     }
 
     /// Checks that a node can stop, and that each of its groups has an undamaged copy to refill it.
     pub(crate) async fn can_refill(&self, node: u64) -> Result<(), String> {
-        let status = self.status();
-        let quorums = self.quorums(&status).await;
-        let mut ready = self.ready_nodes().await;
-        check(&status, &quorums, node, &ready)?;
+        let (quorums, mut ready) = self.check_stop(node).await?;
         let damaged = self.0.health.damaged();
         ready.retain(|other| *other != node && !damaged.contains(other));
         check_sources(&quorums, node, &ready)
     }
 
-    async fn ready_nodes(&self) -> BTreeSet<u64> {
+    /// Checks that a node can stop. Returns the groups' voters and the ready nodes.
+    async fn check_stop(&self, node: u64) -> Result<(Vec<Quorum>, BTreeSet<u64>), String> {
+        let status = self.status();
+        let quorums = self.quorums(&status).await;
         let numbers = self.numbers().await.into_iter();
         let ready = numbers.filter_map(|(node, numbers)| (!numbers?.unready).then_some(node));
-        ready.collect()
+        let ready = ready.collect();
+        check(&status, &quorums, node, &ready)?;
+        Ok((quorums, ready))
     }
 
     /// Checks that every group in which a node votes has a leader, which can replace the node.

@@ -190,17 +190,11 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         self.may_replicate()?;
         let request = rpc::append_to_proto(self.network.group, request);
         let bytes: usize = request.entries.iter().map(Message::encoded_len).sum();
-        let within = if bytes == 0 {
-            self.network.signal_within
-        } else {
-            APPEND_WITHIN
-        };
-        let answer = match bytes > SMALL_BYTES_MAX {
-            true => self.append_in_parts(request).await,
-            false => {
-                self.call(call_request::Body::AppendEntries(request), within)
-                    .await
-            }
+        let call = |request, within| self.call(call_request::Body::AppendEntries(request), within);
+        let answer = match bytes {
+            0 => call(request, self.network.signal_within).await,
+            1..=SMALL_BYTES_MAX => call(request, APPEND_WITHIN).await,
+            _ => self.append_in_parts(request).await,
         };
         match answer? {
             call_response::Body::AppendEntries(answer) => rpc::appended(&answer).ok_or_else(unexpected),

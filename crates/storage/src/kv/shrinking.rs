@@ -185,7 +185,7 @@ impl ShrinkingKv {
         self.with(Kv::checkpoint)?;
         let copied = verify::copy_files(&self.path, &copy).map_err(files::failed(&copy));
         drop(writes);
-        let read = copied.and_then(|()| verify::read_all(&copy));
+        let read = copied.and_then(|()| verify::read_all(&copy, COPY_CACHE_BYTES));
         read.and(remove_copy(&copy))
     }
 

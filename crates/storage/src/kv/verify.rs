@@ -3,14 +3,11 @@
 
 use std::fs;
 use std::io;
-use std::ops::ControlFlow;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use super::{Kv, SledKv};
-use crate::StorageError;
-
-const CACHE_BYTES: u64 = 8 << 20;
+use super::SledKv;
+use crate::{StorageError, verify_records};
 
 /// Copies a directory with its subdirectories.
 pub(super) fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
@@ -26,8 +23,8 @@ pub(super) fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Opens a store and reads all its records.
-pub(super) fn read_all(path: &Path) -> Result<(), StorageError> {
-    let store = SledKv::open(path, CACHE_BYTES)?;
+pub(super) fn read_all(path: &Path, cache_bytes: u64) -> Result<(), StorageError> {
+    let store = SledKv::open(path, cache_bytes)?;
     let mut trees = store.trees().into_iter();
-    trees.try_for_each(|tree| store.range(tree, &[], &mut |_, _| ControlFlow::Continue(())))
+    trees.try_for_each(|tree| verify_records(&store, tree))
 }

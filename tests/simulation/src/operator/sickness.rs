@@ -1,5 +1,5 @@
-//! Sick nodes. Whatever is wrong with one node, the others keep their clients, serve normally
-//! within ten seconds, and name the node. It returns by itself when the cause has ended.
+//! Procedures that make a node sick. The other nodes must keep their clients, serve normally within
+//! ten seconds, and name the sick node. That node must return by itself when the cause has ended.
 
 use std::time::Duration;
 
