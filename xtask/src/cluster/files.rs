@@ -170,10 +170,9 @@ mod tests {
 
     #[test]
     fn haproxy_accepts_its_configuration_for_any_number_of_nodes() {
-        let folder = std::env::temp_dir().join(format!("flotilla-haproxy-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
+        let folder = tempfile::tempdir().unwrap();
         for nodes in 1..=9 {
-            let file = folder.join("haproxy.cfg");
+            let file = folder.path().join("haproxy.cfg");
             std::fs::write(&file, haproxy_config(nodes)).unwrap();
             // `cargo xtask tools` installs HAProxy. Without it only the text is compared.
             let Ok(output) = Command::new("haproxy").arg("-c").arg("-f").arg(&file).output() else {
@@ -186,6 +185,5 @@ mod tests {
                 "{nodes} nodes: {said}"
             );
         }
-        std::fs::remove_dir_all(&folder).unwrap();
     }
 }

@@ -412,9 +412,8 @@ mod tests {
 
     #[test]
     fn text_around_the_generated_part_is_kept() {
-        let directory = std::env::temp_dir().join(format!("flotilla-compare-{}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
-        let path = directory.join("benchmarks.md");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("benchmarks.md");
         let (begin, end) = Section::Single.marks();
         fs::write(&path, format!("before\n{begin}\nold\n{end}\nafter\n")).unwrap();
         write(&path, Section::Single, "new\n").unwrap();
@@ -422,6 +421,5 @@ mod tests {
             fs::read_to_string(&path).unwrap(),
             format!("before\n{begin}\nnew\n{end}\nafter\n")
         );
-        fs::remove_dir_all(&directory).unwrap();
     }
 }

@@ -3,10 +3,10 @@
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft_engine::env::WriteExt;
 use rand::Rng;
+use tempfile::TempDir;
 
 use super::disk::Disk;
 use super::names::FileNumber;
@@ -261,36 +261,21 @@ impl WriteExt for SimulatedFile {
 
 /// A real directory with an empty file for each simulated log file. The log engine lists its
 /// directory directly, and not through its file system.
-pub(crate) struct LogListing {
-    shown: PathBuf,
-}
+/// Its name is random: the names that a killed test left behind must not join the list.
+pub(crate) struct LogListing(TempDir);
 
 impl LogListing {
     pub(crate) fn create(mounted: &Mounted, directory: &Path) -> io::Result<Self> {
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let name = format!("flotilla-simulated-log-{}-{number}", std::process::id());
-        let listing = Self {
-            shown: std::env::temp_dir().join(name),
-        };
-        std::fs::create_dir_all(&listing.shown)?;
+        let listing = TempDir::with_prefix("flotilla-simulated-log-")?;
         for path in mounted.disk.files(directory) {
             if let Some(name) = path.file_name() {
-                std::fs::write(listing.shown.join(name), [])?;
+                std::fs::write(listing.path().join(name), [])?;
             }
         }
-        Ok(listing)
+        Ok(Self(listing))
     }
 
     pub(crate) fn path(&self) -> &Path {
-        &self.shown
-    }
-}
-
-impl Drop for LogListing {
-    fn drop(&mut self) {
-        if let Err(error) = std::fs::remove_dir_all(&self.shown) {
-            tracing::debug!(%error, path = %self.shown.display(), "left behind");
-        }
+        self.0.path()
     }
 }
