@@ -2,6 +2,7 @@
 //! queued operations with a single sync, so many busy groups share its cost.
 
 mod files;
+mod framing;
 mod group;
 mod measure;
 mod options;
@@ -54,6 +55,7 @@ const NODE: GroupId = GroupId::MAX;
 /// The Raft log of all groups of a node.
 pub struct RaftLog {
     engine: Arc<LogEngine>,
+    files: Arc<LogFiles>,
     writer: Arc<Writer>,
     synced: SyncedFile,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -93,9 +95,10 @@ impl RaftLog {
         mount.sync_directory(path)?;
         watermark.check(&mount, path, &engine)?;
         let (half_removed, removed) = removal::read(&engine)?;
-        let writer = Arc::new(Writer::new(engine.clone(), files, watermark, &options));
+        let writer = Arc::new(Writer::new(engine.clone(), files.clone(), watermark, &options));
         Ok(Self {
             engine,
+            files,
             thread: Mutex::new(start_thread(path, &writer, &options)?),
             writer,
             synced,

@@ -43,6 +43,11 @@ impl Inner {
             storage::verify_records(kv.as_ref(), META_GROUP)
         })
         .await?;
+        let log = self.groups.log.clone();
+        for name in step(&meta_log, move || log.file_names()).await? {
+            let log = self.groups.log.clone();
+            step(&meta_log, move || log.verify_file(&name)).await?;
+        }
         verify_log(&meta_log).await?;
         for replica in self.groups.replicas() {
             verify_log(&replica.log).await?;

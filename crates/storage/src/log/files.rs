@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
-use super::truncation::{LogFileName, Queue, TruncationGuard};
+use super::truncation::{LogFileName, TruncationGuard};
 use crate::files::{Mount, failed};
 use crate::simulated::{LogListing, Mounted, SimulatedFile};
 use crate::{DiskReserve, StorageError};
@@ -68,6 +68,29 @@ impl LogFiles {
         }
     }
 
+    /// The path of a file as the engine knows it.
+    pub(super) fn engine_path(&self, name: &str) -> io::Result<PathBuf> {
+        let path = self.engine_directory().join(name);
+        if self.is_simulated() {
+            std::fs::write(&path, [])?;
+        }
+        Ok(path)
+    }
+
+    pub(super) fn directory(&self) -> &Path {
+        let (Backing::Real { directory } | Backing::Simulated { directory, .. }) = &self.backing;
+        directory
+    }
+
+    pub(super) fn mount(&self) -> &Mount {
+        &self.truncation.mount
+    }
+
+    /// The length up to which a file certainly consists of complete writes.
+    pub(super) fn complete_length(&self, name: LogFileName) -> usize {
+        usize::try_from(self.truncation.synced_length(name)).unwrap_or(usize::MAX)
+    }
+
     /// Whether a failed write has to be treated as a failure of the disk. Exceptions are a
     /// simulated power failure, and a log that was closed while it waited for space on a full disk.
     pub(super) fn is_disk_failure(&self) -> bool {
@@ -99,6 +122,7 @@ impl LogFiles {
             file,
             name: LogFileName::parse(path),
             written: AtomicU64::new(0),
+            length_max: usize::MAX,
             truncation: Arc::clone(&self.truncation),
             reserve: self.reserve.clone(),
         }
@@ -128,8 +152,16 @@ pub(super) struct LogHandle {
     name: Option<LogFileName>,
     /// The highest offset written since the file was opened.
     written: AtomicU64,
+    length_max: usize,
     truncation: Arc<TruncationGuard>,
     reserve: Option<DiskReserve>,
+}
+
+impl LogHandle {
+    /// Makes the file appear no longer than this.
+    pub(super) fn up_to(self, length_max: usize) -> Self {
+        Self { length_max, ..self }
+    }
 }
 
 enum Stream {
@@ -225,10 +257,11 @@ impl Handle for LogHandle {
     }
 
     fn file_size(&self) -> io::Result<usize> {
-        match &self.file {
+        let length = match &self.file {
             OpenFile::Real(file) => file.file_size(),
             OpenFile::Simulated(file) => file.length(),
-        }
+        };
+        Ok(length?.min(self.length_max))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -237,7 +270,7 @@ impl Handle for LogHandle {
             OpenFile::Real(file) => file.sync(),
             OpenFile::Simulated(file) => file.sync(),
         }?;
-        if let Some(name) = self.name.filter(|name| name.queue == Queue::Rewrite) {
+        if let Some(name) = self.name {
             self.truncation.synced(name, written);
         }
         Ok(())

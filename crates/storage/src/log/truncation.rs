@@ -5,6 +5,7 @@
 //! a record file stores how much of the copy is synced, and the copy must not be truncated below
 //! that length.
 
+use std::cmp::Ordering;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -60,7 +61,7 @@ fn remove_unfinished(mount: &Mount, files: &mut Vec<PathBuf>) -> io::Result<()> 
     Ok(())
 }
 
-/// The end of the `.rewrite` files: the number and length of the newest one.
+/// The end of one kind of files: the number and length of the newest one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct End {
     number: u64,
@@ -88,12 +89,13 @@ pub(super) struct TruncationRefused {
 /// Decides which log files the engine may truncate, and to which length.
 #[derive(Debug)]
 pub(super) struct TruncationGuard {
-    mount: Mount,
+    pub(super) mount: Mount,
     record: PathBuf,
     newest: [Option<u64>; 2],
     /// The end stored in the record file.
     recorded: Mutex<End>,
-    synced: Mutex<End>,
+    /// The synced end of each kind of file.
+    synced: Mutex<[End; 2]>,
 }
 
 impl TruncationGuard {
@@ -124,7 +126,7 @@ impl TruncationGuard {
             record,
             newest,
             recorded: Mutex::new(recorded),
-            synced: Mutex::new(recorded),
+            synced: Mutex::new([End::default(), recorded]),
         })
     }
 
@@ -144,11 +146,21 @@ impl TruncationGuard {
         Err(io::Error::other(TruncationRefused { name, length }))
     }
 
-    /// Records that a `.rewrite` file is synced up to this length.
+    /// Records that a file is synced up to this length.
     pub(super) fn synced(&self, name: LogFileName, length: u64) {
         let number = name.number;
-        let mut synced = self.synced.lock();
+        let synced = &mut self.synced.lock()[name.queue as usize];
         *synced = End { number, length }.max(*synced);
+    }
+
+    /// The length up to which a file is known to be synced. `u64::MAX`: all of it.
+    pub(super) fn synced_length(&self, name: LogFileName) -> u64 {
+        let synced = self.synced.lock()[name.queue as usize];
+        match name.number.cmp(&synced.number) {
+            Ordering::Less => u64::MAX,
+            Ordering::Equal => synced.length,
+            Ordering::Greater => 0,
+        }
     }
 
     /// Syncs the log's directory, which makes the names of its files durable.
@@ -159,7 +171,7 @@ impl TruncationGuard {
 
     /// Updates the record file. To be called before a log file is removed or reused.
     pub(super) fn record(&self) -> io::Result<()> {
-        let synced = *self.synced.lock();
+        let synced = self.synced.lock()[Queue::Rewrite as usize];
         let mut recorded = self.recorded.lock();
         if *recorded < synced {
             let text = format!("{} {}\n", synced.number, synced.length);

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use cluster_proto::raft::{Entry, LeaderId, LogId, Vote, entry::Payload};
 use parking_lot::Mutex;
 use storage::{
-    Files, Flushed, GroupId, GroupLog, LogOptions, OnFatal, RaftLog, SimulatedDisk, Turn, Writing,
+    Files, Flushed, GroupId, GroupLog, LogOptions, OnFatal, RaftLog, SimulatedDisk, StorageError, Turn,
+    Writing,
 };
 
 pub(crate) const GROUPS: [GroupId; 3] = [1, 2, 3];
@@ -268,6 +269,16 @@ impl Node {
             // May fail without power.
             let _ = log.collect_garbage();
         }
+    }
+
+    /// Verifies all files of a running node.
+    pub(crate) fn verify(&self) -> Result<(), StorageError> {
+        let Some(log) = self.log.as_ref().filter(|_| !self.disk.is_dead()) else {
+            return Ok(());
+        };
+        log.file_names()?
+            .iter()
+            .try_for_each(|name| log.verify_file(name))
     }
 
     pub(crate) fn log(&self) -> &RaftLog {

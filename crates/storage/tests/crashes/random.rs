@@ -2,6 +2,8 @@
 //! of a script, random scripts with random crashes, and disks that ignore syncs, which the same
 //! checks must notice.
 
+use std::path::Path;
+
 use crate::node::{GROUPS, Node, Step};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -97,6 +99,8 @@ fn run_lives(node: &mut Node, seed: u64) -> Result<(), String> {
                 node.collect_garbage();
             }
         }
+        node.verify()
+            .map_err(|error| format!("sound files fail the verification: {error}"))?;
         node.crash();
     }
     node.open()
@@ -151,4 +155,31 @@ fn a_writer_that_reports_before_it_syncs_is_noticed() {
     });
 
     assert!(noticed.is_some());
+}
+
+#[test]
+fn a_running_node_finds_every_flipped_bit_that_would_stop_its_next_start() {
+    let mut random = SmallRng::seed_from_u64(1);
+    let mut refused = 0;
+    for _ in 0..200 {
+        let mut node = Node::new(0);
+        node.open().unwrap();
+        run_script(&mut node);
+        let names = node.log().file_names().unwrap();
+        let path = Path::new("node/log").join(&names[random.random_range(0..names.len())]);
+        let offset = random.random_range(0..node.disk.read(&path).unwrap().len());
+        node.disk.damage(&path, offset).unwrap();
+
+        let is_found = node.verify().is_err_and(|error| error.is_damage());
+        node.crash();
+        // Damaged entries are found when they are read, which is after the start.
+        if node
+            .open()
+            .is_err_and(|error| error.starts_with("the log does not open"))
+        {
+            refused += 1;
+            assert!(is_found, "byte {offset} of {}", path.display());
+        }
+    }
+    assert!(refused > 20, "only {refused} flipped bits stopped a start");
 }
