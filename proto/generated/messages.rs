@@ -2189,6 +2189,9 @@ pub struct Lease {
     /// The sick nodes.
     #[prost(message, repeated, tag = "8")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
+    /// Live members whose lease has certainly expired, so that their connections are closed.
+    #[prost(uint64, repeated, tag = "9")]
+    pub expired: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberClock {

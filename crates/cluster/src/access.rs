@@ -7,10 +7,9 @@ use cluster_proto::{ChangeAccess, meta_command::Command};
 pub use cluster_state::access::*;
 use tokio::time::timeout;
 
+use crate::protocol::since;
 use crate::{Clock, Cluster, ProposeError};
 
-/// The protocol version that has `ChangeAccess`.
-const PROTOCOL: u32 = 3;
 /// Time for a cluster that was just started or upgraded to raise its protocol version.
 const PROTOCOL_WITHIN: Duration = Duration::from_secs(5);
 const COMMIT_WITHIN: Duration = Duration::from_secs(10);
@@ -64,7 +63,7 @@ impl Cluster {
     pub async fn change_access(&self, mut change: ChangeAccess) -> Result<(), ChangeError> {
         let node = &self.0;
         let mut applied = node.groups.meta.machine.watch_applied();
-        let raised = async { while node.protocol() < PROTOCOL && applied.changed().await.is_ok() {} };
+        let raised = async { while node.protocol() < since::ACCESS && applied.changed().await.is_ok() {} };
         timeout(PROTOCOL_WITHIN, raised)
             .await
             .map_err(|_| ChangeError::OlderMembers)?;

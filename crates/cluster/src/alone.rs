@@ -13,12 +13,11 @@ use crate::StartError;
 use crate::duties::shard::command;
 use crate::groups::META_GROUP;
 use crate::node::Inner;
+use crate::protocol::since;
 use crate::slot::Slot;
 
 /// Time limit for each command of the meta group.
 const COMMAND_WITHIN: Duration = Duration::from_secs(30);
-/// The protocol version that has `RewindSource`.
-const REWIND_PROTOCOL: u32 = 4;
 
 impl Inner {
     /// Founds or resumes the cluster, places all shards here, and ends the connections of the
@@ -97,7 +96,7 @@ impl Inner {
             .slots
             .iter()
             .filter_map(|slot| Some((slot.id, slot.led_here()?)));
-        let led: Vec<_> = led.filter(|_| self.protocol() >= REWIND_PROTOCOL).collect();
+        let led: Vec<_> = led.filter(|_| self.protocol() >= since::REWIND).collect();
         for (source, sender) in &led {
             let rewind = RewindSource {
                 source_shard: u32::from(*source),

@@ -16,6 +16,7 @@ use crate::Status;
 use crate::group::Group;
 use crate::node::Inner;
 use crate::proposer::BatchDone;
+use crate::protocol::since;
 use crate::raft::Machine;
 use crate::shard::Shard;
 use crate::slot::Slot;
@@ -33,8 +34,6 @@ const ANNOUNCE_WITHIN: Duration = Duration::from_secs(20);
 
 /// Most messages of an outbox that are sent before the first of them is marked as done.
 pub const OUTBOX_BATCH_MAX: usize = 256;
-/// The protocol version that has `Append.source_floor`.
-const FLOOR_PROTOCOL: u32 = 4;
 
 /// A running node's part in the cluster. Cheap to clone.
 #[derive(Clone)]
@@ -388,14 +387,14 @@ impl Cluster {
     /// `None`: some members do not know `Append.source_floor` yet.
     pub fn source_floor(&self, outbox_number: u64) -> Option<u64> {
         let first = outbox_number.saturating_sub(OUTBOX_BATCH_MAX as u64);
-        let is_known = self.protocol() >= FLOOR_PROTOCOL && !self.0.config.faults.shares_in_order();
+        let is_known = self.protocol() >= since::SOURCE_FLOOR && !self.0.config.faults.shares_in_order();
         is_known.then(|| source_number(first))
     }
 
     /// Whether all members support the assignment of an outbox's messages to members of shared
     /// subscriptions.
     pub fn records_assignments(&self) -> bool {
-        self.protocol() >= FLOOR_PROTOCOL && !self.0.config.faults.chooses_again()
+        self.protocol() >= since::ASSIGNMENTS && !self.0.config.faults.chooses_again()
     }
 
     /// The pending messages of a shard's outbox with their numbers, oldest first. Empty unless this

@@ -59,6 +59,8 @@ flags! {
     no_kicks,
     /// A session is taken over although an unreachable node may still hold its lease.
     no_lease_wait,
+    /// A node that cannot be reached is assumed to lose its lease, although it may renew it.
+    assumes_lease_ends,
     /// Each node routes its publishers' retained messages itself, in any order relative to the
     /// shard's leader.
     routes_retained_itself,
@@ -120,4 +122,8 @@ flags! {
     skips_missing_bodies,
     /// A repeated QoS 2 message of an outbox may go to another member of a shared subscription.
     chooses_again,
+    /// The meta group's leader goes on leading although no renewal reaches it.
+    leads_unheard,
+    /// A restarted leader of a shard changes its voters by the placement in its last checkpoint.
+    trusts_old_placement,
 }

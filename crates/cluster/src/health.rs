@@ -19,11 +19,9 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::node::Inner;
+use crate::protocol::since;
 use diagnosis::{Observations, finding};
 use probation::Probation;
-
-/// The protocol version in which nodes report their health.
-const PROTOCOL: u32 = 4;
 
 /// This node's health, and what it knows of the others'.
 pub(crate) struct Health {
@@ -31,6 +29,8 @@ pub(crate) struct Health {
     state: Mutex<State>,
     /// The members' latest reports, while this node leads the meta group.
     reports: Mutex<BTreeMap<u64, (Instant, HealthReport)>>,
+    /// The renewals that each member has sent to this node since the last observation.
+    renewals: Mutex<BTreeMap<u64, u64>>,
 }
 
 #[derive(Default)]
@@ -55,6 +55,7 @@ impl Health {
             node,
             state: Mutex::default(),
             reports: Mutex::default(),
+            renewals: Mutex::default(),
         }
     }
 
@@ -68,13 +69,15 @@ impl Health {
         (state.observed, state.serving, state.is_deaf) = (report, serving, is_deaf);
     }
 
-    /// The time of a member's last report to this node.
-    fn reported_at(&self, node: u64) -> Option<Instant> {
-        self.reports.lock().get(&node).map(|(at, _)| *at)
+    /// Records that a member's renewal has reached this node, whatever the answer.
+    pub(crate) fn count_renewal(&self, node: u64) {
+        *self.renewals.lock().entry(node).or_default() += 1;
     }
 
-    fn committed_meta(&self) -> u64 {
-        self.state.lock().committed_meta
+    /// The commit index of the meta group in its leader's last answer. `None`: there was none yet.
+    pub(crate) fn committed_meta(&self) -> Option<u64> {
+        let state = self.state.lock();
+        state.heard.map(|_| state.committed_meta)
     }
 
     /// The report for a renewal. A node that is still catching up is expected to be behind, and
@@ -164,7 +167,7 @@ impl Health {
 impl Inner {
     /// Takes in a member's report, and names the sick nodes. Called on the meta group's leader.
     pub(crate) fn diagnose(&self, request: &RenewLease) -> Vec<Finding> {
-        if self.protocol() < PROTOCOL || self.is_alone() || self.config.faults.ignores_symptoms() {
+        if self.protocol() < since::HEALTH || self.is_alone() || self.config.faults.ignores_symptoms() {
             return Vec::new();
         }
         let members: Vec<(u64, bool)> = self

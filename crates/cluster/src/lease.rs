@@ -140,6 +140,25 @@ impl Lease {
     }
 }
 
+/// The members without a lease, as the leader of the meta group has last named them.
+#[derive(Default)]
+pub(crate) struct ExpiredLeases(Mutex<Option<(Instant, Vec<u64>)>>);
+
+impl ExpiredLeases {
+    /// Takes in the answer to a renewal that was requested at `asked`.
+    pub(crate) fn hear(&self, asked: Instant, nodes: &[u64]) {
+        *self.0.lock() = Some((asked, nodes.to_vec()));
+    }
+
+    /// Whether a member was without a lease at some time after `begun`.
+    pub(crate) fn since(&self, node: u64, begun: Instant) -> bool {
+        let heard = self.0.lock();
+        heard
+            .as_ref()
+            .is_some_and(|(asked, nodes)| *asked >= begun && nodes.contains(&node))
+    }
+}
+
 /// The other members' heartbeats, as heard by the leader of the meta group.
 #[derive(Default)]
 pub(crate) struct Heartbeats {
@@ -185,6 +204,11 @@ impl Heartbeats {
     pub(crate) fn is_overdue(&self, node: u64, incarnation: u64, agreed: &Agreed) -> bool {
         let is_out = self.lives.lock().out.get(&node) == Some(&incarnation);
         is_out || self.is_silent_at(node, (agreed.lease, agreed.down_after), Instant::now())
+    }
+
+    /// Whether every lease that this leader or an earlier one has granted to a member is over.
+    pub(crate) fn has_expired(&self, node: u64, lease: Duration) -> bool {
+        self.silent_for(node) >= lease + OVERLAP
     }
 
     /// The silence of the former leader began with its last call, before the election. That counts

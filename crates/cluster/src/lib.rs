@@ -99,4 +99,5 @@ pub use proposer::BatchDone;
 pub use publish_order::ForwardedRetained;
 #[doc(hidden)]
 pub use simulation_env::simulate;
+pub use takeover::PreviousConnection;
 pub use view::{Fetch, Outboxed, Queued, SessionInfo};

@@ -21,7 +21,7 @@ use transport::{Channel, Peers};
 use crate::drain::Draining;
 use crate::identity::first_life;
 use crate::leader_call::{Delivery, KnowsLeader};
-use crate::lease::{Heartbeats, Lease};
+use crate::lease::{ExpiredLeases, Heartbeats, Lease};
 use crate::node::Inner;
 use crate::simulation_env;
 use crate::status_log::StatusLog;
@@ -40,6 +40,7 @@ const JOIN_WITHIN: Duration = Duration::from_secs(3);
 pub(crate) struct Membership {
     pub(crate) lease: Lease,
     pub(crate) heartbeats: Heartbeats,
+    pub(crate) expired: ExpiredLeases,
     pub(crate) draining: Draining,
     /// This process has joined or founded its cluster.
     pub(crate) has_joined: AtomicBool,
@@ -83,6 +84,7 @@ impl Inner {
                 continue;
             };
             self.compare_clocks(&lease, asked);
+            self.membership.expired.hear(asked, &lease.expired);
             if self.health.hear(&lease, self.membership.lease.is_ready()) == Restriction::Service {
                 if self.step_out() {
                     // The leader declares this node down when it hears that it has stopped serving.
@@ -254,12 +256,9 @@ impl Inner {
             heartbeats.note_out(request.node, request.incarnation);
         }
         let mut own = findings.iter().filter(|finding| finding.node == request.node);
-        // A node without peers has no timeouts, and is never declared down.
-        let is_overdue = self.peer_config().is_some()
-            && heartbeats.is_overdue(request.node, request.incarnation, &self.agreed());
         let granted = known.unwrap_or(false)
             && own.all(|finding| finding.restriction() != Restriction::Service)
-            && !is_overdue;
+            && !self.is_overdue(request.node, request.incarnation);
         if granted {
             heartbeats.note(request.node, request.draining);
             heartbeats.note_readiness(request.node, request.unready);
@@ -270,8 +269,11 @@ impl Inner {
             };
             self.compare_volumes(self.node_id, &[mark]);
         }
+        let (mut expired, length) = (self.groups.live_members(), self.agreed().lease);
+        expired.retain(|node| heartbeats.has_expired(*node, length));
         let mut lease = Granted {
             granted,
+            expired,
             meta_index: self.groups.meta.committed_index(),
             draining: heartbeats.draining(),
             unready: heartbeats.unready(),
@@ -282,6 +284,12 @@ impl Inner {
         self.clock.add_time(&self.nodes_with_clocks(), &mut lease);
         self.inject_clock_fault();
         Some(lease)
+    }
+
+    /// Whether a member is to be declared down. A node without peers has no timeouts.
+    pub(crate) fn is_overdue(&self, node: u64, incarnation: u64) -> bool {
+        let heartbeats = &self.membership.heartbeats;
+        self.peer_config().is_some() && heartbeats.is_overdue(node, incarnation, &self.agreed())
     }
 
     /// Nodes whose clocks count: the live members, and the founding nodes that have not joined yet.

@@ -406,6 +406,7 @@ impl Inner {
         }
         let heartbeats = &self.membership.heartbeats;
         heartbeats.note_protocol(from.node, from.protocol_max);
+        self.health.count_renewal(from.node);
         match self.judge_lease(request) {
             Some(lease) => call_response::Body::Lease(lease),
             None => failed(Reason::NotLeader, self.groups.meta.leader()),

@@ -9,7 +9,7 @@ use transport::Channel;
 
 use crate::duties::meta::wanted_voters;
 use crate::node::Inner;
-use crate::settings;
+use crate::protocol::since;
 use crate::slot::Slot;
 
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
@@ -73,7 +73,7 @@ impl Inner {
     /// Whether this node votes in every group that needs it. A shard with fewer replicas than it
     /// could have is about to be placed here. That is known only if the nodes share their settings.
     fn votes_everywhere(&self) -> bool {
-        let (agreed, is_shared) = (self.agreed(), self.protocol() >= settings::PROTOCOL);
+        let (agreed, is_shared) = (self.agreed(), self.protocol() >= since::SETTINGS);
         let members: Vec<_> = self.groups.read_meta(|state| state.members().cloned().collect());
         let usable = members.iter().filter(|member| !member.leaving && !member.down);
         let copies = agreed.replication_factor.min(usable.count());

@@ -6,6 +6,7 @@ use cluster_proto::{
 
 use crate::duties::shard::command;
 use crate::node::Inner;
+use crate::protocol::since;
 use crate::{Cluster, ProposeError, ShardId};
 
 /// Number of subscriptions and deliveries that one command releases. Applying it takes one or two
@@ -14,16 +15,12 @@ const RELEASED_AT_ONCE: u32 = 1_000;
 /// Every so many parts, their size grows by `RELEASED_AT_ONCE`, so that a client does not wait long
 /// for the end of a very large old session.
 const PARTS_OF_A_SIZE: u32 = 20;
-/// The first protocol version that supports `Connect.window`.
-const WINDOW_SINCE: u32 = 4;
-/// The first protocol version that supports `release_max`.
-const SINCE: u32 = 2;
 
 impl Inner {
     /// Maximum number of subscriptions and deliveries that the next command may release. 0: no
     /// limit, because a member runs a version that cannot end a session in parts.
     pub(crate) fn release_max(&self, parts_before: u32) -> u32 {
-        match self.protocol() >= SINCE {
+        match self.protocol() >= since::RELEASE_MAX {
             true => RELEASED_AT_ONCE * (1 + parts_before / PARTS_OF_A_SIZE),
             false => 0,
         }
@@ -37,7 +34,7 @@ impl Cluster {
     /// The shard has no leader with a quorum, or this node is stopping.
     pub async fn connect(&self, mut connect: Connect) -> Result<ShardResponse, ProposeError> {
         let shard = self.shard_of_client(&connect.client);
-        if self.protocol() < WINDOW_SINCE {
+        if self.protocol() < since::WINDOW {
             connect.window = 0;
         }
         let mut first_owner = None;

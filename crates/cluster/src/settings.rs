@@ -8,10 +8,8 @@ use cluster_state::SettingDifference;
 
 use crate::duties::meta::WITHIN;
 use crate::node::Inner;
+use crate::protocol::since;
 use crate::{AckLevel, Cluster, Config};
-
-/// The protocol version that has `DeclareSettings`.
-pub(crate) const PROTOCOL: u32 = 4;
 
 /// The configured values. A node without peers has one copy of everything, and no time limits.
 pub(crate) fn own(config: &Config) -> NodeSettings {
@@ -70,7 +68,8 @@ impl Inner {
     pub(crate) async fn declare_settings(&self) -> bool {
         let is_declared = self.groups.read_meta(|state| {
             let me = state.member(self.node_id);
-            state.protocol() < PROTOCOL || me.is_some_and(|me| me.settings.as_ref() == Some(&self.settings))
+            state.protocol() < since::SETTINGS
+                || me.is_some_and(|me| me.settings.as_ref() == Some(&self.settings))
         });
         if is_declared || self.config.faults.own_settings() {
             return true;

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use cluster_proto::{Empty, Kick, Owner, call_request, call_response, kick};
 use tokio::time::{Instant, sleep};
-use transport::Channel;
+use transport::{Channel, Peers};
 
+use crate::node::Inner;
+use crate::protocol::since;
 use crate::{Cluster, KickedBy};
 
 /// Time limit for one request to the previous owner's node.
@@ -15,47 +17,69 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// Margin for a node to stop serving after its lease has expired.
 const FENCED_WITHIN: Duration = Duration::from_millis(200);
 
+/// The state of a client's previous connection after a request to close it.
+#[derive(Debug, PartialEq, Eq)]
+pub enum PreviousConnection {
+    /// It has ended, and its last commands are committed. The address is empty if there was no
+    /// connection or it is not known.
+    Closed(String),
+    /// Its node has not answered, and has lost its lease. That closes all connections.
+    LeaseExpired,
+    /// Its node cannot be reached from here, but may still serve the client.
+    MayBeOpen,
+}
+
 impl Cluster {
-    /// Closes the client's previous connection on another node. Returns when it has ended and its
-    /// last commands are committed. A node that cannot be reached may serve the client until its
-    /// lease expires, so wait for that.
-    ///
-    /// Returns the address of the closed connection; empty if there was none or it is not known.
-    /// `None`: the node did not answer before its lease expired.
-    pub async fn kick(&self, previous: &Owner, client: &str, by: KickedBy) -> Option<String> {
-        if previous.node == self.node_id() || self.0.config.faults.no_kicks() {
-            return Some(String::new());
+    /// Closes the client's previous connection on another node. A node that cannot be reached may
+    /// serve the client for as long as it renews its lease, so wait for the end of that.
+    pub async fn kick(&self, previous: &Owner, client: &str, by: KickedBy) -> PreviousConnection {
+        let is_elsewhere = previous.node != self.node_id() && !self.0.config.faults.no_kicks();
+        let Some(peers) = self.0.links.peers.as_ref().filter(|_| is_elsewhere) else {
+            return PreviousConnection::Closed(String::new());
+        };
+        tokio::select! {
+            biased;
+            ended = self.0.await_lease_end(previous.node) => ended,
+            address = ask(peers, previous.node, question(previous, client, &by)) => PreviousConnection::Closed(address),
         }
-        let mut fenced_at = None;
+    }
+}
+
+impl Inner {
+    /// Waits until another node serves none of the connections that it has now. One end of a broken
+    /// link is usually taken out well within the time limit.
+    async fn await_lease_end(&self, node: u64) -> PreviousConnection {
+        let (begun, agreed) = (Instant::now(), self.agreed());
         loop {
-            let Some(peers) = self
-                .0
-                .links
-                .peers
-                .as_ref()
-                .filter(|_| self.0.groups.is_live(previous.node))
-            else {
-                return Some(String::new());
+            let has_expired = match self.protocol() >= since::EXPIRED_LEASES {
+                _ if self.config.faults.no_lease_wait() => begun.elapsed() >= ASK_WITHIN,
+                true if !self.config.faults.assumes_lease_ends() => {
+                    self.membership.expired.since(node, begun)
+                }
+                _ => begun.elapsed() >= ASK_WITHIN + agreed.lease + FENCED_WITHIN,
             };
-            let question = call_request::Body::Kick(question(previous, client, &by));
-            match peers
-                .call(previous.node, Channel::Data, question, ASK_WITHIN)
-                .await
-            {
-                Ok(call_response::Body::Kicked(kicked)) => return Some(kicked.address),
-                Ok(_) => return Some(String::new()),
-                // The process has exited, and its connections with it.
-                Err(error) if error.says_that_nobody_listens() => return Some(String::new()),
-                Err(_) => {}
-            }
-            let now = Instant::now();
-            let lease = self.0.agreed().lease;
-            if self.0.config.faults.no_lease_wait()
-                || now >= *fenced_at.get_or_insert(now + lease + FENCED_WITHIN)
-            {
-                return None;
+            if !self.groups.is_live(node) {
+                return PreviousConnection::Closed(String::new());
+            } else if has_expired {
+                return PreviousConnection::LeaseExpired;
+            } else if begun.elapsed() >= 2 * agreed.down_after || !self.membership.lease.is_held() {
+                return PreviousConnection::MayBeOpen;
             }
             sleep(ASK_AGAIN_AFTER).await;
+        }
+    }
+}
+
+/// Asks a node until it answers. Returns the address of the closed connection.
+async fn ask(peers: &Peers, node: u64, question: Kick) -> String {
+    loop {
+        let body = call_request::Body::Kick(question.clone());
+        match peers.call(node, Channel::Data, body, ASK_WITHIN).await {
+            Ok(call_response::Body::Kicked(kicked)) => return kicked.address,
+            Ok(_) => return String::new(),
+            // The process has exited, and its connections with it.
+            Err(error) if error.says_that_nobody_listens() => return String::new(),
+            Err(_) => sleep(ASK_AGAIN_AFTER).await,
         }
     }
 }

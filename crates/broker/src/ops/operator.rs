@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cluster::proto::{ClientSubscription, ConnectionFacts, NodeNumbers, Subscription, SubscriptionQuery};
-use cluster::{Cluster, KickedBy, ProposeError};
+use cluster::{Cluster, KickedBy, PreviousConnection, ProposeError};
 use mqtt_codec::ProtocolVersion;
 use tokio::sync::Semaphore;
 
@@ -166,8 +166,8 @@ impl Operator {
             _ if here.is_some() => {}
             Some(session) if session.facts.connected => {
                 let owner = session.facts.owner.unwrap_or_default();
-                let answered = cluster.kick(&owner, client, KickedBy::Operator).await.is_some();
-                if !answered && !end_session {
+                let previous = cluster.kick(&owner, client, KickedBy::Operator).await;
+                if !matches!(previous, PreviousConnection::Closed(_)) && !end_session {
                     return Ok(Disconnected::Unanswered);
                 }
             }

@@ -69,14 +69,12 @@ impl Inner {
 
     async fn declare_down(&self) {
         // A new leader may not have applied the members' settings yet.
-        if self.peer_config().is_none() || !self.groups.meta.leads_surely() {
+        if !self.groups.meta.leads_surely() {
             return;
         }
-        let (agreed, heartbeats) = (self.agreed(), &self.membership.heartbeats);
         for node in self.groups.live_members() {
             let incarnation = self.incarnation_of(node);
-            let Some(incarnation) = incarnation.filter(|last| heartbeats.is_overdue(node, *last, &agreed))
-            else {
+            let Some(incarnation) = incarnation.filter(|last| self.is_overdue(node, *last)) else {
                 continue;
             };
             warn!(

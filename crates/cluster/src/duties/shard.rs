@@ -16,6 +16,7 @@ use super::routes::Compared;
 use crate::ShardId;
 use crate::group::Group;
 use crate::node::Inner;
+use crate::protocol::since;
 use crate::shard::Shard;
 use crate::slot::Slot;
 
@@ -28,8 +29,6 @@ const ROUTES_EVERY: Duration = Duration::from_secs(2);
 const RETIRE_WITHIN: Duration = Duration::from_secs(5);
 /// Elections until this long after the node first became ready are part of its start.
 const START_PERIOD: Duration = Duration::from_secs(10);
-/// The protocol version that has `RecordVoters`.
-const VOTERS_PROTOCOL: u32 = 4;
 
 /// State of the duties between two rounds.
 #[derive(Default)]
@@ -154,11 +153,16 @@ impl Inner {
     /// Takes one step from the group's membership to the shard's placement. Replicas are added
     /// before others are removed.
     async fn arrange_replicas(&self, slot: &Slot, group: &Group<Shard>) {
+        // After a restart, the meta group's state is that of a checkpoint. An old placement would
+        // take the votes of replicas that were added since.
+        let committed = self.health.committed_meta();
+        let is_current = committed.is_some_and(|index| self.groups.meta_applied() >= index)
+            || self.config.faults.trusts_old_placement();
         let placed: BTreeSet<u64> = self
             .groups
             .read_meta(|state| state.replicas(slot.id).iter().copied().collect());
         let members = group.members();
-        if placed.is_empty() || members.is_joint {
+        if placed.is_empty() || members.is_joint || !is_current {
             return;
         }
         let is_live = |node: u64| self.groups.is_live(node);
@@ -199,7 +203,7 @@ impl Inner {
         let is_news = self.groups.read_meta(|state| {
             let is_older =
                 |known: &ShardVoters| known.index < members.index && !members.voters.iter().eq(&known.nodes);
-            state.protocol() >= VOTERS_PROTOCOL && state.voters(shard).is_none_or(is_older)
+            state.protocol() >= since::VOTERS && state.voters(shard).is_none_or(is_older)
         });
         if !is_news || members.is_joint || !self.membership.lease.is_held() {
             return;

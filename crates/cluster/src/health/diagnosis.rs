@@ -97,12 +97,9 @@ impl Observations<'_> {
     }
 
     fn has_slow_links(&self, report: &HealthReport) -> bool {
-        let fast = 1..=report.round_trip_ms / SLOW_FACTOR;
-        let faster = self
-            .reports
-            .values()
-            .filter(|other| fast.contains(&other.round_trip_ms));
-        report.round_trip_ms >= SLOW_ROUND_TRIP_MS && faster.count() * 2 > self.members
+        let others = self.reports.values().map(|other| other.round_trip_ms);
+        let faster = others.filter(|other_ms| *other_ms > 0 && is_slower(report.round_trip_ms, *other_ms));
+        faster.count() * 2 > self.members
     }
 
     /// Whether the other nodes are a healthy majority. For a new restriction, none of them may be
@@ -123,6 +120,11 @@ impl Observations<'_> {
         let healthy = others.filter(|node| is_in_force || self.reports.get(node).is_some_and(is_prompt));
         healthy.count() * 2 > self.members
     }
+}
+
+/// Whether a round trip is slow in comparison with another.
+pub(super) fn is_slower(round_trip_ms: u32, other_ms: u32) -> bool {
+    round_trip_ms >= SLOW_ROUND_TRIP_MS && other_ms <= round_trip_ms / SLOW_FACTOR
 }
 
 fn is_out(report: &HealthReport) -> bool {

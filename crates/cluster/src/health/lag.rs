@@ -50,6 +50,11 @@ impl Lag {
         !self.recent_for.is_zero()
     }
 
+    /// The time for which the oldest work has been waiting.
+    pub(super) fn waited(&self) -> Duration {
+        self.waited
+    }
+
     pub(super) fn is_late(&self) -> bool {
         self.waited >= LATE
     }

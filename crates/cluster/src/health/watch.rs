@@ -13,6 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use transport::{Channel, Peers};
 
 use super::Health;
+use super::diagnosis::is_slower;
 use super::lag::{INTERVAL, Lag};
 use crate::groups::{Groups, META_GROUP};
 use crate::node::Inner;
@@ -43,10 +44,9 @@ struct Link {
     is_asked: bool,
     round_trips: VecDeque<Duration>,
     serves: bool,
-    /// The peer's renewals, from the first one that this node gets as the leader.
+    /// The peer's renewals, while this node leads the meta group.
     renewals: Lag,
     renewed: u64,
-    renewed_at: Option<Instant>,
 }
 
 impl Inner {
@@ -62,14 +62,15 @@ impl Inner {
                 Some(probed) = watch.probes.next() => watch.hear(probed),
                 _ = ticks.tick() => {
                     let limit = self.agreed().lease;
-                    watch.observe_own(&self.groups, self.health.committed_meta(), limit);
+                    watch.observe_own(&self.groups, self.health.committed_meta().unwrap_or(0), limit);
                     if let Some(peers) = &self.links.peers {
                         watch.probe(&self.groups, peers, self.node_id, limit);
                         let measured = watch.round_trips().filter(|_| !self.config.faults.short_deadlines());
                         measured.for_each(|(node, time)| peers.set_round_trip(node, time));
                     }
                     watch.observe_renewals(&self.health, self.groups.meta.leads(), limit);
-                    self.health.observed(watch.report(), watch.serving(), watch.is_deaf(), limit);
+                    let is_deaf = watch.is_deaf(limit) && !self.config.faults.leads_unheard();
+                    self.health.observed(watch.report(), watch.serving(), is_deaf, limit);
                 }
             }
         }
@@ -115,23 +116,26 @@ impl Watch {
     }
 
     fn observe_renewals(&mut self, health: &Health, leads: bool, limit: Duration) {
+        let renewals = std::mem::take(&mut *health.renewals.lock());
         for (node, link) in &mut self.links {
-            let at = health.reported_at(*node);
-            let is_new = std::mem::replace(&mut link.renewed_at, at) != at && at.is_some();
-            link.renewed = if leads {
-                link.renewed + u64::from(is_new)
+            if leads {
+                link.renewed += renewals.get(node).unwrap_or(&0);
+                link.renewals.observe(link.renewed + 1, link.renewed, limit);
             } else {
-                0
-            };
-            let awaited = link.renewed + u64::from(link.renewed > 0);
-            link.renewals.observe(awaited, link.renewed, limit);
+                (link.renewals, link.renewed) = (Lag::default(), 0);
+            }
         }
     }
 
     /// Whether too many peers answer this leader, but cannot call it, as behind a firewall. It
-    /// would stay the leader while they lose their leases.
-    fn is_deaf(&self) -> bool {
-        let unheard = self.peers(|link| link.renewals.is_late() && !link.lag.is_late());
+    /// would stay the leader while they lose their leases. A peer gets more time while it looks for
+    /// the new leader, or catches up between two renewals.
+    fn is_deaf(&self, limit: Duration) -> bool {
+        let is_unheard = |link: &Link| match link.renewed > 0 && link.serves {
+            true => link.renewals.is_late(),
+            false => link.renewals.waited() >= limit,
+        };
+        let unheard = self.peers(|link| is_unheard(link) && !link.lag.is_late());
         unheard.len() * 2 > self.links.len()
     }
 
@@ -161,6 +165,20 @@ impl Watch {
         self.peers(|link| link.serves && !link.lag.is_late())
     }
 
+    /// The round trip to the nearest half of the peers. `None` while it has just become slow: nodes
+    /// notice that at different times, and the first one must not count as slower than the others.
+    fn steady_round_trip(&self) -> Option<Duration> {
+        let nearest_half = |of_link: fn(&Link) -> Option<&Duration>| {
+            let links = self.links.values().filter(|link| !link.lag.is_late());
+            let mut times: Vec<Duration> = links.filter_map(of_link).copied().collect();
+            times.sort_unstable();
+            times.get(self.links.len().saturating_sub(1) / 2).copied()
+        };
+        let shortest = nearest_half(|link| link.round_trips.iter().min())?;
+        let latest = nearest_half(|link| link.round_trips.front())?;
+        (!is_slower(latest.as_millis() as u32, shortest.as_millis() as u32)).then_some(shortest)
+    }
+
     fn report(&self) -> HealthReport {
         let symptom = match () {
             () if self.is_damaged => Symptom::Damage,
@@ -168,15 +186,14 @@ impl Watch {
             () if self.replicas.values().any(Lag::is_lasting) => Symptom::Apply,
             () => Symptom::None,
         };
-        let mut round_trips: Vec<Duration> = self.round_trips().map(|(_, time)| time).collect();
-        round_trips.sort_unstable();
-        let nearest_half = round_trips.get(self.links.len().saturating_sub(1) / 2);
         HealthReport {
             symptom: symptom.into(),
             is_late: self.disk.was_recently_late() || self.replicas.values().any(Lag::was_recently_late),
             late_peers: self.peers(|link| link.lag.is_late()),
             unreachable_peers: self.peers(|link| link.lag.is_lasting()),
-            round_trip_ms: nearest_half.map_or(0, |time| (time.as_millis() as u32).max(1)),
+            round_trip_ms: self
+                .steady_round_trip()
+                .map_or(0, |time| (time.as_millis() as u32).max(1)),
             ..HealthReport::default()
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use access::rules::Coverage;
 use bytestring::ByteString;
 use cluster::proto::{self, Connected, ShardCommand, shard_command::Command, shard_response::Response};
-use cluster::{Ending, KickedBy};
+use cluster::{Ending, KickedBy, PreviousConnection};
 use mqtt_codec::{
     DecodeLimits, Decoder, PacketId, ProtocolVersion, ReasonCode, RetainHandling, SubscriptionOptions, Will,
     WriteQueue,
@@ -252,13 +252,16 @@ impl<S: Stream> Arrival<'_, S> {
         let mut answered = 0;
         // Only the shard knows for certain who owns the session.
         for tried in 0..=KICKS_MAX {
-            if let Some(owner) = &owner
-                && let Some(previous) = cluster.kick(owner, client, self.kicks()).await
-            {
-                answered = owner.epoch;
-                takes_over = true;
-                if !previous.is_empty() {
-                    self.audit_takeover(client, access, Some(&previous), Some(owner.node));
+            if let Some(owner) = &owner {
+                match cluster.kick(owner, client, self.kicks()).await {
+                    PreviousConnection::Closed(address) => {
+                        (answered, takes_over) = (owner.epoch, true);
+                        if !address.is_empty() {
+                            self.audit_takeover(client, access, Some(&address), Some(owner.node));
+                        }
+                    }
+                    PreviousConnection::LeaseExpired => {}
+                    PreviousConnection::MayBeOpen => return Err(still_owned(handshake.version)),
                 }
             }
             let asked = owner.as_ref().map_or(0, |owner| owner.epoch);
@@ -383,13 +386,22 @@ impl<S: Stream> Arrival<'_, S> {
 async fn notify(node: Arc<Node>, previous: proto::Owner, client: ByteString, by: KickedBy) {
     let until = Instant::now() + NOTIFY_WITHIN;
     let attempt = async || node.cluster.kick(&previous, &client, by.clone()).await;
-    while Instant::now() < until && attempt().await.is_none() {
+    while Instant::now() < until && !matches!(attempt().await, PreviousConnection::Closed(_)) {
         tokio::select! {
             biased;
             () = node.stopping.cancelled() => return,
             () = tokio::time::sleep(NOTIFY_PAUSE) => {}
         }
     }
+}
+
+fn still_owned(version: ProtocolVersion) -> Refusal {
+    Refusal::new(
+        Rejected::Unavailable,
+        version,
+        ReasonCode::ServerUnavailable,
+        "the node of the previous connection cannot be reached",
+    )
 }
 
 fn unopened(version: ProtocolVersion) -> Refusal {
