@@ -34,6 +34,8 @@ pub enum Fault {
     Partition(Vec<usize>, Vec<usize>),
     /// Messages from the first node do not reach the second.
     OneWay(usize, usize),
+    /// Connections that other nodes open to this one are silent. Its own ones work.
+    Firewall(usize),
     /// All links work again at full speed.
     Heal,
     /// Messages between two nodes take up to this long.
@@ -88,7 +90,7 @@ pub async fn trouble(world: &Arc<World>, faults: usize) -> Result<()> {
 
 /// Injects a random fault and ends it again.
 async fn inject(world: &Arc<World>, random: &mut SmallRng) -> Result<()> {
-    let mut nodes: Vec<usize> = world.nodes().collect();
+    let mut nodes = world.installed();
     nodes.shuffle(random);
     let (node, other) = (nodes[0], nodes[1]);
     let duration = Duration::from_millis(random.random_range(200..8000));
@@ -126,6 +128,7 @@ async fn inject(world: &Arc<World>, random: &mut SmallRng) -> Result<()> {
             world.fault(Fault::ClockJump(other, duration));
             sleep(duration).await;
             world.fault(Fault::SlowDisk(node, None));
+            world.fault(Fault::ClockSetBack(other, duration));
             Ok(())
         }
         10 => {

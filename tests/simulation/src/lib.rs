@@ -10,6 +10,7 @@
 mod clock;
 mod dial;
 mod faults;
+mod firewall;
 mod links;
 mod load;
 mod machine;

@@ -1,12 +1,13 @@
 //! Publishers and subscribers behind a simulated load balancer that record every promise.
 
 mod backlog;
+mod expiry;
+mod twins;
 mod visits;
 mod wills;
 mod workers;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use crash::{Clients, Run, Stream};
@@ -16,13 +17,13 @@ use tokio::sync::watch;
 use crate::World;
 use crate::dial::{dial_any, look, nowhere};
 use backlog::Backlog;
+use expiry::Expiry;
+use twins::Twins;
 use visits::Visits;
 pub(crate) use visits::{STEP_WITHIN, visit_all};
 use wills::Wills;
 use workers::Workers;
 
-/// Pause between two messages of a publisher.
-const PAUSE: Duration = Duration::from_millis(40);
 const RETAINED: [&str; 2] = ["state/0", "state/1"];
 
 /// The features that a load uses besides persistent sessions and retained messages.
@@ -36,6 +37,10 @@ pub struct Features {
     pub backlog: bool,
     /// New clients connect, subscribe and get a message from another node.
     pub visits: bool,
+    /// Connections take a client id over from each other.
+    pub twins: bool,
+    /// Sessions, messages and wills have time limits.
+    pub expiry: bool,
 }
 
 impl Features {
@@ -45,6 +50,8 @@ impl Features {
         wills: true,
         backlog: true,
         visits: true,
+        twins: true,
+        expiry: true,
     };
 }
 
@@ -56,6 +63,8 @@ pub struct Load {
     wills: Option<Wills>,
     backlog: Option<Backlog>,
     visits: Option<Visits>,
+    twins: Option<Twins>,
+    expiry: Option<Expiry>,
 }
 
 /// A run behind the load balancer, and the sender that ends it.
@@ -64,7 +73,7 @@ fn balanced_run(world: &Arc<World>) -> (Run, watch::Sender<bool>) {
     let (_, address) = watch::channel(nowhere());
     let run = Run {
         dial: dial_any(world),
-        pause: PAUSE,
+        pause: world.options.pause,
         ..Run::new(address, over)
     };
     (run, stop)
@@ -89,6 +98,9 @@ impl Load {
         Ok(Self {
             world: world.clone(),
             clients,
+            expiry: start_if(features.expiry, Expiry::start(world, name))
+                .await
+                .context("starting the time limits")?,
             workers: start_if(features.workers, Workers::start(world, name))
                 .await
                 .context("starting the workers")?,
@@ -99,6 +111,7 @@ impl Load {
                 .await
                 .context("filling the backlog")?,
             visits: features.visits.then(|| Visits::start(world)),
+            twins: features.twins.then(|| Twins::start(world, name)),
         })
     }
 
@@ -123,8 +136,10 @@ impl Load {
             Ok(())
         };
         self.visits.map(Visits::judge).transpose()?;
+        self.twins.map(Twins::judge).transpose()?;
         tokio::try_join!(
             biased;
+            async { OptionFuture::from(self.expiry.map(Expiry::judge)).await.transpose() },
             self.clients.judge(look_at_retained),
             async { OptionFuture::from(self.workers.map(Workers::judge)).await.transpose() },
             async { OptionFuture::from(self.wills.map(Wills::judge)).await.transpose() },

@@ -23,6 +23,7 @@ use turmoil::net::TcpListener;
 
 use crate::Damage;
 use crate::clock::SimulatedClock;
+use crate::firewall::Firewall;
 use crate::net::SimulatedNet;
 use crate::simulation::Options;
 
@@ -88,6 +89,7 @@ pub(crate) struct Machine {
     /// The last copy of the volume.
     copy: Mutex<Option<SimulatedDisk>>,
     pub(crate) clock: Arc<SimulatedClock>,
+    pub(crate) firewall: Firewall,
     /// Time that a sync takes.
     pub(crate) sync_us: Arc<AtomicU64>,
     pub(crate) ready: AtomicBool,
@@ -119,6 +121,7 @@ impl Machine {
                 elapsed_ms,
                 ahead_ms: AtomicI64::new(0),
             }),
+            firewall: Firewall::default(),
             sync_us: Arc::new(AtomicU64::new(SYNC.as_micros() as u64)),
             ready: AtomicBool::new(false),
             running: AtomicBool::new(false),
@@ -309,7 +312,7 @@ impl Machine {
                 down_after: setup.down_after,
                 replication_factor: setup.replication_factor,
                 replace_after: self.options.replace_after,
-                ..PeerConfig::new(Arc::new(SimulatedNet), &own)
+                ..PeerConfig::new(Arc::new(SimulatedNet(self.firewall.clone())), &own)
             }),
             faults: self.options.faults,
             checkpoint_interval: self.options.checkpoint_interval,

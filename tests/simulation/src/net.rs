@@ -6,8 +6,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use transport::{Accepted, BoxFuture, Incoming, Io, Net, Proof};
 use turmoil::net::{TcpListener, TcpStream};
 
+use crate::firewall::{Firewall, Guarded};
+
 /// Connects and listens as the simulated host whose code is running.
-pub(crate) struct SimulatedNet;
+pub(crate) struct SimulatedNet(pub(crate) Firewall);
 
 impl Net for SimulatedNet {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
@@ -22,8 +24,12 @@ impl Net for SimulatedNet {
             let (_, port) = address.rsplit_once(':').ok_or(io::ErrorKind::InvalidInput)?;
             let port: u16 = port.parse().map_err(|_| io::ErrorKind::InvalidInput)?;
             let listener = TcpListener::bind((IpAddr::V4(Ipv4Addr::UNSPECIFIED), port)).await?;
-            let address = address.to_owned();
-            Ok(Box::new(SimulatedIncoming { listener, address }) as Box<dyn Incoming>)
+            let incoming = SimulatedIncoming {
+                listener,
+                address: address.to_owned(),
+                firewall: self.0.clone(),
+            };
+            Ok(Box::new(incoming) as Box<dyn Incoming>)
         })
     }
 }
@@ -31,12 +37,14 @@ impl Net for SimulatedNet {
 struct SimulatedIncoming {
     listener: TcpListener,
     address: String,
+    firewall: Firewall,
 }
 
 impl Incoming for SimulatedIncoming {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async move {
             let (stream, peer) = self.listener.accept().await?;
+            let stream = Guarded(stream, self.firewall.clone());
             Ok((Box::new(stream) as Box<dyn Io>, peer.to_string(), Proof::none()))
         })
     }

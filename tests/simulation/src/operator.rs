@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster::Status;
+use cluster::proto::{Finding, Restriction, Symptom};
 use crash::Stream;
 use harness::ConnectOptions;
 use mqtt_codec::ProtocolVersion::{V3_1_1, V5};
@@ -24,7 +25,7 @@ use tokio::time::{Instant, sleep};
 pub use sickness::Sickness;
 
 use crate::load::{STEP_WITHIN, visit_all};
-use crate::{Fault, Load, World, connect_at_last, wait_until};
+use crate::{Fault, Load, World, connect_at_last, trouble, wait_until};
 
 /// Time limit for each wait of the operator.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -73,6 +74,8 @@ pub enum Procedure {
     Recover,
     /// All nodes lose their power at once.
     PowerLoss,
+    /// Three short random faults in a row, without a wait for the cluster's recovery in between.
+    Trouble,
     /// Nodes are sick for a while, and the operator does nothing.
     Suffer(Sickness),
 }
@@ -118,7 +121,7 @@ impl Procedure {
         for procedure in &mut procedures {
             match random.random_range(0..8) {
                 0..4 => *procedure = Self::Suffer(Sickness::ALL[random.random_range(0..Sickness::ALL.len())]),
-                4 => *procedure = Self::PowerLoss,
+                4 => *procedure = [Self::PowerLoss, Self::Trouble][random.random_range(0..2)],
                 _ => {}
             }
         }
@@ -162,14 +165,15 @@ pub async fn operate(world: Arc<World>, procedures: Vec<Procedure>, crashes: boo
             let applied = operator.apply(procedure).await;
             applied.with_context(|| format!("{procedure:?}; {}", describe(&world)))?;
             if world.options.features.visits {
-                let served = visit_all(&world, &world.installed(), STEP_WITHIN).await;
+                let served = operator.visit_all().await;
                 served.with_context(|| format!("after {procedure:?}; {}", describe(&world)))?;
             }
             operator.crash_between().await?;
         }
         operator.settle().await.with_context(|| describe(&world))?;
         operator.pause(1000..2000).await;
-        operator.judge_load().await
+        operator.judge_load().await?;
+        world.replicas_are_equal(PATIENCE).await
     };
     tokio::select! {
         biased;
@@ -206,12 +210,29 @@ impl Operator {
             Procedure::RestoreSmall => self.restore_from_before_growth().await,
             Procedure::RestoreAll => self.restore_all().await,
             Procedure::Recover => self.lose_majority().await,
-            Procedure::PowerLoss => {
-                self.power_cycle(&self.world.installed()).await;
-                self.wait_ready().await
+            Procedure::PowerLoss => self.lose_power().await,
+            Procedure::Trouble => {
+                self.settle().await?;
+                trouble(&self.world, 3).await
             }
             Procedure::Suffer(sickness) => self.suffer(sickness).await,
         }
+    }
+
+    /// Every node must serve. One that was unreachable twice within seconds may be taken out just
+    /// after its return, and then has to serve after its probation.
+    async fn visit_all(&self) -> Result<()> {
+        let nodes = self.world.installed();
+        let served = visit_all(&self.world, &nodes, STEP_WITHIN).await;
+        let mut members = nodes.iter().flat_map(|node| self.status(*node).members);
+        let is_out = |finding: Finding| {
+            (finding.symptom(), finding.restriction()) == (Symptom::Unreachable, Restriction::Service)
+        };
+        if served.is_ok() || !members.any(|member| member.finding.is_some_and(is_out)) {
+            return served;
+        }
+        self.wait_healthy().await?;
+        visit_all(&self.world, &nodes, STEP_WITHIN).await
     }
 
     /// Starts the load with new sessions.
@@ -279,12 +300,20 @@ impl Operator {
 
     /// Waits until every shard has all its voters, and no replica is left to move.
     async fn settle(&self) -> Result<()> {
+        wait_until("every shard has all its voters", PATIENCE, || self.is_settled()).await
+    }
+
+    /// The number of voters that each shard should have.
+    fn copies(&self) -> usize {
         let nodes = self.world.installed();
-        let factor = nodes
+        let factors = nodes
             .iter()
-            .map(|node| self.world.setup(*node).replication_factor)
-            .max();
-        let copies = factor.unwrap_or(0).min(nodes.len());
+            .map(|node| self.world.setup(*node).replication_factor);
+        factors.max().unwrap_or(0).min(nodes.len())
+    }
+
+    fn is_settled(&self) -> bool {
+        let (nodes, copies) = (self.world.installed(), self.copies());
         let is_complete = |node: &usize| {
             let status = self.status(*node);
             let held = status.members.iter().map(|member| member.replicas);
@@ -296,10 +325,7 @@ impl Operator {
                 && has_copies
                 && is_even
         };
-        wait_until("every shard has all its voters", PATIENCE, || {
-            nodes.iter().all(is_complete)
-        })
-        .await
+        nodes.iter().all(is_complete)
     }
 
     /// Repeats an attempt until it succeeds. Its errors are refusals.

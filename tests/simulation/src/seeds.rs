@@ -1,6 +1,10 @@
 //! Chooses the seeds of each test, and adds the command that repeats a failure.
 
 use std::cell::Cell;
+use std::iter::repeat_with;
+use std::panic::resume_unwind;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{available_parallelism, scope};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -15,7 +19,7 @@ const TESTS: u64 = 22;
 const TO_CATCH: u64 = 30;
 
 thread_local! {
-    /// Simulated time of all runs in this test.
+    /// Simulated time of this thread's runs for the present seed.
     static SIMULATED_MS: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -52,46 +56,74 @@ fn listen() {
         .try_init();
 }
 
-/// Runs seeds one after the other: only `SIMULATION_SEED`, or `SIMULATION_SEEDS` of them, or as
-/// many as fit into this test's share of `SIMULATION_SECONDS`. The first failure panics with the
-/// command that repeats it.
+/// Runs seeds: only `SIMULATION_SEED`, or `SIMULATION_SEEDS` of them on all cores, or as many as fit
+/// into this test's share of `SIMULATION_SECONDS`.
+///
+/// # Panics
+/// A seed has failed. The message has the command that repeats it.
 #[allow(
     clippy::disallowed_methods,
     reason = "how long a test may take is measured outside of the simulation"
 )]
-pub fn for_seeds(name: &str, run: impl Fn(u64) -> Result<()>) {
+pub fn for_seeds(name: &str, run: impl Fn(u64) -> Result<()> + Sync) {
     listen();
     let begun = Instant::now();
     let alone = number("SIMULATION_SEED");
-    let wanted = number("SIMULATION_SEEDS");
+    let wanted = alone.map(|_| 1).or_else(|| number("SIMULATION_SEEDS"));
     let budget = Duration::from_secs(number("SIMULATION_SECONDS").unwrap_or(SECONDS) * 2 / TESTS);
     let first = alone.or_else(|| number("SIMULATION_FIRST")).unwrap_or(1);
-    let mut seeds = 0;
-    loop {
-        let seed = first + seeds;
-        if let Err(error) = run(seed) {
-            let told: Vec<String> = error.chain().map(ToString::to_string).collect();
-            let told = told.join("\n\n");
-            panic!(
-                "seed {seed}: {told}\nRepeat with: SIMULATION_SEED={seed} cargo test -p simulation {name}"
-            );
+    let is_due = |seed: &u64| match wanted {
+        Some(wanted) => *seed < first + wanted,
+        None => *seed == first || begun.elapsed() < budget,
+    };
+    let next = AtomicU64::new(first);
+    let work = || -> Vec<Outcome> {
+        let seeds = repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(is_due);
+        seeds.map(|seed| Outcome::of(name, seed, &run)).collect()
+    };
+    let cores = wanted.and(available_parallelism().ok()).map_or(1, usize::from);
+    let outcomes: Vec<Outcome> = scope(|scope| {
+        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+        let joined = threads.into_iter().map(|thread| thread.join());
+        joined
+            .flat_map(|outcomes| outcomes.unwrap_or_else(|panic| resume_unwind(panic)))
+            .collect()
+    });
+    let simulated_s = outcomes.iter().map(|outcome| outcome.simulated_ms).sum::<u64>() / 1000;
+    let (seeds, took) = (outcomes.len(), begun.elapsed());
+    println!("simulation | {name} | {seeds} from {first} | {simulated_s} s | {took:.0?}");
+    let failed = outcomes.iter().filter(|outcome| !outcome.has_passed);
+    let failed: Vec<u64> = failed.map(|outcome| outcome.seed).collect();
+    assert!(
+        failed.is_empty(),
+        "seeds {failed:?} failed\nRepeat with: SIMULATION_SEED={} cargo test -p simulation {name}",
+        failed[0]
+    );
+}
+
+struct Outcome {
+    seed: u64,
+    has_passed: bool,
+    simulated_ms: u64,
+}
+
+impl Outcome {
+    /// Runs a seed, and prints its result.
+    fn of(name: &str, seed: u64, run: impl Fn(u64) -> Result<()>) -> Self {
+        let result = run(seed);
+        match &result {
+            Ok(()) => println!("{name}: seed {seed} passed"),
+            Err(error) => {
+                let causes: Vec<String> = error.chain().map(ToString::to_string).collect();
+                println!("{}\n{name}: seed {seed} FAILED", causes.join("\n\n"));
+            }
         }
-        println!("{name}: seed {seed} passed");
-        seeds += 1;
-        let enough = match (alone, wanted) {
-            (Some(_), _) => true,
-            (None, Some(wanted)) => seeds >= wanted,
-            (None, None) => begun.elapsed() >= budget,
-        };
-        if enough {
-            break;
+        Self {
+            seed,
+            has_passed: result.is_ok(),
+            simulated_ms: SIMULATED_MS.take(),
         }
     }
-    let simulated = SIMULATED_MS.with(Cell::take) / 1000;
-    println!(
-        "simulation | {name} | {seeds} from {first} | {simulated} s | {:.0?}",
-        begun.elapsed()
-    );
 }
 
 /// Runs seeds with a fault injection until one fails with this text in its error. Other failures do

@@ -48,6 +48,8 @@ pub struct Options {
     pub verify_interval: Duration,
     /// The features that a [`Load`](crate::Load) uses.
     pub features: Features,
+    /// Pause between two messages of each of its publishers.
+    pub pause: Duration,
     /// Fault injection: disks ignore syncs.
     pub forgetful_disks: bool,
     /// Fault injection: nodes do not hear that a session has another owner.
@@ -73,6 +75,7 @@ impl Options {
             checkpoint_interval: Duration::from_secs(10),
             verify_interval: Duration::from_secs(60),
             features: Features::default(),
+            pause: Duration::from_millis(40),
             forgetful_disks: false,
             deaf: false,
             faults: FaultInjection::default(),
@@ -190,6 +193,7 @@ fn happen(sim: &mut Sim<'_>, links: &mut Links, world: &World, fault: Fault) {
             }
         }
         Fault::OneWay(from, to) => sim.partition_oneway(name(from), name(to)),
+        Fault::Firewall(node) => machine(node).firewall.close(),
         Fault::Heal => {
             for one in world.nodes() {
                 for other in world.nodes().filter(|other| *other != one) {
@@ -198,6 +202,7 @@ fn happen(sim: &mut Sim<'_>, links: &mut Links, world: &World, fault: Fault) {
                 }
             }
             links.heal();
+            world.machines.iter().for_each(|machine| machine.firewall.open());
         }
         Fault::SlowLink(one, other, delay) => links.slow(one, other, delay),
         Fault::FarLink(one, other, delay) => links.lengthen(one, other, delay),

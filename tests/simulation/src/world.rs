@@ -170,7 +170,7 @@ impl World {
 
     /// Compares replicas that have applied the same log entry, now or in an earlier call. Returns
     /// the last entries by group.
-    pub fn compare_replicas(&self) -> Result<BTreeMap<u64, Vec<u64>>> {
+    fn compare_replicas(&self) -> Result<BTreeMap<u64, Vec<u64>>> {
         let mut seen = self.digests.lock();
         let mut indexes: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for node in self.nodes() {
@@ -196,7 +196,7 @@ impl World {
             let indexes = self.compare_replicas()?;
             let equal = indexes
                 .values()
-                .all(|indexes| indexes.len() > 1 && indexes.iter().all(|index| *index == indexes[0]));
+                .all(|indexes| indexes.iter().all(|index| *index == indexes[0]));
             if equal && !indexes.is_empty() {
                 return Ok(());
             }

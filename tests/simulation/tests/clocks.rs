@@ -1,12 +1,11 @@
-//! Wrong clocks. If one node's clock is an hour off, no session or message expires early, and the
-//! other nodes report the wrong clock. If all clocks are changed at once, nothing expires either,
-//! even over a restart. Time for which all nodes were off does count.
+//! Changes of all clocks at once. They expire nothing, even over a restart. Time for which all nodes
+//! were off does count.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use harness::{ConnectOptions, Message};
-use simulation::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, run, wait_until};
+use simulation::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, run};
 use tokio::time::sleep;
 
 use crate::common::{START, sound};
@@ -24,123 +23,6 @@ const DAYS: Duration = Duration::from_secs(100 * 24 * 3600);
 
 fn session(number: usize) -> ConnectOptions {
     ConnectOptions::v5(format!("client-{number}")).session_expiry(LASTS_S)
-}
-
-/// Moves the clock of one node forward or back by an hour.
-fn set_clock(world: &World, node: usize) {
-    match world.options.seed % 4 {
-        0 | 1 => world.fault(Fault::ClockJump(node, HOUR)),
-        _ => world.fault(Fault::ClockSetBack(node, HOUR)),
-    }
-}
-
-/// Waits until every node reports that this clock is off by an hour, and that the others are right.
-async fn all_know(world: &World, off: usize) -> Result<()> {
-    let id = world.cluster(off).map(|cluster| cluster.node_id());
-    let skews = |witness: usize| {
-        let status = world.cluster(witness).map(|cluster| cluster.status());
-        let members = status.unwrap_or_default().members.into_iter();
-        members
-            .map(|member| (Some(member.node) == id, member.clock_ahead_ms.unwrap_or(0).abs()))
-            .collect::<Vec<_>>()
-    };
-    let is_known = |witness: usize| {
-        let skews = skews(witness);
-        skews.len() == world.options.nodes
-            && skews.iter().all(|(is_off, skew_ms)| match is_off {
-                true => (3_599_000..3_601_000).contains(skew_ms),
-                false => *skew_ms < 1_000,
-            })
-    };
-    wait_until("every node reports the wrong clock", START, || {
-        world.nodes().all(is_known)
-    })
-    .await
-}
-
-async fn an_hour_off(world: &World) -> Result<()> {
-    let nodes = world.options.nodes;
-    let off = 1 + world.options.seed as usize % nodes;
-    let at_start = world.options.seed.is_multiple_of(2);
-    if at_start {
-        set_clock(world, off);
-    }
-    world.settled(START).await?;
-    let (mut watcher, _) = connect(1, ConnectOptions::v5("watcher").persistent()).await?;
-    watcher.subscribe("wills/#", 1).await?;
-    watcher.disconnect().await?;
-    for number in 0..CLIENTS {
-        let (mut client, _) = connect(1 + number % nodes, session(number)).await?;
-        client.subscribe(&format!("for/{number}"), 1).await?;
-        client.disconnect().await?;
-    }
-    let will = Message::new("wills/patient", "lost").qos(1);
-    let patient = ConnectOptions::v5("patient").session_expiry(LASTS_S);
-    let patient = connect(off, patient.delayed_will(will, LASTS_S)).await?;
-    let short = ConnectOptions::v5("short").session_expiry(SHORT_S);
-    connect(off, short.clone()).await?.0.disconnect().await?;
-    drop(patient);
-    if !at_start {
-        set_clock(world, off);
-    }
-    // Messages come from the node with the wrong clock, and from another one.
-    for node in [off, 1 + off % nodes] {
-        let name = format!("publisher at {node}");
-        let mut publisher = connect_at_last(node, ConnectOptions::v5(&name)).await?;
-        for number in 0..CLIENTS {
-            let topic = format!("for/{number}");
-            let message = Message::new(&topic, &name).qos(1).expiry(LASTS_S);
-            let reason = publisher.publish(message).await?;
-            ensure!((reason as u8) < 0x80, "{name}: {reason:?}");
-        }
-    }
-    all_know(world, off).await?;
-    // Each node restarts, so that each shard changes its leader. Then all restart at once, without
-    // knowing the time.
-    for node in world.nodes() {
-        world.fault(Fault::Crash(node));
-        sleep(Duration::from_secs(3)).await;
-        world.fault(Fault::Restart(node));
-        world.settled(START).await?;
-    }
-    without_power(world, || ()).await?;
-    all_know(world, off).await?;
-    for number in 0..CLIENTS {
-        let mut client = connect_at_last(1 + (number + 1) % nodes, session(number).resume()).await?;
-        ensure!(
-            client.connack().session_present,
-            "the session of client {number} ended early"
-        );
-        for _ in 0..2 {
-            client.receive().await?;
-        }
-    }
-    let mut watcher = connect_at_last(1, ConnectOptions::v5("watcher").persistent().resume()).await?;
-    watcher.expect_no_publish(MOMENT).await?;
-    // Time goes on: the short session has expired.
-    sleep(Duration::from_secs(u64::from(SHORT_S))).await;
-    let short = connect_at_last(off, short.resume()).await?;
-    ensure!(
-        !short.connack().session_present,
-        "an expired session still exists"
-    );
-    Ok(())
-}
-
-#[test]
-fn one_wrong_clock_expires_nothing_early_and_is_reported() {
-    for_seeds("one_wrong_clock_expires_nothing_early_and_is_reported", |seed| {
-        run(&sound(seed, 10_000), async |world| an_hour_off(&world).await)
-    });
-}
-
-#[test]
-fn nodes_that_use_their_own_clocks_are_caught() {
-    is_caught("ended early", |seed| {
-        let mut options = sound(seed, 10_000);
-        options.faults.own_clocks = true;
-        run(&options, async |world| an_hour_off(&world).await)
-    });
 }
 
 /// Client id of a session that outlives every run.

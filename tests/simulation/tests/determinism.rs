@@ -1,42 +1,13 @@
-//! Replicas that have applied the same log entry have the same state, after any faults. The
-//! simulation itself is deterministic too.
+//! The simulation is deterministic: the same seed repeats the same run.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use mqtt_codec::ProtocolVersion::V5;
-use simulation::{Fault, Load, Options, World, for_seeds, is_caught, run, run_and_tell, trouble};
+use simulation::{Fault, World, run_and_tell};
 use tokio::time::sleep;
 
 use crate::common::{START, sound};
-
-async fn compared(world: Arc<World>) -> Result<()> {
-    world.settled(START).await?;
-    let load = Load::start(&world, &[("a", 1, V5), ("b", 2, V5)]).await?;
-    for _ in 0..3 {
-        trouble(&world, 2).await?;
-        world.compare_replicas()?;
-    }
-    load.judge().await?;
-    world.replicas_are_equal(START).await
-}
-
-#[test]
-fn replicas_with_the_same_log_have_the_same_state() {
-    for_seeds("replicas_with_the_same_log_have_the_same_state", |seed| {
-        run(&sound(seed, 5000), compared)
-    });
-}
-
-#[test]
-fn replicas_that_use_their_own_time_are_caught() {
-    is_caught("differ", |seed| {
-        let mut options: Options = sound(seed, 5000);
-        options.faults.own_time = true;
-        run(&options, compared)
-    });
-}
 
 /// A cluster forms and elects leaders, which uses random numbers, disks and many messages. Then a
 /// node crashes and restarts.

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster::FaultInjection;
+use broker::config::AckLevel;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use simulation::Procedure::{self, Suffer};
+use simulation::Procedure::{self, ChangeFactor, Grow, PowerLoss, Suffer, Trouble};
 use simulation::Sickness::{self, *};
 use simulation::{Damage, Features, Options, for_seeds, is_caught, operate, run};
 
@@ -37,8 +37,12 @@ fn everything(seed: u64) -> Result<()> {
             workers: random.random_bool(0.6),
             wills: random.random_bool(0.6),
             backlog: random.random_bool(0.6),
-            visits: random.random_bool(0.8),
+            visits: random.random_bool(0.6),
+            twins: random.random_bool(0.6),
+            expiry: random.random_bool(0.6),
         },
+        // A quiet cluster has faults of its own: nothing repeats a lost wake-up.
+        pause: Duration::from_millis([40, 150, 150, 600, 600][random.random_range(0..5)]),
         ..three(seed)
     };
     let (procedures, crashes) = (Procedure::draw_with_sickness(seed, 2, machines), random.random());
@@ -62,6 +66,14 @@ fn spilling(seed: u64) -> Options {
     }
 }
 
+/// Three nodes with persistent sessions and retained messages only.
+fn plain(seed: u64) -> Options {
+    Options {
+        features: Features::default(),
+        ..three(seed)
+    }
+}
+
 /// Two consecutive seeds together have every sickness.
 #[test]
 fn the_others_serve_beside_each_kind_of_sick_node() {
@@ -74,30 +86,25 @@ fn the_others_serve_beside_each_kind_of_sick_node() {
     });
 }
 
-fn catches(
-    expected: &str,
-    options: fn(u64) -> Options,
-    procedures: &[Procedure],
-    disable: fn(&mut FaultInjection),
-) {
+fn catches(expected: &str, options: fn(u64) -> Options, procedures: &[Procedure], disable: fn(&mut Options)) {
     is_caught(expected, |seed| {
         let mut options = options(seed);
-        disable(&mut options.faults);
+        disable(&mut options);
         follow(&options, procedures)
     });
 }
 
 #[test]
 fn waiting_for_a_stalled_disk_is_caught() {
-    catches("does not serve", three, &[Suffer(StalledDisk)], |faults| {
-        faults.ignores_symptoms = true
+    catches("does not serve", three, &[Suffer(StalledDisk)], |options| {
+        options.faults.ignores_symptoms = true
     });
 }
 
 #[test]
 fn waiting_across_a_broken_link_is_caught() {
-    catches("does not serve", three, &[Suffer(PartialLink)], |faults| {
-        faults.ignores_symptoms = true
+    catches("does not serve", three, &[Suffer(PartialLink)], |options| {
+        options.faults.ignores_symptoms = true
     });
 }
 
@@ -107,7 +114,7 @@ fn taking_nodes_out_for_a_shared_fault_is_caught() {
         "has dropped its clients",
         three,
         &[Suffer(AllDisksStalled)],
-        |faults| faults.restricts_without_majority = true,
+        |options| options.faults.restricts_without_majority = true,
     );
 }
 
@@ -117,7 +124,7 @@ fn heartbeats_that_wait_for_the_disk_are_caught() {
         "has dropped its clients",
         three,
         &[Suffer(AllDisksStalled)],
-        |faults| faults.heartbeats_wait = true,
+        |options| options.faults.heartbeats_wait = true,
     );
 }
 
@@ -127,14 +134,14 @@ fn deadlines_below_the_round_trip_are_caught() {
         "has dropped its clients",
         three,
         &[Suffer(AllLinksSlow)],
-        |faults| faults.short_deadlines = true,
+        |options| options.faults.short_deadlines = true,
     );
 }
 
 #[test]
 fn verdicts_of_a_leader_that_was_cut_off_are_caught() {
-    catches("knows it as down", three, &[Suffer(CutOff)], |faults| {
-        faults.judges_without_quorum = true
+    catches("knows it as down", three, &[Suffer(CutOff)], |options| {
+        options.faults.judges_without_quorum = true
     });
 }
 
@@ -144,7 +151,7 @@ fn wills_that_a_short_partition_loses_are_caught() {
         "about wills, first Lost",
         three,
         &[Suffer(ShortCut); 2],
-        |faults| (faults.drops_ends, faults.ignores_symptoms) = (true, true),
+        |options| (options.faults.drops_ends, options.faults.ignores_symptoms) = (true, true),
     );
 }
 
@@ -153,8 +160,8 @@ fn a_second_member_for_a_repeated_message_is_caught() {
     catches(
         "to workers, first Duplicated",
         three,
-        &[Procedure::PowerLoss; 4],
-        |faults| faults.chooses_again = true,
+        &[PowerLoss; 4],
+        |options| options.faults.chooses_again = true,
     );
 }
 
@@ -164,7 +171,7 @@ fn skipping_a_missing_body_is_caught() {
         "the backlog of session",
         spilling,
         &[Suffer(Damaged(Damage::LostBodies))],
-        |faults| faults.skips_missing_bodies = true,
+        |options| options.faults.skips_missing_bodies = true,
     );
 }
 
@@ -174,7 +181,7 @@ fn damage_that_is_not_repaired_is_caught() {
         "is damaged",
         three,
         &[Suffer(Damaged(Damage::CutLog))],
-        |faults| faults.ignores_damage = true,
+        |options| options.faults.ignores_damage = true,
     );
 }
 
@@ -184,6 +191,96 @@ fn repairing_two_nodes_at_once_is_caught() {
         "after damage on two nodes",
         spilling,
         &[Suffer(TwoDamaged)],
-        |faults| faults.repairs_unasked = true,
+        |options| options.faults.repairs_unasked = true,
+    );
+}
+
+#[test]
+fn a_leader_that_nobody_can_call_is_caught() {
+    catches(
+        "has dropped its clients",
+        plain,
+        &[Suffer(Firewalled)],
+        |options| options.faults.leads_unheard = true,
+    );
+}
+
+#[test]
+fn a_leader_that_nobody_has_ever_called_is_caught() {
+    catches(
+        "the others serve",
+        plain,
+        &[Suffer(FirewalledAtStart)],
+        |options| options.faults.leads_unheard = true,
+    );
+}
+
+#[test]
+fn an_acknowledgement_before_the_sync_is_caught() {
+    catches("Lost(Arrival", plain, &[PowerLoss; 3], |options| {
+        options.ack = AckLevel::Quorum
+    });
+}
+
+/// Nodes find their data damaged and refuse to start.
+#[test]
+fn disks_that_ignore_syncs_are_caught() {
+    catches("did not start", plain, &[PowerLoss], |options| {
+        options.forgetful_disks = true
+    });
+}
+
+#[test]
+fn missing_deduplication_is_caught() {
+    catches("Duplicated(Arrival", plain, &[Trouble; 2], |options| {
+        options.faults.no_numbers = true
+    });
+}
+
+#[test]
+fn reordered_proposals_are_caught() {
+    catches("Reordered(Arrival", plain, &[ChangeFactor], |options| {
+        options.faults.newest_first = true
+    });
+}
+
+#[test]
+fn replicas_that_use_their_own_time_are_caught() {
+    catches("differ", plain, &[], |options| options.faults.own_time = true);
+}
+
+#[test]
+fn a_node_that_ignores_takeovers_is_caught() {
+    catches("has taken over", three, &[], |options| options.deaf = true);
+}
+
+#[test]
+fn a_takeover_before_the_end_of_the_lease_is_caught() {
+    catches("has taken over", plain, &[Suffer(CutOff); 3], |options| {
+        (options.features.twins, options.faults.no_lease_wait) = (true, true)
+    });
+}
+
+#[test]
+fn nodes_that_use_their_own_clocks_are_caught() {
+    catches("ended early", plain, &[Suffer(WrongClock); 3], |options| {
+        (options.features.expiry, options.faults.own_clocks) = (true, true)
+    });
+}
+
+#[test]
+fn a_takeover_from_a_node_that_renews_its_lease_is_caught() {
+    catches("has taken over", plain, &[Suffer(Firewalled); 3], |options| {
+        (options.features.twins, options.faults.assumes_lease_ends) = (true, true)
+    });
+}
+
+#[test]
+fn voters_from_an_old_placement_are_caught() {
+    catches(
+        "has given up a voter",
+        plain,
+        &[Grow(2), Grow(3), PowerLoss, PowerLoss],
+        |options| (options.spare, options.shards, options.faults.trusts_old_placement) = (2, 16, true),
     );
 }

@@ -1,19 +1,17 @@
 //! Guarantees of a cluster under random faults. One module for each guarantee.
 
-mod acknowledged_messages;
 mod checkpoints;
 mod clocks;
 mod common;
 mod determinism;
 mod everything;
-mod exactly_once;
 mod fence;
 mod founded_once;
 mod full_disk;
 mod lost_entries;
 mod one_owner;
-mod order;
 mod procedures;
+mod quick_restarts;
 mod retained;
 mod routes;
 mod shared;

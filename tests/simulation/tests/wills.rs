@@ -1,12 +1,12 @@
 //! A will is published if its client is lost with its node. It is not published after a DISCONNECT,
 //! or if the client reconnects in time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use harness::{ConnectOptions, Message};
-use simulation::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, run};
+use simulation::{Fault, Options, World, connect, for_seeds, is_caught, run};
 use tokio::time::{sleep, timeout};
 
 use crate::common::{START, sound};
@@ -104,69 +104,5 @@ fn a_cluster_that_never_declares_nodes_down_is_caught() {
             ..sound(seed, 8000)
         };
         run(&options, async |world| crash_with_clients(&world).await)
-    });
-}
-
-/// A wide gap between the lease and `down_after`. A simulated connection needs seconds to recover
-/// from any partition, which would hide the usual gap.
-fn late_verdicts(seed: u64) -> Options {
-    Options {
-        down_after: Duration::from_secs(15),
-        ..sound(seed, 8100)
-    }
-}
-
-/// Cuts a node off just as its devices vanish, for times around its lease, the time limit of its
-/// proposals, and `down_after`.
-async fn short_partitions(world: &World) -> Result<()> {
-    const DEVICES: usize = 8;
-    world.settled(START).await?;
-    let node = 1 + world.options.seed as usize % world.options.nodes;
-    let others: Vec<usize> = world.nodes().filter(|other| *other != node).collect();
-    let watching = || ConnectOptions::v5("watcher").persistent();
-    let (mut watcher, _) = connect(others[0], watching()).await?;
-    watcher.subscribe("wills/#", 1).await?;
-    watcher.disconnect().await?;
-    let mut expected = BTreeSet::new();
-    for milliseconds in [1000, 4000, 8000, 11_000, 16_000] {
-        let mut devices = Vec::new();
-        for number in 0..DEVICES {
-            let name = format!("{milliseconds}-{number}");
-            devices.push(connect_at_last(node, with_will(&name, 0)).await?);
-            expected.insert(format!("wills/{name}"));
-        }
-        world.fault(Fault::Partition(vec![node], others.clone()));
-        sleep(Duration::from_millis(20)).await;
-        drop(devices);
-        sleep(Duration::from_millis(milliseconds)).await;
-        world.fault(Fault::Heal);
-        world.settled(START).await?;
-        // Checked each time: a later declaration as down would publish the lost wills after all.
-        let mut watcher = connect_at_last(others[0], watching()).await?;
-        while !expected.is_empty() {
-            let received = watcher.receive().await;
-            let received = received.with_context(|| format!("these wills are lost: {expected:?}"))?;
-            expected.remove(received.publication.topic().as_str());
-        }
-        watcher.disconnect().await?;
-    }
-    Ok(())
-}
-
-#[test]
-fn wills_survive_partitions_of_any_length() {
-    for_seeds("wills_survive_partitions_of_any_length", |seed| {
-        run(&late_verdicts(seed), async |world| short_partitions(&world).await)
-    });
-}
-
-#[test]
-fn abandoning_the_ends_of_connections_is_caught() {
-    is_caught("these wills are lost", |seed| {
-        let mut options = late_verdicts(seed);
-        options.faults.drops_ends = true;
-        // A node that is found unreachable is declared down, which ends its connections, too.
-        options.faults.ignores_symptoms = true;
-        run(&options, async |world| short_partitions(&world).await)
     });
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use cluster::{Cluster, Hold};
 use rand::Rng;
 use tokio::time::sleep;
@@ -82,6 +82,25 @@ impl Operator {
         wait_until("the majority serves without the dead node", PATIENCE, serve).await?;
         self.inject(&[dead], Fault::Restart).await;
         self.wait_ready().await
+    }
+
+    /// All nodes lose their power. No shard that had all its voters may give one up afterwards.
+    pub(super) async fn lose_power(&mut self) -> Result<()> {
+        let nodes = self.world.installed();
+        let voters = if self.is_settled() { self.copies() } else { 0 };
+        self.power_cycle(&nodes).await;
+        let lacks_voters = |node: &usize| {
+            let mut shards = self.status(*node).shards.into_iter();
+            shards.any(|shard| shard.leader == self.world.id(*node) && shard.voters.len() < voters)
+        };
+        let mut has_lacked = false;
+        wait_until("all nodes are ready", PATIENCE, || {
+            has_lacked |= nodes.iter().any(lacks_voters);
+            nodes.iter().all(|node| self.world.is_ready(*node))
+        })
+        .await?;
+        ensure!(!has_lacked, "a shard has given up a voter");
+        Ok(())
     }
 
     pub(super) async fn drain(&mut self) -> Result<()> {

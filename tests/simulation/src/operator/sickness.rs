@@ -6,9 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster::MemberStatus;
 use rand::Rng;
+use rand::seq::SliceRandom;
 use tokio::time::sleep;
 
-use super::Operator;
+use super::{Operator, PATIENCE};
 use crate::load::{STEP_WITHIN, visit_all};
 use crate::{Damage, Fault, wait_until};
 
@@ -19,6 +20,7 @@ const RETURN_WITHIN: Duration = Duration::from_secs(400);
 /// The latency in each direction of a slow link.
 const FAR: Duration = Duration::from_millis(150);
 const HANGING: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_secs(3600);
 const LOOK: Duration = Duration::from_millis(50);
 
 /// A fault that lasts for a while. It hits the meta group's leader in half of the cases.
@@ -36,6 +38,10 @@ pub enum Sickness {
     PartialLink,
     /// Nothing gets from the node to one other.
     OneWayLink,
+    /// The node can call the others, but they cannot call it.
+    Firewalled,
+    /// The same, from a start of all nodes on.
+    FirewalledAtStart,
     /// The node reaches no other.
     CutOff,
     /// The node is cut off for about as long as one of the cluster's timeouts.
@@ -46,6 +52,8 @@ pub enum Sickness {
     AllLinksSlow,
     /// All disks hang for five seconds.
     AllDisksStalled,
+    /// The node's clock is an hour off, also over a restart.
+    WrongClock,
     /// The node's files are damaged.
     Damaged(Damage),
     /// Two running nodes lose their message bodies at the same time.
@@ -54,18 +62,21 @@ pub enum Sickness {
 
 impl Sickness {
     /// Every sickness.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 18] = [
         Self::Dead,
         Self::StalledDisk,
         Self::SlowDisk,
         Self::Starved,
         Self::PartialLink,
         Self::OneWayLink,
+        Self::Firewalled,
+        Self::FirewalledAtStart,
         Self::CutOff,
         Self::ShortCut,
         Self::SlowLinks,
         Self::AllLinksSlow,
         Self::AllDisksStalled,
+        Self::WrongClock,
         Self::Damaged(Damage::CutLog),
         Self::Damaged(Damage::FlippedBits),
         Self::Damaged(Damage::LostBodies),
@@ -84,6 +95,8 @@ impl Operator {
         match sickness {
             Sickness::Damaged(damage) => return self.damage(node, damage).await,
             Sickness::TwoDamaged => return self.damage_two([node, other]).await,
+            Sickness::WrongClock => self.set_clock_wrong(node).await?,
+            Sickness::FirewalledAtStart => self.start_firewalled(node).await?,
             Sickness::ShortCut => self.cut_briefly(node).await,
             Sickness::AllDisksStalled => self.stall_all_disks().await?,
             Sickness::Starved => tokio::select! {
@@ -163,9 +176,11 @@ impl Operator {
             Ok(serving)
         };
         let serving = self.keep_ready(&healthy, sickness, checked).await?;
-        if let Some(prompt_ms) = self.load.as_ref().and_then(|load| load.prompt_since_ms(&serving)) {
+        let prompt_ms = self.load.as_ref().and_then(|load| load.prompt_since_ms(&serving));
+        // `cargo xtask simulate` sums these lines up.
+        if let Some(prompt_ms) = prompt_ms.filter(|_| self.down_after() == self.world.options.down_after) {
             println!(
-                "sickness | {sickness:?} | normal after {} ms",
+                "sickness | {sickness:?} | {} ms",
                 prompt_ms.saturating_sub(begun_ms)
             );
         }
@@ -203,7 +218,7 @@ impl Operator {
     }
 
     /// Waits until all nodes are ready, and none is named as sick.
-    async fn wait_healthy(&self) -> Result<()> {
+    pub(super) async fn wait_healthy(&self) -> Result<()> {
         let is_healthy = |node: usize| {
             let mut members = self.status(node).members.into_iter();
             self.world.is_ready(node) && members.all(|member| !member.down && member.finding.is_none())
@@ -237,6 +252,48 @@ impl Operator {
         self.world.fault(Fault::Heal);
         // The node may still lose its lease.
         sleep(self.world.setup(node).lease).await;
+    }
+
+    /// The node may win elections, since it can ask for votes.
+    async fn start_firewalled(&mut self, node: usize) -> Result<()> {
+        self.world.fault(Fault::Firewall(node));
+        self.power_cycle(&self.world.installed()).await;
+        let others = self.all_but(&[node]);
+        let serve = || others.iter().all(|other| self.world.is_ready(*other));
+        wait_until("the others serve", 2 * (self.down_after() + MARGIN), serve).await
+    }
+
+    /// Every node must report the wrong clock, and only that one.
+    async fn set_clock_wrong(&mut self, node: usize) -> Result<()> {
+        let mut changes = [Fault::ClockJump(node, HOUR), Fault::ClockSetBack(node, HOUR)];
+        changes.shuffle(&mut self.random);
+        let [wrong, right] = changes;
+        self.world.fault(wrong);
+        self.pause(0..3000).await;
+        let count = [0, 1, usize::MAX][self.random.random_range(0..3)];
+        let restarted: Vec<usize> = [node]
+            .into_iter()
+            .chain(self.all_but(&[node]))
+            .take(count)
+            .collect();
+        self.power_cycle(&restarted).await;
+        self.wait_ready().await?;
+        let is_reported = |member: &MemberStatus| {
+            let expected = if Some(member.node) == self.world.id(node) {
+                HOUR
+            } else {
+                Duration::ZERO
+            };
+            let error = Duration::from_millis(member.clock_ahead_ms.unwrap_or(0).unsigned_abs());
+            error.abs_diff(expected) < Duration::from_secs(1)
+        };
+        let all_report = || {
+            let mut nodes = self.world.installed().into_iter();
+            nodes.all(|node| self.status(node).members.iter().all(is_reported))
+        };
+        wait_until("every node reports the wrong clock", PATIENCE, all_report).await?;
+        self.world.fault(right);
+        Ok(())
     }
 
     /// Every node keeps its clients, since no others are better off.
@@ -281,8 +338,16 @@ impl Operator {
     async fn damage_two(&self, nodes: [usize; 2]) -> Result<()> {
         self.inject(&nodes, |node| Fault::Damage(node, Damage::LostBodies))
             .await;
-        self.await_verification().await;
-        self.wait_healthy().await.context("after damage on two nodes")
+        // A node may restart on its damaged files while the other one is repaired. It then has to
+        // find the damage again.
+        loop {
+            let ids = nodes.map(|node| self.world.id(node));
+            self.await_verification().await;
+            self.wait_healthy().await.context("after damage on two nodes")?;
+            if ids == nodes.map(|node| self.world.id(node)) {
+                return Ok(());
+            }
+        }
     }
 
     /// Waits for as long as a node needs to find damage and to report it.
@@ -304,6 +369,7 @@ fn faults(sickness: Sickness, (node, other): (usize, usize), all: &[usize]) -> (
         Sickness::SlowDisk => vec![Fault::SlowDisk(node, Some(Duration::from_millis(1500)))],
         Sickness::PartialLink => return (vec![Fault::Partition(vec![node], vec![other])], vec![node, other]),
         Sickness::OneWayLink => return (vec![Fault::OneWay(node, other)], vec![node, other]),
+        Sickness::Firewalled => vec![Fault::Firewall(node)],
         Sickness::CutOff => vec![Fault::Partition(vec![node], others().collect())],
         Sickness::SlowLinks => far_from(node).collect(),
         Sickness::AllLinksSlow => return (all.iter().flat_map(|one| far_from(*one)).collect(), Vec::new()),
