@@ -23,6 +23,10 @@ use crate::protocol::since;
 use diagnosis::{Observations, finding};
 use probation::Probation;
 
+/// Time in which all members have reported to a new leader. Until then its findings are incomplete,
+/// and sick nodes would pass their leaderships to each other.
+const REPORTED_WITHIN: Duration = Duration::from_millis(1500);
+
 /// This node's health, and what it knows of the others'.
 pub(crate) struct Health {
     node: u64,
@@ -46,7 +50,22 @@ struct State {
     /// The time of the leader's last answer.
     heard: Option<Instant>,
     findings: Vec<Finding>,
+    /// The time at which the leader has last named each of these nodes.
+    named: BTreeMap<u64, Instant>,
     committed_meta: u64,
+}
+
+impl State {
+    /// Replaces the findings. Those about other nodes stay for a moment after their last mention.
+    fn take_findings(&mut self, latest: &[Finding], own: u64, now: Instant) {
+        self.named.extend(latest.iter().map(|finding| (finding.node, now)));
+        self.named.retain(|node, at| *at == now || *node != own && now < *at + REPORTED_WITHIN);
+        let is_kept = |old: &Finding| {
+            self.named.contains_key(&old.node) && latest.iter().all(|new| new.node != old.node)
+        };
+        self.findings.retain(is_kept);
+        self.findings.extend(latest);
+    }
 }
 
 impl Health {
@@ -101,7 +120,7 @@ impl Health {
         let own = |findings: &[Finding]| findings.iter().copied().find(|finding| finding.node == self.node);
         let (before, own) = (own(&state.findings), own(&lease.findings));
         (state.heard, state.committed_meta) = (Some(now), lease.meta_index);
-        state.findings.clone_from(&lease.findings);
+        state.take_findings(&lease.findings, self.node, now);
         let restriction = own.map_or(Restriction::None, |own| own.restriction());
         // A node that has not served yet has harmed nobody. It only waits for the symptom to end.
         let is_on_probation = is_ready || state.probation.finding(now).is_some();

@@ -213,7 +213,10 @@ impl Operator {
             Procedure::PowerLoss => self.lose_power().await,
             Procedure::Trouble => {
                 self.settle().await?;
-                trouble(&self.world, 3).await
+                trouble(&self.world, 3).await?;
+                // A simulated connection that has lost a segment is silent until it times out.
+                sleep(self.down_after()).await;
+                self.wait_healthy().await
             }
             Procedure::Suffer(sickness) => self.suffer(sickness).await,
         }

@@ -136,7 +136,7 @@ impl Operator {
     }
 
     /// The longest `down_after` of all nodes.
-    fn down_after(&self) -> Duration {
+    pub(super) fn down_after(&self) -> Duration {
         let nodes = self.world.installed().into_iter();
         nodes
             .map(|node| self.world.setup(node).down_after)
@@ -160,19 +160,7 @@ impl Operator {
             // A new filter of a persistent session takes about ten round trips.
             let within = STEP_WITHIN * if sickness == Sickness::AllLinksSlow { 2 } else { 1 };
             visit_all(&self.world, &serving, within).await?;
-            let is_named = |member: &MemberStatus| member.down || member.finding.is_some();
-            let named: Vec<u64> = self
-                .status(serving[0])
-                .members
-                .into_iter()
-                .filter(is_named)
-                .map(|member| member.node)
-                .collect();
-            let is_suspect = |id: &u64| suspects.iter().any(|node| self.world.id(*node) == Some(*id));
-            ensure!(
-                named.len() == suspects.len().min(1) && named.iter().all(is_suspect),
-                "the sick node is not named: {named:?}"
-            );
+            self.await_naming(serving[0], suspects).await?;
             Ok(serving)
         };
         let serving = self.keep_ready(&healthy, sickness, checked).await?;
@@ -185,6 +173,18 @@ impl Operator {
             );
         }
         Ok(())
+    }
+
+    /// Waits until a node names some of the suspects as sick, and no other node.
+    async fn await_naming(&self, witness: usize, suspects: &[usize]) -> Result<()> {
+        let is_suspect = |id: u64| suspects.iter().any(|node| self.world.id(*node) == Some(id));
+        let is_named = || {
+            let mut named = self.status(witness).members;
+            named.retain(|member| member.down || member.finding.is_some());
+            named.is_empty() == suspects.is_empty() && named.iter().all(|member| is_suspect(member.node))
+        };
+        let within = if suspects.is_empty() { Duration::ZERO } else { MARGIN };
+        wait_until("the sick node is named, and no other", within, is_named).await
     }
 
     /// Waits for `work`. An error if one of these nodes is not ready meanwhile, and so closes its
@@ -338,16 +338,20 @@ impl Operator {
     async fn damage_two(&self, nodes: [usize; 2]) -> Result<()> {
         self.inject(&nodes, |node| Fault::Damage(node, Damage::LostBodies))
             .await;
-        // A node may restart on its damaged files while the other one is repaired. It then has to
-        // find the damage again.
-        loop {
-            let ids = nodes.map(|node| self.world.id(node));
-            self.await_verification().await;
-            self.wait_healthy().await.context("after damage on two nodes")?;
-            if ids == nodes.map(|node| self.world.id(node)) {
-                return Ok(());
+        // One node is repaired after the other.
+        let repairs = async {
+            loop {
+                let ids = nodes.map(|node| self.world.id(node));
+                self.await_verification().await;
+                self.wait_healthy().await?;
+                if ids == nodes.map(|node| self.world.id(node)) {
+                    return Ok(());
+                }
             }
-        }
+        };
+        let others = self.all_but(&nodes);
+        let repaired = self.keep_ready(&others, Sickness::TwoDamaged, repairs).await;
+        repaired.context("after damage on two nodes")
     }
 
     /// Waits for as long as a node needs to find damage and to report it.
