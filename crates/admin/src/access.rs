@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use api::Role;
 use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
@@ -12,27 +13,14 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::serve::IncomingStream;
 use mqtt_topic::{TopicFilter, TopicName};
-use serde::Serialize;
 use tokio::sync::watch;
 use tracing::info;
 
-use crate::cluster::AdminError;
 use crate::connection::LimitedListener;
+use crate::error::AdminError;
 
 /// Minimum length of a token.
 pub const TOKEN_BYTES_MIN: usize = 32;
-
-/// The permissions of a caller.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Role {
-    /// Publish to some topics, and nothing else.
-    Publish,
-    /// Read only.
-    Read,
-    /// Read and change.
-    Write,
-}
 
 /// The configured tokens. If there are none, callers on this machine have full access, and all
 /// others have none.
@@ -47,13 +35,12 @@ pub struct Access {
 }
 
 /// The role granted to a request.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone)]
 pub(crate) struct Granted {
     pub(crate) role: Role,
     /// `token` or `loopback`.
     pub(crate) by: &'static str,
     /// The topics of the role `Publish`.
-    #[serde(skip)]
     filters: Vec<TopicFilter>,
 }
 

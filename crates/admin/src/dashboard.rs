@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
 use crate::access::host_name;
-use crate::api::OperationsCell;
+use crate::node::NodeCell;
 
 const INDEX: &str = include_str!("dashboard/index.html");
 
@@ -54,19 +54,19 @@ pub(crate) const FILES: &[(&str, &str, &str)] = files!(
     "style.css" => "text/css; charset=utf-8",
 );
 
-pub(crate) fn routes(operations: OperationsCell) -> Router {
+pub(crate) fn routes(node: NodeCell) -> Router {
     Router::new()
         .route("/", get(index))
         .route("/dashboard", get(index))
         .route("/dashboard/{file}", get(file))
-        .with_state(operations)
+        .with_state(node)
 }
 
-async fn index(State(operations): State<OperationsCell>, headers: HeaderMap) -> Response {
+async fn index(State(node): State<NodeCell>, headers: HeaderMap) -> Response {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    let listeners = operations.get().map(|operations| operations.node().listeners);
+    let listeners = node.get().map(|node| &node.listeners);
     let websockets = listeners
-        .iter()
+        .into_iter()
         .flatten()
         .filter(|listener| listener.protocol == "ws" || listener.protocol == "wss")
         .filter_map(|listener| Some((listener.protocol.as_str(), listener.address.rsplit(':').next()?)));

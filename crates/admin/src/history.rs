@@ -7,22 +7,17 @@ mod sample;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use axum::extract::State;
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use axum::{Json, Router};
-use serde::{Deserialize, Serialize};
+use api::{History, Overview, Sample};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, timeout};
 use tracing::debug;
 
-use self::incidents::Incident;
-use self::sample::{Sample, Sampler};
-use crate::api::{OperationsCell, Query};
-use crate::views::Overview;
+use self::sample::Sampler;
+use crate::node::Node;
+use crate::routes::overview;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const RETENTION: Duration = Duration::from_secs(3600);
@@ -35,55 +30,45 @@ type Samples = VecDeque<Sample>;
 
 /// The samples of the last hour.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct History(watch::Sender<Samples>);
+pub(crate) struct Recorder(watch::Sender<Samples>);
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct HistoryQuery {
-    /// Only samples after this time. Incidents are always complete.
-    #[serde(default)]
-    after_ms: u64,
-}
-
-#[derive(Serialize)]
-struct HistoryView<'a> {
-    now_ms: u64,
-    interval_s: u64,
-    samples: Vec<&'a Sample>,
-    incidents: Vec<Incident<'a>>,
-}
-
-impl History {
-    pub(crate) fn routes(&self) -> Router {
-        Router::new()
-            .route("/api/v1/history", get(history))
-            .with_state(self.clone())
+impl Recorder {
+    /// The samples after a time, and all incidents.
+    pub(crate) fn history(&self, after_ms: u64) -> History {
+        let samples = self.0.borrow();
+        History {
+            now_ms: now_ms(),
+            interval_s: INTERVAL.as_secs(),
+            samples: samples
+                .iter()
+                .filter(|sample| sample.at_ms > after_ms)
+                .cloned()
+                .collect(),
+            incidents: incidents::of(&samples),
+        }
     }
 
     /// Continues the history in `path`, until the future is dropped. A slow or full disk does not
     /// delay the samples in memory.
-    pub(crate) async fn record(self, operations: OperationsCell, path: PathBuf) {
+    pub(crate) async fn record(self, node: Arc<Node>, path: PathBuf) {
         for sample in file::load(&path).await {
             self.0.send_modify(|samples| add(samples, sample));
         }
         self.0.send_modify(|samples| trim(samples, now_ms()));
         tokio::join!(
-            self.take_samples(operations),
+            self.take_samples(&node),
             file::save_changes(&path, self.0.subscribe())
         );
     }
 
-    async fn take_samples(&self, operations: OperationsCell) {
+    async fn take_samples(&self, node: &Node) {
         let mut sampler = Sampler::new(!self.0.borrow().is_empty());
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let Some(operations) = operations.get() else {
-                continue;
-            };
             let (at, at_ms) = (Instant::now(), now_ms());
-            match timeout(INTERVAL, operations.overview()).await {
+            match timeout(INTERVAL, overview::current(node)).await {
                 Ok(Ok(overview)) if is_starting(&overview) => {}
                 Ok(Ok(overview)) => {
                     let sample = sampler.sample(overview, at, at_ms);
@@ -112,20 +97,6 @@ fn add(samples: &mut Samples, sample: Sample) {
 fn trim(samples: &mut Samples, now_ms: u64) {
     let hour = now_ms.saturating_sub(RETENTION.as_secs() * 1000)..now_ms;
     samples.retain(|sample| hour.contains(&sample.at_ms));
-}
-
-async fn history(State(history): State<History>, Query(query): Query<HistoryQuery>) -> Response {
-    let samples = history.0.borrow();
-    let view = HistoryView {
-        now_ms: now_ms(),
-        interval_s: INTERVAL.as_secs(),
-        samples: samples
-            .iter()
-            .filter(|sample| sample.at_ms > query.after_ms)
-            .collect(),
-        incidents: incidents::of(&samples),
-    };
-    ([(header::CACHE_CONTROL, "no-store")], Json(view)).into_response()
 }
 
 #[allow(

@@ -1,29 +1,28 @@
 //! HTTP server for operators: health checks (`/livez`, `/readyz`, `/startupz`, `/healthz`),
-//! `/metrics`, the API under `/api/v1`, the dashboard at `/`, and `/runbooks`. It does not depend
-//! on the broker, which provides its state and operations through traits.
+//! `/metrics`, the API under `/api/v1`, the dashboard at `/`, and `/runbooks`.
 
 mod access;
-pub mod access_lists;
-mod api;
-mod cluster;
+mod alarms;
+mod certificates;
 mod connection;
 mod dashboard;
-pub mod encoding;
+mod error;
 mod health;
 mod history;
-mod operations;
+mod http;
+mod node;
+mod openapi;
 mod process;
+mod routes;
 mod runbooks;
-pub mod views;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Router;
-use axum::extract::{Query, State};
+use axum::extract::{DefaultBodyLimit, Extension, Query, State};
 use axum::http::{StatusCode, header};
 use axum::middleware;
 use axum::response::IntoResponse;
@@ -34,16 +33,12 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
-pub use access::{Access, Role, TOKEN_BYTES_MIN};
-pub use cluster::{
-    AdminError, CanStop, Change, ClusterAdmin, ClusterStatus, Leave, LeaveState, LeaveTerms, Leaving,
-    MemberState, MemberStatus, ScaleIn, ScaleInState, Step, Stopping,
-};
+pub use access::{Access, TOKEN_BYTES_MIN};
+pub use certificates::expiry_times as certificate_expiry_times;
 pub use health::{Health, Probe};
-pub use operations::{
-    Answer, ClientQuery, ExplainQuery, Operations, RefusalQuery, RetainedQuery, TopicQuery, TraceOf,
-    TraceQuery, limit_of,
-};
+use node::NodeCell;
+pub use node::{Node, Process, SharedBroker, format_node_id};
+pub use routes::document as openapi_document;
 
 /// Interval for moving histogram samples into buckets. Limits the memory of samples that are not
 /// scraped.
@@ -64,13 +59,11 @@ pub struct BuildInfo {
 }
 
 /// A running admin listener.
-#[derive(Debug)]
 pub struct Admin {
     address: SocketAddr,
-    cluster: ClusterHandle,
-    operations: OperationsHandle,
+    node: NodeCell,
     access: access::CurrentAccess,
-    history: history::History,
+    history: history::Recorder,
     stop: watch::Sender<bool>,
     server: JoinHandle<()>,
     upkeep: JoinHandle<()>,
@@ -89,26 +82,6 @@ impl Tokens {
     /// Replaces all tokens. Ends the event streams of callers that lose their access.
     pub fn set(&self, access: Access) {
         self.0.set(access);
-    }
-}
-
-/// Cluster operations for the routes. Empty until the node has started.
-#[derive(Default)]
-struct ClusterHandle(cluster::ClusterCell);
-
-/// Node operations for the other routes. Empty until the node has started.
-#[derive(Default)]
-struct OperationsHandle(api::OperationsCell);
-
-impl std::fmt::Debug for OperationsHandle {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("OperationsHandle")
-    }
-}
-
-impl std::fmt::Debug for ClusterHandle {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:?}", self.0.get().map(|cluster| cluster.status()))
     }
 }
 
@@ -144,19 +117,18 @@ impl Admin {
             build,
             started: Instant::now(),
         };
-        let cluster = ClusterHandle::default();
-        let operations = OperationsHandle::default();
+        let (node, history) = (NodeCell::default(), history::Recorder::default());
         let access = access::CurrentAccess::new(access);
-        let history = history::History::default();
-        let api = cluster::routes(Arc::clone(&cluster.0))
-            .merge(api::routes(Arc::clone(&operations.0)))
-            .merge(history.routes())
-            .route("/api/{*path}", any(api::unknown))
+        let api = Router::from(routes::all())
+            .route("/api/{*path}", any(routes::unknown))
+            .with_state(Arc::clone(&node))
+            .layer(Extension(history.clone()))
+            .layer(DefaultBodyLimit::max(http::BODY_BYTES_MAX))
             .layer(middleware::from_fn_with_state(access.clone(), access::guard));
         let router = router(shared)
             .merge(api)
             .merge(runbooks::routes())
-            .merge(dashboard::routes(Arc::clone(&operations.0)));
+            .merge(dashboard::routes(Arc::clone(&node)));
         let service = router.into_make_service_with_connect_info::<access::Peer>();
         let server = axum::serve(connection::LimitedListener::new(listener), service)
             .with_graceful_shutdown(async move { drop(stopping.wait_for(|stop| *stop).await) });
@@ -167,8 +139,7 @@ impl Admin {
         });
         Ok(Self {
             address,
-            cluster,
-            operations,
+            node,
             access,
             history,
             stop,
@@ -182,24 +153,12 @@ impl Admin {
         self.address
     }
 
-    /// Enables `/api/v1/cluster`. Further calls have no effect.
-    pub fn set_cluster(&self, cluster: Arc<dyn ClusterAdmin>) {
-        drop(self.cluster.0.set(cluster));
-    }
-
-    /// Enables the rest of `/api/v1`. Further calls have no effect.
-    pub fn set_operations(&self, operations: Arc<dyn Operations>) {
-        drop(self.operations.0.set(operations));
-    }
-
-    /// Records the history for `/api/v1/history` until shutdown, and keeps it in a file of
-    /// `data_dir`. Call it once, after [`Self::set_operations`].
-    pub fn record_history(&self, data_dir: &Path) {
-        let operations = Arc::clone(&self.operations.0);
-        let recording = self
-            .history
-            .clone()
-            .record(operations, data_dir.join("history.jsonl"));
+    /// Enables `/api/v1` for a node that has started, and records the history in a file of its data
+    /// directory until shutdown. Call it once.
+    pub fn serve(&self, node: Node) {
+        let node = Arc::clone(self.node.get_or_init(|| Arc::new(node)));
+        let file = node.config.node.data_dir.join("history.jsonl");
+        let recording = self.history.clone().record(node, file);
         let mut stopping = self.stop.subscribe();
         tokio::spawn(async move {
             tokio::select! {

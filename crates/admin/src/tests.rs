@@ -209,158 +209,16 @@ async fn a_stop_does_not_wait_for_an_idle_connection() {
     assert!(TcpStream::connect(address).await.is_err());
 }
 
-/// A cluster of two, of which one is down.
-struct TwoNodes;
-
-impl TwoNodes {
-    fn member(name: &str, state: MemberState) -> MemberStatus {
-        MemberStatus {
-            name: name.to_owned(),
-            node_id: "00000000000000aa".to_owned(),
-            address: format!("{name}:7883"),
-            zone: String::new(),
-            state,
-            voter: true,
-            leader: false,
-            shards_held: 16,
-            shards_led: 8,
-            clock_ahead_ms: None,
-            symptom: None,
-        }
-    }
-}
-
-impl ClusterAdmin for TwoNodes {
-    fn status(&self) -> ClusterStatus {
-        ClusterStatus {
-            cluster_id: "c".to_owned(),
-            node: "a".to_owned(),
-            ready: true,
-            shards: 16,
-            members: vec![
-                Self::member("a", MemberState::Up),
-                Self::member("b", MemberState::Down),
-            ],
-        }
-    }
-
-    fn leaving(&self) -> Result<Leave, AdminError> {
-        Ok(Leave {
-            node: "a".to_owned(),
-            node_id: "00000000000000aa".to_owned(),
-            state: LeaveState::Staying,
-            replicas: 16,
-            connections: 7,
-        })
-    }
-
-    fn leave(&self, terms: LeaveTerms) -> Leaving<'_> {
-        let told = match terms.beside_down {
-            false => Err(AdminError::Conflict("b does not answer".to_owned())),
-            true => self.leaving().map(|found| Leave {
-                state: LeaveState::Leaving,
-                ..found
-            }),
-        };
-        Box::pin(async { told })
-    }
-
-    fn forget(&self, node: &str) -> Change<'_> {
-        let outcome = match node {
-            "b c" => Ok(()),
-            "a" => Err(AdminError::Conflict("it is up".to_owned())),
-            other => Err(AdminError::NotFound(format!("there is no {other}"))),
-        };
-        Box::pin(async { outcome })
-    }
-
-    fn can_stop(&self, node: &str) -> Stopping<'_> {
-        let answer = CanStop {
-            node: node.to_owned(),
-            can_stop: false,
-            reason: "wait for b".to_owned(),
-        };
-        Box::pin(async { Ok(answer) })
-    }
-
-    fn scale_in(&self, to: u32, fewer_copies: bool) -> Result<ScaleIn, AdminError> {
-        match (to, fewer_copies) {
-            (0, _) => Err(AdminError::Conflict("at least one".to_owned())),
-            (1, false) => Err(AdminError::Conflict("fewer copies".to_owned())),
-            _ => Ok(ScaleIn {
-                to,
-                members: 2,
-                state: ScaleInState::Ready,
-                going: vec![Self::member("b", MemberState::Up)],
-            }),
-        }
-    }
-
-    fn scale_in_step(&self, to: u32, fewer_copies: bool) -> Step<'_> {
-        let found = self.scale_in(to, fewer_copies).map(|found| ScaleIn {
-            state: ScaleInState::Leaving,
-            ..found
-        });
-        Box::pin(async { found })
-    }
-}
-
 #[tokio::test]
-async fn the_cluster_is_shown_once_the_node_has_started() {
+async fn the_api_is_unavailable_until_the_node_has_started() {
     let node = Node::starting().await;
     assert_eq!(node.status("/api/v1/cluster").await, 503);
-    node.admin.set_cluster(Arc::new(TwoNodes));
-    let (status, answer) = node.get("/api/v1/cluster").await;
-    assert_eq!(status, 200);
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    assert!(head.contains("content-type: application/json"), "{head}");
-    assert_eq!(
-        serde_json::from_str::<ClusterStatus>(body).unwrap(),
-        TwoNodes.status()
-    );
-    assert!(body.contains(r#""state":"down""#), "{body}");
-}
-
-#[tokio::test]
-async fn a_change_is_made_or_the_reason_is_told() {
-    let node = Node::starting().await;
-    node.admin.set_cluster(Arc::new(TwoNodes));
-    for (line, status, reason) in [
-        ("GET /api/v1/cluster/leave", 200, r#""state":"staying""#),
-        ("POST /api/v1/cluster/leave", 409, "b does not answer"),
-        (
-            "POST /api/v1/cluster/leave?beside_down=true&fewer_copies=false",
-            200,
-            r#""state":"leaving""#,
-        ),
-        ("POST /api/v1/cluster/leave?force=true", 400, "force"),
-        ("POST /api/v1/cluster/forget/b%20c", 204, ""),
-        ("POST /api/v1/cluster/forget/a", 409, "it is up"),
-        ("POST /api/v1/cluster/forget/d", 404, "there is no d"),
-        ("GET /api/v1/cluster/forget/a", 405, ""),
-        ("GET /api/v1/cluster/can-stop/a", 200, r#""can_stop":false"#),
-        ("GET /api/v1/cluster/scale-in?to=2", 200, r#""state":"ready""#),
-        ("POST /api/v1/cluster/scale-in?to=2", 200, r#""state":"leaving""#),
-        ("POST /api/v1/cluster/scale-in?to=1", 409, "fewer copies"),
-        (
-            "POST /api/v1/cluster/scale-in?to=1&fewer_copies=true",
-            200,
-            r#""members":2"#,
-        ),
-        ("POST /api/v1/cluster/scale-in?to=0", 409, "at least one"),
-        ("POST /api/v1/cluster/scale-in", 400, "missing field"),
-        ("POST /api/v1/cluster/scale-in?to=2&force=true", 400, "force"),
-    ] {
-        let (answered, text) = node.ask(line, "").await;
-        assert_eq!(answered, status, "{line}: {text}");
-        assert!(text.contains(reason), "{line}: {text}");
-    }
+    assert_eq!(node.status("/api/v1/openapi.json").await, 200);
 }
 
 #[tokio::test]
 async fn a_web_page_may_not_change_anything() {
     let node = Node::starting().await;
-    node.admin.set_cluster(Arc::new(TwoNodes));
     let page = "Origin: http://example.com\r\n";
     let (status, text) = node.ask("POST /api/v1/cluster/forget/b%20c", page).await;
     assert_eq!(status, 403, "{text}");
@@ -388,7 +246,6 @@ async fn nothing_is_told_without_a_token_where_there_are_tokens() {
         ..Access::default()
     };
     let node = Node::with_access(access).await;
-    node.admin.set_cluster(Arc::new(TwoNodes));
     let as_reader = format!("Authorization: Bearer {}\r\n", "r".repeat(TOKEN_BYTES_MIN));
     let as_writer = format!("Authorization: Bearer {}\r\n", "w".repeat(TOKEN_BYTES_MIN));
     for (line, head, expected) in [
@@ -397,10 +254,11 @@ async fn nothing_is_told_without_a_token_where_there_are_tokens() {
         ("GET /api/v1/nothing", "", 401),
         ("GET /metrics", "", 200),
         ("GET /livez", "", 200),
-        ("GET /api/v1/cluster", &as_reader, 200),
+        ("GET /api/v1/access", &as_reader, 200),
         ("POST /api/v1/cluster/forget/b%20c", &as_reader, 403),
-        ("POST /api/v1/cluster/forget/b%20c", &as_writer, 204),
-        ("GET /api/v1/cluster/scale-in?to=2", &as_reader, 200),
+        // These are permitted, and reach a node that is still starting.
+        ("POST /api/v1/cluster/forget/b%20c", &as_writer, 503),
+        ("GET /api/v1/cluster/scale-in?to=2", &as_reader, 503),
         ("POST /api/v1/cluster/scale-in?to=2", &as_reader, 403),
     ] {
         let (status, answer) = node.ask(line, head).await;
@@ -408,36 +266,6 @@ async fn nothing_is_told_without_a_token_where_there_are_tokens() {
     }
     let (_, answer) = node.get("/api/v1/cluster").await;
     assert!(answer.contains("www-authenticate: Bearer"), "{answer}");
-}
-
-/// The document is written by hand, and so are the routes: each knows what the other knows.
-#[tokio::test]
-async fn every_route_is_in_the_document_and_every_path_of_it_is_a_route() {
-    let document: serde_json::Value = serde_json::from_str(include_str!("openapi.json")).unwrap();
-    let described: Vec<&String> = document["paths"].as_object().unwrap().keys().collect();
-    let sources = [
-        include_str!("api.rs"),
-        include_str!("history.rs"),
-        include_str!("access_lists/routes.rs"),
-        include_str!("cluster.rs"),
-    ]
-    .concat();
-    let routes: Vec<&str> = sources
-        .split('"')
-        .filter(|text| text.starts_with("/api/v1/") && !text.contains('*'))
-        .collect();
-    for path in &described {
-        assert!(
-            routes.contains(&path.as_str()),
-            "{path} is described and is no route"
-        );
-    }
-    for path in routes.iter().filter(|path| !path.contains(' ')) {
-        assert!(
-            described.iter().any(|known| known == path),
-            "{path} is not described"
-        );
-    }
 }
 
 #[tokio::test]
@@ -454,6 +282,6 @@ async fn every_reference_within_the_document_leads_somewhere() {
             .flatten()
             .for_each(|value| visit(value, document));
     }
-    let document: serde_json::Value = serde_json::from_str(include_str!("openapi.json")).unwrap();
+    let document: serde_json::Value = serde_json::from_str(openapi_document()).unwrap();
     visit(&document, &document);
 }

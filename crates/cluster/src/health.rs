@@ -58,8 +58,10 @@ struct State {
 impl State {
     /// Replaces the findings. Those about other nodes stay for a moment after their last mention.
     fn take_findings(&mut self, latest: &[Finding], own: u64, now: Instant) {
-        self.named.extend(latest.iter().map(|finding| (finding.node, now)));
-        self.named.retain(|node, at| *at == now || *node != own && now < *at + REPORTED_WITHIN);
+        self.named
+            .extend(latest.iter().map(|finding| (finding.node, now)));
+        self.named
+            .retain(|node, at| *at == now || *node != own && now < *at + REPORTED_WITHIN);
         let is_kept = |old: &Finding| {
             self.named.contains_key(&old.node) && latest.iter().all(|new| new.node != old.node)
         };

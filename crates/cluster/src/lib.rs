@@ -82,6 +82,7 @@ pub use clock::{Clock, SinceBoot, SystemClock};
 pub use cluster::{Cluster, Done, ForwardDone, NodeRoute, OUTBOX_BATCH_MAX, Unannounced};
 pub use cluster_clock::ClusterClock;
 pub use cluster_proto as proto;
+pub use cluster_proto::RefusalKind;
 pub use cluster_proto::Totals;
 pub use cluster_state::{REFERENCE_BYTES, SettingDifference, shard_of, source_number};
 pub use config::{AckLevel, Config, PeerConfig, ProposeError, ShardId, StartError};
@@ -92,8 +93,8 @@ pub use health::symptom_name;
 pub use observe::{Kicked, KickedBy, Observer, RetainedDone, SessionWaker};
 pub use ops::{
     ClusterRefusals, ConnectionSummary, Hold, LeaveState, LeaveTerms, MemberStatus, RecoverError,
-    RefusalKind, RefusalPage, RouteView, ScaleIn, ScaleInState, SessionDetails, ShardItems, ShardStatus,
-    ShardUnavailable, Status, SurvivingDisk,
+    RefusalPage, RouteView, ScaleIn, ScaleInState, SessionDetails, ShardItems, ShardStatus, ShardUnavailable,
+    Status, SurvivingDisk,
 };
 pub use proposer::BatchDone;
 pub use publish_order::ForwardedRetained;

@@ -10,8 +10,7 @@ mod scale_in;
 mod status;
 
 pub use inspect::{
-    ClusterRefusals, ConnectionSummary, RefusalKind, RefusalPage, RouteView, SessionDetails, ShardItems,
-    ShardUnavailable,
+    ClusterRefusals, ConnectionSummary, RefusalPage, RouteView, SessionDetails, ShardItems, ShardUnavailable,
 };
 pub use leave::{LeaveState, LeaveTerms};
 pub use recover::{RecoverError, SurvivingDisk};

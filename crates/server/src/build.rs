@@ -9,3 +9,10 @@ pub(crate) const COMMIT: &str = match option_env!("FLOTILLA_COMMIT") {
 };
 /// Version of the Rust compiler.
 pub(crate) const RUSTC: &str = env!("FLOTILLA_RUSTC");
+
+/// The same for the API and the metrics.
+pub(crate) const BUILD: admin::BuildInfo = admin::BuildInfo {
+    version: VERSION,
+    commit: COMMIT,
+    rustc: RUSTC,
+};

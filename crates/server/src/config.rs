@@ -157,6 +157,4 @@ impl fmt::Display for Mistakes {
 impl Error for Mistakes {}
 
 #[cfg(test)]
-pub(crate) mod test_files;
-#[cfg(test)]
 mod tests;

@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use crate::arguments::HealthArguments;
-use crate::ctl::{EXIT_PROBLEM_FOUND, http};
+use ctl::http;
+use terminal::EXIT_PROBLEM_FOUND;
 
 pub(crate) fn run(arguments: &HealthArguments) -> anyhow::Result<ExitCode> {
     let path = match (arguments.live, arguments.started) {

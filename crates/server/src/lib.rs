@@ -1,43 +1,40 @@
 //! The `flotilla` command line: parses the arguments and runs the module of the command.
 
-mod access_lists;
 mod arguments;
 mod build;
-mod certs;
 mod check_config;
-mod cluster_admin;
 mod completions;
 mod config;
-mod ctl;
 mod files_limit;
 #[cfg(fuzzing)]
 pub mod fuzz;
 mod health;
-mod import;
 mod log;
 mod man;
 mod metrics;
 mod notify;
-mod operations;
 mod passwd;
 mod recover;
 mod reload;
-mod rows;
 mod smoke_test;
 mod start;
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
+use terminal::EXIT_WRONG_CONFIGURATION;
 
 use arguments::{Arguments, Command};
-
-/// Exit code for a wrong command line or configuration, the same as clap uses.
-const EXIT_WRONG_CONFIGURATION: u8 = 2;
 
 /// All commands and flags.
 pub fn command() -> clap::Command {
     Arguments::command()
+}
+
+/// Validates the text of a configuration file, ignoring flags and environment.
+pub fn check_configuration(path: &Path, text: &str) -> anyhow::Result<broker::config::Config> {
+    Ok(config::from_text(path, text)?.config)
 }
 
 /// Exits if the command line is wrong.
@@ -74,7 +71,7 @@ pub fn main() -> ExitCode {
         Command::Man => man::print().map(|()| ExitCode::SUCCESS),
         Command::Pub(arguments) => Ok(flotilla_client::publish(&arguments)),
         Command::Sub(arguments) => Ok(flotilla_client::subscribe(&arguments)),
-        Command::Import(arguments) => import::run(&arguments),
+        Command::Import(arguments) => import::run(&arguments, check_configuration),
         Command::Bench(arguments) => flotilla_bench::run(arguments).map(|()| ExitCode::SUCCESS),
     };
     match result {

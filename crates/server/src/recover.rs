@@ -7,9 +7,9 @@ use anyhow::Context;
 use cluster::SurvivingDisk;
 
 use crate::arguments::RecoverArguments;
-use crate::cluster_admin::format_node_id;
 use crate::config;
-use crate::ctl::EXIT_PROBLEM_FOUND;
+use admin::format_node_id;
+use terminal::EXIT_PROBLEM_FOUND;
 
 pub(crate) fn run(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
     let loaded = config::load(&arguments.flags)?;

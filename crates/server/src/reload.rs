@@ -11,7 +11,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use admin::Tokens;
-use admin::views::{ReloadView, Setting};
+use api::{ReloadView, Setting};
 use broker::Broker;
 use broker::config::Config;
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
@@ -19,11 +19,11 @@ use tokio::sync::Mutex;
 use tracing::{info, warn};
 
 use crate::arguments::ConfigFlags;
-use crate::cluster_admin::SharedBroker;
 use crate::config::{self, Loaded};
 use crate::log::LogControl;
-use crate::operations::certificates;
 use crate::{files_limit, start};
+use admin::SharedBroker;
+use admin::certificate_expiry_times;
 use stamps::{Stamps, files};
 
 /// The key with the number of nodes that form a new cluster. Afterwards it has no effect, so a
@@ -346,7 +346,7 @@ impl Metrics {
     fn succeeded(&self, config: &Config, now_s: u64) {
         self.successful.set(1.0);
         self.succeeded_at.set(now_s as f64);
-        for (listener, not_after_s) in certificates::expiry_times(config) {
+        for (listener, not_after_s) in certificate_expiry_times(config) {
             let ends = gauge!("flotilla_certificate_not_after_timestamp_seconds", "listener" => listener);
             ends.set(not_after_s as f64);
         }

@@ -8,8 +8,8 @@ use anyhow::Context;
 use flotilla_bench::{Refused, SmokeTest};
 
 use crate::arguments::SmokeTestArguments;
-use crate::ctl::arguments::{CtlAbout, CtlArguments, Output};
-use crate::ctl::{self, EXIT_PROBLEM_FOUND, http};
+use ctl::{CtlArguments, http};
+use terminal::EXIT_PROBLEM_FOUND;
 
 /// One step of the test. Returns the line to print.
 type Step = fn(&SmokeTestArguments) -> anyhow::Result<String>;
@@ -46,13 +46,7 @@ fn members(arguments: &SmokeTestArguments) -> anyhow::Result<String> {
     if arguments.token_file.is_none() {
         return Ok("skipped: no API token given (--token-file)".to_owned());
     }
-    let command = CtlArguments {
-        admin: arguments.admin.clone(),
-        output: Output::Table,
-        token: None,
-        token_file: arguments.token_file.clone(),
-        about: CtlAbout::Cluster { command: None },
-    };
+    let command = CtlArguments::cluster_status(&arguments.admin, arguments.token_file.clone());
     let code = ctl::run(&command).context("cluster status")?;
     anyhow::ensure!(
         code == ExitCode::SUCCESS,

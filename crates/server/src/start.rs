@@ -14,9 +14,9 @@ use std::process::Command;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use admin::views::ListenerView;
-use admin::{Access, Admin, BuildInfo, Health};
+use admin::{Access, Admin, Health, Node, Process, SharedBroker};
 use anyhow::Context;
+use api::ListenerView;
 use broker::config::{self as broker_config, Config, Token};
 use broker::{Broker, BrokerError};
 use cluster::StartError;
@@ -25,12 +25,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{debug, error, info, warn};
 
 use crate::arguments::ConfigFlags;
-use crate::cluster_admin::{NodeAdmin, SharedBroker};
+use crate::build::BUILD;
 use crate::log::LogControl;
 use crate::notify::Notifier;
-use crate::operations::NodeOperations;
 use crate::reload::Reloader;
-use crate::{build, config, files_limit, log, metrics};
+use crate::{config, files_limit, log, metrics};
 use report::StartReport;
 
 /// Password hashing frees its memory after one to two of these periods without use.
@@ -143,19 +142,14 @@ async fn serve(
     ));
     tokio::spawn(Arc::clone(&reloader).watch(config.node.watch_files.get()));
     let stop_timeout = config.node.stop_timeout.get();
-    let cluster = Arc::new(NodeAdmin::new(&config, Arc::clone(&broker)));
-    admin.set_cluster(Arc::clone(&cluster) as Arc<dyn admin::ClusterAdmin>);
-    let data_dir = config.node.data_dir.clone();
-    admin.set_operations(Arc::new(NodeOperations {
+    admin.serve(Node {
         broker: Arc::clone(&broker),
-        cluster,
         config,
         listeners,
-        log,
-        reloader: Arc::clone(&reloader),
+        process: process(&log, &reloader),
+        build: BUILD,
         started,
-    }));
-    admin.record_history(&data_dir);
+    });
     report.finish(Arc::clone(&broker));
     set_health_checks(&health, &broker);
     systemd.ready();
@@ -180,6 +174,21 @@ async fn serve(
     } else {
         stop_signals.overrule(next).await
     })
+}
+
+/// Connects the API to the log and the configuration.
+fn process(log: &Arc<LogControl>, reloader: &Arc<Reloader>) -> Process {
+    let (read_log, set_log) = (Arc::clone(log), Arc::clone(log));
+    let (settings, reloader) = (Arc::clone(reloader), Arc::clone(reloader));
+    Process {
+        log_level: Box::new(move || read_log.level()),
+        set_log_level: Box::new(move |level| set_log.set(level)),
+        settings: Box::new(move || settings.settings()),
+        reload: Box::new(move || {
+            let reloader = Arc::clone(&reloader);
+            Box::pin(async move { reloader.reload("API request").await })
+        }),
+    }
 }
 
 async fn start_broker(
@@ -223,11 +232,6 @@ async fn release_idle_hash_memory() {
 
 /// Starts the HTTP listener for health checks, metrics, API and dashboard.
 async fn start_admin(loaded: &config::Loaded, health: &Arc<Health>) -> anyhow::Result<Admin> {
-    let build = BuildInfo {
-        version: build::VERSION,
-        commit: build::COMMIT,
-        rustc: build::RUSTC,
-    };
     let access = access(&loaded.config.admin)?;
     if access.has_tokens() {
         debug!(?access, "API and dashboard require a token");
@@ -238,7 +242,7 @@ async fn start_admin(loaded: &config::Loaded, health: &Arc<Health>) -> anyhow::R
             address,
             Arc::clone(health),
             metrics.clone(),
-            build,
+            BUILD,
             access.clone(),
         )
         .await

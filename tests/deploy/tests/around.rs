@@ -27,19 +27,16 @@ fn hadolint_accepts_the_dockerfiles() -> Result<()> {
 #[cfg_attr(missing = "openapi-spec-validator", ignore = "needs openapi-spec-validator")]
 fn the_description_of_the_api_is_valid_openapi() -> Result<()> {
     let validator = tool("openapi-spec-validator");
-    const DOCUMENT: &str = "crates/admin/src/openapi.json";
-    let said = run(&validator, [DOCUMENT])?;
+    let (files, document) = (tempfile::tempdir()?, admin::openapi_document());
+    let (right, wrong) = (files.path().join("right.json"), files.path().join("wrong.json"));
+    std::fs::write(&right, document)?;
+    let said = run(&validator, [&right])?;
     ensure!(said.success, "{}{}", said.out, said.err);
-    let files = tempfile::tempdir()?;
-    let wrong = files.path().join("wrong.json");
-    std::fs::write(
-        &wrong,
-        read(DOCUMENT)?.replacen("\"responses\"", "\"response\"", 1),
-    )?;
+    std::fs::write(&wrong, document.replace("\"operationId\"", "\"operation\""))?;
     let said = run(&validator, [&wrong])?;
     ensure!(
         !said.success,
-        "the validator accepted an operation without responses"
+        "the validator accepted an operation with an unknown key"
     );
     Ok(())
 }

@@ -72,7 +72,7 @@ fn configuration_keys_stay() -> Result<()> {
 
 #[test]
 fn routes_and_fields_of_the_api_stay() -> Result<()> {
-    let document: Value = serde_json::from_str(&read("crates/admin/src/openapi.json")?)?;
+    let document: Value = serde_json::from_str(admin::openapi_document())?;
     let mut names = Names::default();
     for (path, operations) in document["paths"].as_object().context("paths")? {
         for (method, operation) in operations.as_object().context("operations")? {

@@ -365,3 +365,22 @@ fn the_log_level_can_be_changed_and_invalid_levels_are_refused() {
     );
     drop(broker);
 }
+
+#[test]
+fn mistakes_in_requests_about_the_cluster_are_named() {
+    let (_broker, api) = broker();
+    for (method, path, status, reason) in [
+        ("GET", "leave", 200, r#""state":"staying""#),
+        ("POST", "leave?force=true", 400, "force"),
+        ("POST", "forget/b%20c", 404, "`b c`"),
+        ("GET", "forget/a", 405, ""),
+        ("POST", "scale-in", 400, "missing field"),
+        ("POST", "scale-in?to=2&force=true", 400, "force"),
+    ] {
+        let answer = api.ask(method, &format!("/api/v1/cluster/{path}"), None).unwrap();
+        assert!(
+            answer.status == status && answer.body.contains(reason),
+            "{path}: {answer:?}"
+        );
+    }
+}

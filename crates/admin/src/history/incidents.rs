@@ -1,37 +1,26 @@
 //! Joins the alarms of successive samples into incidents with a start and an end.
 
-use serde::Serialize;
+use api::{Incident, SampledAlarm};
 
 use super::Samples;
-use super::sample::SampledAlarm;
 
 /// Maximum number of incidents in a response. The newest ones are kept.
 const INCIDENTS_MAX: usize = 200;
 
-/// A period in which an alarm was raised.
-#[derive(Serialize)]
-pub(super) struct Incident<'a> {
-    #[serde(flatten)]
-    alarm: &'a SampledAlarm,
-    since_ms: u64,
-    /// Time of the first sample without the alarm. `None` while it lasts.
-    until_ms: Option<u64>,
-}
-
 /// The incidents in these samples, newest first.
-pub(super) fn of(samples: &Samples) -> Vec<Incident<'_>> {
-    let (mut incidents, mut open) = (Vec::new(), Vec::<Incident<'_>>::new());
+pub(super) fn of(samples: &Samples) -> Vec<Incident> {
+    let (mut incidents, mut open) = (Vec::new(), Vec::<Incident>::new());
     for sample in samples {
         let has_ended =
-            |incident: &mut Incident<'_>| !sample.alarms.iter().any(|alarm| is_same(alarm, incident.alarm));
+            |incident: &mut Incident| !sample.alarms.iter().any(|alarm| is_same(alarm, &incident.alarm));
         incidents.extend(open.extract_if(.., has_ended).map(|incident| Incident {
             until_ms: Some(sample.at_ms),
             ..incident
         }));
         for alarm in &sample.alarms {
-            if !open.iter().any(|incident| is_same(alarm, incident.alarm)) {
+            if !open.iter().any(|incident| is_same(alarm, &incident.alarm)) {
                 open.push(Incident {
-                    alarm,
+                    alarm: alarm.clone(),
                     since_ms: sample.at_ms,
                     until_ms: None,
                 });
@@ -76,8 +65,8 @@ mod tests {
             alarms: titles.iter().map(alarm).collect(),
             ..Sample::default()
         });
-        let samples = samples.collect();
-        let periods: Vec<_> = of(&samples)
+        let incidents = of(&samples.collect());
+        let periods: Vec<_> = incidents
             .iter()
             .map(|one| (one.alarm.title.as_str(), one.since_ms, one.until_ms))
             .collect();

@@ -3,67 +3,10 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use serde::{Deserialize, Serialize};
-
-use crate::views::{Alarm, NodeNumbers, Overview, Severity};
+use api::{NodeNumbers, Overview, Rates, Sample};
 
 /// Maximum number of alarms in a sample. The most severe ones are kept.
 const ALARMS_MAX: usize = 16;
-
-/// The cluster at one time. Also the format of a line in the history file.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Sample {
-    pub(super) at_ms: u64,
-    pub(super) connections: u64,
-    pub(super) sessions: u64,
-    pub(super) queued_messages: u64,
-    /// Resident memory of the node that uses the most.
-    pub(super) resident_bytes_max: u64,
-    /// `None` in the first sample after a start.
-    pub(super) per_second: Option<Rates>,
-    /// Names of the members that did not respond.
-    pub(super) nodes_down: Vec<String>,
-    /// Names of the members that have restarted since they last responded.
-    pub(super) nodes_restarted: Vec<String>,
-    pub(super) alarms: Vec<SampledAlarm>,
-}
-
-/// Growth of the counters of all nodes, per second.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Rates {
-    messages_received: f32,
-    messages_sent: f32,
-    messages_dropped: f32,
-    bytes_received: f32,
-    bytes_sent: f32,
-}
-
-/// An alarm without its advice, which only applies while it lasts.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct SampledAlarm {
-    pub(super) severity: String,
-    pub(super) name: String,
-    pub(super) title: String,
-    pub(super) runbook_url: String,
-}
-
-impl From<Alarm> for SampledAlarm {
-    fn from(alarm: Alarm) -> Self {
-        let severity = match alarm.severity {
-            Severity::Critical => "critical",
-            Severity::Warning => "warning",
-        };
-        Self {
-            severity: severity.to_owned(),
-            name: alarm.name.to_owned(),
-            title: alarm.title,
-            runbook_url: alarm.runbook_url,
-        }
-    }
-}
 
 /// Computes samples from successive overviews.
 pub(super) struct Sampler {
@@ -121,7 +64,7 @@ impl Sampler {
                     before = NodeNumbers::default();
                 }
                 let rates = sample.per_second.get_or_insert_default();
-                rates.add(&before, &node, elapsed.as_secs_f32().max(1.0));
+                add_rates(rates, &before, &node, elapsed.as_secs_f32().max(1.0));
             }
             self.previous.insert(node.node_id.clone(), (at, node));
         }
@@ -129,15 +72,13 @@ impl Sampler {
     }
 }
 
-impl Rates {
-    fn add(&mut self, before: &NodeNumbers, now: &NodeNumbers, seconds: f32) {
-        let rate = |before: u64, now: u64| now.saturating_sub(before) as f32 / seconds;
-        self.messages_received += rate(before.messages_received, now.messages_received);
-        self.messages_sent += rate(before.messages_sent, now.messages_sent);
-        self.messages_dropped += rate(before.messages_dropped, now.messages_dropped);
-        self.bytes_received += rate(before.bytes_received, now.bytes_received);
-        self.bytes_sent += rate(before.bytes_sent, now.bytes_sent);
-    }
+fn add_rates(rates: &mut Rates, before: &NodeNumbers, now: &NodeNumbers, seconds: f32) {
+    let rate = |before: u64, now: u64| now.saturating_sub(before) as f32 / seconds;
+    rates.messages_received += rate(before.messages_received, now.messages_received);
+    rates.messages_sent += rate(before.messages_sent, now.messages_sent);
+    rates.messages_dropped += rate(before.messages_dropped, now.messages_dropped);
+    rates.bytes_received += rate(before.bytes_received, now.bytes_received);
+    rates.bytes_sent += rate(before.bytes_sent, now.bytes_sent);
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::view::sum;
 use crate::{Cluster, NodeRoute, ShardId, Totals};
 
 pub use connections::ConnectionSummary;
-pub use refusals::{ClusterRefusals, RefusalKind, RefusalPage};
+pub use refusals::{ClusterRefusals, RefusalPage};
 
 /// Time limit for another node to answer. A node that does not is reported as silent.
 const ASK_WITHIN: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@ use pem_file::quoted;
 
 use super::Origin;
 use super::draft::{Draft, Target};
-use crate::certs::{Directory, Entry};
+use ::certs::{Directory, Entry};
 
 const ORIGIN: Origin = Origin::Flag("--certs");
 const CLUSTER_TLS: &str = "cluster.tls";

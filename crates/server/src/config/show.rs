@@ -75,7 +75,7 @@ impl Loaded {
 impl Loaded {
     /// The effective configuration for the API: every key with its value and origin. Secrets are
     /// masked.
-    pub(crate) fn settings(&self) -> Vec<admin::views::Setting> {
+    pub(crate) fn settings(&self) -> Vec<api::Setting> {
         let mut settings = Vec::new();
         let Ok(effective) = Table::try_from(&self.config) else {
             return settings;
@@ -106,7 +106,7 @@ impl Loaded {
 }
 
 fn add_settings<'a>(
-    settings: &mut Vec<admin::views::Setting>,
+    settings: &mut Vec<api::Setting>,
     name: &str,
     section: &SectionReference,
     values: &Table,
@@ -115,7 +115,7 @@ fn add_settings<'a>(
     for key in &section.keys {
         let origin = setting(key.name).map_or(&Origin::Default, |setting| &setting.origin);
         let value = values.get(key.name).map(|value| keys::shown(key.name, value));
-        settings.push(admin::views::Setting {
+        settings.push(api::Setting {
             section: name.to_owned(),
             key: key.name.to_owned(),
             value,

@@ -178,7 +178,7 @@ fn listeners_are_overridden_by_name() {
 #[test]
 fn certificate_flags_apply_to_listeners_without_certificate() {
     let files = tempfile::tempdir().unwrap();
-    test_files::write_certificates(files.path());
+    ::certs::test_files::write_certificates(files.path());
     let path = |name: &str| files.path().join(name).to_str().unwrap().to_owned();
     let (cert, key) = (path("cert.pem"), path("key.pem"));
     let own = path("own.pem");
@@ -410,7 +410,7 @@ fn missing_files_are_mistakes() {
 #[test]
 fn cluster_flags_combine_with_the_tls_section() {
     let files = tempfile::tempdir().unwrap();
-    test_files::write_certificates(files.path());
+    ::certs::test_files::write_certificates(files.path());
     let [ca, certificate, key] = ["ca.pem", "cert.pem", "key.pem"].map(|name| files.path().join(name));
     let file = format!(
         "[cluster]\nzone = 'a'\npeer_overrides = {{ 'c:7883' = '127.0.0.1:1' }}\n\
@@ -477,7 +477,7 @@ fn mistakes_in_cluster_tls_name_their_lines() {
 #[test]
 fn invalid_files_are_mistakes_with_the_origin_of_their_key() {
     let files = tempfile::tempdir().unwrap();
-    test_files::write_certificates(files.path());
+    ::certs::test_files::write_certificates(files.path());
     let path = |name: &str| files.path().join(name).display().to_string();
     std::fs::write(path("der.key"), [0x30, 0x82, 0, 9, 2, 1, 0, 0x30, 0]).unwrap();
     std::fs::write(path("tokens"), "# to be filled in by the secret store\n").unwrap();

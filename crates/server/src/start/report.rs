@@ -15,8 +15,8 @@ use super::screen::Screen;
 use super::security::{self, ClusterAccess};
 use crate::arguments::ConfigFlags;
 use crate::build;
-use crate::cluster_admin::SharedBroker;
 use crate::config::Loaded;
+use admin::SharedBroker;
 
 /// A node that is not ready after this time shows its addresses ahead of the rest.
 const ADDRESSES_AFTER: Duration = Duration::from_secs(2);

@@ -8,8 +8,8 @@ use pem_file::{PemFile, quoted};
 
 use super::security::{self, ClusterAccess, Login};
 use crate::build;
-use crate::certs::{Directory, Entry};
-use crate::ctl::table::plain;
+use certs::{Directory, Entry};
+use terminal::plain;
 
 const MQTT_PORT: u16 = 1883;
 

@@ -183,7 +183,11 @@ impl Operator {
             named.retain(|member| member.down || member.finding.is_some());
             named.is_empty() == suspects.is_empty() && named.iter().all(|member| is_suspect(member.node))
         };
-        let within = if suspects.is_empty() { Duration::ZERO } else { MARGIN };
+        let within = if suspects.is_empty() {
+            Duration::ZERO
+        } else {
+            MARGIN
+        };
         wait_until("the sick node is named, and no other", within, is_named).await
     }
 

@@ -1,106 +1,26 @@
-//! Recent refusals of all nodes: their kinds, and the search in them.
+//! Recent refusals of all nodes, and the search in them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use cluster_proto::inspect::Question;
-use cluster_proto::{Inspected, Refusal, RefusalQuery};
+use cluster_proto::{Inspected, Refusal, RefusalKind, RefusalQuery};
 
 use crate::Cluster;
 
-/// The category of a refusal. Operators filter by it, and nodes keep a separate list for each.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(missing_docs, reason = "`description` explains each variant")]
-pub enum RefusalKind {
-    Login,
-    Ban,
-    Rule,
-    Tls,
-    Plaintext,
-    WebSocket,
-    Proxy,
-    Protocol,
-    Oversized,
-    Limit,
-    Timeout,
-    Takeover,
-    Unavailable,
-    Operator,
-}
-
-impl RefusalKind {
-    /// All kinds, in the order of the variants.
-    pub const ALL: [Self; 14] = [
-        Self::Login,
-        Self::Ban,
-        Self::Rule,
-        Self::Tls,
-        Self::Plaintext,
-        Self::WebSocket,
-        Self::Proxy,
-        Self::Protocol,
-        Self::Oversized,
-        Self::Limit,
-        Self::Timeout,
-        Self::Takeover,
-        Self::Unavailable,
-        Self::Operator,
-    ];
-
-    /// The name in the API and between nodes.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Login => "login",
-            Self::Ban => "ban",
-            Self::Rule => "rule",
-            Self::Tls => "tls",
-            Self::Plaintext => "plaintext",
-            Self::WebSocket => "websocket",
-            Self::Proxy => "proxy",
-            Self::Protocol => "protocol",
-            Self::Oversized => "oversized",
-            Self::Limit => "limit",
-            Self::Timeout => "timeout",
-            Self::Takeover => "takeover",
-            Self::Unavailable => "unavailable",
-            Self::Operator => "operator",
-        }
-    }
-
-    /// A short explanation for operators.
-    pub const fn description(self) -> &'static str {
-        match self {
-            Self::Login => "missing, wrong, expired or revoked credentials",
-            Self::Ban => "a banned client id, user or address",
-            Self::Rule => "denied by access rules, or a reserved topic",
-            Self::Tls => "a failed TLS handshake, or TLS on a port without it",
-            Self::Plaintext => "plain text on a TLS port",
-            Self::WebSocket => "a wrong WebSocket path, subprotocol, origin or port",
-            Self::Proxy => "a missing, invalid or untrusted PROXY protocol header",
-            Self::Protocol => "invalid MQTT, or a feature that is switched off",
-            Self::Oversized => "a packet that is too large",
-            Self::Limit => "a limit or quota that is reached",
-            Self::Timeout => "a handshake or keep alive that timed out",
-            Self::Takeover => "another connection with the same client id",
-            Self::Unavailable => "a node without quorum, memory or disk space",
-            Self::Operator => "a drain, a rebalance or a disconnect by an operator",
-        }
-    }
-
-    /// Classifies a refusal from a node of an older version, which reports no kinds.
-    fn infer(refusal: &Refusal) -> Self {
-        match refusal.reason_code {
-            _ if refusal.action != "connect" => Self::Rule,
-            None if refusal.reason.contains("did not use TLS") => Self::Plaintext,
-            None if refusal.reason.contains("allowed_origins") => Self::WebSocket,
-            None => Self::Tls,
-            Some(0x85..=0x87 | 0x8C | 0x9F) => Self::Login,
-            Some(0x80 | 0x88 | 0x89) => Self::Unavailable,
-            Some(0x95) => Self::Oversized,
-            Some(0x97) => Self::Limit,
-            Some(0x9C) => Self::Operator,
-            Some(_) => Self::Protocol,
-        }
+/// Classifies a refusal from a node of an older version, which reports no kinds.
+fn infer_kind(refusal: &Refusal) -> RefusalKind {
+    match refusal.reason_code {
+        _ if refusal.action != "connect" => RefusalKind::Rule,
+        None if refusal.reason.contains("did not use TLS") => RefusalKind::Plaintext,
+        None if refusal.reason.contains("allowed_origins") => RefusalKind::WebSocket,
+        None => RefusalKind::Tls,
+        Some(0x85..=0x87 | 0x8C | 0x9F) => RefusalKind::Login,
+        Some(0x80 | 0x88 | 0x89) => RefusalKind::Unavailable,
+        Some(0x95) => RefusalKind::Oversized,
+        Some(0x97) => RefusalKind::Limit,
+        Some(0x9C) => RefusalKind::Operator,
+        Some(_) => RefusalKind::Protocol,
     }
 }
 
@@ -195,7 +115,7 @@ impl Cluster {
         });
         let mut all = self.ask_node(node, &everything).await?.refusals;
         for one in &mut all {
-            one.kind = RefusalKind::infer(one).as_str().to_owned();
+            one.kind = infer_kind(one).as_str().to_owned();
         }
         let mut page = RefusalPage::default();
         page.search(query, &all);

@@ -1,0 +1,362 @@
+//! Reads a table from CSV as spreadsheets save it, from a JSON array of objects, or from JSON
+//! lines. Rows are visited one by one, so that a large file needs little memory.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, bail, ensure};
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
+/// Number of lines in which the column names are searched. Titles may stand above them.
+const HEAD_LINES_MAX: usize = 20;
+/// First characters that start a formula in a spreadsheet, and the one that prevents it.
+const FORMULA_STARTS: [char; 6] = ['=', '+', '-', '@', '\t', '\''];
+
+/// One row of a table.
+pub struct Row {
+    /// The line on which the row begins, counted from 1.
+    pub line: usize,
+    /// Values by column name. Names are in lower case with `_` between words. Values keep their
+    /// blanks, unless the column names are padded, too. The items of a JSON list are separated by
+    /// commas, and `null` is left out.
+    pub values: BTreeMap<String, String>,
+    /// Whether the row comes from CSV, and not from JSON.
+    pub is_csv: bool,
+    /// Whether the row ends before the last named column.
+    is_short: bool,
+    /// The first column with a value but without a name, counted from 1.
+    unnamed_column: Option<usize>,
+}
+
+impl Row {
+    /// The value of a column without surrounding blanks, and without the mark of [`csv_text`].
+    pub fn get(&self, column: &str) -> Option<&str> {
+        let value = self.values.get(column)?;
+        if !self.is_csv {
+            return Some(value);
+        }
+        let unmarked = value.strip_prefix('\'').filter(|rest| needs_mark(rest));
+        Some(unmarked.unwrap_or(value.trim()))
+    }
+
+    /// Like `get`, for a value that is not empty.
+    pub fn filled(&self, column: &str) -> Option<&str> {
+        self.get(column).filter(|value| !value.is_empty())
+    }
+
+    /// Refuses a long number that a spreadsheet has rounded. The error leaves out the value, which
+    /// may be a password.
+    pub fn check_not_rounded(&self, column: &str) -> anyhow::Result<()> {
+        let is_rounded = self.is_csv && self.values.get(column).is_some_and(|value| looks_rounded(value));
+        ensure!(
+            !is_rounded,
+            "`{column}` was rounded by a spreadsheet: format the column as text, and fill it again"
+        );
+        Ok(())
+    }
+
+    /// Refuses a value that has swallowed the next rows because of stray quotes. An export marks
+    /// the values whose line breaks are meant.
+    fn check_one_line(&self) -> anyhow::Result<()> {
+        let has_break = |value: &String| value.trim_end().contains('\n') && !value.starts_with('\'');
+        ensure!(
+            !self.is_csv || !self.values.values().any(has_break),
+            "a value continues in the next line: close its double quote, or use JSON for a line break"
+        );
+        Ok(())
+    }
+
+    /// Refuses values in other columns than these. A mistyped name must not lose data silently.
+    /// Also refuses a short row, which may be a footer or the end of a file that was cut off.
+    fn check_columns(&self, known: &[&str]) -> anyhow::Result<()> {
+        ensure!(
+            !self.is_short,
+            "fewer values than column names: complete the line, or remove it"
+        );
+        if let Some(column) = self.unnamed_column {
+            bail!(
+                "column {column} has a value but no name: name it, or put values that contain the separator in double quotes"
+            );
+        }
+        let is_unknown =
+            |column: &&String| !known.contains(&column.as_str()) && self.filled(column).is_some();
+        let known_count = known
+            .iter()
+            .filter(|column| self.values.contains_key(**column))
+            .count();
+        match self.values.keys().find(is_unknown) {
+            // The supposed column names may be a user with the name `user`, and its password.
+            Some(_) if self.is_csv && known_count == 1 => bail!(
+                "unknown column: begin the file with names out of {}",
+                known.join(", ")
+            ),
+            Some(column) => bail!(
+                "unknown column {column:?}: remove it, or name it one of {}",
+                known.join(", ")
+            ),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Marks a CSV value as text if a spreadsheet would run it as a formula, or if an import would trim
+/// or refuse it.
+pub fn csv_text(value: String) -> String {
+    match needs_mark(&value) {
+        true => format!("'{value}"),
+        false => value,
+    }
+}
+
+fn needs_mark(value: &str) -> bool {
+    value.starts_with(FORMULA_STARTS) || value.trim() != value || value.contains('\n') || looks_rounded(value)
+}
+
+/// Whether a value is a number such as `3.5209E+14`.
+fn looks_rounded(value: &str) -> bool {
+    (value.contains("E+") || value.contains("e+")) && value.trim().replace(',', ".").parse::<f64>().is_ok()
+}
+
+/// Whether a text is JSON, or CSV with one of these columns.
+pub fn is_table(text: &str, key_columns: &[&str]) -> bool {
+    is_json(text) || find_head(text, key_columns).is_some()
+}
+
+/// Visits each row. The line of column names is recognized by one of `key_columns`.
+///
+/// # Errors
+/// The text is no table, or `visit` has failed. The error names the line.
+pub fn for_each(
+    text: &str,
+    key_columns: &[&str],
+    mut visit: impl FnMut(Row) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut visit = |row: Row| {
+        let line = row.line;
+        visit(row).with_context(|| format!("line {line}"))
+    };
+    match is_json(text) {
+        true => from_json(text, &mut visit),
+        false => from_csv(text, key_columns, &mut visit),
+    }
+}
+
+/// Like [`for_each`], but refuses a file with data outside the `known` columns of its rows.
+pub fn for_each_checked(
+    text: &str,
+    key_columns: &[&str],
+    known: &[&str],
+    mut visit: impl FnMut(Row) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut has_rows = false;
+    for_each(text, key_columns, |row| {
+        has_rows = true;
+        row.check_one_line()?;
+        row.check_columns(known)?;
+        visit(row)
+    })?;
+    if has_rows {
+        return Ok(());
+    }
+    // The supposed column names may be the last entry, with a value such as `user`.
+    if let Some((line, separator)) = find_head(text, key_columns) {
+        ensure!(
+            cells(text, line, separator).all(|name| name.is_empty() || known.contains(&name.as_str())),
+            "line {line}: unknown column: begin the file with names out of {}",
+            known.join(", ")
+        );
+    }
+    Ok(())
+}
+
+type Visit<'a> = &'a mut dyn FnMut(Row) -> anyhow::Result<()>;
+
+fn is_json(text: &str) -> bool {
+    text.trim_start().starts_with(['[', '{'])
+}
+
+fn column_name(text: &str) -> String {
+    text.trim()
+        .trim_matches('"')
+        .trim()
+        .to_lowercase()
+        .replace([' ', '-'], "_")
+}
+
+fn from_json(text: &str, visit: Visit<'_>) -> anyhow::Result<()> {
+    let objects: Result<Vec<&RawValue>, _> = match text.trim_start().starts_with('[') {
+        true => serde_json::from_str(text),
+        false => serde_json::Deserializer::from_str(text).into_iter().collect(),
+    };
+    let (mut line, mut counted) = (1, 0);
+    for object in objects.context("invalid JSON")? {
+        // A raw value is a slice of the text.
+        let start = object.get().as_ptr().addr() - text.as_ptr().addr();
+        line += text[counted..start].matches('\n').count();
+        counted = start;
+        let Ok(values) = json_values(object) else {
+            bail!("line {line}: expected a JSON object for each entry");
+        };
+        visit(Row {
+            line,
+            values,
+            is_csv: false,
+            is_short: false,
+            unnamed_column: None,
+        })?;
+    }
+    Ok(())
+}
+
+/// The fields of an object. Numbers keep their text, because parsing would round long ones.
+fn json_values(object: &RawValue) -> serde_json::Result<BTreeMap<String, String>> {
+    let fields: BTreeMap<String, Option<&RawValue>> = serde_json::from_str(object.get())?;
+    let text = |item: &RawValue| match item.get().parse::<Value>() {
+        Ok(Value::Number(_)) => Ok(item.get().to_owned()),
+        other => other.map(json_text),
+    };
+    let mut values = BTreeMap::new();
+    for (name, value) in fields {
+        let Some(value) = value else { continue };
+        let items: Vec<&RawValue> = match value.get().starts_with('[') {
+            true => serde_json::from_str(value.get())?,
+            false => vec![value],
+        };
+        let texts: serde_json::Result<Vec<String>> = items.into_iter().map(text).collect();
+        values.insert(column_name(&name), texts?.join(","));
+    }
+    Ok(values)
+}
+
+/// A JSON value as the text of a cell.
+pub fn json_text(value: Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text,
+        Value::Array(items) => items.into_iter().map(json_text).collect::<Vec<_>>().join(","),
+        other => other.to_string(),
+    }
+}
+
+/// The number of the line with the column names, and its separator.
+fn find_head(text: &str, key_columns: &[&str]) -> Option<(usize, char)> {
+    text_file::lines(text)
+        .take(HEAD_LINES_MAX)
+        .find_map(|(number, line)| {
+            let is_key = |name| key_columns.contains(&column_name(name).as_str());
+            let separator = SEPARATORS
+                .into_iter()
+                .find(|separator| line.split(*separator).any(is_key))?;
+            Some((number, separator))
+        })
+}
+
+/// The cells of a line, spelled as column names. Lines are counted from 1.
+fn cells(text: &str, line: usize, separator: char) -> impl Iterator<Item = String> {
+    let line = text.lines().nth(line - 1).unwrap_or_default();
+    line.split(separator).map(column_name)
+}
+
+/// Whether the line directly above the column names looks like an entry rather than a title.
+fn has_entry_above(text: &str, head_line: usize, separator: char) -> bool {
+    let is_value = |cell: &String| !(cell.is_empty() || cell.starts_with('#') || cell.starts_with("sep="));
+    let width = cells(text, head_line, separator).filter(is_value).count();
+    head_line > 1 && cells(text, head_line - 1, separator).take_while(is_value).count() >= width.min(2)
+}
+
+/// The first column with a value but without a name, counted from 1. Row numbers in the first
+/// column are no values: pandas and R write them.
+fn unnamed_column(names: &[String], record: &csv::StringRecord) -> Option<usize> {
+    let mut columns = names.iter().zip(record.iter().map(str::trim)).zip(1_usize..);
+    columns.find_map(|((name, value), column)| {
+        let is_row_number = column == 1 && value.parse::<u32>().is_ok();
+        (name.is_empty() && !value.is_empty() && !is_row_number).then_some(column)
+    })
+}
+
+fn from_csv(text: &str, key_columns: &[&str], visit: Visit<'_>) -> anyhow::Result<()> {
+    let (top, _) = text_file::lines(text).next().context("the file is empty")?;
+    let (first, separator) = find_head(text, key_columns)
+        .with_context(|| format!("line {top}: missing column names, such as `{}`", key_columns[0]))?;
+    ensure!(
+        !has_entry_above(text, first, separator),
+        "line {}: missing column names above this entry, such as `{}`: add them, or put an empty line below a title",
+        first - 1,
+        key_columns[0]
+    );
+    let table = text.splitn(first, '\n').last().unwrap_or_default();
+    let table = without_blanks_before_quotes(table, separator);
+    let mut reader = csv::ReaderBuilder::new()
+        .delimiter(separator as u8)
+        .flexible(true)
+        .from_reader(table.as_bytes());
+    let head = reader.headers()?.clone();
+    let names = column_names(&head).with_context(|| format!("line {first}"))?;
+    let is_padded = head.iter().skip(1).any(|name| name.starts_with(' '));
+    let has_odd_quotes = table.matches('"').count() % 2 == 1;
+    for record in reader.records() {
+        let record = record?;
+        // Joined files repeat the column names.
+        if record == head || record.iter().all(|value| value.trim().is_empty()) {
+            continue;
+        }
+        let (byte, line) = record.position().map_or((0, 1), |position| {
+            (position.byte() as usize, position.line() as usize)
+        });
+        // The position is the end of the previous record, which may be followed by empty lines.
+        let empty = table[byte..].lines().take_while(|line| line.is_empty()).count();
+        let line = first - 1 + line + empty;
+        if has_odd_quotes && record.iter().any(|value| value.contains('\n')) {
+            bail!("line {line}: missing closing double quote");
+        }
+        ensure!(
+            record
+                .iter()
+                .skip(names.len())
+                .all(|value| value.trim().is_empty()),
+            "line {line}: more values than column names: put values that contain {separator:?} in double quotes"
+        );
+        let values = record
+            .iter()
+            .map(|value| if is_padded { value.trim() } else { value }.to_owned());
+        visit(Row {
+            line,
+            values: names
+                .iter()
+                .cloned()
+                .zip(values)
+                .filter(|(name, _)| !name.is_empty())
+                .collect(),
+            is_csv: true,
+            is_short: names.iter().skip(record.len()).any(|name| !name.is_empty()),
+            unnamed_column: unnamed_column(&names, &record),
+        })?;
+    }
+    Ok(())
+}
+
+fn column_names(head: &csv::StringRecord) -> anyhow::Result<Vec<String>> {
+    let names: Vec<String> = head.iter().map(column_name).collect();
+    let mut seen = std::collections::BTreeSet::new();
+    match names.iter().find(|name| !name.is_empty() && !seen.insert(*name)) {
+        Some(name) => bail!("two columns are named {name:?}: remove one"),
+        None => Ok(names),
+    }
+}
+
+/// Removes blanks between a separator and a quote. Otherwise, the crate `csv` would treat the quote
+/// as part of the value.
+fn without_blanks_before_quotes(text: &str, separator: char) -> String {
+    // Every second piece is quoted text, and is not changed.
+    let pieces = text.split('"').enumerate().map(|(index, piece)| {
+        let trimmed = piece.trim_end_matches(' ');
+        let is_before_value = trimmed.is_empty() || trimmed.ends_with([separator, '\n']);
+        if index % 2 == 0 && is_before_value {
+            trimmed
+        } else {
+            piece
+        }
+    });
+    pieces.collect::<Vec<_>>().join("\"")
+}

@@ -1,0 +1,421 @@
+//! Alarms: conditions that need an operator's attention, derived from the current state. The
+//! Prometheus alert rules cover more, since they also see changes over time.
+
+use api::{Alarm, DrainCause, DrainView, NodeNumbers, NodeView, Severity, ShardView};
+use api::{ClusterStatus, LeaveState, MemberState, MemberStatus};
+use cluster::{Hold, SettingDifference};
+
+/// Returns the current alarms, the most severe first.
+pub(crate) fn of(
+    node: &NodeView,
+    cluster: &ClusterStatus,
+    shards: &[ShardView],
+    numbers: &[NodeNumbers],
+    disagreements: Vec<Alarm>,
+) -> Vec<Alarm> {
+    // A node that has left gets no more updates, so its view of the others is stale.
+    if node.membership == LeaveState::Left {
+        return vec![left_alarm(node)];
+    }
+    let mut alarms = disagreements;
+    alarms.extend(node_alarms(node));
+    alarms.extend(leader_alarms(cluster, shards));
+    alarms.extend(member_alarms(cluster, numbers));
+    alarms.sort_by_key(|alarm| alarm.severity);
+    alarms
+}
+
+fn alarm(severity: Severity, name: &str, runbook: &str, title: String, text: String) -> Alarm {
+    Alarm {
+        severity,
+        name: name.to_owned(),
+        title,
+        text,
+        runbook_url: format!("/runbooks/{runbook}"),
+    }
+}
+
+/// Alarms about other nodes that contradict this node's data directory, and about settings that
+/// differ between nodes.
+pub(crate) fn of_disagreements(hold: Option<Hold>, differences: &[SettingDifference]) -> Vec<Alarm> {
+    let hold = hold.map(|hold| {
+        let (name, title) = match hold {
+            Hold::OtherCluster(_) => (
+                "other_cluster",
+                "Another cluster has a member in this node's place",
+            ),
+            Hold::OlderCopy(_) => ("older_volume", "This node runs on an older copy of its data"),
+        };
+        let text = format!("It serves no clients: {}.", hold.reason());
+        alarm(
+            Severity::Critical,
+            name,
+            "FlotillaNotReady",
+            title.to_owned(),
+            text,
+        )
+    });
+    hold.into_iter().chain(settings_alarm(differences)).collect()
+}
+
+fn settings_alarm(differences: &[SettingDifference]) -> Option<Alarm> {
+    let keys: Vec<&str> = differences.iter().map(|difference| difference.key).collect();
+    let sentences = differences.iter().map(|difference| {
+        let values = difference.values.iter();
+        let values: Vec<String> = values
+            .map(|(value, nodes)| format!("{value} on {}", nodes.join(", ")))
+            .collect();
+        format!("{} is {}. ", difference.key, values.join(", but "))
+    });
+    (!keys.is_empty()).then(|| {
+        alarm(
+            Severity::Warning,
+            "settings_differ",
+            "FlotillaSettingsDiffer",
+            format!("Nodes differ in {}", keys.join(", ")),
+            sentences.collect::<String>()
+                + "The safest combination is in use until all nodes have the same values.",
+        )
+    })
+}
+
+/// Alarms about the node that answers the request.
+fn node_alarms(node: &NodeView) -> Vec<Alarm> {
+    let mut alarms = Vec::new();
+    if let Some(drain) = &node.drain {
+        alarms.extend(drain_alarm(node, drain));
+    } else if node.state != "ready" && node.membership == LeaveState::Staying {
+        alarms.push(alarm(
+            Severity::Critical,
+            "node_not_ready",
+            "FlotillaNotReady",
+            format!("{} does not serve clients", node.name),
+            "It is starting or stopping, or cannot reach a majority of the cluster.".to_owned(),
+        ));
+    }
+    if node.overload_level >= 2 {
+        alarms.push(alarm(
+            Severity::Critical,
+            "memory_short",
+            "FlotillaOverloadShedding",
+            format!("{} is short of memory", node.name),
+            "It refuses new connections, and at overload level 3 it also drops QoS 0 messages, \
+             until memory is free again."
+                .to_owned(),
+        ));
+    }
+    alarms
+}
+
+fn left_alarm(node: &NodeView) -> Alarm {
+    alarm(
+        Severity::Critical,
+        "node_left",
+        "FlotillaDrainStuck",
+        format!("{} has left the cluster", node.name),
+        "It serves no clients and cannot return. Stop it, and ask another node about the cluster. To \
+         add its machine again, start it with an empty data directory."
+            .to_owned(),
+    )
+}
+
+/// The alarm about a drain. `None` for a node that is leaving, which `member_alarms` reports.
+fn drain_alarm(node: &NodeView, drain: &DrainView) -> Option<Alarm> {
+    let (name, state, outlook) = match drain.cause {
+        DrainCause::Leave => return None,
+        DrainCause::Shutdown => (
+            "node_stopping",
+            "is shutting down",
+            "The process ends when they are gone.",
+        ),
+        DrainCause::Operator => (
+            "node_draining",
+            "is out of service",
+            "It stays a member and keeps its replicas. `flotilla ctl undrain` puts it back into service.",
+        ),
+    };
+    Some(alarm(
+        Severity::Warning,
+        name,
+        "FlotillaDrainStuck",
+        format!("{} {state}", node.name),
+        format!(
+            "It has {} connections left. {outlook}",
+            drain.remaining_connections
+        ),
+    ))
+}
+
+/// Alarms about missing leaders and replicas.
+fn leader_alarms(cluster: &ClusterStatus, shards: &[ShardView]) -> Vec<Alarm> {
+    let mut alarms = Vec::new();
+    if !cluster.members.is_empty() && !cluster.members.iter().any(|member| member.leader) {
+        alarms.push(alarm(
+            Severity::Critical,
+            "no_cluster_leader",
+            "FlotillaNoMajority",
+            "The cluster has no leader".to_owned(),
+            "Subscriptions and membership changes wait until a majority of the voters is available again."
+                .to_owned(),
+        ));
+    }
+    if let Some((count, list)) = count_and_list(shards.iter().filter(|shard| shard.leader.is_none())) {
+        alarms.push(alarm(
+            Severity::Critical,
+            "shard_without_leader",
+            "FlotillaNoMajority",
+            format!("{count} of {} shards have no leader", shards.len()),
+            format!(
+                "Operations on the sessions and retained messages of {list} wait. This is normal for a \
+                 moment, during an election."
+            ),
+        ));
+    }
+    let incomplete = shards
+        .iter()
+        .filter(|shard| shard.leader.is_some() && !shard.complete);
+    if let Some((count, list)) = count_and_list(incomplete) {
+        alarms.push(alarm(
+            Severity::Warning,
+            "shard_incomplete",
+            "FlotillaNodeDown",
+            format!("{count} of {} shards lack replicas", shards.len()),
+            format!("Some replicas of {list} are not in use yet: they are being copied, or a node is down."),
+        ));
+    }
+    alarms
+}
+
+/// Alarms about members that are down, do not respond, are leaving, or have a wrong clock.
+fn member_alarms(cluster: &ClusterStatus, numbers: &[NodeNumbers]) -> Vec<Alarm> {
+    let mut alarms = Vec::new();
+    let is_down = |member: &&MemberStatus| member.state == MemberState::Down;
+    let down: Vec<&MemberStatus> = cluster.members.iter().filter(is_down).collect();
+    for member in down.iter().filter(|member| member.symptom.is_none()) {
+        let what_to_do = match cluster.members.len() {
+            1 => "",
+            _ => " Restart it, or remove it with `flotilla ctl cluster forget` if it is gone for good.",
+        };
+        alarms.push(alarm(
+            Severity::Critical,
+            "member_down",
+            "FlotillaNodeDown",
+            format!("{} is down", member.name),
+            format!(
+                "It has not been heard from for longer than cluster.down_after. Other nodes have taken \
+                 over its work.{what_to_do}"
+            ),
+        ));
+    }
+    let is_silent = |numbers: &&NodeNumbers| {
+        !numbers.answered && !down.iter().any(|member| member.node_id == numbers.node_id)
+    };
+    for silent in numbers.iter().filter(is_silent) {
+        alarms.push(alarm(
+            Severity::Warning,
+            "member_silent",
+            "FlotillaPeerLinkDown",
+            format!("{} does not respond", silent.name),
+            "It did not return its counters within one second. The totals do not include them.".to_owned(),
+        ));
+    }
+    let is_leaving = |member: &&MemberStatus| member.state == MemberState::Leaving;
+    for leaving in cluster.members.iter().filter(is_leaving) {
+        alarms.push(alarm(
+            Severity::Warning,
+            "member_leaving",
+            "FlotillaDrainStuck",
+            format!("{} is leaving the cluster", leaving.name),
+            format!(
+                "It still holds {} shards, and is removed once it holds none.",
+                leaving.shards_held
+            ),
+        ));
+    }
+    for member in &cluster.members {
+        alarms.extend(sick_alarm(member));
+        alarms.extend(clock_alarm(member));
+    }
+    alarms
+}
+
+fn sick_alarm(member: &MemberStatus) -> Option<Alarm> {
+    let cause = match member.symptom.as_deref()? {
+        "disk" => "Its disk does not complete writes.",
+        "apply" => "Its replicas fall behind.",
+        "damage" => "Its files are damaged. It replaces them as soon as the cluster can do without it.",
+        "slow_links" => "Its links are much slower than those of the other nodes.",
+        _ => "It does not reach another node, or is not reached by one.",
+    };
+    Some(alarm(
+        Severity::Warning,
+        "member_sick",
+        "FlotillaNodeSick",
+        format!("{} is sick", member.name),
+        cause.to_owned(),
+    ))
+}
+
+fn clock_alarm(member: &MemberStatus) -> Option<Alarm> {
+    let off_s = member.clock_off_s()?;
+    let direction = if off_s > 0 { "ahead of" } else { "behind" };
+    Some(alarm(
+        Severity::Warning,
+        "clock_off",
+        "FlotillaClockSkew",
+        format!("The clock of {} is off by {} s", member.name, off_s.abs()),
+        format!(
+            "It is {direction} the cluster's time, which determines the expiry of sessions and \
+             messages. Correct the clock, and check NTP on that node."
+        ),
+    ))
+}
+
+/// The number of these shards, and a list such as `shards 1, 7`. `None` if there are none.
+fn count_and_list<'a>(shards: impl Iterator<Item = &'a ShardView>) -> Option<(usize, String)> {
+    let numbers: Vec<String> = shards.map(|shard| shard.shard.to_string()).collect();
+    let word = if numbers.len() == 1 { "shard" } else { "shards" };
+    (!numbers.is_empty()).then(|| (numbers.len(), format!("{word} {}", numbers.join(", "))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(name: &str, state: MemberState, leader: bool) -> MemberStatus {
+        MemberStatus {
+            name: name.to_owned(),
+            node_id: name.to_owned(),
+            address: String::new(),
+            zone: String::new(),
+            state,
+            voter: true,
+            leader,
+            shards_held: 2,
+            shards_led: 1,
+            clock_ahead_ms: None,
+            symptom: None,
+        }
+    }
+
+    fn shard(number: u32, leader: Option<&str>, complete: bool) -> ShardView {
+        ShardView {
+            shard: number,
+            leader: leader.map(str::to_owned),
+            replicas: Vec::new(),
+            complete,
+        }
+    }
+
+    fn names(state: &str, members: Vec<MemberStatus>, shards: &[ShardView], silent: &[&str]) -> Vec<String> {
+        let node = NodeView {
+            name: "a".to_owned(),
+            node_id: "a".to_owned(),
+            version: String::new(),
+            commit: String::new(),
+            uptime_s: 1,
+            state: state.to_owned(),
+            membership: match state {
+                "left" => LeaveState::Left,
+                _ => LeaveState::Staying,
+            },
+            overload_level: 0,
+            drain: (state == "draining").then(|| DrainView {
+                phase: "asking".to_owned(),
+                remaining_connections: 7,
+                cause: DrainCause::Operator,
+            }),
+            listeners: Vec::new(),
+        };
+        let numbers = members.iter().map(|member| NodeNumbers {
+            name: member.name.clone(),
+            node_id: member.node_id.clone(),
+            answered: !silent.contains(&member.name.as_str()),
+            ..NodeNumbers::default()
+        });
+        let numbers: Vec<_> = numbers.collect();
+        let cluster = ClusterStatus {
+            members,
+            ..ClusterStatus::default()
+        };
+        let alarms = of(&node, &cluster, shards, &numbers, Vec::new());
+        for alarm in &alarms {
+            let page = format!(
+                "{}/../../docs{}.md",
+                env!("CARGO_MANIFEST_DIR"),
+                alarm.runbook_url
+            );
+            assert!(std::fs::exists(&page).unwrap(), "{page}");
+        }
+        alarms.into_iter().map(|alarm| alarm.name).collect()
+    }
+
+    #[test]
+    fn node_that_has_left_reports_only_that() {
+        let members = vec![member("b", MemberState::Up, false)];
+        assert_eq!(
+            names("left", members, &[shard(0, None, true)], &["b"]),
+            ["node_left"]
+        );
+    }
+
+    #[test]
+    fn healthy_cluster_has_no_alarms() {
+        let members = vec![
+            member("a", MemberState::Up, true),
+            member("b", MemberState::Up, false),
+        ];
+        assert!(names("ready", members, &[shard(0, Some("a"), true)], &[]).is_empty());
+    }
+
+    #[test]
+    fn drained_node_is_only_a_warning() {
+        let members = vec![member("a", MemberState::Draining, true)];
+        let raised = names("draining", members, &[shard(0, Some("a"), true)], &[]);
+        assert_eq!(raised, ["node_draining"]);
+    }
+
+    #[test]
+    fn wrong_clock_raises_an_alarm() {
+        let mut members = vec![
+            member("a", MemberState::Up, true),
+            member("b", MemberState::Up, false),
+        ];
+        members[0].clock_ahead_ms = Some(150);
+        members[1].clock_ahead_ms = Some(-3_600_000);
+        let raised = names("ready", members, &[shard(0, Some("a"), true)], &[]);
+        assert_eq!(raised, ["clock_off"]);
+    }
+
+    #[test]
+    fn down_node_is_not_reported_as_silent() {
+        let members = vec![
+            member("a", MemberState::Up, true),
+            member("b", MemberState::Down, false),
+        ];
+        let shards = [shard(0, Some("a"), false), shard(1, None, true)];
+        let raised = names("ready", members, &shards, &["b"]);
+        assert_eq!(
+            raised,
+            ["shard_without_leader", "member_down", "shard_incomplete"]
+        );
+    }
+
+    #[test]
+    fn isolated_node_reports_itself_first() {
+        let members = vec![
+            member("a", MemberState::Up, false),
+            member("b", MemberState::Leaving, false),
+        ];
+        let raised = names("not ready", members, &[], &["b"]);
+        assert_eq!(
+            raised,
+            [
+                "node_not_ready",
+                "no_cluster_leader",
+                "member_silent",
+                "member_leaving"
+            ]
+        );
+    }
+}

@@ -1,0 +1,51 @@
+//! Errors of the API: a status and one line of text.
+
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+
+/// An error response of the API.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum AdminError {
+    /// The request is invalid.
+    Invalid(String),
+    /// The token is missing or unknown.
+    Unauthorized(&'static str),
+    /// The caller does not have the permission.
+    Forbidden(String),
+    /// There is no such node, client or topic.
+    NotFound(String),
+    /// The current state does not permit it, or it would put data at risk.
+    Conflict(String),
+    /// The request body is too large.
+    TooLarge(String),
+    /// Temporarily unavailable: no majority, still starting, or stopping.
+    Unavailable(String),
+}
+
+impl IntoResponse for AdminError {
+    fn into_response(self) -> Response {
+        let (status, reason) = match self {
+            Self::Invalid(reason) => (StatusCode::BAD_REQUEST, reason),
+            Self::Unauthorized(reason) => {
+                let answer = refusal(StatusCode::UNAUTHORIZED, reason);
+                return ([(header::WWW_AUTHENTICATE, "Bearer")], answer).into_response();
+            }
+            Self::Forbidden(reason) => (StatusCode::FORBIDDEN, reason),
+            Self::NotFound(reason) => (StatusCode::NOT_FOUND, reason),
+            Self::Conflict(reason) => (StatusCode::CONFLICT, reason),
+            Self::TooLarge(reason) => (StatusCode::PAYLOAD_TOO_LARGE, reason),
+            Self::Unavailable(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
+        };
+        refusal(status, &reason)
+    }
+}
+
+/// Formats an error response: a status and one line with the reason.
+pub(crate) fn refusal(status: StatusCode, reason: &str) -> Response {
+    (
+        status,
+        [(header::CACHE_CONTROL, "no-store")],
+        format!("{reason}\n"),
+    )
+        .into_response()
+}

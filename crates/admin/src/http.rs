@@ -1,0 +1,114 @@
+//! Extractors and responses that the handlers share.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::rejection::JsonRejection;
+use axum::extract::{FromRequest, FromRequestParts, Request};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, NoContent, Response};
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
+
+use crate::access::AccessWatch;
+use crate::error::AdminError;
+
+/// Maximum number of messages or lines in one request.
+const ITEMS_MAX: usize = 1000;
+/// Maximum size of a request body.
+pub(crate) const BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Interval of keep-alive comments in an idle event stream.
+const STREAM_KEEP_ALIVE: Duration = Duration::from_secs(20);
+
+/// The result of a handler that answers with JSON.
+pub(crate) type Reply<T> = Result<Json<T>, AdminError>;
+/// The result of a handler that answers without a body.
+pub(crate) type Done = Result<NoContent, AdminError>;
+
+/// Extractor for query parameters. Reports invalid ones in one line.
+pub(crate) struct Query<T>(pub(crate) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Query<T> {
+    type Rejection = AdminError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, AdminError> {
+        let query = axum::extract::Query::from_request_parts(parts, state).await;
+        let query = query.map_err(|rejection| AdminError::Invalid(rejection.body_text()));
+        query.map(|axum::extract::Query(query)| Self(query))
+    }
+}
+
+/// A JSON body. As a response, it must not be cached.
+pub(crate) struct Json<T>(pub(crate) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
+    type Rejection = AdminError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, AdminError> {
+        let body = axum::Json::from_request(request, state).await;
+        let body = body.map_err(|rejection: JsonRejection| match rejection.status() {
+            StatusCode::PAYLOAD_TOO_LARGE => AdminError::TooLarge(format!(
+                "the body is larger than {BODY_BYTES_MAX} bytes: split it into several requests"
+            )),
+            _ => AdminError::Invalid(rejection.body_text()),
+        });
+        body.map(|axum::Json(body)| Self(body))
+    }
+}
+
+impl<T: Serialize> IntoResponse for Json<T> {
+    fn into_response(self) -> Response {
+        ([(header::CACHE_CONTROL, "no-store")], axum::Json(self.0)).into_response()
+    }
+}
+
+/// Checks the number of messages or lines in a request.
+pub(crate) fn check_count(count: usize, what: &str) -> Result<(), AdminError> {
+    match count <= ITEMS_MAX {
+        true => Ok(()),
+        false => Err(AdminError::Invalid(format!(
+            "{count} {what} in one request, only {ITEMS_MAX} are allowed: split them into several requests"
+        ))),
+    }
+}
+
+/// The status of a request with several items. If they failed for different reasons, a problem of
+/// the cluster determines it, not an invalid item.
+pub(crate) fn batch_status(has_failed: bool, is_refused: bool) -> StatusCode {
+    match (has_failed, is_refused) {
+        (true, _) => StatusCode::SERVICE_UNAVAILABLE,
+        (false, true) => StatusCode::UNPROCESSABLE_ENTITY,
+        (false, false) => StatusCode::OK,
+    }
+}
+
+/// Streams events until the source ends or the caller loses its access.
+pub(crate) fn stream<T: Serialize + Send + 'static>(
+    receiver: mpsc::Receiver<T>,
+    access: AccessWatch,
+) -> Response {
+    let events = futures_util::stream::unfold((receiver, access), |(mut receiver, mut access)| async move {
+        let event = tokio::select! {
+            event = event(&mut receiver) => event?,
+            () = access.revoked() => return None,
+        };
+        Some((Ok::<_, Infallible>(event), (receiver, access)))
+    });
+    let head = [
+        (header::CONTENT_TYPE, "text/event-stream"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    (head, Body::from_stream(events)).into_response()
+}
+
+async fn event<T: Serialize>(receiver: &mut mpsc::Receiver<T>) -> Option<Bytes> {
+    let Ok(watched) = tokio::time::timeout(STREAM_KEEP_ALIVE, receiver.recv()).await else {
+        return Some(Bytes::from_static(b": keep-alive\n\n"));
+    };
+    let json = serde_json::to_string(&watched?).expect("events can always be serialized");
+    Some(Bytes::from(format!("data: {json}\n\n")))
+}

@@ -1,0 +1,161 @@
+//! The running node as the handlers of the API see it.
+
+use std::collections::HashMap;
+use std::ops::Deref;
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Instant;
+
+use api::{Covers, ListenerView, ReloadView, Setting};
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use broker::Broker;
+use broker::config::Config;
+use broker::operator::Operator;
+use cluster::{Cluster, LeaveState};
+use futures_util::future::BoxFuture;
+
+use crate::BuildInfo;
+use crate::error::AdminError;
+
+/// The broker, shared by all handlers. `None` once the shutdown has begun.
+pub type SharedBroker = Arc<RwLock<Option<Broker>>>;
+
+/// Set once the node has started.
+pub(crate) type NodeCell = Arc<OnceLock<Arc<Node>>>;
+
+/// The parts of a node that has started.
+pub struct Node {
+    /// The broker.
+    pub broker: SharedBroker,
+    /// The configuration at the start.
+    pub config: Config,
+    /// The bound listeners for clients.
+    pub listeners: Vec<ListenerView>,
+    /// The log and the configuration, which belong to the program around the broker.
+    pub process: Process,
+    /// Version of the program.
+    pub build: BuildInfo,
+    /// The start of the process.
+    pub started: Instant,
+}
+
+type Call<T> = Box<dyn Fn() -> T + Send + Sync>;
+type Change = Box<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
+
+/// Access to the log and the configuration of the process.
+pub struct Process {
+    /// Returns the log level.
+    pub log_level: Call<String>,
+    /// Changes the log level until the next start. The error describes a mistake in it.
+    pub set_log_level: Change,
+    /// Returns the configuration in use, with secrets masked.
+    pub settings: Call<Vec<Setting>>,
+    /// Reloads files and configuration. The error lists every problem; nothing has changed then.
+    pub reload: Call<BoxFuture<'static, Result<ReloadView, String>>>,
+}
+
+/// Extractor for the node. Refuses the request while the node is starting.
+pub(crate) struct ThisNode(Arc<Node>);
+
+impl FromRequestParts<NodeCell> for ThisNode {
+    type Rejection = AdminError;
+
+    async fn from_request_parts(_: &mut Parts, cell: &NodeCell) -> Result<Self, AdminError> {
+        let node = cell.get().map(|node| Self(Arc::clone(node)));
+        node.ok_or_else(|| AdminError::Unavailable("the node is still starting".to_owned()))
+    }
+}
+
+impl Deref for ThisNode {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.0
+    }
+}
+
+impl Node {
+    pub(crate) fn broker(&self) -> RwLockReadGuard<'_, Option<Broker>> {
+        self.broker.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Calls `ask` with the broker. Fails if the node is stopping.
+    pub(crate) fn with_broker<T>(&self, ask: impl FnOnce(&Broker) -> T) -> Result<T, AdminError> {
+        let answer = self.broker().as_ref().map(ask);
+        answer.ok_or_else(|| AdminError::Unavailable("the node is stopping".to_owned()))
+    }
+
+    pub(crate) fn operator(&self) -> Result<Operator, AdminError> {
+        self.with_broker(Broker::operator)
+    }
+
+    /// Like `operator`, but only while the node serves clients.
+    pub(crate) fn ready(&self) -> Result<Operator, AdminError> {
+        let operator = self.operator()?;
+        match operator.cluster().is_ready() {
+            true => Ok(operator),
+            false => Err(not_ready(operator.cluster(), "this node is not ready")),
+        }
+    }
+
+    pub(crate) fn name(&self) -> String {
+        self.config.node.shown_name()
+    }
+
+    pub(crate) fn covers_all(&self, operator: &Operator) -> Covers {
+        self.covers(operator, operator.cluster().shards().into())
+    }
+
+    pub(crate) fn covers(&self, operator: &Operator, shards: usize) -> Covers {
+        Covers {
+            node: self.name(),
+            shards: shards as u32,
+            of: u32::from(operator.cluster().shards()),
+        }
+    }
+}
+
+/// The error of a node that is not ready. A node that has left says that instead of `reason`.
+pub(crate) fn not_ready(cluster: &Cluster, reason: &str) -> AdminError {
+    let reason = match cluster.leaving() {
+        LeaveState::Left => "this node has left the cluster: ask another node",
+        LeaveState::Leaving | LeaveState::Staying => reason,
+    };
+    AdminError::Unavailable(reason.to_owned())
+}
+
+/// Names of the cluster members by node id, read once per request.
+pub(crate) struct MemberNames(HashMap<u64, String>);
+
+impl MemberNames {
+    pub(crate) fn of(operator: &Operator) -> Self {
+        let members = operator.cluster().status().members;
+        let mut names: HashMap<u64, String> = members
+            .into_iter()
+            .map(|member| (member.node, member.name))
+            .collect();
+        // This node is not among the members before it has joined, and after it has left.
+        names
+            .entry(operator.cluster().node_id())
+            .or_insert_with(|| operator.node_name());
+        Self(names)
+    }
+
+    pub(crate) fn get(&self, node: u64) -> String {
+        self.0.get(&node).cloned().unwrap_or_else(|| format_node_id(node))
+    }
+
+    /// Finds a member by its name or its formatted id.
+    pub(crate) fn find(&self, wanted: &str) -> Option<u64> {
+        let mut found = self
+            .0
+            .iter()
+            .filter(|(node, name)| *name == wanted || format_node_id(**node) == wanted);
+        found.next().map(|(node, _)| *node)
+    }
+}
+
+/// Formats a node id as in the API: 16 hexadecimal digits.
+pub fn format_node_id(node: u64) -> String {
+    format!("{node:016x}")
+}

@@ -1,0 +1,74 @@
+//! The routes of `/api/v1`, with one module for each resource. The comment and the attribute of a
+//! handler are its entry in the OpenAPI document.
+
+mod access_lists;
+mod clients;
+mod cluster;
+mod history;
+mod messages;
+mod node;
+pub(crate) mod overview;
+mod refusals;
+mod sessions;
+mod topics;
+mod trace;
+
+use std::sync::LazyLock;
+
+use api::Caller;
+use axum::Extension;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::access::Granted;
+use crate::error::refusal;
+use crate::http::Json;
+use crate::node::NodeCell;
+
+type Routes = OpenApiRouter<NodeCell>;
+
+pub(crate) fn all() -> Routes {
+    let own = Routes::new().routes(routes!(access)).routes(routes!(openapi));
+    let resources = [
+        access_lists::routes(),
+        clients::routes(),
+        cluster::routes(),
+        history::routes(),
+        messages::routes(),
+        node::routes(),
+        overview::routes(),
+        refusals::routes(),
+        sessions::routes(),
+        topics::routes(),
+        trace::routes(),
+    ];
+    resources.into_iter().fold(own, Routes::merge)
+}
+
+/// The OpenAPI document, in JSON.
+pub fn document() -> &'static str {
+    static DOCUMENT: LazyLock<String> = LazyLock::new(|| crate::openapi::complete(all().into_openapi()));
+    &DOCUMENT
+}
+
+/// This document.
+#[utoipa::path(get, path = "/api/v1/openapi.json", responses((status = 200, body = Object)))]
+async fn openapi() -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, "application/json")], document())
+}
+
+/// The caller's role, and whether a token or the loopback address grants it.
+#[utoipa::path(get, path = "/api/v1/access", responses((status = 200, body = Caller)))]
+async fn access(Extension(granted): Extension<Granted>) -> Json<Caller> {
+    Json(Caller {
+        role: granted.role,
+        by: granted.by.to_owned(),
+    })
+}
+
+/// Response for unknown paths of the API.
+pub(crate) async fn unknown() -> Response {
+    refusal(StatusCode::NOT_FOUND, "unknown path: see /api/v1/openapi.json")
+}

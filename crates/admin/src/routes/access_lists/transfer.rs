@@ -1,0 +1,160 @@
+//! Import and export of a list as a file.
+
+use access_lists::export::Export;
+use access_lists::{bans, rules, users};
+use anyhow::ensure;
+use api::{ExportQuery, Format, ImportQuery, Imported, List, ListQuery};
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::rejection::BytesRejection;
+use axum::extract::{ConnectInfo, Path};
+use axum::http::{StatusCode, header};
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use cluster::proto::ChangeAccess;
+use futures_util::StreamExt;
+use serde_json::json;
+use utoipa_axum::routes;
+
+use super::{Lists, Routes, on_worker, permit_hashes};
+use crate::access::{Granted, Peer};
+use crate::error::AdminError;
+use crate::http::{BODY_BYTES_MAX, Json, Query, Reply};
+
+/// Users or bans in one log entry. Applying them takes about a millisecond.
+const ENTRIES_AT_ONCE: usize = 1000;
+/// Plain passwords in one import. Hashing them takes up to half a minute.
+const PASSWORDS_MAX: usize = 1000;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(import_list))
+        .routes(routes!(export_list))
+}
+
+/// Checks a file, then adds its users or bans, or replaces the rules.
+///
+/// After 409 or 503, a part may be stored.
+#[utoipa::path(
+    post, path = "/api/v1/import/{list}",
+    params(("list" = inline(List), Path, description = "The list."), ImportQuery),
+    request_body(content((Vec<Object> = "application/json"), (String = "text/csv"))),
+    responses((status = 200, body = Imported), (status = 409)),
+)]
+async fn import_list(
+    lists: Lists,
+    Path(list): Path<List>,
+    Query(query): Query<ImportQuery>,
+    file: Result<Bytes, BytesRejection>,
+) -> Reply<Imported> {
+    let file = file.map_err(|rejection| match rejection.status() {
+        StatusCode::PAYLOAD_TOO_LARGE => AdminError::TooLarge(format!(
+            "the file is larger than {} MiB: use `flotilla ctl {} import`",
+            BODY_BYTES_MAX >> 20,
+            list.as_str()
+        )),
+        _ => AdminError::Invalid(rejection.body_text()),
+    })?;
+    let now_ms = lists.now_ms();
+    let read = move || {
+        let text = text_file::decode(&file)?;
+        match list {
+            List::Users => import_users(&text, query.fast_hash),
+            List::Rules => import_rules(&text),
+            List::Bans => import_bans(&text, now_ms),
+        }
+    };
+    let (imported, changes) = on_worker(read).await?;
+    for change in changes {
+        lists.commit(change).await?;
+    }
+    Ok(Json(Imported { imported }))
+}
+
+/// The number of entries in a file, and the commands that store them.
+type Import = anyhow::Result<(usize, Vec<ChangeAccess>)>;
+
+fn import_users(text: &str, fast_hash: bool) -> Import {
+    let read = users::read(text, fast_hash)?;
+    ensure!(
+        fast_hash || read.iter().filter(|user| user.password.is_some()).count() <= PASSWORDS_MAX,
+        "the file has more than {PASSWORDS_MAX} plain passwords: use `flotilla ctl users import`, which hashes them itself"
+    );
+    let hashed = |mut user| users::hash_password(&mut user, fast_hash).map(|()| users::change(user, None));
+    let all: Vec<_> = read.into_iter().map(hashed).collect::<Result<_, _>>()?;
+    let changes = all.chunks(ENTRIES_AT_ONCE).map(|users| ChangeAccess {
+        users: users.to_vec(),
+        ..ChangeAccess::default()
+    });
+    Ok((all.len(), changes.collect()))
+}
+
+/// A file without rules changes nothing: it is the export of a cluster that has none.
+fn import_rules(text: &str) -> Import {
+    match rules::read(text)?.as_slice() {
+        [] => Ok((0, Vec::new())),
+        lines => Ok((lines.len(), vec![super::rules::change(Some(lines), None)?])),
+    }
+}
+
+/// Bans that have ended are left out, so that they do not replace newer ones.
+fn import_bans(text: &str, now_ms: u64) -> Import {
+    let mut all = Vec::new();
+    bans::read(text, now_ms, |ban, _| all.push(ban))?;
+    all.retain(|ban| ban.until_ms.is_none_or(|end| end > now_ms));
+    let changes = all.chunks(ENTRIES_AT_ONCE).map(|bans| ChangeAccess {
+        bans: bans.to_vec(),
+        ..ChangeAccess::default()
+    });
+    Ok((all.len(), changes.collect()))
+}
+
+/// A list as a file.
+///
+/// Users come with their hashes, and need a write token.
+#[utoipa::path(
+    get, path = "/api/v1/export/{list}",
+    params(("list" = inline(List), Path, description = "The list."), ExportQuery),
+    responses((status = 200, content((Vec<Object> = "application/json"), (String = "text/csv")))),
+)]
+async fn export_list(
+    lists: Lists,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    Extension(granted): Extension<Granted>,
+    Path(list): Path<List>,
+    Query(query): Query<ExportQuery>,
+) -> Result<impl IntoResponse, AdminError> {
+    if list == List::Users {
+        permit_hashes(&granted, peer)?;
+    }
+    let content_type = match query.format {
+        Format::Csv => "text/csv; charset=utf-8",
+        Format::Json => "application/json",
+    };
+    let pieces = futures_util::stream::iter(pieces(lists, list, query.format)).then(|piece| async {
+        tokio::task::yield_now().await;
+        piece
+    });
+    let head = [
+        (header::CONTENT_TYPE, content_type),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    Ok((head, Body::from_stream(pieces)))
+}
+
+/// The pieces of an exported file.
+fn pieces(lists: Lists, list: List, format: Format) -> impl Iterator<Item = std::io::Result<Vec<u8>>> {
+    let mut export = Export::new(list, format);
+    std::iter::from_fn(move || {
+        let query = ListQuery {
+            after: export.wanted()?.to_owned(),
+            hashes: true,
+            ..ListQuery::default()
+        };
+        Some(export.piece(&match list {
+            List::Users => json!(super::users::list(&lists, &query)),
+            List::Rules => json!(super::rules::list(&lists)),
+            List::Bans => json!(super::bans::list(&lists, &query)),
+        }))
+    })
+}

@@ -1,0 +1,173 @@
+//! Users and their groups.
+
+use access::password::PasswordHash;
+use access_lists::users;
+use anyhow::ensure;
+use api::{GroupView, ListPage, ListQuery, UserPage, UserRequest, UserView};
+use axum::Extension;
+use axum::extract::{ConnectInfo, Path};
+use axum::response::NoContent;
+use cluster::access::{User, refusal};
+use cluster::proto::ChangeAccess;
+use tracing::info;
+use utoipa_axum::routes;
+
+use super::{Lists, Routes, on_worker, page, permit_hashes};
+use crate::access::{Granted, Peer};
+use crate::error::AdminError;
+use crate::http::{Done, Json, Query, Reply};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(users, add_user))
+        .routes(routes!(user, change_user, remove_user))
+        .routes(routes!(groups))
+}
+
+/// The users that are stored in the cluster.
+#[utoipa::path(get, path = "/api/v1/users", params(ListQuery), responses((status = 200, body = UserPage)))]
+async fn users(
+    lists: Lists,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    Extension(granted): Extension<Granted>,
+    Query(query): Query<ListQuery>,
+) -> Reply<UserPage> {
+    if query.hashes {
+        permit_hashes(&granted, peer)?;
+    }
+    Ok(Json(list(&lists, &query)))
+}
+
+pub(super) fn list(lists: &Lists, query: &ListQuery) -> UserPage {
+    lists.cluster.read_access(|state| {
+        let users = state.users();
+        let page = page(users.after(&query.after), users.count(), query, |name, user| {
+            let is_member = query.group.is_empty() || user.groups().any(|group| group == query.group);
+            (is_member && name.contains(&query.filter)).then(|| user_view(name, user, query.hashes))
+        });
+        UserPage {
+            enabled: state.has_passwords(),
+            page,
+        }
+    })
+}
+
+/// One user.
+#[utoipa::path(
+    get, path = "/api/v1/users/{name}",
+    params(("name" = String, Path, description = "User name.")),
+    responses((status = 200, body = UserView), (status = 404)),
+)]
+async fn user(lists: Lists, Path(name): Path<String>) -> Reply<UserView> {
+    find(&lists, &name).map(Json)
+}
+
+fn find(lists: &Lists, name: &str) -> Result<UserView, AdminError> {
+    let user = lists
+        .cluster
+        .read_access(|state| Some(user_view(name, state.users().get(name)?, false)));
+    user.ok_or_else(|| AdminError::NotFound(refusal::NO_USER.to_owned()))
+}
+
+/// Adds a user.
+///
+/// The first password ends anonymous access.
+#[utoipa::path(
+    post, path = "/api/v1/users",
+    request_body = UserRequest,
+    responses((status = 204, description = "In force on all nodes."), (status = 409)),
+)]
+async fn add_user(lists: Lists, Json(user): Json<UserRequest>) -> Done {
+    store(&lists, user, false).await
+}
+
+/// Changes the given parts of a user.
+#[utoipa::path(
+    put, path = "/api/v1/users/{name}",
+    params(("name" = String, Path, description = "User name.")),
+    request_body = UserRequest,
+    responses((status = 204, description = "In force on all nodes."), (status = 404), (status = 409)),
+)]
+async fn change_user(lists: Lists, Path(name): Path<String>, Json(user): Json<UserRequest>) -> Done {
+    if !user.name.is_empty() && user.name != name {
+        return Err(AdminError::Invalid(
+            "a user cannot be renamed: add a new one".to_owned(),
+        ));
+    }
+    store(&lists, UserRequest { name, ..user }, true).await
+}
+
+/// Changes a user that `exists`, or adds one that does not.
+async fn store(lists: &Lists, mut user: UserRequest, exists: bool) -> Done {
+    let had_scram = find(lists, &user.name).is_ok_and(|old| old.scram);
+    let change = on_worker(move || {
+        users::check(&user)?;
+        let scram = *user.scram.get_or_insert(had_scram);
+        ensure!(
+            scram == had_scram || user.password.is_some(),
+            "`scram` needs a `password`"
+        );
+        users::hash_password(&mut user, false)?;
+        Ok(users::change(user, Some(exists)))
+    });
+    let change = change.await?;
+    lists
+        .commit(ChangeAccess {
+            users: vec![change.clone()],
+            ..ChangeAccess::default()
+        })
+        .await?;
+    info!(target: "audit", event = if exists { "user changed" } else { "user added" },
+        user = ?change.name, new_password = change.hashes.is_some(), joins = ?change.joins);
+    Ok(NoContent)
+}
+
+/// Removes a user, and disconnects the clients that used its password.
+#[utoipa::path(
+    delete, path = "/api/v1/users/{name}",
+    params(("name" = String, Path, description = "User name.")),
+    responses((status = 204, description = "In force on all nodes."), (status = 404)),
+)]
+async fn remove_user(lists: Lists, Path(name): Path<String>) -> Done {
+    lists
+        .commit(ChangeAccess {
+            removed_users: vec![name.clone()],
+            ..ChangeAccess::default()
+        })
+        .await?;
+    info!(target: "audit", event = "user removed", user = ?name);
+    Ok(NoContent)
+}
+
+/// The groups of the stored users.
+#[utoipa::path(
+    get, path = "/api/v1/groups",
+    params(ListQuery),
+    responses((status = 200, body = ListPage<GroupView>)),
+)]
+async fn groups(lists: Lists, Query(query): Query<ListQuery>) -> Json<ListPage<GroupView>> {
+    Json(lists.cluster.read_access(|state| {
+        let (groups, total) = (
+            state.users().groups_after(&query.after),
+            state.users().group_count(),
+        );
+        page(groups, total, &query, |name, members| {
+            name.contains(&query.filter).then(|| GroupView {
+                name: name.to_owned(),
+                members,
+            })
+        })
+    }))
+}
+
+fn user_view(name: &str, user: &User, with_hashes: bool) -> UserView {
+    let hashes = user.hashes().into_iter().flat_map(|hashes| hashes.split(' '));
+    let hashes: Vec<PasswordHash> = hashes.flat_map(PasswordHash::parse).collect();
+    UserView {
+        name: name.to_owned(),
+        groups: user.groups().map(str::to_owned).collect(),
+        hash: hashes.first().map(|hash| hash.algorithm().to_owned()),
+        scram: hashes.iter().any(|hash| matches!(hash, PasswordHash::Scram(_))),
+        password_hash: user.hashes().filter(|_| with_hashes).map(str::to_owned),
+    }
+}

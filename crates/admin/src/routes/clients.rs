@@ -1,0 +1,220 @@
+//! API operations on clients: list them, show details, and disconnect one.
+
+use api::{ClientDetail, ClientView, ConnectionView, Page, QueuedView, SubscriptionView};
+use api::{ClientQuery, DisconnectQuery, SessionAction, limit_of};
+use axum::extract::Path;
+use axum::response::NoContent;
+use broker::operator::{Disconnected, Operator};
+use cluster::proto::{QueuedFacts, SessionFacts, SessionQuery, Subscription};
+use cluster::{ConnectionSummary, ShardUnavailable};
+use utoipa_axum::routes;
+
+use super::Routes;
+use crate::error::AdminError;
+use crate::http::{Done, Json, Query, Reply};
+use crate::node::{MemberNames, ThisNode, format_node_id};
+
+/// Queued messages shown in the details of a client.
+const QUEUE_SHOWN: usize = 50;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(clients))
+        .routes(routes!(client))
+        .routes(routes!(disconnect))
+}
+
+/// Clients with a connection or a session, sorted by client id.
+#[utoipa::path(
+    get, path = "/api/v1/clients",
+    params(ClientQuery),
+    responses((status = 200, body = Page<ClientView>), (status = 404)),
+)]
+async fn clients(this: ThisNode, Query(query): Query<ClientQuery>) -> Reply<Page<ClientView>> {
+    let operator = this.operator()?;
+    let (names, limit) = (MemberNames::of(&operator), limit_of(query.limit));
+    let node = match &query.node {
+        None => None,
+        Some(wanted) => Some(
+            names
+                .find(wanted)
+                .ok_or_else(|| AdminError::NotFound(format!("no node has the name or id `{wanted}`")))?,
+        ),
+    };
+    let session_query = SessionQuery {
+        behind: query.after,
+        // One more than requested shows whether there is another page.
+        limit: limit as u64 + 1,
+        client_part: query.filter,
+        user: query.user,
+        connected: query.connected,
+        node,
+    };
+    let found = operator.cluster().sessions(&session_query).await;
+    let (covers, mut items) = (this.covers(&operator, found.shards), found.items);
+    let more = items.len() > limit;
+    items.truncate(limit);
+    let next = items.last().filter(|_| more).map(|last| last.client.clone());
+    let (mut summaries, silent) = operator.cluster().summaries(&items).await;
+    let items = items.into_iter().map(|facts| {
+        let summary = summaries.remove(&facts.client);
+        client_view(&operator, &names, facts, summary)
+    });
+    let notes = silent.into_iter().map(|node| {
+        let name = names.get(node);
+        format!("{name} did not respond: its addresses and non-persistent subscriptions are missing.")
+    });
+    Ok(Json(Page {
+        items: items.collect(),
+        covers,
+        next,
+        notes: notes.collect(),
+    }))
+}
+
+/// Details of one client: session, connection, subscriptions and queue.
+#[utoipa::path(
+    get, path = "/api/v1/clients/{client}",
+    params(("client" = String, Path, description = "Client id.")),
+    responses((status = 200, body = ClientDetail), (status = 404)),
+)]
+async fn client(this: ThisNode, Path(client): Path<String>) -> Reply<ClientDetail> {
+    let operator = this.operator()?;
+    let (names, cluster) = (MemberNames::of(&operator), operator.cluster());
+    let session = cluster.session(&client, QUEUE_SHOWN).await;
+    let session = session.map_err(|ShardUnavailable(shard)| {
+        AdminError::Unavailable(format!(
+            "no node with a replica of shard {shard}, which stores the session of `{client}`, responded"
+        ))
+    })?;
+    let session = session.ok_or_else(|| unknown_client(&client))?;
+    let session_facts = session.facts;
+    let node = connected_to(&session_facts);
+    let connection_facts = match node {
+        Some(node) => cluster.connection(node, &client).await,
+        None => None,
+    };
+    let mut notes = Vec::new();
+    if let (Some(node), None) = (node, &connection_facts) {
+        notes.push(format!(
+            "{} did not respond: details of the connection are missing.",
+            names.get(node)
+        ));
+    }
+    let subscription = |subscription: &Subscription, kept: bool| {
+        let node = node.filter(|_| !kept).map(|node| names.get(node));
+        super::topics::subscription(client.clone(), subscription, kept, node)
+    };
+    let kept = session.subscriptions.iter().map(|one| subscription(one, true));
+    let with_connection = connection_facts.iter().flat_map(|facts| &facts.subscriptions);
+    let subscriptions: Vec<SubscriptionView> = kept
+        .chain(with_connection.map(|one| subscription(one, false)))
+        .collect();
+    let now_ms = operator.now_ms();
+    let queue = session
+        .queue
+        .iter()
+        .map(|item| queued_view(item, &session_facts, now_ms))
+        .collect();
+    let summary = connection_facts.as_ref().map(|facts| ConnectionSummary {
+        address: facts.address.clone(),
+        subscriptions: facts.subscriptions.len() as u32,
+    });
+    let connection = connection_facts.map(|facts| ConnectionView {
+        address: facts.address,
+        listener: facts.listener,
+        protocol: facts.protocol,
+        keep_alive_s: facts.keep_alive_s,
+        connected_for_s: facts.connected_for_s,
+        persistent: facts.persistent,
+        in_flight: facts.in_flight,
+    });
+    Ok(Json(ClientDetail {
+        covers: this.covers_all(&operator),
+        session: client_view(&operator, &names, session_facts, summary),
+        connection,
+        subscriptions,
+        queue,
+        notes,
+    }))
+}
+
+/// Disconnects a client from any node of the cluster.
+#[utoipa::path(
+    post, path = "/api/v1/clients/{client}/disconnect",
+    params(("client" = String, Path, description = "Client id."), DisconnectQuery),
+    responses(
+        (status = 204, description = "The client is being disconnected."),
+        (status = 404),
+        (status = 409),
+    ),
+)]
+async fn disconnect(
+    this: ThisNode,
+    Path(client): Path<String>,
+    Query(query): Query<DisconnectQuery>,
+) -> Done {
+    let operator = this.operator()?;
+    match operator
+        .disconnect(&client, query.session == SessionAction::End)
+        .await
+    {
+        Ok(Disconnected::Told | Disconnected::Ended) => Ok(NoContent),
+        Ok(Disconnected::Unanswered) => Err(AdminError::Unavailable(format!(
+            "the node that `{client}` is connected to did not respond"
+        ))),
+        Ok(Disconnected::NotConnected) => Err(AdminError::Conflict(format!("`{client}` is not connected"))),
+        Ok(Disconnected::Unknown) => Err(unknown_client(&client)),
+        Err(error) => Err(AdminError::Unavailable(error.to_string())),
+    }
+}
+
+fn unknown_client(client: &str) -> AdminError {
+    AdminError::NotFound(format!("client `{client}` is not connected and has no session"))
+}
+
+/// The node that the client is connected to.
+fn connected_to(facts: &SessionFacts) -> Option<u64> {
+    facts.owner.filter(|_| facts.connected).map(|owner| owner.node)
+}
+
+fn client_view(
+    operator: &Operator,
+    names: &MemberNames,
+    facts: SessionFacts,
+    summary: Option<ConnectionSummary>,
+) -> ClientView {
+    let node = connected_to(&facts);
+    let now_ms = operator.now_ms();
+    let left = |at: u64| at.saturating_sub(now_ms) / 1000;
+    let non_persistent = summary.as_ref().map_or(0, |summary| summary.subscriptions);
+    ClientView {
+        shard: u32::from(operator.cluster().shard_of_client(&facts.client)),
+        client_id: facts.client,
+        connected: facts.connected,
+        node: node.map(|node| names.get(node)),
+        node_id: node.map(format_node_id),
+        epoch: facts.owner.unwrap_or_default().epoch.to_string(),
+        user: facts.user,
+        persistent: facts.expiry_s > 0,
+        subscriptions: facts.subscriptions + u64::from(non_persistent),
+        queued_messages: facts.queued_messages,
+        queued_bytes: facts.queued_bytes,
+        expires_in_s: facts.expires_at_ms.filter(|_| !facts.connected).map(left),
+        address: summary.map(|summary| summary.address),
+    }
+}
+
+fn queued_view(item: &QueuedFacts, session: &SessionFacts, now_ms: u64) -> QueuedView {
+    let expires = (item.expires_at_ms != 0).then_some(item.expires_at_ms);
+    QueuedView {
+        sequence: item.sequence,
+        topic: item.topic.clone(),
+        bytes: item.payload_bytes,
+        qos: item.qos as u8,
+        retain: item.retain,
+        received: item.received,
+        sent_before: item.sequence < session.sent_before,
+        expires_in_s: expires.map(|at| at.saturating_sub(now_ms) / 1000),
+    }
+}

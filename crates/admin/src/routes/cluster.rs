@@ -1,0 +1,227 @@
+//! Members of the cluster: their status, leaving, forgetting a member, scaling in.
+
+use api::{
+    CanStop, ClusterStatus, Leave, LeaveState, LeaveTerms, MemberState, MemberStatus, ScaleIn, ScaleInState,
+    TargetSize,
+};
+use axum::extract::Path;
+use axum::response::NoContent;
+use broker::Broker;
+use utoipa_axum::routes;
+
+use super::Routes;
+use crate::error::AdminError;
+use crate::http::{Done, Json, Query, Reply};
+use crate::node::{Node, ThisNode, format_node_id};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(members))
+        .routes(routes!(leaving, leave))
+        .routes(routes!(forget))
+        .routes(routes!(can_stop))
+        .routes(routes!(scale_in, scale_in_step))
+}
+
+/// Members of the cluster.
+#[utoipa::path(get, path = "/api/v1/cluster", operation_id = "cluster", responses((status = 200, body = ClusterStatus)))]
+async fn members(this: ThisNode) -> Json<ClusterStatus> {
+    Json(status(&this))
+}
+
+/// The cluster as this node sees it. Empty once the node is stopping.
+pub(super) fn status(this: &Node) -> ClusterStatus {
+    let found = this.with_broker(|broker| (broker.cluster().status(), broker.is_ready()));
+    let Ok((status, ready)) = found else {
+        return ClusterStatus {
+            node: this.name(),
+            ..ClusterStatus::default()
+        };
+    };
+    let members = status.members.iter().map(|member| member_view(member, &status));
+    let mut members: Vec<_> = members.collect();
+    members.sort_by(|a, b| (&a.name, &a.node_id).cmp(&(&b.name, &b.node_id)));
+    ClusterStatus {
+        cluster_id: status.cluster_id,
+        node: this.name(),
+        ready,
+        shards: status.shards.len() as u32,
+        members,
+    }
+}
+
+/// Progress of this node's leave from the cluster.
+///
+/// Changes nothing.
+#[utoipa::path(get, path = "/api/v1/cluster/leave", responses((status = 200, body = Leave)))]
+async fn leaving(this: ThisNode) -> Reply<Leave> {
+    leave_status(&this).map(Json)
+}
+
+fn leave_status(this: &Node) -> Result<Leave, AdminError> {
+    let operator = this.operator()?;
+    let cluster = operator.cluster();
+    let status = cluster.status();
+    let mut members = status.members.iter();
+    let own = members.find(|member| member.node == status.node);
+    Ok(Leave {
+        node: this.name(),
+        node_id: format_node_id(status.node),
+        state: leave_state(cluster.leaving()),
+        replicas: own.map_or(0, |member| member.replicas as u32),
+        connections: operator.drain_progress().1 as u64,
+    })
+}
+
+/// Starts this node's leave from the cluster: it disconnects its clients and hands its data to
+/// other nodes.
+///
+/// This cannot be undone. A GET returns the progress.
+#[utoipa::path(
+    post, path = "/api/v1/cluster/leave",
+    params(LeaveTerms),
+    responses((status = 200, body = Leave), (status = 409)),
+)]
+async fn leave(this: ThisNode, Query(terms): Query<LeaveTerms>) -> Reply<Leave> {
+    let found = leave_status(&this)?;
+    if found.state == LeaveState::Left {
+        return Ok(Json(found));
+    }
+    let (cluster, node) = this.with_broker(|broker| (broker.cluster(), broker.node_id()))?;
+    let terms = cluster::LeaveTerms {
+        fewer_copies: terms.fewer_copies,
+        beside_down: terms.beside_down,
+    };
+    cluster.leave(node, terms).await.map_err(AdminError::Conflict)?;
+    leave_status(&this).map(Json)
+}
+
+/// Removes a member that is down and will never come back.
+#[utoipa::path(
+    post, path = "/api/v1/cluster/forget/{node}",
+    params(("node" = String, Path, description = "Name or id of the node.")),
+    responses((status = 204), (status = 404), (status = 409)),
+)]
+async fn forget(this: ThisNode, Path(wanted): Path<String>) -> Done {
+    let cluster = this.with_broker(Broker::cluster)?;
+    let member = find_member(cluster.status(), &wanted)?;
+    cluster.forget(member.node).await.map_err(AdminError::Conflict)?;
+    Ok(NoContent)
+}
+
+/// Whether a member can be stopped now without stopping the service.
+#[utoipa::path(
+    get, path = "/api/v1/cluster/can-stop/{node}",
+    params(("node" = String, Path, description = "Name or id of the node.")),
+    responses((status = 200, body = CanStop), (status = 404), (status = 409)),
+)]
+async fn can_stop(this: ThisNode, Path(wanted): Path<String>) -> Reply<CanStop> {
+    let cluster = this.with_broker(Broker::cluster)?;
+    let member = find_member(cluster.status(), &wanted)?;
+    let obstacle = cluster.can_stop(member.node).await.err();
+    Ok(Json(CanStop {
+        node: member.name,
+        can_stop: obstacle.is_none(),
+        reason: obstacle.unwrap_or_default(),
+    }))
+}
+
+/// Shows which nodes would leave to shrink the cluster to this size, and the progress.
+///
+/// Changes nothing.
+#[utoipa::path(
+    get, path = "/api/v1/cluster/scale-in",
+    params(TargetSize),
+    responses((status = 200, body = ScaleIn), (status = 409)),
+)]
+async fn scale_in(this: ThisNode, Query(target): Query<TargetSize>) -> Reply<ScaleIn> {
+    let cluster = this.with_broker(Broker::cluster)?;
+    let found = cluster.scale_in(target.to as usize, target.fewer_copies);
+    let found = found.map_err(AdminError::Conflict)?;
+    Ok(Json(scale_in_view(target.to, found, &cluster.status())))
+}
+
+/// Makes the next node leave, if `state` is `ready`.
+///
+/// Repeat the request until `state` is `done`.
+#[utoipa::path(
+    post, path = "/api/v1/cluster/scale-in",
+    params(TargetSize),
+    responses((status = 200, body = ScaleIn), (status = 409)),
+)]
+async fn scale_in_step(this: ThisNode, Query(target): Query<TargetSize>) -> Reply<ScaleIn> {
+    let cluster = this.with_broker(Broker::cluster)?;
+    let found = cluster
+        .scale_in_step(target.to as usize, target.fewer_copies)
+        .await;
+    let found = found.map_err(AdminError::Conflict)?;
+    Ok(Json(scale_in_view(target.to, found, &cluster.status())))
+}
+
+/// The member with this name or id.
+fn find_member(status: cluster::Status, wanted: &str) -> Result<cluster::MemberStatus, AdminError> {
+    let members = status.members.into_iter();
+    let mut named = members.filter(|member| member.name == wanted || format_node_id(member.node) == wanted);
+    match (named.next(), named.next()) {
+        (Some(member), None) => Ok(member),
+        (Some(_), Some(_)) => Err(AdminError::Conflict(format!(
+            "more than one node is named `{wanted}`: use the node id"
+        ))),
+        (None, _) => Err(AdminError::NotFound(format!(
+            "no node has the name or id `{wanted}`"
+        ))),
+    }
+}
+
+/// Converts the state for the API.
+pub(super) fn leave_state(state: cluster::LeaveState) -> LeaveState {
+    match state {
+        cluster::LeaveState::Staying => LeaveState::Staying,
+        cluster::LeaveState::Leaving => LeaveState::Leaving,
+        cluster::LeaveState::Left => LeaveState::Left,
+    }
+}
+
+/// Converts a member for the API.
+fn member_view(member: &cluster::MemberStatus, status: &cluster::Status) -> MemberStatus {
+    let is_led_there = |shard: &&cluster::ShardStatus| shard.leader == Some(member.node);
+    let led = status.shards.iter().filter(is_led_there).count();
+    MemberStatus {
+        name: member.name.clone(),
+        node_id: format_node_id(member.node),
+        address: member.address.clone(),
+        zone: member.zone.clone(),
+        state: match member {
+            member if member.down => MemberState::Down,
+            member if member.leaving => MemberState::Leaving,
+            member if member.draining => MemberState::Draining,
+            _ => MemberState::Up,
+        },
+        voter: status.meta_voters.contains(&member.node),
+        leader: status.meta_leader == Some(member.node),
+        shards_held: member.replicas as u32,
+        shards_led: led as u32,
+        clock_ahead_ms: member.clock_ahead_ms,
+        symptom: member
+            .finding
+            .map(|finding| cluster::symptom_name(finding.symptom()).to_owned()),
+    }
+}
+
+fn scale_in_view(to: u32, found: cluster::ScaleIn, status: &cluster::Status) -> ScaleIn {
+    ScaleIn {
+        to,
+        members: found.members as u32,
+        state: match found.state {
+            cluster::ScaleInState::Ready => ScaleInState::Ready,
+            cluster::ScaleInState::Leaving => ScaleInState::Leaving,
+            cluster::ScaleInState::Settling => ScaleInState::Settling,
+            cluster::ScaleInState::Done => ScaleInState::Done,
+        },
+        going: found
+            .going
+            .iter()
+            .map(|member| member_view(member, status))
+            .collect(),
+    }
+}

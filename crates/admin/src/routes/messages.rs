@@ -1,0 +1,375 @@
+//! Messages for the API: publish, retain, watch.
+
+use api::encoding::{decode, encode, to_base64};
+use api::{Message, Outcome, Page, RetainedView, Watched};
+use api::{Messages, OneTopic, Outcomes, RetainedQuery, WatchQuery, limit_of};
+use axum::Extension;
+use axum::response::{IntoResponse, NoContent, Response};
+use broker::operator::{self, NewMessage, Operator, WatchError};
+use cluster::proto::Publication;
+use mqtt_codec::MessageProperties;
+use mqtt_topic::{TopicFilter, TopicName};
+use tokio::sync::mpsc;
+use utoipa_axum::routes;
+
+use super::Routes;
+use crate::access::{AccessWatch, Granted};
+use crate::error::AdminError;
+use crate::http::{Done, Json, Query, Reply, batch_status, check_count, stream};
+use crate::node::ThisNode;
+
+/// Payload bytes shown in a list of retained messages.
+const SHOWN_BYTES: usize = 256;
+/// Limit for one page with complete payloads. The rest is on the next page.
+const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Capacity of the channel to the HTTP response. Small, because further messages wait in the
+/// broker's queue, which counts their bytes.
+const WATCHED_MAX: usize = 1;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(retained, retain))
+        .routes(routes!(retained_message, delete_retained))
+        .routes(routes!(publish))
+        .routes(routes!(watch))
+}
+
+/// Retained messages, sorted by topic.
+///
+/// The result includes every message acknowledged before the request (linearizable read).
+#[utoipa::path(
+    get, path = "/api/v1/retained",
+    params(RetainedQuery),
+    responses((status = 200, body = Page<RetainedView>)),
+)]
+async fn retained(this: ThisNode, Query(query): Query<RetainedQuery>) -> Reply<Page<RetainedView>> {
+    let operator = this.operator()?;
+    let filter = if query.filter.is_empty() {
+        "#"
+    } else {
+        &query.filter
+    };
+    TopicFilter::parse(filter.into()).map_err(|error| AdminError::Invalid(error.to_string()))?;
+    let limit = limit_of(query.limit);
+    // One more than requested shows whether there is another page.
+    let found = operator
+        .cluster()
+        .retained_page(filter, &query.after, limit + 1)
+        .await;
+    let mut found = found.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+    let mut more = found.len() > limit;
+    found.truncate(limit);
+    if query.full {
+        let mut bytes = 0;
+        let fits = found.iter().take_while(|one| {
+            let first = bytes == 0;
+            bytes += one.payload.len() + one.properties.len() + 64;
+            first || bytes <= PAGE_BYTES_MAX
+        });
+        let fits = fits.count();
+        more |= fits < found.len();
+        found.truncate(fits);
+    }
+    let next = found.last().filter(|_| more).map(|last| last.topic.clone());
+    let items = found
+        .iter()
+        .map(|one| retained_view(&operator, one, query.full))
+        .collect();
+    Ok(Json(Page {
+        items,
+        covers: this.covers_all(&operator),
+        next,
+        notes: Vec::new(),
+    }))
+}
+
+/// One retained message with its complete payload.
+#[utoipa::path(
+    get, path = "/api/v1/retained/message",
+    params(OneTopic),
+    responses((status = 200, body = RetainedView), (status = 404)),
+)]
+async fn retained_message(this: ThisNode, Query(OneTopic { topic }): Query<OneTopic>) -> Reply<RetainedView> {
+    let operator = this.operator()?;
+    TopicName::parse(topic.as_str().into()).map_err(|error| AdminError::Invalid(error.to_string()))?;
+    let found = operator.cluster().retained(&topic, 1).await;
+    let found = found.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+    match found.first() {
+        Some(message) => Ok(Json(retained_view(&operator, message, true))),
+        None => Err(AdminError::NotFound(format!(
+            "topic `{topic}` has no retained message"
+        ))),
+    }
+}
+
+/// Deletes a retained message.
+#[utoipa::path(
+    delete, path = "/api/v1/retained/message",
+    params(OneTopic),
+    responses((status = 204, description = "The topic has no retained message any more.")),
+)]
+async fn delete_retained(this: ThisNode, Query(OneTopic { topic }): Query<OneTopic>) -> Done {
+    let nothing = Message {
+        topic,
+        ..Message::default()
+    };
+    let outcomes = this.ready()?.retain(new_messages(vec![nothing])?).await;
+    match outcomes.into_iter().next() {
+        Some(operator::Outcome::Done(_)) => Ok(NoContent),
+        Some(operator::Outcome::Refused(reason)) => Err(AdminError::Invalid(reason)),
+        Some(operator::Outcome::Failed(reason)) => Err(AdminError::Unavailable(reason)),
+        None => Err(AdminError::Unavailable("the deletion has no result".to_owned())),
+    }
+}
+
+/// Publishes one or more messages.
+///
+/// Responds when every destination has them: committed by a majority for persistent sessions, and
+/// received by each node with other matching connections. For QoS 0, delivery is not guaranteed.
+#[utoipa::path(
+    post, path = "/api/v1/publish",
+    request_body = Messages,
+    responses(
+        (status = 200, body = Outcomes, description = "All messages are published."),
+        (status = 422, body = Outcomes, description = "At least one message is invalid. The others were accepted."),
+    ),
+)]
+async fn publish(
+    this: ThisNode,
+    Extension(granted): Extension<Granted>,
+    Json(messages): Json<Messages>,
+) -> Result<Response, AdminError> {
+    let messages = checked(messages)?;
+    messages
+        .iter()
+        .try_for_each(|message| granted.permit_topic(&message.topic))?;
+    let (operator, topics) = (this.ready()?, topics_of(&messages));
+    let outcomes = operator.publish(new_messages(messages)?).await;
+    Ok(outcome_response(topics, outcomes))
+}
+
+/// Sets retained messages, and deletes those with an empty payload.
+///
+/// Current subscribers do not receive them. Use it to restore a backup or to clean up; use
+/// `/api/v1/publish` to publish.
+#[utoipa::path(
+    post, path = "/api/v1/retained",
+    request_body = Messages,
+    responses(
+        (status = 200, body = Outcomes, description = "All messages are committed."),
+        (status = 422, body = Outcomes, description = "At least one message is invalid. The others were accepted."),
+    ),
+)]
+async fn retain(this: ThisNode, Json(messages): Json<Messages>) -> Result<Response, AdminError> {
+    let messages = checked(messages)?;
+    let (operator, topics) = (this.ready()?, topics_of(&messages));
+    let outcomes = operator.retain(new_messages(messages)?).await;
+    Ok(outcome_response(topics, outcomes))
+}
+
+/// Streams messages as they are published: server-sent events, each with a `Watched` in JSON. If
+/// the reader is too slow, messages are dropped and counted.
+#[utoipa::path(
+    get, path = "/api/v1/watch",
+    params(WatchQuery),
+    responses(
+        (status = 200, body = String, content_type = "text/event-stream", description = "Server-sent events."),
+    ),
+)]
+async fn watch(
+    this: ThisNode,
+    Extension(access): Extension<AccessWatch>,
+    Query(WatchQuery { filter }): Query<WatchQuery>,
+) -> Result<Response, AdminError> {
+    let operator = this.ready()?;
+    let watching = operator.watch(&filter).await;
+    let mut watching = watching.map_err(|error| match error {
+        WatchError::Filter(reason) => AdminError::Invalid(reason),
+        error => AdminError::Unavailable(error.to_string()),
+    })?;
+    let (sender, receiver) = mpsc::channel(WATCHED_MAX);
+    tokio::spawn(async move {
+        loop {
+            let watched = tokio::select! {
+                watched = watching.next() => watched,
+                () = sender.closed() => return,
+            };
+            let Some(watched) = watched else { return };
+            let (payload, encoding) = encode(&watched.payload);
+            let watched = Watched {
+                topic: watched.topic,
+                qos: watched.qos,
+                retain: watched.retain,
+                payload,
+                encoding,
+            };
+            if sender.send(watched).await.is_err() {
+                return;
+            }
+        }
+    });
+    Ok(stream(receiver, access))
+}
+
+fn checked(messages: Messages) -> Result<Vec<Message>, AdminError> {
+    let messages = match messages {
+        Messages::One(message) => vec![*message],
+        Messages::Many(list) => list.messages,
+    };
+    if messages.is_empty() {
+        return Err(AdminError::Invalid("the request contains no message".to_owned()));
+    }
+    check_count(messages.len(), "messages").map(|()| messages)
+}
+
+fn topics_of(messages: &[Message]) -> Vec<String> {
+    messages.iter().map(|message| message.topic.clone()).collect()
+}
+
+fn new_messages(messages: Vec<Message>) -> Result<Vec<NewMessage>, AdminError> {
+    messages.into_iter().map(new_message).collect()
+}
+
+fn new_message(message: Message) -> Result<NewMessage, AdminError> {
+    let wrong = |what: &str| AdminError::Invalid(format!("`{}`: {what}", message.topic));
+    let payload =
+        decode(&message.payload, message.encoding).ok_or_else(|| wrong("the payload is not valid base64"))?;
+    let properties_wire = match &message.properties {
+        None => None,
+        Some(text) => {
+            let bytes = decode(text, api::Encoding::Base64);
+            Some(
+                bytes
+                    .ok_or_else(|| wrong("`properties` is not valid base64"))?
+                    .into(),
+            )
+        }
+    };
+    let fits = |text: &Option<String>| {
+        text.as_ref()
+            .is_none_or(|text| text.len() <= usize::from(u16::MAX))
+    };
+    let mut user = message.user_properties.iter();
+    let user_fits = user.all(|(name, value)| name.len().max(value.len()) <= usize::from(u16::MAX));
+    if !(fits(&message.content_type)
+        && fits(&message.response_topic)
+        && fits(&message.correlation_data)
+        && user_fits)
+    {
+        return Err(wrong("a property is longer than 65,535 bytes"));
+    }
+    if let Some(topic) = &message.response_topic {
+        TopicName::parse(topic.as_str().into())
+            .map_err(|error| wrong(&format!("response_topic: {error}")))?;
+    }
+    let user_properties = message.user_properties.into_iter();
+    let properties = MessageProperties {
+        payload_format_indicator: None,
+        content_type: message.content_type.map(Into::into),
+        response_topic: message.response_topic.map(Into::into),
+        correlation_data: message.correlation_data.map(|text| text.into_bytes().into()),
+        user_properties: user_properties
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect(),
+    };
+    Ok(NewMessage {
+        topic: message.topic,
+        payload: payload.into(),
+        qos: message.qos,
+        retain: message.retain,
+        expiry_s: message.expires_in_s,
+        properties,
+        properties_wire,
+    })
+}
+
+fn outcome_response(topics: Vec<String>, outcomes: Vec<operator::Outcome>) -> Response {
+    let outcome = |(topic, outcome)| {
+        let (done, matched, reason, refused) = match outcome {
+            operator::Outcome::Done(matched) => (true, matched, None, false),
+            operator::Outcome::Refused(reason) => (false, false, Some(reason), true),
+            operator::Outcome::Failed(reason) => (false, false, Some(reason), false),
+        };
+        Outcome {
+            topic,
+            done,
+            matched,
+            reason,
+            refused,
+        }
+    };
+    let items: Vec<Outcome> = topics.into_iter().zip(outcomes).map(outcome).collect();
+    let has_failed = items.iter().any(|outcome| !outcome.done && !outcome.refused);
+    let status = batch_status(has_failed, items.iter().any(|outcome| outcome.refused));
+    (status, Json(Outcomes { items })).into_response()
+}
+
+fn retained_view(operator: &Operator, message: &Publication, full: bool) -> RetainedView {
+    let bytes = message.payload.len();
+    let (payload, encoding, truncated) = match full || bytes <= SHOWN_BYTES {
+        true => {
+            let (text, encoding) = encode(&message.payload);
+            (text, encoding, false)
+        }
+        false => {
+            let (text, encoding) = encode(beginning(&message.payload));
+            (text, encoding, true)
+        }
+    };
+    let now_ms = operator.now_ms();
+    let expires = (message.expires_at_ms != 0).then_some(message.expires_at_ms);
+    RetainedView {
+        shard: u32::from(operator.cluster().shard_of_topic(&message.topic)),
+        topic: message.topic.clone(),
+        qos: message.qos as u8,
+        bytes: bytes as u64,
+        payload,
+        encoding,
+        truncated,
+        properties: (full && !message.properties.is_empty()).then(|| to_base64(&message.properties)),
+        expires_in_s: expires.map(|at| at.saturating_sub(now_ms) / 1000),
+        publisher: message.publisher.clone(),
+    }
+}
+
+/// The first bytes of a payload. Text is never cut within a character.
+fn beginning(payload: &[u8]) -> &[u8] {
+    let first = &payload[..payload.len().min(SHOWN_BYTES)];
+    match std::str::from_utf8(first) {
+        Err(error) if error.error_len().is_none() => &first[..error.valid_up_to()],
+        _ => first,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::Encoding;
+
+    use super::*;
+
+    #[test]
+    fn shortened_payload_ends_at_a_character() {
+        let text = "x".repeat(SHOWN_BYTES - 1) + "ä";
+        assert_eq!(beginning(text.as_bytes()).len(), SHOWN_BYTES - 1);
+        assert_eq!(beginning(&[0xff; 300]).len(), SHOWN_BYTES);
+        assert_eq!(beginning(b"ab"), b"ab");
+    }
+
+    #[test]
+    fn invalid_message_is_rejected_with_its_topic() {
+        let message = |payload: &str, response: Option<&str>| Message {
+            topic: "t".to_owned(),
+            payload: payload.to_owned(),
+            encoding: Encoding::Base64,
+            response_topic: response.map(str::to_owned),
+            ..Message::default()
+        };
+        assert_eq!(&new_message(message("Zm9v", None)).unwrap().payload[..], b"foo");
+        for broken in [message("?", None), message("", Some("a/#"))] {
+            let Err(AdminError::Invalid(reason)) = new_message(broken) else {
+                panic!("an invalid message was accepted");
+            };
+            assert!(reason.starts_with("`t`: "), "{reason}");
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Overview of the cluster: members, shards, totals, counters of each node, and alarms.
+
+use std::net::SocketAddr;
+
+use api::{NodeNumbers, Overview, ShardView, Totals};
+use utoipa_axum::routes;
+
+use super::Routes;
+use crate::alarms;
+use crate::error::AdminError;
+use crate::http::{Json, Reply};
+use crate::node::{MemberNames, Node, ThisNode, format_node_id};
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(overview))
+}
+
+/// Overview of the cluster: members, shards, totals, counters of each node, and alarms.
+#[utoipa::path(get, path = "/api/v1/overview", responses((status = 200, body = Overview)))]
+async fn overview(this: ThisNode) -> Reply<Overview> {
+    current(&this).await.map(Json)
+}
+
+/// Asks all nodes and shards for their numbers.
+pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
+    let operator = this.operator()?;
+    let names = MemberNames::of(&operator);
+    let members = operator.cluster().status().members;
+    let peer_address = |node: u64| {
+        let member = members.iter().find(|member| member.node == node);
+        member.map_or("", |member| &member.address)
+    };
+    let own_address = peer_address(operator.cluster().node_id());
+    let nodes: Vec<_> = operator
+        .cluster()
+        .numbers()
+        .await
+        .into_iter()
+        .map(|(node, numbers)| {
+            let answered = numbers.is_some();
+            let numbers = numbers.unwrap_or_default();
+            NodeNumbers {
+                name: names.get(node),
+                node_id: format_node_id(node),
+                answered,
+                connections: numbers.connections,
+                messages_received: numbers.messages_received,
+                messages_sent: numbers.messages_sent,
+                bytes_received: numbers.bytes_received,
+                bytes_sent: numbers.bytes_sent,
+                messages_dropped: numbers.messages_dropped,
+                uptime_s: numbers.uptime_s,
+                resident_bytes: numbers.resident_bytes,
+                subscriptions: numbers.subscriptions,
+                dashboard_url: dashboard_url(&numbers.admin_address, peer_address(node), own_address),
+            }
+        })
+        .collect();
+    let (totals, counted) = operator.cluster().totals_of_all().await;
+    let status = operator.cluster().status();
+    let (node, cluster, shards) = (
+        super::node::view(this),
+        super::cluster::status(this),
+        shards(&status),
+    );
+    let disagreements = alarms::of_disagreements(status.hold, &operator.cluster().setting_differences());
+    Ok(Overview {
+        alarms: alarms::of(&node, &cluster, &shards, &nodes, disagreements),
+        node,
+        cluster,
+        covers: this.covers(&operator, counted),
+        totals: totals_view(totals, &nodes),
+        nodes,
+        shards,
+    })
+}
+
+/// The URL of a member's dashboard. `admin` is the address that its admin listener is bound to;
+/// `peer` and `own` are the cluster addresses of the member and of this node.
+fn dashboard_url(admin: &str, peer: &str, own: &str) -> Option<String> {
+    fn host(address: &str) -> Option<&str> {
+        Some(address.rsplit_once(':')?.0)
+    }
+    let admin: SocketAddr = admin.parse().ok()?;
+    if admin.ip().is_unspecified() {
+        return Some(format!("http://{}:{}/", host(peer)?, admin.port()));
+    }
+    let is_this_machine =
+        host(peer) == host(own) || peer.parse().is_ok_and(|peer: SocketAddr| peer.ip().is_loopback());
+    (is_this_machine || !admin.ip().is_loopback()).then(|| format!("http://{admin}/"))
+}
+
+fn totals_view(totals: cluster::Totals, nodes: &[NodeNumbers]) -> Totals {
+    let non_persistent: u64 = nodes.iter().filter_map(|node| node.subscriptions).sum();
+    Totals {
+        sessions: totals.sessions,
+        connected: totals.connected,
+        subscriptions: totals.subscriptions + non_persistent,
+        persistent_subscriptions: totals.subscriptions,
+        queued_messages: totals.queued_messages,
+        queued_bytes: totals.queued_bytes,
+        retained_messages: totals.retained_messages,
+        retained_bytes: totals.retained_bytes,
+    }
+}
+
+fn shards(status: &cluster::Status) -> Vec<ShardView> {
+    let shown = status.shards.iter().map(|shard| ShardView {
+        shard: u32::from(shard.shard),
+        leader: shard.leader.map(format_node_id),
+        complete: status.is_complete(shard),
+        replicas: shard.placed.iter().copied().map(format_node_id).collect(),
+    });
+    shown.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dashboard_links_never_lead_to_the_wrong_machine() {
+        for (admin, peer, url) in [
+            ("0.0.0.0:9101", "b.example:7883", Some("http://b.example:9101/")),
+            ("[::]:9100", "[fd00::2]:7883", Some("http://[fd00::2]:9100/")),
+            ("10.1.0.2:9100", "b.example:7883", Some("http://10.1.0.2:9100/")),
+            ("127.0.0.1:9101", "a.example:7884", Some("http://127.0.0.1:9101/")),
+            ("127.0.0.2:9100", "127.0.0.2:7883", Some("http://127.0.0.2:9100/")),
+            ("127.0.0.1:9100", "b.example:7883", None),
+            ("0.0.0.0:9100", "", None),
+            ("", "b.example:7883", None),
+        ] {
+            assert_eq!(dashboard_url(admin, peer, "a.example:7883").as_deref(), url);
+        }
+    }
+}

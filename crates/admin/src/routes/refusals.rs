@@ -1,0 +1,90 @@
+//! Recent refusals of all nodes: refused connections and packets, and closed connections.
+
+use api::{RefusalKindView, RefusalView, Refusals};
+use api::{RefusalQuery, limit_of};
+use cluster::RefusalKind;
+use cluster::proto::{self, Refusal};
+use utoipa_axum::routes;
+
+use super::Routes;
+use crate::error::AdminError;
+use crate::http::{Json, Query, Reply};
+use crate::node::{MemberNames, ThisNode};
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(refusals))
+}
+
+/// Recent refusals of all nodes: refused connections and packets, and connections that a node
+/// closed.
+#[utoipa::path(
+    get, path = "/api/v1/refusals",
+    params(RefusalQuery),
+    responses((status = 200, body = Refusals)),
+)]
+async fn refusals(this: ThisNode, Query(query): Query<RefusalQuery>) -> Reply<Refusals> {
+    let operator = this.operator()?;
+    let (names, limit) = (MemberNames::of(&operator), limit_of(query.limit));
+    let asked = proto::RefusalQuery {
+        client: query.client,
+        user: query.user,
+        address: query.address,
+        kind: query
+            .kind
+            .filter(|kind| !kind.is_empty())
+            .map(checked_kind)
+            .transpose()?,
+        part: query.filter,
+        // One more than requested shows whether there are more.
+        limit: limit as u64 + 1,
+    };
+    let found = operator.cluster().refusals(&asked).await;
+    let kinds = RefusalKind::ALL.map(|kind| RefusalKindView {
+        kind: kind.as_str().to_owned(),
+        description: kind.description().to_owned(),
+        count: found.counts.get(kind.as_str()).copied().unwrap_or(0),
+    });
+    let (more, now_ms) = (found.items.len() > limit, operator.now_ms());
+    let items = found.items.into_iter().take(limit);
+    let note = |node| format!("{} did not respond: its refusals are missing.", names.get(node));
+    Ok(Json(Refusals {
+        node: this.name(),
+        items: items
+            .map(|(node, refused)| view(refused, names.get(node), now_ms))
+            .collect(),
+        more,
+        kinds: kinds.into(),
+        notes: found.silent.into_iter().map(note).collect(),
+    }))
+}
+
+fn checked_kind(kind: String) -> Result<String, AdminError> {
+    let known = RefusalKind::ALL.map(RefusalKind::as_str);
+    match known.contains(&kind.as_str()) {
+        true => Ok(kind),
+        false => Err(AdminError::Invalid(format!(
+            "`kind` must be one of {}",
+            known.join(", ")
+        ))),
+    }
+}
+
+fn view(refused: Refusal, node: String, now_ms: u64) -> RefusalView {
+    let known = |text: String| (!text.is_empty()).then_some(text);
+    RefusalView {
+        node,
+        ago_s: now_ms.saturating_sub(refused.at_ms) / 1000,
+        count: refused.count,
+        action: refused.action,
+        client_id: refused.client,
+        user: refused.user,
+        address: refused.address,
+        topic: known(refused.topic),
+        kind: refused.kind,
+        listener: known(refused.listener),
+        advice: known(refused.advice),
+        reason_code: refused.reason_code.map(|code| code as u8),
+        reason: refused.reason,
+        rule_line: refused.rule_line,
+    }
+}

@@ -1,0 +1,275 @@
+//! Subscriptions and routing for the API, including the explanation of where a message would be
+//! delivered.
+
+use api::{
+    AccessView, ExplainedGroup, ExplainedMember, ExplainedNode, ExplainedShard, Explanation, Here, Page,
+    Receiver, RouteNode, RouteView, SubscriptionView,
+};
+use api::{ExplainQuery, TopicQuery, limit_of};
+use broker::operator::{Group, Keeper, Member, Operator, Who};
+use cluster::proto::{ClientSubscription, Subscription, SubscriptionQuery};
+use mqtt_topic::SubscriptionFilter;
+use utoipa_axum::routes;
+
+use super::Routes;
+use crate::error::AdminError;
+use crate::http::{Json, Query, Reply};
+use crate::node::{MemberNames, Node, ThisNode, format_node_id};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(subscriptions))
+        .routes(routes!(route_table))
+        .routes(routes!(explain))
+}
+
+/// Subscriptions, sorted by client id and filter.
+#[utoipa::path(
+    get, path = "/api/v1/subscriptions",
+    params(TopicQuery),
+    responses((status = 200, body = Page<SubscriptionView>)),
+)]
+async fn subscriptions(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<Page<SubscriptionView>> {
+    let operator = this.operator()?;
+    let (names, limit) = (MemberNames::of(&operator), limit_of(query.limit));
+    let (client, filter) = match query.after.is_empty() {
+        true => ("", ""),
+        false => parse_cursor(&query.after).ok_or_else(|| {
+            AdminError::Invalid("`after` is not the `next` value of a previous page".to_owned())
+        })?,
+    };
+    let asked = SubscriptionQuery {
+        behind_client: client.to_owned(),
+        behind_filter: filter.to_owned(),
+        // One more than requested shows whether there is another page.
+        limit: limit as u64 + 1,
+        client_part: query.client.clone(),
+        filter_part: query.filter.clone(),
+    };
+    let cluster = operator.cluster();
+    // Shards store those of persistent sessions. The others are known only to their nodes.
+    let (kept, (connected, silent)) = tokio::join!(
+        cluster.subscriptions(&asked),
+        cluster.connected_subscriptions(&asked)
+    );
+    let shown = |one: ClientSubscription, node: Option<u64>| {
+        let node_name = node.map(|node| names.get(node));
+        let described = one.subscription.unwrap_or_default();
+        subscription(one.client, &described, node.is_none(), node_name)
+    };
+    let covers = this.covers(&operator, kept.shards);
+    let kept = kept.items.into_iter().map(|one| shown(one, None));
+    let connected = connected.into_iter().map(|(node, one)| shown(one, Some(node)));
+    let mut items: Vec<SubscriptionView> = kept.chain(connected).collect();
+    items.sort_by(|a, b| (&a.client_id, &a.filter).cmp(&(&b.client_id, &b.filter)));
+    let more = items.len() > limit;
+    items.truncate(limit);
+    let next = items
+        .last()
+        .filter(|_| more)
+        .map(|last| cursor(&last.client_id, &last.filter));
+    let notes = silent.into_iter().map(|node| {
+        let name = names.get(node);
+        format!("{name} did not respond: subscriptions of its non-persistent connections are missing.")
+    });
+    Ok(Json(Page {
+        items,
+        covers,
+        next,
+        notes: notes.collect(),
+    }))
+}
+
+/// Routing table: the nodes and shards that receive the messages of each topic filter.
+#[utoipa::path(
+    get, path = "/api/v1/routes", operation_id = "routes",
+    params(TopicQuery),
+    responses((status = 200, body = Page<RouteView>)),
+)]
+async fn route_table(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<Page<RouteView>> {
+    let operator = this.operator()?;
+    let (names, limit) = (MemberNames::of(&operator), limit_of(query.limit));
+    let wanted = |filter: &str| filter.contains(&query.filter);
+    let cluster = operator.cluster();
+    let table = cluster.route_table(&query.after, limit + 1, wanted).await;
+    let node_view = |node: &cluster::NodeRoute| RouteNode {
+        name: names.get(node.node),
+        node_id: format_node_id(node.node),
+        qos_0_only: node.qos_0_only,
+    };
+    let more = table.len() > limit;
+    let routes = table.into_iter().take(limit).map(|(filter, route)| RouteView {
+        filter,
+        nodes: route.nodes.iter().map(node_view).collect(),
+        shards: route.shards.into_iter().map(u32::from).collect(),
+        connections_here: route.connections_here as u64,
+        members: route.members as u64,
+    });
+    let items: Vec<RouteView> = routes.collect();
+    let next = items.last().filter(|_| more).map(|last| last.filter.clone());
+    Ok(Json(Page {
+        items,
+        covers: this.covers_all(&operator),
+        next,
+        notes: Vec::new(),
+    }))
+}
+
+/// Shows where a message would be delivered if it were published on this node, and optionally
+/// whether a client or user may publish it.
+#[utoipa::path(
+    get, path = "/api/v1/explain",
+    params(ExplainQuery),
+    responses((status = 200, body = Explanation), (status = 404)),
+)]
+async fn explain(this: ThisNode, Query(query): Query<ExplainQuery>) -> Reply<Explanation> {
+    if query.qos > 2 {
+        return Err(AdminError::Invalid("`qos` must be 0, 1 or 2".to_owned()));
+    }
+    if query.client.is_some() && query.user.is_some() {
+        return Err(AdminError::Invalid(
+            "specify either `client` or `user`, not both".to_owned(),
+        ));
+    }
+    explanation(&this, query).await.map(Json)
+}
+
+async fn explanation(this: &Node, query: ExplainQuery) -> Result<Explanation, AdminError> {
+    let operator = this.operator()?;
+    let ExplainQuery {
+        topic,
+        qos,
+        client,
+        user,
+    } = query;
+    let node = this.name();
+    let explained = match operator.explain(&topic, qos).await {
+        Ok(explained) => explained,
+        Err(problem) => {
+            return Ok(Explanation {
+                topic,
+                qos,
+                node,
+                problem: Some(problem),
+                ..Explanation::default()
+            });
+        }
+    };
+    let client = client.as_deref().map(Who::Client);
+    let access = match client.or_else(|| user.as_deref().map(Who::User)) {
+        Some(who) => Some(access_view(&operator, &topic, who).await?),
+        None => None,
+    };
+    let names = MemberNames::of(&operator);
+    let here = explained.here.into_iter().map(|one| Receiver {
+        client_id: one.client,
+        qos: one.qos,
+        persistent: one.persistent,
+    });
+    let nodes = explained.nodes.into_iter().map(|node| ExplainedNode {
+        name: names.get(node.node),
+        node_id: format_node_id(node.node),
+        qos_0_only: node.qos_0_only,
+        skipped: qos > 0 && node.qos_0_only,
+    });
+    Ok(Explanation {
+        topic,
+        qos,
+        problem: None,
+        node,
+        matched: explained.matched,
+        here: Here {
+            count: explained.here_count,
+            items: here.collect(),
+        },
+        nodes: nodes.collect(),
+        shards: shard_views(explained.shards, &operator),
+        groups: group_views(explained.groups, &names, explained.strategy.as_str()),
+        retained_shard: u32::from(explained.retained_shard),
+        access,
+    })
+}
+
+/// Whether the access rules permit the client or user to publish to a topic.
+async fn access_view(operator: &Operator, topic: &str, who: Who<'_>) -> Result<AccessView, AdminError> {
+    let ruling = operator.ruling(topic, who).await.map_err(AdminError::NotFound)?;
+    Ok(AccessView {
+        allowed: ruling.is_allowed,
+        rule_line: ruling.line,
+        exact: ruling.is_exact,
+        reason: ruling.reason,
+    })
+}
+
+fn shard_views(keepers: Vec<Keeper>, operator: &Operator) -> Vec<ExplainedShard> {
+    let status = operator.cluster().status().shards;
+    let leader = |shard: u16| status.get(usize::from(shard))?.leader.map(format_node_id);
+    let views = keepers.into_iter().map(|keeper| ExplainedShard {
+        shard: u32::from(keeper.shard),
+        leader: leader(keeper.shard),
+        sessions: keeper.sessions.as_ref().map(|sessions| sessions.count),
+        items: keeper.sessions.map(|sessions| sessions.first).unwrap_or_default(),
+        skipped: !keeper.takes,
+    });
+    views.collect()
+}
+
+fn group_views(groups: Vec<Group>, names: &MemberNames, strategy: &str) -> Vec<ExplainedGroup> {
+    let member_view = |member: Member| ExplainedMember {
+        client_id: member.client,
+        node: member.node.map(|node| names.get(node)),
+        kept: member.kept,
+    };
+    let views = groups.into_iter().map(|group| ExplainedGroup {
+        filter: group.filter,
+        strategy: strategy.to_owned(),
+        members: group.members.into_iter().map(member_view).collect(),
+    });
+    views.collect()
+}
+
+pub(super) fn subscription(
+    client_id: String,
+    subscription: &Subscription,
+    kept: bool,
+    node: Option<String>,
+) -> SubscriptionView {
+    let parsed = SubscriptionFilter::parse(subscription.filter.as_str().into()).ok();
+    SubscriptionView {
+        client_id,
+        group: parsed.and_then(|parsed| Some(parsed.share()?.as_str().to_owned())),
+        filter: subscription.filter.clone(),
+        qos: subscription.qos as u8,
+        no_local: subscription.no_local,
+        retain_as_published: subscription.retain_as_published,
+        subscription_id: subscription.subscription_id,
+        kept,
+        node,
+    }
+}
+
+/// The position behind the last subscription of a page. Starts with the length of the client id,
+/// which shows where the filter begins.
+fn cursor(client: &str, filter: &str) -> String {
+    format!("{}:{client}{filter}", client.len())
+}
+
+fn parse_cursor(cursor: &str) -> Option<(&str, &str)> {
+    let (length, rest) = cursor.split_once(':')?;
+    rest.split_at_checked(length.parse().ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_round_trips() {
+        for (client, filter) in [("a:b", "c/#"), ("", "x"), ("häfen", "+")] {
+            assert_eq!(parse_cursor(&cursor(client, filter)), Some((client, filter)));
+        }
+        for broken in ["", "x:y", "9:ab", "1:ä"] {
+            assert_eq!(parse_cursor(broken), None, "{broken}");
+        }
+    }
+}

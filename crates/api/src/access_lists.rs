@@ -1,0 +1,216 @@
+//! The users, groups, rules and bans that are stored in the cluster.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::ListPage;
+
+names!(BanKind: ["client", "user", "address"]);
+
+/// A list that can be imported and exported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum List {
+    /// Users with their hashes and groups.
+    Users,
+    /// Access rules.
+    Rules,
+    /// Bans.
+    Bans,
+}
+
+impl List {
+    /// The name in paths.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Users => "users",
+            Self::Rules => "rules",
+            Self::Bans => "bans",
+        }
+    }
+}
+
+/// Format of an export.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Format {
+    /// Comma-separated values below a line of column names.
+    Csv,
+    /// An array of objects.
+    #[default]
+    Json,
+}
+
+/// Selects a page of users, groups or bans.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default, deny_unknown_fields)]
+pub struct ListQuery {
+    /// Text in the name, or in the value or reason of a ban.
+    pub filter: String,
+    /// Only the users in this group. Empty: all users.
+    pub group: String,
+    /// Whether users come with their password hashes.
+    pub hashes: bool,
+    /// `next` of the previous page.
+    pub after: String,
+    /// Maximum number of items.
+    #[param(minimum = 1, maximum = 1000, default = 100)]
+    pub limit: Option<usize>,
+}
+
+/// A page of users.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct UserPage {
+    /// Whether a user has ever had a password, so that clients have to log in.
+    pub enabled: bool,
+    /// The users.
+    #[serde(flatten)]
+    pub page: ListPage<UserView>,
+}
+
+/// A user.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(as = User)]
+pub struct UserView {
+    /// User name.
+    pub name: String,
+    /// Sorted groups.
+    pub groups: Vec<String>,
+    /// Algorithm of the password hash. `None`: the user has no password.
+    #[schema(required)]
+    pub hash: Option<String>,
+    /// Whether the user can log in with SCRAM-SHA-256.
+    pub scram: bool,
+    /// The hashes, separated by a blank. Only on request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub password_hash: Option<String>,
+}
+
+/// A new user, or the parts of a user to change.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct UserRequest {
+    /// User name.
+    pub name: String,
+    /// Password in plain text.
+    #[schema(nullable = false)]
+    pub password: Option<String>,
+    /// Hashes in place of `password`.
+    #[schema(nullable = false)]
+    pub password_hash: Option<String>,
+    /// Whether `password` is also stored for SCRAM-SHA-256. `None`: as before.
+    #[schema(nullable = false)]
+    pub scram: Option<bool>,
+    /// Replaces all groups.
+    #[schema(nullable = false)]
+    pub groups: Option<Vec<String>>,
+    /// Groups to join.
+    pub add_groups: Vec<String>,
+    /// Groups to leave.
+    pub remove_groups: Vec<String>,
+}
+
+/// A group.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct GroupView {
+    /// Name.
+    pub name: String,
+    /// Number of users in it.
+    pub members: usize,
+}
+
+/// The cluster's rules.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct RulesView {
+    /// Whether the cluster has a list of rules. An empty list allows nothing.
+    pub enabled: bool,
+    /// Number of changes.
+    pub revision: u64,
+    /// Lines as in a rules file.
+    pub items: Vec<String>,
+    /// This node's rules file, which is checked after these rules.
+    #[schema(required)]
+    pub file: Option<String>,
+}
+
+/// The rules that replace the present ones.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewRules {
+    /// Lines as in a rules file.
+    pub items: Vec<String>,
+    /// The rules are replaced only if they still have this revision.
+    #[schema(nullable = false)]
+    pub revision: Option<u64>,
+}
+
+/// A ban in force.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = Ban)]
+pub struct BanView {
+    /// `client`, `user` or `address`.
+    #[schema(value_type = BanKind)]
+    pub kind: String,
+    /// Client id, user name, address or CIDR block.
+    pub value: String,
+    /// The operator's reason. Clients do not get it.
+    pub reason: String,
+    /// Start in milliseconds since the Unix epoch.
+    pub since_ms: u64,
+    /// End in milliseconds since the Unix epoch. `None`: never.
+    #[schema(required)]
+    pub until_ms: Option<u64>,
+    /// Seconds until the end.
+    #[schema(required)]
+    pub expires_in_s: Option<u64>,
+}
+
+/// A ban to add or to lift.
+#[derive(Debug, Serialize, Deserialize, ToSchema, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct BanRequest {
+    /// `client`, `user` or `address`.
+    #[schema(value_type = BanKind)]
+    #[param(value_type = BanKind, inline)]
+    pub kind: String,
+    /// Client id, user name, address or CIDR block.
+    pub value: String,
+    /// The operator's reason.
+    #[serde(default)]
+    #[param(ignore)]
+    pub reason: String,
+    /// Duration in seconds. `None`: until it is lifted.
+    #[param(ignore)]
+    pub duration_s: Option<u64>,
+}
+
+/// Options of an import.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct ImportQuery {
+    /// Hash plain passwords with salted SHA-256. Only for random ones of at least 20 characters.
+    #[serde(default)]
+    pub fast_hash: bool,
+}
+
+/// The result of an import.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Imported {
+    /// Number of entries.
+    pub imported: usize,
+}
+
+/// Options of an export.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct ExportQuery {
+    /// Default: json.
+    #[serde(default)]
+    #[param(inline)]
+    pub format: Format,
+}

@@ -1,0 +1,151 @@
+//! Clients with their sessions and connections.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::{Covers, SubscriptionView};
+
+/// Selects a page of clients.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct ClientQuery {
+    /// Text that the client id contains.
+    #[serde(default)]
+    pub filter: String,
+    /// Exact user name.
+    pub user: Option<String>,
+    /// Only connected clients, or only offline ones.
+    pub connected: Option<bool>,
+    /// Only clients connected to this node, given by name or id.
+    pub node: Option<String>,
+    /// `next` of the previous page.
+    #[serde(default)]
+    pub after: String,
+    /// Maximum number of items.
+    #[param(minimum = 1, maximum = 1000, default = 100)]
+    pub limit: Option<usize>,
+}
+
+/// A client in a list.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[schema(as = Client)]
+pub struct ClientView {
+    /// Client id.
+    pub client_id: String,
+    /// Whether the client is connected.
+    pub connected: bool,
+    /// Name of the node that the client is connected to.
+    #[schema(required)]
+    pub node: Option<String>,
+    /// Id of that node.
+    #[schema(required)]
+    pub node_id: Option<String>,
+    /// Number of the last accepted CONNECT. A string, since many JSON parsers round 64-bit numbers.
+    pub epoch: String,
+    /// The shard that stores the session.
+    pub shard: u32,
+    /// User name of the client. Empty if anonymous.
+    pub user: String,
+    /// Whether the session is kept after a disconnect.
+    #[serde(default)]
+    #[schema(required)]
+    pub persistent: bool,
+    /// Number of subscriptions, including shared and non-persistent ones.
+    pub subscriptions: u64,
+    /// Number of queued messages.
+    pub queued_messages: u64,
+    /// Size of the queued messages.
+    pub queued_bytes: u64,
+    /// Seconds until the session expires. `None` if the client is connected, or the session never
+    /// expires.
+    #[schema(required)]
+    pub expires_in_s: Option<u64>,
+    /// Address of the client, if known to the answering node.
+    #[schema(required)]
+    pub address: Option<String>,
+}
+
+/// Details of a client.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct ClientDetail {
+    /// How much of the cluster's data is included.
+    pub covers: Covers,
+    /// The same as in the list.
+    pub session: ClientView,
+    /// Details from the node that the client is connected to. `None` if the client is offline, or
+    /// that node did not respond.
+    #[schema(required)]
+    pub connection: Option<ConnectionView>,
+    /// Subscriptions.
+    pub subscriptions: Vec<SubscriptionView>,
+    /// The first queued or unacknowledged messages.
+    pub queue: Vec<QueuedView>,
+    /// Missing information, with the reason.
+    pub notes: Vec<String>,
+}
+
+/// A connection of a client.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct ConnectionView {
+    /// Address of the client.
+    pub address: String,
+    /// Name of the listener.
+    pub listener: String,
+    /// Protocol version, such as `MQTT 5.0`.
+    pub protocol: String,
+    /// Keep Alive in seconds. 0: disabled.
+    pub keep_alive_s: u32,
+    /// Seconds since the client connected.
+    pub connected_for_s: u64,
+    /// Whether the session is kept after a disconnect.
+    pub persistent: bool,
+    /// Number of unacknowledged messages.
+    pub in_flight: u32,
+}
+
+/// A queued or in-flight message.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct QueuedView {
+    /// Sequence number within the session. The packet identifier is derived from it.
+    pub sequence: u64,
+    /// Topic. `None` if the message was not read.
+    #[schema(required)]
+    pub topic: Option<String>,
+    /// Size of the payload. `None` if the message was not read.
+    #[schema(required)]
+    pub bytes: Option<u64>,
+    /// QoS of the delivery, 1 or 2.
+    pub qos: u8,
+    /// Whether the RETAIN flag is set.
+    pub retain: bool,
+    /// The client has acknowledged the message with PUBREC, and PUBREL or PUBCOMP is outstanding.
+    pub received: bool,
+    /// Whether the message may have been sent already.
+    pub sent_before: bool,
+    /// Seconds until the message expires. `None` if never.
+    #[schema(required)]
+    pub expires_in_s: Option<u64>,
+}
+
+/// Options of a disconnect.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct DisconnectQuery {
+    /// `end`: also delete the session.
+    #[serde(default)]
+    #[param(inline, default = "keep")]
+    pub session: SessionAction,
+}
+
+/// The fate of a disconnected client's session.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum SessionAction {
+    /// It stays, if it is persistent.
+    #[default]
+    Keep,
+    /// It is deleted.
+    End,
+}

@@ -1,0 +1,52 @@
+//! Requests and responses of the HTTP API, with one module for each resource. The node, `flotilla
+//! ctl` and the OpenAPI document all use these types, and the comments are that document's text.
+//!
+//! Keys are part of the public interface: they are never renamed, and keep their meaning. A new key
+//! of a response needs `#[serde(default)]`, since `ctl` may ask an older node.
+
+/// Defines the schema of a text that has one of these values. The field stays a `String`, so that
+/// `ctl` can show values that a newer node has added.
+macro_rules! names {
+    ($schema:ident: $values:expr) => {
+        struct $schema;
+
+        impl utoipa::ToSchema for $schema {}
+
+        impl utoipa::PartialSchema for $schema {
+            fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+                let text = utoipa::openapi::Object::builder().schema_type(utoipa::openapi::Type::String);
+                text.enum_values(Some($values)).into()
+            }
+        }
+    };
+}
+
+mod access;
+mod access_lists;
+mod clients;
+mod cluster;
+pub mod encoding;
+mod history;
+mod lists;
+mod messages;
+mod node;
+mod overview;
+mod refusals;
+mod sessions;
+mod topics;
+mod trace;
+
+pub use access::*;
+pub use access_lists::*;
+pub use clients::*;
+pub use cluster::*;
+pub use encoding::Encoding;
+pub use history::*;
+pub use lists::*;
+pub use messages::*;
+pub use node::*;
+pub use overview::*;
+pub use refusals::*;
+pub use sessions::*;
+pub use topics::*;
+pub use trace::*;

@@ -1,0 +1,185 @@
+//! Messages that are published, retained or watched.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use serde::Deserializer;
+use serde::de::Error;
+
+use crate::Encoding;
+
+/// Selects a page of retained messages.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct RetainedQuery {
+    /// Topic filter. Empty for all topics.
+    #[serde(default)]
+    #[param(default = "#")]
+    pub filter: String,
+    /// `next` of the previous page.
+    #[serde(default)]
+    pub after: String,
+    /// Maximum number of items.
+    #[param(minimum = 1, maximum = 1000, default = 100)]
+    pub limit: Option<usize>,
+    /// Whether to include complete payloads and properties, for a backup.
+    #[serde(default)]
+    #[param(default = false)]
+    pub full: bool,
+}
+
+/// Selects one topic.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct OneTopic {
+    /// Topic.
+    pub topic: String,
+}
+
+/// Selects the messages to watch.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct WatchQuery {
+    /// Topic filter.
+    pub filter: String,
+}
+
+/// A retained message.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[schema(as = Retained)]
+pub struct RetainedView {
+    /// Topic.
+    pub topic: String,
+    /// QoS of the publish.
+    pub qos: u8,
+    /// Size of the complete payload.
+    pub bytes: u64,
+    /// Payload. Lists contain only the beginning of long ones.
+    pub payload: String,
+    /// Encoding of `payload`.
+    pub encoding: Encoding,
+    /// Whether `payload` is shortened.
+    pub truncated: bool,
+    /// MQTT 5.0 properties in base64, for a backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub properties: Option<String>,
+    /// Seconds until the message expires. `None` if never.
+    #[schema(required)]
+    pub expires_in_s: Option<u64>,
+    /// Client id of the publisher.
+    pub publisher: String,
+    /// The shard that stores the message.
+    pub shard: u32,
+}
+
+/// A message to publish or retain.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Message {
+    /// Topic.
+    pub topic: String,
+    /// Payload.
+    #[serde(default)]
+    pub payload: String,
+    /// Encoding of `payload`.
+    #[serde(default)]
+    pub encoding: Encoding,
+    /// QoS.
+    #[serde(default)]
+    #[schema(maximum = 2, default = 0)]
+    pub qos: u8,
+    /// RETAIN flag.
+    #[serde(default)]
+    pub retain: bool,
+    /// Message Expiry Interval in seconds.
+    #[schema(nullable = false)]
+    pub expires_in_s: Option<u32>,
+    /// Content Type (MQTT 5.0).
+    #[schema(nullable = false)]
+    pub content_type: Option<String>,
+    /// Response Topic (MQTT 5.0).
+    #[schema(nullable = false)]
+    pub response_topic: Option<String>,
+    /// Correlation Data (MQTT 5.0), as text.
+    #[schema(nullable = false)]
+    pub correlation_data: Option<String>,
+    /// User Properties (MQTT 5.0): names and values, in order.
+    #[serde(default)]
+    pub user_properties: Vec<(String, String)>,
+    /// MQTT 5.0 properties in base64, from a backup. They replace `content_type`, `response_topic`,
+    /// `correlation_data` and `user_properties`.
+    #[schema(nullable = false)]
+    pub properties: Option<String>,
+}
+
+/// One message, or a list under the key `messages`.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[serde(untagged)]
+pub enum Messages {
+    /// One message.
+    One(Box<Message>),
+    /// A list.
+    Many(MessageList),
+}
+
+/// Several messages.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MessageList {
+    /// The messages, in order.
+    pub messages: Vec<Message>,
+}
+
+impl<'de> Deserialize<'de> for Messages {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        // The derived code would be shorter, but its error message does not name the mistake.
+        let value = serde_json::Value::deserialize(deserializer)?;
+        let read = match value.get("messages") {
+            Some(_) => serde_json::from_value(value).map(Self::Many),
+            None => serde_json::from_value(value).map(Self::One),
+        };
+        read.map_err(D::Error::custom)
+    }
+}
+
+/// The result of each message.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Outcomes {
+    /// The results, in the order of the messages.
+    pub items: Vec<Outcome>,
+}
+
+/// Result of one message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Outcome {
+    /// Topic of the message.
+    pub topic: String,
+    /// Whether every destination has the message. A publisher would get its PUBACK at this point.
+    pub done: bool,
+    /// Whether any subscription matched.
+    pub matched: bool,
+    /// The reason for a failure.
+    #[schema(required)]
+    pub reason: Option<String>,
+    /// Whether the message is invalid, so that a retry is pointless.
+    pub refused: bool,
+}
+
+/// A message seen by a watcher.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Watched {
+    /// Topic.
+    pub topic: String,
+    /// QoS of the publish.
+    pub qos: u8,
+    /// RETAIN flag of the publish.
+    pub retain: bool,
+    /// Payload.
+    pub payload: String,
+    /// Encoding of `payload`.
+    pub encoding: Encoding,
+}

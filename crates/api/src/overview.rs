@@ -1,0 +1,134 @@
+//! The overview of the cluster, with its alarms.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{ClusterStatus, Covers, NodeView};
+
+/// Overview of the cluster.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Overview {
+    /// The answering node.
+    pub node: NodeView,
+    /// Members of the cluster.
+    pub cluster: ClusterStatus,
+    /// How many shards `totals` includes.
+    pub covers: Covers,
+    /// Totals over all shards.
+    pub totals: Totals,
+    /// Counters of each node.
+    pub nodes: Vec<NodeNumbers>,
+    /// Leaders and replicas of the shards.
+    pub shards: Vec<ShardView>,
+    /// Conditions that need attention, the most severe first.
+    pub alarms: Vec<Alarm>,
+}
+
+/// Totals over shards.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub struct Totals {
+    /// Sessions of connected and offline clients.
+    pub sessions: u64,
+    /// Sessions of connected clients.
+    pub connected: u64,
+    /// All subscriptions, including shared and non-persistent ones.
+    pub subscriptions: u64,
+    /// Subscriptions of persistent sessions.
+    #[serde(default)]
+    #[schema(required)]
+    pub persistent_subscriptions: u64,
+    /// Messages queued for sessions.
+    pub queued_messages: u64,
+    /// Size of the queued messages.
+    pub queued_bytes: u64,
+    /// Retained messages.
+    pub retained_messages: u64,
+    /// Size of the retained messages.
+    pub retained_bytes: u64,
+}
+
+/// Counters of a node since its start.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub struct NodeNumbers {
+    /// Name of the node.
+    pub name: String,
+    /// Node id.
+    pub node_id: String,
+    /// Whether the node responded. If not, all numbers are 0.
+    pub answered: bool,
+    /// Connected clients.
+    pub connections: u64,
+    /// PUBLISH packets received from clients.
+    pub messages_received: u64,
+    /// PUBLISH packets sent to clients.
+    pub messages_sent: u64,
+    /// Bytes received from clients.
+    pub bytes_received: u64,
+    /// Bytes sent to clients.
+    pub bytes_sent: u64,
+    /// Messages that were dropped instead of delivered.
+    pub messages_dropped: u64,
+    /// Seconds since the start of the node.
+    pub uptime_s: u64,
+    /// Resident memory.
+    pub resident_bytes: u64,
+    /// Non-persistent subscriptions of its clients. `None` if the node did not report them.
+    #[schema(required)]
+    pub subscriptions: Option<u64>,
+    /// URL of its dashboard. `None` if unknown, or reachable only from another machine's loopback.
+    #[schema(required)]
+    pub dashboard_url: Option<String>,
+}
+
+/// A shard.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[schema(as = Shard)]
+pub struct ShardView {
+    /// Shard number.
+    pub shard: u32,
+    /// Id of the leader node.
+    #[schema(required)]
+    pub leader: Option<String>,
+    /// Ids of the nodes with replicas.
+    pub replicas: Vec<String>,
+    /// Whether the nodes in `replicas` are the voters of the shard's Raft group. `false` while a
+    /// replica is moved. `true` if the answering node has no replica, because it does not know.
+    pub complete: bool,
+}
+
+/// Severity of an alarm.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Clients are affected, or will be soon.
+    Critical,
+    /// Redundancy is reduced: one more failure may affect clients.
+    Warning,
+}
+
+impl Severity {
+    /// The severity as in the API.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+        }
+    }
+}
+
+/// A condition that needs an operator's attention.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Alarm {
+    /// Severity.
+    pub severity: Severity,
+    /// Identifier for programs.
+    pub name: String,
+    /// The condition in a few words.
+    pub title: String,
+    /// The consequences, and what to do.
+    pub text: String,
+    /// Path of the runbook on the admin listener of any node.
+    #[serde(default)]
+    #[schema(required, format = "uri-reference")]
+    pub runbook_url: String,
+}

@@ -1,0 +1,168 @@
+//! Backups of sessions.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::Encoding;
+
+/// Selects a part of a backup.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct SessionsQuery {
+    /// `next` of the previous part.
+    #[serde(default)]
+    pub after: String,
+}
+
+/// One line of a session backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SessionLine {
+    /// A session. The messages of its queue follow.
+    Session(SavedSession),
+    /// A message of the queue of that session.
+    Message(SavedMessage),
+}
+
+/// A session in a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SavedSession {
+    /// Client id.
+    pub client_id: String,
+    /// User name that the client authenticated with.
+    #[serde(default)]
+    pub user: String,
+    /// Session Expiry Interval in seconds. 4294967295: never.
+    pub session_expiry_s: u32,
+    /// Seconds until the session expires, counted from the backup.
+    pub expires_in_s: u32,
+    /// Sequence number of the next message. Packet identifiers are derived from it.
+    pub next_sequence: u64,
+    /// Messages with lower sequence numbers may have been sent.
+    pub sent_before: u64,
+    /// Subscriptions, sorted by topic filter.
+    pub subscriptions: Vec<SavedSubscription>,
+}
+
+/// A subscription in a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SavedSubscription {
+    /// Topic filter as sent by the client, including `$share/…`.
+    pub filter: String,
+    /// Maximum QoS.
+    pub qos: u8,
+    /// No Local: the client does not receive its own messages.
+    #[serde(default)]
+    pub no_local: bool,
+    /// Retain As Published: the RETAIN flag is forwarded unchanged.
+    #[serde(default)]
+    pub retain_as_published: bool,
+    /// Retain Handling: 0, 1 or 2.
+    #[serde(default)]
+    pub retain_handling: u8,
+    /// Subscription Identifier. 0: none.
+    #[serde(default)]
+    pub subscription_id: u32,
+}
+
+/// A queued message in a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SavedMessage {
+    /// Client id of the session.
+    pub client_id: String,
+    /// Sequence number within the session.
+    pub sequence: u64,
+    /// Topic.
+    pub topic: String,
+    /// Payload.
+    pub payload: String,
+    /// Encoding of `payload`.
+    #[serde(default)]
+    pub encoding: Encoding,
+    /// QoS of the publish.
+    pub published_qos: u8,
+    /// RETAIN flag of the publish.
+    #[serde(default)]
+    pub published_retain: bool,
+    /// Client id of the publisher.
+    #[serde(default)]
+    pub publisher: String,
+    /// MQTT 5.0 properties in base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub properties: Option<String>,
+    /// Seconds until the message expires. `None` if never.
+    #[serde(default)]
+    pub expires_in_s: Option<u32>,
+    /// QoS of the delivery: 1 or 2.
+    pub qos: u8,
+    /// RETAIN flag of the delivery.
+    #[serde(default)]
+    pub retain: bool,
+    /// Identifiers of the matching subscriptions.
+    #[serde(default)]
+    pub subscription_ids: Vec<u32>,
+    /// The shared subscription that selected this session.
+    #[serde(default)]
+    pub share: Option<String>,
+    /// The client has acknowledged the message with PUBREC: only PUBREL remains to be sent.
+    #[serde(default)]
+    pub received: bool,
+}
+
+/// One part of a session backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SessionLines {
+    /// Lines, in order.
+    pub items: Vec<SessionLine>,
+    /// Value of `after` for the next part. `None` in the last part.
+    #[schema(required)]
+    pub next: Option<String>,
+}
+
+/// One part of a session backup to restore.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Restore {
+    /// Id of the backup, 16 hexadecimal digits. Restored sessions are marked with it, so that a
+    /// retry can complete them, but does not change sessions that clients have used since.
+    pub backup: String,
+    /// Lines, in order.
+    pub items: Vec<SessionLine>,
+}
+
+/// Result of one line.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RestoreOutcome {
+    /// Client id of the session.
+    pub client_id: String,
+    /// Sequence number of a message. `None` for a session.
+    #[schema(required)]
+    pub sequence: Option<u64>,
+    /// Result.
+    pub outcome: RestoreResult,
+    /// The reason for a failure.
+    #[schema(required)]
+    pub reason: Option<String>,
+}
+
+/// Result of restoring one line.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum RestoreResult {
+    /// Restored.
+    Restored,
+    /// Restored earlier from this backup, or expired.
+    Known,
+    /// Left unchanged: the session or its client's connection is newer than the backup.
+    Newer,
+    /// The queue of the session is full.
+    Full,
+    /// The line is invalid, so that a retry is pointless.
+    Refused,
+    /// The result is unknown: retry.
+    Failed,
+}

@@ -1,0 +1,501 @@
+//! The commands and flags of `flotilla ctl`.
+
+use std::path::PathBuf;
+
+use clap::builder::{PossibleValue, PossibleValuesParser};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Subcommand};
+use cluster_proto::RefusalKind;
+use config::TimeSpan;
+use terminal::Output;
+
+use super::bans::{BanFlags, BansCommand};
+use super::rules::RulesCommand;
+use super::users::{GroupsCommand, UserFlags, UsersCommand};
+
+/// Default of `--limit`.
+const LIMIT: usize = 100;
+/// Heading in the help for the flags that all commands have.
+const GLOBAL: &str = "Global options";
+
+/// The command line of `flotilla ctl`.
+#[derive(Debug, Args)]
+pub struct CtlArguments {
+    /// Address or URL of the node's admin listener.
+    #[arg(
+        long,
+        value_name = "ADDR",
+        env = "FLOTILLA_ADMIN",
+        default_value = "127.0.0.1:9100",
+        global = true, help_heading = GLOBAL
+    )]
+    pub(crate) admin: String,
+    /// Output format.
+    #[arg(long, value_name = "FORM", value_enum, default_value_t = Output::Table, global = true, help_heading = GLOBAL)]
+    pub(crate) output: Output,
+    /// API token. Prefer FLOTILLA_TOKEN or --token-file: other users of this machine can see the
+    /// command line.
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "FLOTILLA_TOKEN",
+        hide_env_values = true,
+        global = true, help_heading = GLOBAL
+    )]
+    pub(crate) token: Option<String>,
+    /// File with the API token in its first line.
+    #[arg(long, value_name = "FILE", env = "FLOTILLA_TOKEN_FILE", global = true, help_heading = GLOBAL)]
+    pub(crate) token_file: Option<PathBuf>,
+    #[command(subcommand)]
+    pub(crate) about: CtlAbout,
+}
+
+impl CtlArguments {
+    /// The arguments of `flotilla ctl cluster status`.
+    pub fn cluster_status(admin: &str, token_file: Option<PathBuf>) -> Self {
+        Self {
+            admin: admin.to_owned(),
+            output: Output::Table,
+            token: None,
+            token_file,
+            about: CtlAbout::Cluster { command: None },
+        }
+    }
+
+    /// Drops a token from the environment if the command line names a token file.
+    pub fn prefer_flags(&mut self, matches: &ArgMatches) {
+        let is_flag = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
+        if is_flag("token_file") && !is_flag("token") {
+            self.token = None;
+        }
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum CtlAbout {
+    /// Summary of the cluster: nodes, sessions, messages and alarms. Exit code 3: there is a
+    /// critical alarm.
+    Overview,
+    /// Show the members of the cluster, and remove nodes from it.
+    #[command(visible_alias = "nodes")]
+    Cluster {
+        #[command(subcommand)]
+        command: Option<ClusterCommand>,
+    },
+    /// Name, version, state and listeners of the node.
+    Node,
+    /// Take the node out of service for maintenance: it reports not ready, hands its shard
+    /// leaderships to other nodes, and disconnects its clients at a limited rate. It keeps running
+    /// with its replicas and stays a member of the cluster. `undrain` or a restart ends the drain.
+    Drain {
+        /// Clients to disconnect per second. Default: `drain.connections_per_second` in the node's
+        /// configuration.
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+        rate: Option<u32>,
+        /// Wait until no client is connected, and show the progress. Exit code 3: clients are left
+        /// after --within, or the drain was undone.
+        #[arg(long)]
+        wait: bool,
+        /// Longest time to wait, in seconds.
+        #[arg(long, value_name = "SECONDS", default_value_t = 3600, requires = "wait")]
+        within: u64,
+    },
+    /// Put a drained node back into service. Not possible for a node that is leaving or has left.
+    Undrain,
+    /// Even out the connections: every node with more than its share disconnects the excess at a
+    /// limited rate. The load balancer decides where these clients reconnect; use one that prefers
+    /// the node with the fewest connections.
+    Rebalance {
+        /// Clients that each node disconnects per second. Default: `drain.connections_per_second`
+        /// in the node's configuration.
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+        rate: Option<u32>,
+        #[command(flatten)]
+        progress: ProgressFlag,
+    },
+    /// List, show and disconnect clients. Includes offline clients whose session is kept.
+    Clients(Noun<ClientFlags, ClientsCommand>),
+    /// List, back up and restore sessions.
+    Sessions(Noun<ClientFlags, SessionsCommand>),
+    /// List, change, import and export the users that are stored in the cluster.
+    Users(Noun<UserFlags, UsersCommand>),
+    /// List the groups of these users, and change their members.
+    Groups(Noun<Paging, GroupsCommand>),
+    /// List, change, import and export the access rules that are stored in the cluster.
+    Rules {
+        #[command(subcommand)]
+        command: Option<RulesCommand>,
+    },
+    /// Ban client ids, users and addresses, and list, lift, import and export bans.
+    Bans(Noun<BanFlags, BansCommand>),
+    /// Why was a client refused? Lists refused connections and packets, and connections that a node
+    /// closed, newest first, with the reason and what to do.
+    Refusals(Noun<RefusalFlags>),
+    /// List subscriptions, including shared and non-persistent ones.
+    Subscriptions(Noun<SubscriptionFlags>),
+    /// Routing table: the nodes and shards that receive the messages of each topic filter.
+    Routes(Noun<RouteFlags>),
+    /// Show where a message would be delivered if it were published on this node. Publishes
+    /// nothing.
+    Explain {
+        /// Topic of the message.
+        topic: String,
+        /// QoS of the message.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=2))]
+        qos: u8,
+        /// Also check whether this client may publish the message, and which access rule decides.
+        #[arg(long, value_name = "ID", conflicts_with = "user")]
+        client: Option<String>,
+        /// Also check whether this user may publish the message.
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+    },
+    /// List, show, delete, back up and restore retained messages.
+    Retained(Noun<RetainedFlags, RetainedCommand>),
+    /// Publish a message, and wait until every destination has confirmed it. Exit code 3: not all
+    /// of them did.
+    Publish {
+        /// Topic of the message.
+        topic: String,
+        /// Payload. Default: read from standard input.
+        message: Option<String>,
+        /// QoS of the message.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=2))]
+        qos: u8,
+        /// Publish as a retained message.
+        #[arg(long)]
+        retain: bool,
+        /// Message expiry interval in seconds.
+        #[arg(long, value_name = "SECONDS")]
+        expires_in: Option<u32>,
+    },
+    /// Show messages as they are published, until interrupted.
+    Watch {
+        /// A topic filter.
+        filter: String,
+    },
+    /// Trace the packets of one client or one topic filter on this node. Each packet is shown with
+    /// its time, direction, type, packet identifier, topic, flags, reason codes and size. Connects,
+    /// disconnects and denied operations are included; payloads and passwords are not.
+    #[command(group = clap::ArgGroup::new("subject").required(true))]
+    Trace {
+        /// Exact client id.
+        #[arg(long, value_name = "ID", group = "subject")]
+        client: Option<String>,
+        /// A topic filter.
+        #[arg(long, value_name = "FILTER", group = "subject")]
+        topic: Option<String>,
+        /// Duration of the trace, one hour at the most.
+        #[arg(long = "for", value_name = "TIME", default_value = "60s")]
+        within: TimeSpan,
+    },
+    /// Show the log level, or change it until the next start.
+    Log {
+        /// New log level, such as `debug` or `info,broker=debug`.
+        level: Option<String>,
+    },
+    /// Show the configuration in use, with secrets masked.
+    #[command(args_conflicts_with_subcommands = true)]
+    Config {
+        /// Omit keys that have their default value.
+        #[arg(long)]
+        set: bool,
+        #[command(subcommand)]
+        command: Option<ConfigCommand>,
+    },
+    /// List the node's certificates and their expiry. Exit code 3: one has expired or cannot be
+    /// read.
+    Certificates(Noun<NoFlags>),
+    /// Print the OpenAPI description of the node's HTTP API.
+    Api,
+}
+
+/// The arguments of a noun. Without a subcommand, it lists its objects.
+#[derive(Debug, Args)]
+pub(crate) struct Noun<F: Args, C: Subcommand = OnlyList<F>> {
+    #[command(flatten)]
+    pub(crate) flags: F,
+    #[command(subcommand)]
+    command: Option<C>,
+}
+
+impl<F: Args + Default + PartialEq, C: Subcommand> Noun<F, C> {
+    /// The subcommand. Exits with a usage error if flags of the list precede it, since they would
+    /// be ignored. The parser's own check would also reject global flags there, such as `--output`.
+    pub(crate) fn command(&self) -> Option<&C> {
+        if self.command.is_some() && self.flags != F::default() {
+            let message = "write the options after the subcommand, as in `list --limit 10`\n";
+            clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, message).exit();
+        }
+        self.command.as_ref()
+    }
+}
+
+impl<F: Args + Default + PartialEq> Noun<F> {
+    /// The flags of a noun that can only list, with or without `list`.
+    pub(crate) fn list_flags(&self) -> &F {
+        self.command().map_or(&self.flags, |OnlyList::List(flags)| flags)
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum OnlyList<F: Args> {
+    /// Print the list. The same as without a subcommand.
+    List(F),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NoFlags;
+
+#[derive(Debug, PartialEq, Args)]
+pub(crate) struct Paging {
+    /// Maximum number of entries. 0: all.
+    #[arg(long, value_name = "COUNT", default_value_t = LIMIT)]
+    pub(crate) limit: usize,
+}
+
+impl Default for Paging {
+    fn default() -> Self {
+        Self { limit: LIMIT }
+    }
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct ClientFlags {
+    /// Text that the client id contains.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) filter: Option<String>,
+    /// Exact user name.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user: Option<String>,
+    /// Only connected clients.
+    #[arg(long)]
+    pub(crate) connected: bool,
+    /// Only offline clients whose session is kept.
+    #[arg(long, alias = "away", conflicts_with = "connected")]
+    pub(crate) offline: bool,
+    /// Only clients connected to this node, given by name or id.
+    #[arg(long, value_name = "NODE")]
+    pub(crate) node: Option<String>,
+    #[command(flatten)]
+    pub(crate) paging: Paging,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct SubscriptionFlags {
+    /// Text that the topic filter contains.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) filter: Option<String>,
+    /// Text that the client id contains.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) client: Option<String>,
+    #[command(flatten)]
+    pub(crate) paging: Paging,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct RouteFlags {
+    /// Text that the topic filter contains.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) filter: Option<String>,
+    #[command(flatten)]
+    pub(crate) paging: Paging,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct RetainedFlags {
+    /// A topic filter. Default: `#`.
+    #[arg(long, value_name = "FILTER")]
+    pub(crate) filter: Option<String>,
+    #[command(flatten)]
+    pub(crate) paging: Paging,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+#[command(mut_arg("limit", |limit| limit.help("Maximum number of entries, up to 1,000. 0: 1,000")))]
+pub(crate) struct RefusalFlags {
+    /// Exact client id.
+    #[arg(long, value_name = "ID")]
+    pub(crate) client: Option<String>,
+    /// Exact user name.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user: Option<String>,
+    /// Client address, without a port.
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) address: Option<String>,
+    /// Text that the client id, the user name or the address contains.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) filter: Option<String>,
+    /// Only refusals of this kind.
+    #[arg(long, value_name = "KIND", value_parser = refusal_kinds())]
+    pub(crate) kind: Option<String>,
+    #[command(flatten)]
+    pub(crate) paging: Paging,
+}
+
+fn refusal_kinds() -> PossibleValuesParser {
+    RefusalKind::ALL
+        .map(|kind| PossibleValue::new(kind.as_str()).help(kind.description()))
+        .into()
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClientsCommand {
+    /// List clients, sorted by client id.
+    List(ClientFlags),
+    /// Show one client: session, connection, subscriptions, and queued and in-flight messages.
+    Show {
+        /// Client id.
+        client: String,
+    },
+    /// Disconnect a client from any node of the cluster.
+    Disconnect {
+        /// Client id.
+        client: String,
+        /// Also delete the session, with its subscriptions and queued messages.
+        #[arg(long)]
+        end_session: bool,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RetainedCommand {
+    /// List retained messages, sorted by topic.
+    List(RetainedFlags),
+    /// Print the payload of a retained message.
+    Show {
+        /// Topic of the message.
+        topic: String,
+    },
+    /// Delete a retained message.
+    Delete {
+        /// Topic of the message.
+        topic: String,
+    },
+    /// Back up retained messages as JSON lines.
+    Backup {
+        /// A topic filter.
+        #[arg(long, value_name = "FILTER", default_value = "#")]
+        filter: String,
+        #[command(flatten)]
+        progress: ProgressFlag,
+        /// Output file. Default: standard output.
+        file: Option<PathBuf>,
+    },
+    /// Restore retained messages from a backup. Current subscribers do not receive them, and
+    /// messages on other topics stay.
+    Restore {
+        #[command(flatten)]
+        progress: ProgressFlag,
+        /// Backup file. Default: standard input.
+        file: Option<PathBuf>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SessionsCommand {
+    /// List sessions. The same as `clients list`.
+    List(ClientFlags),
+    /// Back up all persistent sessions, with their subscriptions and queued messages, as JSON
+    /// lines.
+    Backup {
+        #[command(flatten)]
+        progress: ProgressFlag,
+        /// Output file. Default: standard output.
+        file: Option<PathBuf>,
+    },
+    /// Restore sessions from a backup. Sessions that exist already are left unchanged. An
+    /// interrupted restore can be repeated. Exit code 3: something was not restored, or the backup
+    /// is incomplete.
+    Restore {
+        /// Maximum number of backup lines to restore per second.
+        #[arg(long, value_name = "COUNT", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+        rate: u32,
+        #[command(flatten)]
+        progress: ProgressFlag,
+        /// Backup file. Default: standard input.
+        file: Option<PathBuf>,
+    },
+}
+
+/// The flag `--progress` of commands that may take long.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct ProgressFlag {
+    /// Show the progress on standard error. On by default in a terminal.
+    #[arg(long)]
+    pub(crate) progress: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConfigCommand {
+    /// Show the configuration in use. The same as without a subcommand.
+    List {
+        /// Omit keys that have their default value.
+        #[arg(long)]
+        set: bool,
+    },
+    /// Reload users, keys, access rules, tokens, certificates and the reloadable configuration
+    /// keys, such as limits, queues and the log level. If anything is invalid, nothing changes.
+    Reload,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterCommand {
+    /// Show the members of the cluster, as this node sees them. Exit code 3: the node is not ready,
+    /// or a member is down.
+    #[command(visible_alias = "list")]
+    Status,
+    /// Check whether a node can be stopped now: every shard must keep a majority of ready voters
+    /// without it. Exit code 3: it cannot.
+    CanStop {
+        /// Name or id of the node, as shown by `flotilla ctl cluster status`.
+        node: String,
+    },
+    /// Remove this node from the cluster for good: it disconnects its clients and hands its data to
+    /// the other nodes. Not needed for a restart. An interrupted command can be repeated; the node
+    /// goes on leaving meanwhile. Exit code 3: the node has not left yet.
+    Leave {
+        /// Permit fewer remaining nodes than `cluster.replication_factor`, so that shards have
+        /// fewer replicas.
+        #[arg(long)]
+        fewer_copies: bool,
+        /// Permit this while another member is down.
+        #[arg(long)]
+        beside_down: bool,
+        /// Stop watching after this many seconds without progress. The node goes on leaving.
+        #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+        stalled_after: u64,
+        /// Stop watching after this many seconds in total. The node goes on leaving.
+        #[arg(long, value_name = "SECONDS", default_value_t = 86400)]
+        within: u64,
+    },
+    /// Shrink the cluster: remove nodes for good, one after the other, until --to are left. Nodes
+    /// with the highest ordinal in their name go first, as in a StatefulSet; without ordinals, the
+    /// last by name. Run it against a node that stays. An interrupted command can be repeated. Exit
+    /// code 3: not finished in time.
+    ScaleIn {
+        /// Number of nodes to keep.
+        #[arg(long, value_name = "COUNT")]
+        to: u32,
+        /// Only show which nodes would be removed.
+        #[arg(long)]
+        dry_run: bool,
+        /// Permit fewer remaining nodes than `cluster.replication_factor`, so that shards have
+        /// fewer replicas.
+        #[arg(long)]
+        fewer_copies: bool,
+        /// Stop after this many seconds. A node that is leaving goes on leaving.
+        #[arg(
+            long,
+            value_name = "SECONDS",
+            default_value_t = 3600,
+            conflicts_with = "dry_run"
+        )]
+        within: u64,
+    },
+    /// Remove a node that is down and will never come back.
+    Forget {
+        /// Name or id of the node, as shown by `flotilla ctl cluster status`.
+        node: String,
+    },
+}

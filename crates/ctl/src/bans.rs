@@ -1,0 +1,144 @@
+//! `flotilla ctl bans`: keeps client ids, users and addresses out of the cluster.
+
+use std::process::ExitCode;
+
+use api::{BanRequest, BanView, List, ListQuery};
+use clap::{Args, Subcommand};
+use config::TimeSpan;
+
+use super::Ctl;
+use super::arguments::{Noun, Paging};
+use super::http::escaped;
+use super::list::fetch_all;
+use super::transfer::{self, ExportFlags, ImportFlags};
+use terminal::{cell, span};
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct BanFlags {
+    /// Text that the banned name or the reason contains.
+    #[arg(long, value_name = "TEXT")]
+    filter: Option<String>,
+    #[command(flatten)]
+    paging: Paging,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum BansCommand {
+    /// List the bans in force.
+    List(BanFlags),
+    /// Disconnect the clients of a target and refuse them. Replaces an earlier ban of the target.
+    Add {
+        #[command(flatten)]
+        target: Target,
+        /// Duration, such as `30m` or `7d`. Default: until the ban is removed.
+        #[arg(long = "for", value_name = "TIME")]
+        duration: Option<TimeSpan>,
+        /// The reason, for operators. Clients do not get it.
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+    /// Lift a ban.
+    #[command(visible_alias = "delete")]
+    Remove(Target),
+    /// Add bans from CSV or JSON with the columns `kind`, `value`, `reason` and `duration`.
+    Import(ImportFlags),
+    /// Write the bans in force.
+    Export(ExportFlags),
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct Target {
+    /// Exact client id, as `flotilla ctl clients` shows it.
+    #[arg(long, value_name = "ID")]
+    client: Option<String>,
+    /// Exact user name.
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// IP address or CIDR block.
+    #[arg(long, value_name = "ADDRESS")]
+    address: Option<String>,
+}
+
+impl Target {
+    fn kind_and_value(&self) -> (&str, &str) {
+        let all = [
+            ("client", &self.client),
+            ("user", &self.user),
+            ("address", &self.address),
+        ];
+        let given = all
+            .into_iter()
+            .find_map(|(kind, value)| Some((kind, value.as_deref()?)));
+        given.expect("the command line requires one")
+    }
+}
+
+pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<BanFlags, BansCommand>) -> anyhow::Result<ExitCode> {
+    match noun.command() {
+        None => list(ctl, &noun.flags),
+        Some(BansCommand::List(flags)) => list(ctl, flags),
+        Some(BansCommand::Add {
+            target,
+            duration,
+            reason,
+        }) => {
+            let (kind, value) = target.kind_and_value();
+            let ban = BanRequest {
+                kind: kind.to_owned(),
+                value: value.to_owned(),
+                reason: reason.clone().unwrap_or_default(),
+                duration_s: duration.map(|duration| duration.get().as_secs()),
+            };
+            ctl.send("POST", "/api/v1/bans", &ban)?;
+            if let Some(name) = target.client.as_deref().or(target.user.as_deref()) {
+                warn_of_unlikely_name(name);
+            }
+            ctl.done()
+        }
+        Some(BansCommand::Remove(target)) => {
+            let (kind, value) = target.kind_and_value();
+            ctl.change(
+                "DELETE",
+                &format!("/api/v1/bans?kind={kind}&value={}", escaped(value)),
+            )
+        }
+        Some(BansCommand::Import(flags)) => transfer::import_bans(ctl, flags),
+        Some(BansCommand::Export(flags)) => transfer::export(ctl, List::Bans, flags),
+    }
+}
+
+/// Warns of a name that is probably a mistake. It is no error, since clients can have any name.
+fn warn_of_unlikely_name(name: &str) {
+    let reason = if name.trim() != name {
+        "it begins or ends with a blank"
+    } else if name.contains(['*', '?']) || name.ends_with('#') || name.ends_with("/+") {
+        "bans have no wildcards"
+    } else if name.contains(',') {
+        "several names need one ban each"
+    } else {
+        return;
+    };
+    eprintln!("only the exact name {name:?} is banned: {reason}");
+}
+
+fn list(ctl: &Ctl<'_>, flags: &BanFlags) -> anyhow::Result<ExitCode> {
+    let row = |ban: &BanView| {
+        [
+            cell(&ban.kind),
+            cell(&ban.value),
+            span(ban.expires_in_s),
+            cell(&ban.reason),
+        ]
+    };
+    let listed = fetch_all(
+        ctl,
+        "bans",
+        &ListQuery {
+            filter: flags.filter.clone().unwrap_or_default(),
+            ..ListQuery::default()
+        },
+        flags.paging.limit,
+    )?;
+    listed.print(ctl, ["KIND", "BANNED", "ENDS IN", "REASON"], row)
+}

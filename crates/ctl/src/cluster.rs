@@ -1,0 +1,192 @@
+//! `flotilla ctl cluster`: the members of the cluster, and whether it can do
+//! without one.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use api::{CanStop, ClusterStatus, Leave, LeaveState, MemberState};
+use terminal::table;
+
+use super::arguments::ClusterCommand;
+use super::http::escaped;
+use super::{Ctl, exit_code, leave, scale_in};
+
+pub(super) fn run(ctl: &Ctl<'_>, command: &ClusterCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        ClusterCommand::Status => status(ctl),
+        ClusterCommand::CanStop { node } => can_stop(ctl, node),
+        ClusterCommand::Leave {
+            fewer_copies,
+            beside_down,
+            stalled_after,
+            within,
+        } => {
+            let limits = leave::WatchLimits {
+                stalled: Duration::from_secs(*stalled_after),
+                within: Duration::from_secs(*within),
+            };
+            leave::run(ctl, *fewer_copies, *beside_down, &limits)
+        }
+        ClusterCommand::ScaleIn {
+            to,
+            dry_run,
+            fewer_copies,
+            within,
+        } => match dry_run {
+            true => scale_in::preview(ctl, *to, *fewer_copies),
+            false => scale_in::run(ctl, *to, *fewer_copies, Duration::from_secs(*within)),
+        },
+        ClusterCommand::Forget { node } => {
+            ctl.change("POST", &format!("/api/v1/cluster/forget/{}", escaped(node)))
+        }
+    }
+}
+
+fn status(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
+    let status: ClusterStatus = ctl.get("/api/v1/cluster")?;
+    match ctl.is_json() {
+        true => ctl.write(&(serde_json::to_string_pretty(&status)? + "\n"))?,
+        false => ctl.write(&shown(&status))?,
+    };
+    let leave = ctl.get::<Leave>("/api/v1/cluster/leave");
+    let has_left = leave.is_ok_and(|leave| leave.state == LeaveState::Left);
+    if has_left {
+        eprintln!(
+            "{} has left the cluster, so this list is out of date: ask another node",
+            status.node
+        );
+    }
+    let mut members = status.members.iter();
+    let down = members.any(|member| member.state == MemberState::Down);
+    Ok(exit_code(status.ready && !down && !has_left))
+}
+
+fn can_stop(ctl: &Ctl<'_>, node: &str) -> anyhow::Result<ExitCode> {
+    let path = format!("/api/v1/cluster/can-stop/{}", escaped(node));
+    let found = ctl.show("GET", &path, |found: &CanStop| match found.can_stop {
+        true => format!("{} can be stopped\n", found.node),
+        false => format!("do not stop {}: {}\n", found.node, found.reason),
+    })?;
+    Ok(exit_code(found.can_stop))
+}
+
+fn shown(status: &ClusterStatus) -> String {
+    let rows = status.members.iter().map(|member| {
+        let role = match (member.leader, member.voter) {
+            (true, _) => "leader",
+            (false, true) => "follower",
+            (false, false) => "learner",
+        };
+        [
+            member.name.clone(),
+            member.state.as_str().to_owned(),
+            role.to_owned(),
+            member.shards_held.to_string(),
+            member.shards_led.to_string(),
+            or_dash(&member.address),
+            or_dash(&member.zone),
+            member.node_id.clone(),
+        ]
+    });
+    let head = ["NAME", "STATE", "ROLE", "HELD", "LED", "ADDRESS", "ZONE", "ID"];
+    let ready = if status.ready { "ready" } else { "not ready" };
+    let clocks = status.members.iter().filter_map(|member| {
+        let off_s = member.clock_off_s()?;
+        let direction = if off_s > 0 { "ahead of" } else { "behind" };
+        Some(format!(
+            "the clock of {} is {} s {direction} the cluster's time: correct it, and check NTP on \
+             that node\n",
+            member.name,
+            off_s.abs()
+        ))
+    });
+    let sick = status
+        .members
+        .iter()
+        .filter_map(|member| Some(format!("{} is sick: {}\n", member.name, member.symptom.as_ref()?)));
+    let notes: String = sick.chain(clocks).collect();
+    let notes = if notes.is_empty() {
+        notes
+    } else {
+        format!("\n{notes}")
+    };
+    format!(
+        "cluster {}, {} shards; {} is {ready}\n\n{}{notes}",
+        or_dash(&status.cluster_id),
+        status.shards,
+        status.node,
+        table(head, rows.collect())
+    )
+}
+
+fn or_dash(text: &str) -> String {
+    if text.is_empty() { "-" } else { text }.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use api::MemberStatus;
+
+    use super::*;
+
+    fn member(name: &str, state: MemberState, leader: bool) -> MemberStatus {
+        MemberStatus {
+            name: name.to_owned(),
+            node_id: "00000000000000aa".to_owned(),
+            address: String::new(),
+            zone: "east".to_owned(),
+            state,
+            voter: true,
+            leader,
+            shards_held: 16,
+            shards_led: 5,
+            clock_ahead_ms: None,
+            symptom: None,
+        }
+    }
+
+    #[test]
+    fn status_lists_each_member() {
+        let shown = shown(&ClusterStatus {
+            cluster_id: "c".to_owned(),
+            node: "first".to_owned(),
+            ready: true,
+            shards: 16,
+            members: vec![
+                member("first", MemberState::Up, true),
+                member("second-one", MemberState::Leaving, false),
+            ],
+        });
+        let expected = "\
+cluster c, 16 shards; first is ready
+
+NAME        STATE    ROLE      HELD  LED  ADDRESS  ZONE  ID
+first       up       leader    16    5    -        east  00000000000000aa
+second-one  leaving  follower  16    5    -        east  00000000000000aa
+";
+        assert_eq!(shown, expected);
+    }
+
+    #[test]
+    fn wrong_clocks_are_reported_below_the_table() {
+        let member = |name: &str, clock_ahead_ms| MemberStatus {
+            clock_ahead_ms,
+            ..member(name, MemberState::Up, false)
+        };
+        let shown = shown(&ClusterStatus {
+            members: vec![
+                member("right", Some(1_900)),
+                member("fast", Some(3_600_400)),
+                member("slow", Some(-7_300)),
+                member("unknown", None),
+            ],
+            ..ClusterStatus::default()
+        });
+        let (_, below) = shown.rsplit_once("\n\n").unwrap();
+        let expected = "\
+the clock of fast is 3600 s ahead of the cluster's time: correct it, and check NTP on that node
+the clock of slow is 7 s behind the cluster's time: correct it, and check NTP on that node
+";
+        assert_eq!(below, expected);
+    }
+}

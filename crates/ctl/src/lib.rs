@@ -1,0 +1,317 @@
+//! `flotilla ctl`: inspects and controls a running node through the HTTP API on its admin listener.
+
+mod arguments;
+mod backup;
+mod backup_lines;
+mod backup_output;
+mod bans;
+mod clients;
+mod cluster;
+mod drain;
+mod endpoint;
+pub mod http;
+mod leave;
+mod list;
+mod node;
+mod overview;
+mod progress;
+mod publish;
+mod refusals;
+mod retained;
+mod rules;
+mod scale_in;
+mod sessions;
+mod topics;
+mod trace;
+mod transfer;
+mod users;
+
+use std::fmt;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use access::secret_text::secret_mistake;
+use anyhow::{Context, bail};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use terminal::{EXIT_NOT_FOUND, EXIT_NOT_PERMITTED, EXIT_PROBLEM_FOUND, Output};
+
+pub use arguments::CtlArguments;
+use arguments::{ClusterCommand, ConfigCommand, CtlAbout};
+pub use endpoint::Endpoint;
+use http::Request;
+use progress::Progress;
+
+/// The node rejected the request.
+#[derive(Debug)]
+pub struct Refused {
+    status: u16,
+    reason: String,
+}
+
+impl fmt::Display for Refused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the node refused the request ({}): {}",
+            self.status, self.reason
+        )
+    }
+}
+
+impl std::error::Error for Refused {}
+
+impl Refused {
+    /// The exit code for this refusal.
+    pub fn exit_code(&self) -> ExitCode {
+        match self.status {
+            401 | 403 => ExitCode::from(EXIT_NOT_PERMITTED),
+            404 => ExitCode::from(EXIT_NOT_FOUND),
+            _ => ExitCode::FAILURE,
+        }
+    }
+}
+
+/// Runs the command.
+pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
+    let ctl = Ctl::new(arguments)?;
+    match &arguments.about {
+        CtlAbout::Overview => overview::show(&ctl),
+        CtlAbout::Cluster { command } => {
+            cluster::run(&ctl, command.as_ref().unwrap_or(&ClusterCommand::Status))
+        }
+        CtlAbout::Node => node::show(&ctl),
+        CtlAbout::Drain { rate, wait, within } => {
+            drain::run(&ctl, *rate, wait.then(|| Duration::from_secs(*within)))
+        }
+        CtlAbout::Rebalance { rate, progress } => {
+            drain::rebalance(&ctl, *rate, Progress::new(progress.progress))
+        }
+        CtlAbout::Undrain => ctl.change("POST", "/api/v1/node/undrain"),
+        CtlAbout::Clients(noun) => clients::run(&ctl, noun),
+        CtlAbout::Sessions(noun) => sessions::run(&ctl, noun),
+        CtlAbout::Users(noun) => users::run(&ctl, noun),
+        CtlAbout::Groups(noun) => users::run_groups(&ctl, noun),
+        CtlAbout::Rules { command } => rules::run(&ctl, command.as_ref()),
+        CtlAbout::Bans(noun) => bans::run(&ctl, noun),
+        CtlAbout::Refusals(noun) => refusals::list(&ctl, noun.list_flags()),
+        CtlAbout::Subscriptions(noun) => topics::subscriptions(&ctl, noun.list_flags()),
+        CtlAbout::Routes(noun) => topics::routes(&ctl, noun.list_flags()),
+        CtlAbout::Explain {
+            topic,
+            qos,
+            client,
+            user,
+        } => topics::explain(&ctl, topic, *qos, &[("client", client), ("user", user)]),
+        CtlAbout::Retained(noun) => retained::run(&ctl, noun),
+        CtlAbout::Publish {
+            topic,
+            message,
+            qos,
+            retain,
+            expires_in,
+        } => publish::run(&ctl, topic, message.as_deref(), (*qos, *retain, *expires_in)),
+        CtlAbout::Watch { filter } => publish::watch(&ctl, filter),
+        CtlAbout::Trace {
+            client,
+            topic,
+            within,
+        } => trace::run(&ctl, client.as_deref(), topic.as_deref(), *within),
+        CtlAbout::Log { level } => node::log(&ctl, level.as_deref()),
+        CtlAbout::Config { set, command } => match command {
+            None => node::config(&ctl, *set),
+            Some(ConfigCommand::List { set }) => node::config(&ctl, *set),
+            Some(ConfigCommand::Reload) => node::reload(&ctl),
+        },
+        CtlAbout::Certificates(_) => node::certificates(&ctl),
+        CtlAbout::Api => ctl.write_json(&ctl.get("/api/v1/openapi.json")?),
+    }
+}
+
+/// The API client of one command, with its token and output format.
+struct Ctl<'a> {
+    arguments: &'a CtlArguments,
+    token: Option<String>,
+    /// The file that the token was read from.
+    token_file: Option<&'a Path>,
+    endpoint: Endpoint,
+}
+
+impl<'a> Ctl<'a> {
+    fn new(arguments: &'a CtlArguments) -> anyhow::Result<Self> {
+        let file = arguments
+            .token_file
+            .as_deref()
+            .filter(|file| !file.as_os_str().is_empty());
+        let (token, token_file) = match (&arguments.token, file) {
+            (Some(token), _) if !token.trim().is_empty() => (Some(checked_token(token, "the token")?), None),
+            (_, Some(file)) => (Some(token_of(file)?), Some(file)),
+            _ => (None, None),
+        };
+        Ok(Self {
+            arguments,
+            token,
+            token_file,
+            endpoint: arguments.admin.parse()?,
+        })
+    }
+
+    fn is_json(&self) -> bool {
+        self.arguments.output == Output::Json
+    }
+
+    fn request<'r>(&'r self, method: &'r str, path: &'r str) -> Request<'r> {
+        Request {
+            endpoint: &self.endpoint,
+            method,
+            path,
+            token: self.token.as_deref(),
+            body: None,
+        }
+    }
+
+    /// Sends a request. Returns the response with any status.
+    fn answer(&self, request: &Request<'_>) -> anyhow::Result<http::Answer> {
+        http::ask(request).map(|answer| self.explain_token(answer))
+    }
+
+    /// Sends a GET request, and passes each line of the response to `show` as it arrives.
+    fn follow(&self, path: &str, show: impl FnMut(&str) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let answer = http::follow(&self.request("GET", path), show)?;
+        success_body(self.explain_token(answer)).map(drop)
+    }
+
+    /// Replaces the node's message about a missing or wrong token by one that names the flags.
+    fn explain_token(&self, answer: http::Answer) -> http::Answer {
+        if answer.status != 401 {
+            return answer;
+        }
+        let source = self
+            .token_file
+            .map_or("--token or FLOTILLA_TOKEN".into(), Path::to_string_lossy);
+        let body = match self.token {
+            None => "a token is required, and none was sent: use --token-file or FLOTILLA_TOKEN".to_owned(),
+            Some(_) => format!(
+                "the token from {source} is wrong: {} does not know it. Compare it with the tokens in \
+                 [admin] of that node",
+                self.endpoint
+            ),
+        };
+        http::Answer { body, ..answer }
+    }
+
+    /// Sends a request without a body. Returns the response body, or the node's message as an
+    /// error.
+    fn ask(&self, method: &str, path: &str) -> anyhow::Result<String> {
+        success_body(self.answer(&self.request(method, path))?)
+    }
+
+    /// Like `ask`, with a JSON body.
+    fn send(&self, method: &str, path: &str, body: &impl Serialize) -> anyhow::Result<String> {
+        let request = Request {
+            body: Some(serde_json::to_string(body)?),
+            ..self.request(method, path)
+        };
+        success_body(self.answer(&request)?)
+    }
+
+    /// Sends a GET request, and reads the response.
+    fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+        parse(&self.ask("GET", path)?)
+    }
+
+    /// Sends a request without a body, and prints the response as JSON, or as `text` formats it.
+    /// JSON is passed on unchanged, since a newer node may send more keys.
+    fn show<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        path: &str,
+        text: impl FnOnce(&T) -> String,
+    ) -> anyhow::Result<T> {
+        let body = self.ask(method, path)?;
+        let response = parse(&body)?;
+        match self.is_json() {
+            true => self.write_json(&parse(&body)?)?,
+            false => self.write(&text(&response))?,
+        };
+        Ok(response)
+    }
+
+    /// Sends a request whose response has no content.
+    fn change(&self, method: &str, path: &str) -> anyhow::Result<ExitCode> {
+        self.ask(method, path)?;
+        self.done()
+    }
+
+    fn done(&self) -> anyhow::Result<ExitCode> {
+        self.write(if self.is_json() {
+            "{\"done\": true}\n"
+        } else {
+            "done\n"
+        })
+    }
+
+    fn write_json(&self, value: &Value) -> anyhow::Result<ExitCode> {
+        self.write(&(serde_json::to_string_pretty(value)? + "\n"))
+    }
+
+    fn write(&self, text: &str) -> anyhow::Result<ExitCode> {
+        io::stdout().write_all(text.as_bytes())?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn parse<T: DeserializeOwned>(body: &str) -> anyhow::Result<T> {
+    serde_json::from_str(body).context("reading the node's response")
+}
+
+/// Reads a part of a response that is also needed as JSON.
+fn typed<T: DeserializeOwned>(json: &Value) -> anyhow::Result<T> {
+    T::deserialize(json).context("reading the node's response")
+}
+
+/// The list stored under `items`, for commands that pass entries on unchanged.
+fn items(json: &Value) -> &[Value] {
+    json["items"].as_array().map_or(&[], Vec::as_slice)
+}
+
+/// Reads the token from the first line that is not a comment.
+fn token_of(file: &Path) -> anyhow::Result<String> {
+    let text = text_file::read(file)?;
+    let mut lines = text_file::lines(&text).map(|(number, line)| (number, line.trim_start()));
+    let first = lines.find(|(_, line)| !line.starts_with('#'));
+    let (number, token) = first.with_context(|| format!("{}: contains no token", file.display()))?;
+    checked_token(token, &format!("{}, line {number}: the token", file.display()))
+}
+
+/// Removes surrounding blanks, and reports typical mistakes, such as quotes. The node would reject
+/// such a token without a reason.
+fn checked_token(token: &str, named: &str) -> anyhow::Result<String> {
+    let token = token.trim();
+    match secret_mistake(token) {
+        Some(reason) => bail!("{named} {reason}"),
+        None => Ok(token.to_owned()),
+    }
+}
+
+fn success_body(answer: http::Answer) -> anyhow::Result<String> {
+    match answer.status {
+        200..300 => Ok(answer.body),
+        status => Err(Refused {
+            status,
+            reason: answer.body.trim().to_owned(),
+        }
+        .into()),
+    }
+}
+
+/// Exit code 0, or 3 if the command found a problem.
+fn exit_code(is_ok: bool) -> ExitCode {
+    match is_ok {
+        true => ExitCode::SUCCESS,
+        false => ExitCode::from(EXIT_PROBLEM_FOUND),
+    }
+}

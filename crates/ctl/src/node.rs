@@ -1,0 +1,115 @@
+//! `flotilla ctl node`, `log`, `config` and `certificates`: the state and settings of one node.
+
+use std::process::ExitCode;
+
+use api::{CertificateView, Items, LeaveState, LogLevel, NodeView, ReloadView, Setting};
+use serde_json::json;
+use terminal::{cell, facts, plain, span, table};
+
+use super::{Ctl, exit_code};
+
+pub(super) fn show(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
+    ctl.show("GET", "/api/v1/node", |node: &NodeView| {
+        let facts = facts(&[
+            ("name", cell(&node.name)),
+            ("id", cell(&node.node_id)),
+            ("state", state(node)),
+            (
+                "version",
+                format!("{} ({})", cell(&node.version), cell(&node.commit)),
+            ),
+            ("up for", span(Some(node.uptime_s))),
+        ]);
+        let rows = node
+            .listeners
+            .iter()
+            .map(|one| [&one.name, &one.protocol, &one.address].map(cell));
+        format!(
+            "{facts}\n{}",
+            table(["LISTENER", "PROTOCOL", "ADDRESS"], rows.collect())
+        )
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Leaving the cluster takes precedence over the drain that is part of it.
+pub(super) fn state_name(node: &NodeView) -> String {
+    match node.membership {
+        LeaveState::Staying => cell(&node.state),
+        LeaveState::Leaving => "leaving".to_owned(),
+        LeaveState::Left => "left".to_owned(),
+    }
+}
+
+/// The state of a node. During a drain, with the number of clients that are still connected.
+fn state(node: &NodeView) -> String {
+    match &node.drain {
+        _ if node.membership == LeaveState::Left => "left the cluster for good: stop this node".to_owned(),
+        Some(drain) => format!(
+            "{}, {} connections left",
+            state_name(node),
+            drain.remaining_connections
+        ),
+        None => state_name(node),
+    }
+}
+
+pub(super) fn log(ctl: &Ctl<'_>, level: Option<&str>) -> anyhow::Result<ExitCode> {
+    let Some(level) = level.map(str::to_owned) else {
+        ctl.show("GET", "/api/v1/log", |log: &LogLevel| cell(&log.level) + "\n")?;
+        return Ok(ExitCode::SUCCESS);
+    };
+    ctl.send("PUT", "/api/v1/log", &LogLevel { level })?;
+    ctl.done()
+}
+
+pub(super) fn config(ctl: &Ctl<'_>, set: bool) -> anyhow::Result<ExitCode> {
+    let mut settings: Items<Setting> = ctl.get("/api/v1/config")?;
+    settings.items.retain(|one| !set || one.origin != "default");
+    if ctl.is_json() {
+        return ctl.write_json(&json!(settings));
+    }
+    let rows = settings.items.iter().map(|one| {
+        let key = format!("{}.{}", cell(&one.section), cell(&one.key));
+        [key, cell(&one.value), cell(&one.origin)]
+    });
+    ctl.write(&table(["KEY", "VALUE", "SOURCE"], rows.collect()))
+}
+
+/// Triggers a reload, and prints the changed files and keys.
+pub(super) fn reload(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
+    let lines = |names: &[String], words: &str| -> String {
+        names
+            .iter()
+            .map(|name| format!("{words}: {}\n", plain(name)))
+            .collect()
+    };
+    ctl.show("POST", "/api/v1/config/reload", |reloaded: &ReloadView| {
+        let text =
+            lines(&reloaded.changed, "applied") + &lines(&reloaded.needs_restart, "requires a restart");
+        if text.is_empty() {
+            "no changes\n".to_owned()
+        } else {
+            text
+        }
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn certificates(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
+    let row = |one: &CertificateView| {
+        let ends = one
+            .problem
+            .as_deref()
+            .map_or_else(|| span(Some(one.expires_in_s)), plain);
+        [cell(&one.used_by), cell(&one.subject), ends, cell(&one.file)]
+    };
+    let known = ctl.show("GET", "/api/v1/certificates", |known: &Items<CertificateView>| {
+        table(
+            ["USED BY", "SUBJECT", "EXPIRES IN", "FILE"],
+            known.items.iter().map(row).collect(),
+        )
+    })?;
+    let is_valid = |one: &CertificateView| one.problem.is_none() && one.expires_in_s >= 0;
+    Ok(exit_code(known.items.iter().all(is_valid)))
+}

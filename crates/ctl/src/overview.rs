@@ -1,0 +1,74 @@
+//! `flotilla ctl status`: the overview of the cluster, with its alarms.
+
+use std::process::ExitCode;
+
+use api::{Alarm, LeaveState, NodeNumbers, Overview, Severity};
+use terminal::{cell, plain, span, table};
+
+use super::node::state_name;
+use super::{Ctl, Endpoint, exit_code};
+
+pub(super) fn show(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
+    let overview = ctl.show("GET", "/api/v1/overview", |overview: &Overview| {
+        let summary = (overview.node.membership != LeaveState::Left).then(|| summary(overview));
+        let alarms = overview
+            .alarms
+            .iter()
+            .map(|alarm| alarm_lines(alarm, &ctl.endpoint));
+        summary.into_iter().chain(alarms).collect()
+    })?;
+    let mut alarms = overview.alarms.iter();
+    Ok(exit_code(
+        alarms.all(|alarm| alarm.severity != Severity::Critical),
+    ))
+}
+
+fn summary(overview: &Overview) -> String {
+    let Overview {
+        node, totals, nodes, ..
+    } = overview;
+    let head = [
+        "NODE",
+        "CONNECTIONS",
+        "RECEIVED",
+        "SENT",
+        "DROPPED",
+        "UP FOR",
+        "DASHBOARD",
+    ];
+    let is_lower_bound = nodes.iter().any(|node| node.subscriptions.is_none());
+    format!(
+        "{} is {}, Flotilla {}\n{} sessions, {}{} subscriptions, {} queued messages, {} retained messages\n\n{}",
+        cell(&node.name),
+        state_name(node),
+        cell(&node.version),
+        totals.sessions,
+        if is_lower_bound { "at least " } else { "" },
+        totals.subscriptions,
+        totals.queued_messages,
+        totals.retained_messages,
+        table(head, nodes.iter().map(node_row).collect())
+    )
+}
+
+fn node_row(node: &NodeNumbers) -> [String; 7] {
+    let known = |text: String| if node.answered { text } else { "?".to_owned() };
+    [
+        cell(&node.name),
+        known(cell(&node.connections)),
+        known(cell(&node.messages_received)),
+        known(cell(&node.messages_sent)),
+        known(cell(&node.messages_dropped)),
+        known(span(Some(node.uptime_s))),
+        cell(&node.dashboard_url),
+    ]
+}
+
+fn alarm_lines(alarm: &Alarm, endpoint: &Endpoint) -> String {
+    let (severity, title, text) = (alarm.severity.as_str(), cell(&alarm.title), cell(&alarm.text));
+    let runbook = match alarm.runbook_url.as_str() {
+        "" => String::new(),
+        path => format!("  runbook: {endpoint}{}\n", plain(path)),
+    };
+    format!("\n{severity}: {title}\n  {text}\n{runbook}")
+}

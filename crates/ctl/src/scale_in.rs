@@ -1,0 +1,148 @@
+//! `flotilla ctl cluster scale-in`: makes one node after the other leave. The cluster keeps track
+//! of the progress, so that an interrupted command can be repeated.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use api::{MemberStatus, ScaleIn, ScaleInState};
+
+use super::{Ctl, exit_code, parse};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Shows which nodes would be removed, without changing anything.
+pub(super) fn preview(ctl: &Ctl<'_>, to: u32, fewer_copies: bool) -> anyhow::Result<ExitCode> {
+    let found = ask(ctl, "GET", to, fewer_copies)?;
+    if ctl.is_json() {
+        return ctl.write(&(serde_json::to_string_pretty(&found)? + "\n"));
+    }
+    let lines = found
+        .going
+        .iter()
+        .map(|member| format!("would leave: {}\n", describe(member)));
+    let lines: String = lines.collect();
+    ctl.write(&format!(
+        "{lines}{} of {} nodes would stay\n",
+        found.to, found.members
+    ))
+}
+
+/// Removes nodes until `to` are left. Prints a line after each change; with JSON output, prints
+/// only the final state.
+pub(super) fn run(ctl: &Ctl<'_>, to: u32, fewer_copies: bool, within: Duration) -> anyhow::Result<ExitCode> {
+    let deadline = Instant::now() + within;
+    let mut before: Option<ScaleIn> = None;
+    loop {
+        let mut found = ask(ctl, "GET", to, fewer_copies)?;
+        if found.state == ScaleInState::Ready {
+            found = ask(ctl, "POST", to, fewer_copies)?;
+        }
+        let is_done = found.state == ScaleInState::Done;
+        let is_over = is_done || Instant::now() >= deadline;
+        if ctl.is_json() {
+            if is_over {
+                ctl.write(&(serde_json::to_string_pretty(&found)? + "\n"))?;
+            }
+        } else {
+            ctl.write(&changes(before.as_ref(), &found))?;
+        }
+        if is_over {
+            return Ok(exit_code(is_done));
+        }
+        before = Some(found);
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn ask(ctl: &Ctl<'_>, method: &str, to: u32, fewer_copies: bool) -> anyhow::Result<ScaleIn> {
+    let path = format!("/api/v1/cluster/scale-in?to={to}&fewer_copies={fewer_copies}");
+    parse(&ctl.ask(method, &path)?)
+}
+
+/// The lines to print for the changes between two states.
+fn changes(before: Option<&ScaleIn>, now: &ScaleIn) -> String {
+    let mut lines = String::new();
+    let still = |node_id: &str| now.going.iter().any(|member| member.node_id == node_id);
+    for gone in before.iter().flat_map(|before| &before.going) {
+        if !still(&gone.node_id) {
+            lines += &format!("{} has left\n", gone.name);
+        }
+    }
+    let same =
+        before.is_some_and(|before| before.state == now.state && before.going.first() == now.going.first());
+    match now.state {
+        ScaleInState::Done => lines += &format!("done: {} nodes\n", now.members),
+        _ if same => {}
+        ScaleInState::Leaving => {
+            let first = now.going.first().map(describe).unwrap_or_default();
+            lines += &format!("leaving: {first}\n");
+        }
+        ScaleInState::Ready | ScaleInState::Settling => {
+            lines += "waiting until all shards have their replicas\n"
+        }
+    }
+    lines
+}
+
+fn describe(member: &MemberStatus) -> String {
+    format!("{} ({} replicas)", member.name, member.shards_held)
+}
+
+#[cfg(test)]
+mod tests {
+    use api::MemberState;
+
+    use super::*;
+
+    fn going(state: ScaleInState, members: &[(&str, u32)]) -> ScaleIn {
+        let member = |(name, shards_held): &(&str, u32)| MemberStatus {
+            name: (*name).to_owned(),
+            node_id: format!("id of {name}"),
+            address: String::new(),
+            zone: String::new(),
+            state: MemberState::Leaving,
+            voter: false,
+            leader: false,
+            shards_held: *shards_held,
+            shards_led: 0,
+            clock_ahead_ms: None,
+            symptom: None,
+        };
+        ScaleIn {
+            to: 3,
+            members: 3 + members.len() as u32,
+            state,
+            going: members.iter().map(member).collect(),
+        }
+    }
+
+    #[test]
+    fn each_change_is_printed_once() {
+        let steps = [
+            going(ScaleInState::Settling, &[("n-4", 9), ("n-3", 10)]),
+            going(ScaleInState::Leaving, &[("n-4", 9), ("n-3", 10)]),
+            going(ScaleInState::Leaving, &[("n-4", 9), ("n-3", 11)]),
+            going(ScaleInState::Leaving, &[("n-4", 8), ("n-3", 11)]),
+            going(ScaleInState::Leaving, &[("n-3", 16)]),
+            going(ScaleInState::Settling, &[]),
+            going(ScaleInState::Done, &[]),
+        ];
+        let mut before = None;
+        let mut printed = String::new();
+        for step in &steps {
+            printed += &changes(before, step);
+            before = Some(step);
+        }
+        let expected = "\
+waiting until all shards have their replicas
+leaving: n-4 (9 replicas)
+leaving: n-4 (8 replicas)
+n-4 has left
+leaving: n-3 (16 replicas)
+n-3 has left
+waiting until all shards have their replicas
+done: 3 nodes
+";
+        assert_eq!(printed, expected);
+    }
+}

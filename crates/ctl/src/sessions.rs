@@ -1,0 +1,304 @@
+//! Backup and restore of sessions as JSON lines. The first line identifies the backup, and the last
+//! one shows that it is complete. A restore has a rate limit.
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use api::SessionLine;
+use serde_json::{Value, json};
+
+use super::arguments::{ClientFlags, Noun, SessionsCommand};
+use super::backup_lines::{BackupLine, BackupLines};
+use super::backup_output::BackupOutput;
+use super::http::escaped;
+use super::progress::Progress;
+use super::publish::send;
+use super::{Ctl, exit_code};
+use super::{clients, items};
+use terminal::plain;
+
+/// Version of the backup format.
+const VERSION: u64 = 1;
+/// Maximum number and size of the lines in one request, well below the limits of the API.
+const BATCH: usize = 500;
+const BATCH_BYTES: usize = 2 * 1024 * 1024;
+
+pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, SessionsCommand>) -> anyhow::Result<ExitCode> {
+    let Some(command) = noun.command() else {
+        return clients::list(ctl, &noun.flags);
+    };
+    match command {
+        SessionsCommand::List(flags) => clients::list(ctl, flags),
+        SessionsCommand::Backup { progress, file } => {
+            back_up(ctl, file.as_deref(), Progress::new(progress.progress))
+        }
+        SessionsCommand::Restore { rate, progress, file } => {
+            restore(ctl, *rate, file.as_deref(), Progress::new(progress.progress))
+        }
+    }
+}
+
+/// Number of backup lines of each kind.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Count {
+    sessions: u64,
+    messages: u64,
+}
+
+impl Count {
+    fn add(&mut self, is_session: bool) {
+        match is_session {
+            true => self.sessions += 1,
+            false => self.messages += 1,
+        }
+    }
+
+    fn summary(&self) -> String {
+        format!("{} sessions, {} messages", self.sessions, self.messages)
+    }
+
+    fn to_json(&self) -> Value {
+        json!({"sessions": self.sessions, "messages": self.messages})
+    }
+}
+
+fn back_up(ctl: &Ctl<'_>, file: Option<&Path>, mut progress: Progress) -> anyhow::Result<ExitCode> {
+    let mut lines = BackupOutput::open(file)?;
+    let status: Value = ctl.get("/api/v1/cluster")?;
+    #[allow(clippy::disallowed_methods, reason = "the time only labels the backup")]
+    let taken_ms = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)?
+        .as_millis() as u64;
+    // The process id makes backups taken at the same time different.
+    let backup = taken_ms << 20 | u64::from(std::process::id() & 0xf_ffff);
+    let head = json!({
+        "version": VERSION,
+        "backup": format!("{backup:016x}"),
+        "cluster_id": status["cluster_id"],
+        "taken_at_s": taken_ms / 1000,
+    });
+    lines.write_line(&json!({ "flotilla_sessions": head }))?;
+    let (mut count, mut after) = (Count::default(), String::new());
+    loop {
+        let part: Value = ctl.get(&format!("/api/v1/sessions?after={}", escaped(&after)))?;
+        for line in items(&part) {
+            lines.write_line(line)?;
+            count.add(line["session"].is_object());
+        }
+        progress.update(|| format!("writing {}", count.summary()));
+        match part["next"].as_str() {
+            Some(next) => next.clone_into(&mut after),
+            None => break,
+        }
+    }
+    lines.write_line(&json!({ "end": count.to_json() }))?;
+    lines.commit()?;
+    progress.finish(|| format!("writing {}", count.summary()));
+    eprintln!(
+        "{} sessions with {} messages written",
+        count.sessions, count.messages
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+fn restore(
+    ctl: &Ctl<'_>,
+    rate: u32,
+    file: Option<&Path>,
+    mut progress: Progress,
+) -> anyhow::Result<ExitCode> {
+    let mut lines = BackupLines::open(file)?;
+    let head = lines.next_line()?.context("the backup is empty")?;
+    let mut restoring = Restoring::new(ctl, rate, backup_of(&head)?);
+    let (mut batch, mut bytes, mut end) = (Vec::new(), 0, None);
+    while let Some(line) = lines.next_line()? {
+        let value: Value = line.parse()?;
+        if value["end"].is_object() {
+            end = Some(value["end"].clone());
+            break;
+        }
+        // Validated here, so that the error can name the line.
+        line.parse::<SessionLine>()?;
+        restoring.read.add(value["session"].is_object());
+        bytes += line.text.len();
+        batch.push(value);
+        if batch.len() >= BATCH.min(rate as usize) || bytes >= BATCH_BYTES {
+            restoring.send(std::mem::take(&mut batch))?;
+            progress.update(|| {
+                format!(
+                    "restoring: {}{}",
+                    restoring.restored.summary(),
+                    lines.percentage()
+                )
+            });
+            bytes = 0;
+        }
+    }
+    restoring.send(batch)?;
+    progress.finish(|| {
+        format!(
+            "restoring: {}{}",
+            restoring.restored.summary(),
+            lines.percentage()
+        )
+    });
+    restoring.finish(end.is_some_and(|end| end == restoring.read.to_json()))
+}
+
+/// Reads the backup id from the first line. Fails for an unknown version.
+fn backup_of(line: &BackupLine) -> anyhow::Result<String> {
+    let head: Value = line.parse()?;
+    let head = &head["flotilla_sessions"];
+    ensure!(head.is_object(), line.wrong("this is not a backup of sessions"));
+    let version = &head["version"];
+    ensure!(
+        version.as_u64() == Some(VERSION),
+        line.wrong(&format!(
+            "unsupported version {version} of the format, only {VERSION} is supported"
+        ))
+    );
+    let backup = head["backup"].as_str();
+    Ok(backup
+        .ok_or_else(|| line.wrong("`backup` is missing"))?
+        .to_owned())
+}
+
+struct Restoring<'a> {
+    ctl: &'a Ctl<'a>,
+    backup: String,
+    rate: u32,
+    /// Time at which the rate limit permits the next request.
+    due: Instant,
+    read: Count,
+    restored: Count,
+    known: Count,
+    newer: Count,
+    full: u64,
+    failed: u64,
+}
+
+impl<'a> Restoring<'a> {
+    fn new(ctl: &'a Ctl<'a>, rate: u32, backup: String) -> Self {
+        Self {
+            ctl,
+            backup,
+            rate,
+            due: Instant::now(),
+            read: Count::default(),
+            restored: Count::default(),
+            known: Count::default(),
+            newer: Count::default(),
+            full: 0,
+            failed: 0,
+        }
+    }
+
+    fn send(&mut self, batch: Vec<Value>) -> anyhow::Result<()> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        std::thread::sleep(self.due.saturating_duration_since(Instant::now()));
+        self.due = Instant::now() + Duration::from_secs_f64(batch.len() as f64 / f64::from(self.rate));
+        let body = json!({"backup": self.backup, "items": batch});
+        let outcomes = send(self.ctl, "/api/v1/sessions", &body)?;
+        for outcome in items(&outcomes) {
+            if let Some(line) = self.count(outcome) {
+                eprintln!("flotilla: {line}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts the result of one line. Returns a message if the operator should know about it.
+    fn count(&mut self, outcome: &Value) -> Option<String> {
+        let is_session = outcome["sequence"].is_null();
+        let client = plain(outcome["client_id"].as_str().unwrap_or_default());
+        match outcome["outcome"].as_str() {
+            Some("restored") => self.restored.add(is_session),
+            Some("known") => self.known.add(is_session),
+            Some("newer") => {
+                self.newer.add(is_session);
+                return is_session
+                    .then(|| format!("{client}: its session is newer than the backup, and stays as it is"));
+            }
+            Some("full") => {
+                self.full += 1;
+                return Some(format!(
+                    "{client}: queue full, message {} not restored",
+                    outcome["sequence"]
+                ));
+            }
+            _ => {
+                self.failed += 1;
+                let reason = plain(outcome["reason"].as_str().unwrap_or("unknown reason"));
+                return Some(format!("{client}: {reason}"));
+            }
+        }
+        None
+    }
+
+    fn finish(&self, is_complete: bool) -> anyhow::Result<ExitCode> {
+        if self.ctl.is_json() {
+            self.ctl.write_json(&json!({
+                "restored": self.restored.to_json(), "known": self.known.to_json(), "newer": self.newer.to_json(),
+                "full": self.full, "failed": self.failed, "whole": is_complete,
+            }))?;
+        } else {
+            self.ctl.write(&self.summary())?;
+        }
+        if !is_complete {
+            eprintln!(
+                "flotilla: the backup is incomplete: its last line or other lines are missing. The \
+                 lines that it has are restored"
+            );
+        }
+        Ok(exit_code(is_complete && self.full == 0 && self.failed == 0))
+    }
+
+    fn summary(&self) -> String {
+        let line = |what: &str, count: &Count| format!("{what}: {}\n", count.summary());
+        let mut lines = line("restored", &self.restored);
+        if self.known != Count::default() {
+            lines += &line("restored earlier, or expired", &self.known);
+        }
+        if self.newer != Count::default() {
+            lines += &line("left unchanged, since they are newer", &self.newer);
+        }
+        if self.full + self.failed > 0 {
+            lines += &format!(
+                "not restored: {} because of full queues, {} failed\n",
+                self.full, self.failed
+            );
+        }
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_versions_are_rejected() {
+        let backup_of = |head: &str| {
+            let (place, text) = ("line 1".to_owned(), head.to_owned());
+            super::backup_of(&BackupLine { place, text })
+        };
+        let head = r#"{"flotilla_sessions":{"version":1,"backup":"00ff"}}"#;
+        assert_eq!(backup_of(head).unwrap(), "00ff");
+        for (head, reason) in [
+            (r#"{"topic":"a"}"#, "not a backup of sessions"),
+            (
+                r#"{"flotilla_sessions":{"version":2,"backup":"00ff"}}"#,
+                "unsupported version 2 of",
+            ),
+            (r#"{"flotilla_sessions":{"version":1}}"#, "`backup` is missing"),
+            ("", "line 1"),
+        ] {
+            let error = backup_of(head).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! `flotilla ctl subscriptions`, `routes` and `explain`: where messages go.
+
+use std::process::ExitCode;
+
+use api::{AccessView, Explanation, RouteNode, RouteView, SubscriptionView, TopicQuery};
+use serde_json::Value;
+use terminal::{cell, plain};
+
+use super::arguments::{RouteFlags, SubscriptionFlags};
+use super::http::escaped;
+use super::list::fetch_all;
+use super::{Ctl, typed};
+
+pub(super) fn subscriptions(ctl: &Ctl<'_>, flags: &SubscriptionFlags) -> anyhow::Result<ExitCode> {
+    let query = TopicQuery {
+        filter: flags.filter.clone().unwrap_or_default(),
+        client: flags.client.clone().unwrap_or_default(),
+        ..TopicQuery::default()
+    };
+    let head = ["CLIENT", "FILTER", "QOS", "PERSISTENT", "NODE"];
+    fetch_all(ctl, "subscriptions", &query, flags.paging.limit)?.print(ctl, head, |one: &SubscriptionView| {
+        [
+            cell(&one.client_id),
+            cell(&one.filter),
+            cell(&one.qos),
+            cell(&one.kept),
+            cell(&one.node),
+        ]
+    })
+}
+
+pub(super) fn routes(ctl: &Ctl<'_>, flags: &RouteFlags) -> anyhow::Result<ExitCode> {
+    let query = TopicQuery {
+        filter: flags.filter.clone().unwrap_or_default(),
+        ..TopicQuery::default()
+    };
+    let head = ["FILTER", "NODES", "SHARDS", "LOCAL", "MEMBERS"];
+    fetch_all(ctl, "routes", &query, flags.paging.limit)?.print(ctl, head, |one: &RouteView| {
+        let node = |node: &RouteNode| cell(&node.name) + if node.qos_0_only { "(QoS 0)" } else { "" };
+        let nodes: Vec<String> = one.nodes.iter().map(node).collect();
+        let shards: Vec<String> = one.shards.iter().map(u32::to_string).collect();
+        [
+            cell(&one.filter),
+            cell(&nodes.join(",")),
+            cell(&shards.join(",")),
+            cell(&one.connections_here),
+            cell(&one.members),
+        ]
+    })
+}
+
+pub(super) fn explain(
+    ctl: &Ctl<'_>,
+    topic: &str,
+    qos: u8,
+    who: &[(&str, &Option<String>)],
+) -> anyhow::Result<ExitCode> {
+    let mut path = format!("/api/v1/explain?topic={}&qos={qos}", escaped(topic));
+    for (name, value) in who {
+        if let Some(value) = value {
+            path += &format!("&{name}={}", escaped(value));
+        }
+    }
+    let json: Value = ctl.get(&path)?;
+    if ctl.is_json() {
+        return ctl.write_json(&json);
+    }
+    let explained: Explanation = typed(&json)?;
+    if let Some(problem) = &explained.problem {
+        anyhow::bail!("{problem}");
+    }
+    let mut lines = Vec::from_iter(explained.access.as_ref().map(access_line));
+    if !explained.matched {
+        lines.push("no subscription matches the topic".to_owned());
+    }
+    lines.extend(destination_lines(&explained));
+    ctl.write(&(lines.join("\n") + "\n"))
+}
+
+/// The decision of the access rules on publishing a message.
+fn access_line(access: &AccessView) -> String {
+    let verdict = match access.allowed {
+        true => "allowed",
+        false => "not allowed",
+    };
+    let caveat = match access.exact {
+        true => "",
+        false => " (judged by the user name only: certificate, token and address are unknown)",
+    };
+    format!("{verdict}: {}{caveat}", cell(&access.reason))
+}
+
+/// One line for each connection, node, shard and shared subscription that would receive a message.
+fn destination_lines(explained: &Explanation) -> Vec<String> {
+    let mut lines = Vec::new();
+    let here = &explained.here;
+    if here.count > 0 {
+        lines.push(format!(
+            "directly to {} connections of {}: {}",
+            cell(&here.count),
+            cell(&explained.node),
+            joined(here.items.iter().map(|one| cell(&one.client_id)))
+        ));
+    }
+    for node in &explained.nodes {
+        let name = cell(&node.name);
+        lines.push(match node.skipped {
+            true => format!("not to {name}: its sessions receive it through their shards"),
+            false => format!("to {name}, for its connections"),
+        });
+    }
+    for shard in &explained.shards {
+        let number = cell(&shard.shard);
+        lines.push(match shard.skipped {
+            true => format!("not to shard {number}: QoS 0 messages are not queued"),
+            false => format!(
+                "to shard {number}, for {} sessions: {}",
+                cell(&shard.sessions),
+                joined(shard.items.iter().map(|client| plain(client)))
+            ),
+        });
+    }
+    for group in &explained.groups {
+        lines.push(format!(
+            "to one member of {} ({}): {}",
+            cell(&group.filter),
+            cell(&group.strategy),
+            joined(group.members.iter().map(|one| cell(&one.client_id)))
+        ));
+    }
+    lines
+}
+
+fn joined(names: impl Iterator<Item = String>) -> String {
+    names.collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,251 @@
+//! Import and export of users, rules and bans. An import checks the whole file before it sends the
+//! first entry.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+use api::{Format, Imported, List, RulesView, UserRequest};
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::arguments::ProgressFlag;
+use super::backup_output::BackupOutput;
+use super::http::escaped;
+use super::progress::Progress;
+use super::{Ctl, parse};
+use access_lists::export::Export;
+use access_lists::{bans, rules, users};
+
+/// Entries in one request.
+const BATCH: usize = 1000;
+/// Maximum size of a file: more than the largest export.
+const FILE_BYTES_MAX: u64 = 4 << 30;
+
+#[derive(Debug, Args)]
+pub(crate) struct ImportFlags {
+    /// Only check the file.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    progress: ProgressFlag,
+    /// The file. Default: standard input.
+    file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ExportFlags {
+    /// Default: by the file name (`.csv`, `.json`, or `.jsonl` for JSON lines). Otherwise CSV, or
+    /// JSON with `--output json`.
+    #[arg(long, value_name = "FORMAT", value_parser = ["csv", "json"])]
+    format: Option<String>,
+    #[command(flatten)]
+    progress: ProgressFlag,
+    /// Output file. Default: standard output.
+    file: Option<PathBuf>,
+}
+
+/// The file, unless it stands for standard input or output.
+fn named(file: Option<&Path>) -> Option<&Path> {
+    file.filter(|path| path.as_os_str() != "-")
+}
+
+impl ImportFlags {
+    /// Reads and parses the file. An error begins with its name.
+    fn read<T>(&self, parse: impl FnOnce(&str) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let file = named(self.file.as_deref());
+        let name = file.unwrap_or(Path::new("standard input")).display();
+        read_text(file)
+            .and_then(|text| parse(&text))
+            .with_context(|| format!("nothing was imported: {name}"))
+    }
+}
+
+fn read_text(file: Option<&Path>) -> anyhow::Result<String> {
+    let bytes = match file {
+        Some(path) if path.metadata()?.len() > FILE_BYTES_MAX => None,
+        Some(path) => text_file::read_at_most(File::open(path)?, FILE_BYTES_MAX)?,
+        None => text_file::read_at_most(io::stdin(), FILE_BYTES_MAX)?,
+    };
+    let bytes = bytes.context("larger than 4 GiB: split the file")?;
+    ensure!(
+        !bytes.starts_with(b"PK\x03\x04"),
+        "this is a workbook or a ZIP archive: save the table as CSV"
+    );
+    Ok(text_file::decode(&bytes)?)
+}
+
+pub(super) fn import_users(
+    ctl: &Ctl<'_>,
+    flags: &ImportFlags,
+    fast_hash: bool,
+    scram: bool,
+) -> anyhow::Result<ExitCode> {
+    let mut all = flags.read(|text| users::read(text, fast_hash))?;
+    for user in all.iter_mut().filter(|_| scram) {
+        let is_ascii = user.password.as_deref().is_none_or(str::is_ascii);
+        ensure!(
+            is_ascii,
+            "nothing was imported: --scram needs an ASCII password for {:?}",
+            user.name
+        );
+        user.scram = Some(true);
+    }
+    let count = all.len();
+    let row = |user: &UserRequest| json!({"name": user.name, "password_hash": user.password_hash, "groups": user.groups});
+    let batches = all.chunks_mut(BATCH).map(|batch| {
+        hash_on_all_cores(batch, fast_hash)?;
+        Ok(batch.iter().map(row).collect())
+    });
+    send(ctl, List::Users, flags, count, batches)
+}
+
+fn hash_on_all_cores(batch: &mut [UserRequest], fast: bool) -> anyhow::Result<()> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let hash = |part: &mut [UserRequest]| {
+        part.iter_mut()
+            .try_for_each(|user| users::hash_password(user, fast))
+    };
+    std::thread::scope(|scope| {
+        let parts = batch.chunks_mut(batch.len().div_ceil(cores));
+        let threads: Vec<_> = parts.map(|part| scope.spawn(|| hash(part))).collect();
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().expect("hashing does not panic"))
+    })
+}
+
+pub(super) fn import_rules(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result<ExitCode> {
+    let lines = flags.read(rules::read)?;
+    let rows = lines.iter().map(|rule| json!({"rule": rule})).collect();
+    let before: Option<RulesView> = match flags.dry_run || lines.is_empty() {
+        true => None,
+        false => Some(ctl.get("/api/v1/rules")?),
+    };
+    let code = send(ctl, List::Rules, flags, lines.len(), [Ok(rows)])?;
+    if let Some(before) = &before {
+        warn_of_first_rules(before);
+    }
+    Ok(code)
+}
+
+/// Prints a warning after rules were stored, if everything was allowed before.
+pub(super) fn warn_of_first_rules(before: &RulesView) {
+    if !before.enabled && before.file.is_none() {
+        eprintln!("rules are now in force: everything that no rule allows is denied");
+    }
+}
+
+pub(super) fn import_bans(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result<ExitCode> {
+    let mut rows: Vec<Value> = Vec::new();
+    // The node gets the rows as they are, since durations count from the cluster's time.
+    flags.read(|text| {
+        bans::read(text, 0, |_, row| {
+            rows.push(
+                row.values
+                    .keys()
+                    .map(|column| (column, row.get(column)))
+                    .collect(),
+            )
+        })
+    })?;
+    send(
+        ctl,
+        List::Bans,
+        flags,
+        rows.len(),
+        rows.chunks(BATCH).map(|batch| Ok(batch.into())),
+    )
+}
+
+/// Sends JSON arrays with `count` entries in total, and prints the result.
+fn send(
+    ctl: &Ctl<'_>,
+    list: List,
+    flags: &ImportFlags,
+    count: usize,
+    batches: impl IntoIterator<Item = anyhow::Result<Value>>,
+) -> anyhow::Result<ExitCode> {
+    let (name, mut imported) = (list.as_str(), 0);
+    if !flags.dry_run {
+        let mut progress = Progress::new(flags.progress.progress);
+        for batch in batches {
+            let sent = ctl.send("POST", &format!("/api/v1/import/{name}"), &batch?);
+            let answer = sent.with_context(|| {
+                format!("the import stopped after {imported} of {count} {name}, and can be repeated")
+            })?;
+            imported += parse::<Imported>(&answer)?.imported;
+            progress.update(|| format!("importing {name}: {imported} of {count}"));
+        }
+    }
+    match ctl.is_json() {
+        true => ctl.write_json(&json!({"valid": count, "imported": imported})),
+        false => ctl.write(&format!("{name}: {count} valid, {imported} imported\n")),
+    }
+}
+
+/// Chooses the format: by `--format`, else by a known extension, else by `--output`.
+fn start_export(list: List, format: Option<&str>, file: Option<&Path>, is_json_output: bool) -> Export {
+    let extension = file.and_then(|file| file.extension()?.to_str());
+    let extension = extension.unwrap_or_default().to_ascii_lowercase();
+    let is_json_lines = ["jsonl", "ndjson"].contains(&extension.as_str());
+    let is_json = match format.unwrap_or(&extension) {
+        "csv" => false,
+        "json" => true,
+        _ => is_json_lines || is_json_output,
+    };
+    let mut export = Export::new(list, if is_json { Format::Json } else { Format::Csv });
+    export.is_json_lines = is_json_lines;
+    export
+}
+
+pub(super) fn export(ctl: &Ctl<'_>, list: List, flags: &ExportFlags) -> anyhow::Result<ExitCode> {
+    let (name, file) = (list.as_str(), named(flags.file.as_deref()));
+    let mut export = start_export(list, flags.format.as_deref(), file, ctl.is_json());
+    let hashes = if list == List::Users { "&hashes=true" } else { "" };
+    let page = |after: &str| {
+        ctl.get(&format!(
+            "/api/v1/{name}?limit={BATCH}&after={}{hashes}",
+            escaped(after)
+        ))
+    };
+    // Written at the end, so that a failed export prints nothing to standard output.
+    let mut text = Vec::new();
+    let mut progress = Progress::new(flags.progress.progress);
+    while let Some(after) = export.wanted() {
+        text.extend(export.piece(&page(after)?)?);
+        progress.update(|| format!("exporting {name}: {}", export.count));
+    }
+    drop(progress);
+    let mut output = BackupOutput::open(file)?;
+    output.write(&text)?;
+    output.commit()?;
+    eprintln!("{name}: {} exported", export.count);
+    Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn export_format_follows_flag_then_extension_then_output() {
+        let csv = "\"rule\"\n\"a\"\n\"b\"\n";
+        let array = "[\n{\"rule\": \"a\"},\n{\"rule\": \"b\"}\n]\n";
+        let lines = "{\"rule\": \"a\"}\n{\"rule\": \"b\"}\n";
+        for (format, file, is_json_output, expected) in [
+            (None, "u.txt", false, csv),
+            (None, "u.txt", true, array),
+            (None, "u.csv", true, csv),
+            (None, "u.JSON", false, array),
+            (None, "u.jsonl", false, lines),
+            (Some("csv"), "u.jsonl", true, csv),
+        ] {
+            let mut export = start_export(List::Rules, format, Some(Path::new(file)), is_json_output);
+            let written = export.piece(&json!({"items": ["a", "b"]})).unwrap();
+            assert_eq!(String::from_utf8(written).unwrap(), expected, "{file}");
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! `flotilla ctl users` and `flotilla ctl groups`. Passwords are hashed here, so that they never
+//! cross the network.
+
+use std::process::ExitCode;
+
+use anyhow::Context;
+use api::{GroupView, List, ListQuery, UserRequest, UserView};
+use clap::{Args, Subcommand};
+
+use super::Ctl;
+use super::arguments::{Noun, Paging};
+use super::http::escaped;
+use super::list::fetch_all;
+use super::transfer::{self, ExportFlags, ImportFlags};
+use access_lists::users;
+use terminal::read_password;
+use terminal::{EXIT_NOT_FOUND, cell, facts, plain};
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct UserFlags {
+    /// Text that the user name contains.
+    #[arg(long, value_name = "TEXT")]
+    filter: Option<String>,
+    /// Only the members of this group.
+    #[arg(long, value_name = "GROUP")]
+    group: Option<String>,
+    #[command(flatten)]
+    paging: Paging,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UsersCommand {
+    /// List users, sorted by name.
+    List(UserFlags),
+    /// Show one user.
+    Show {
+        /// User name.
+        name: String,
+    },
+    /// Add a user. The password is read from standard input. From the first password on, clients
+    /// have to log in.
+    Add {
+        /// User name.
+        name: String,
+        /// A group of the user (repeatable).
+        #[arg(long, value_name = "GROUP", value_delimiter = ',')]
+        group: Vec<String>,
+        /// Also store a verifier for SCRAM-SHA-256 authentication.
+        #[arg(long)]
+        scram: bool,
+        /// Store only the groups, for a user of a certificate, a token or a password file.
+        #[arg(long, conflicts_with = "scram")]
+        no_password: bool,
+    },
+    /// Change a password, and disconnect the clients that used the old one. The password is read
+    /// from standard input.
+    Passwd {
+        /// User name.
+        name: String,
+        /// Also store a verifier for SCRAM-SHA-256. Default: if the user has one.
+        #[arg(long)]
+        scram: bool,
+    },
+    /// Remove a user, and disconnect the clients that used its password. A password file may
+    /// still have an entry for the name.
+    #[command(visible_alias = "delete")]
+    Remove {
+        /// User name.
+        name: String,
+    },
+    /// Add and change users from a password file, or from CSV or JSON with the columns `name`,
+    /// `password` or `password_hash`, and `groups`. An interrupted import can be repeated.
+    Import {
+        /// Hash plain passwords with salted SHA-256, not argon2id. Only for random passwords of at
+        /// least 20 characters.
+        #[arg(long)]
+        fast_hash: bool,
+        /// Also store a verifier for SCRAM-SHA-256 for each plain password.
+        #[arg(long, conflicts_with = "fast_hash")]
+        scram: bool,
+        #[command(flatten)]
+        flags: ImportFlags,
+    },
+    /// Write all users with their password hashes and groups.
+    Export(ExportFlags),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum GroupsCommand {
+    /// List groups with their number of members.
+    List(Paging),
+    /// Add users to a group. A group exists as long as it has members.
+    Add(Members),
+    /// Remove users from a group. Exit code 4: one of them was not a member.
+    #[command(visible_alias = "delete")]
+    Remove(Members),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Members {
+    /// Name of the group.
+    group: String,
+    /// User names.
+    #[arg(required = true)]
+    users: Vec<String>,
+}
+
+pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<UserFlags, UsersCommand>) -> anyhow::Result<ExitCode> {
+    match noun.command() {
+        None => list(ctl, &noun.flags),
+        Some(UsersCommand::List(flags)) => list(ctl, flags),
+        Some(UsersCommand::Show { name }) => show(ctl, name),
+        Some(UsersCommand::Add {
+            name,
+            group,
+            scram,
+            no_password,
+        }) => {
+            let user = UserRequest {
+                name: name.clone(),
+                groups: Some(group.clone()),
+                password_hash: (!no_password).then(|| ask_for_hash(*scram)).transpose()?,
+                ..UserRequest::default()
+            };
+            ctl.send("POST", "/api/v1/users", &user)?;
+            ctl.done()
+        }
+        Some(UsersCommand::Passwd { name, scram }) => {
+            let hash = ask_for_hash(ctl.get::<UserView>(&path(name))?.scram || *scram)?;
+            let change = UserRequest {
+                password_hash: Some(hash),
+                ..UserRequest::default()
+            };
+            ctl.send("PUT", &path(name), &change)?;
+            ctl.done()
+        }
+        Some(UsersCommand::Remove { name }) => ctl.change("DELETE", &path(name)),
+        Some(UsersCommand::Import {
+            fast_hash,
+            scram,
+            flags,
+        }) => transfer::import_users(ctl, flags, *fast_hash, *scram),
+        Some(UsersCommand::Export(flags)) => transfer::export(ctl, List::Users, flags),
+    }
+}
+
+pub(super) fn run_groups(ctl: &Ctl<'_>, noun: &Noun<Paging, GroupsCommand>) -> anyhow::Result<ExitCode> {
+    match noun.command() {
+        None => list_groups(ctl, &noun.flags),
+        Some(GroupsCommand::List(paging)) => list_groups(ctl, paging),
+        Some(GroupsCommand::Add(members)) => add_members(ctl, members),
+        Some(GroupsCommand::Remove(members)) => remove_members(ctl, members),
+    }
+}
+
+fn path(name: &str) -> String {
+    format!("/api/v1/users/{}", escaped(name))
+}
+
+fn ask_for_hash(scram: bool) -> anyhow::Result<String> {
+    let mut user = UserRequest {
+        password: Some(read_password()?),
+        scram: Some(scram),
+        ..UserRequest::default()
+    };
+    users::hash_password(&mut user, false)?;
+    Ok(user.password_hash.unwrap_or_default())
+}
+
+fn cells(user: &UserView) -> [String; 4] {
+    [
+        cell(&user.name),
+        cell(&user.hash),
+        cell(&user.scram),
+        plain(&user.groups.join(",")),
+    ]
+}
+
+fn list(ctl: &Ctl<'_>, flags: &UserFlags) -> anyhow::Result<ExitCode> {
+    let query = ListQuery {
+        filter: flags.filter.clone().unwrap_or_default(),
+        group: flags.group.clone().unwrap_or_default(),
+        ..ListQuery::default()
+    };
+    let head = ["USER", "PASSWORD", "SCRAM", "GROUPS"];
+    fetch_all(ctl, "users", &query, flags.paging.limit)?.print(ctl, head, cells)
+}
+
+fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
+    ctl.show("GET", &path(name), |user: &UserView| {
+        let names = ["user", "password", "scram", "groups"];
+        facts(&names.into_iter().zip(cells(user)).collect::<Vec<_>>())
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn list_groups(ctl: &Ctl<'_>, paging: &Paging) -> anyhow::Result<ExitCode> {
+    let row = |group: &GroupView| [cell(&group.name), cell(&group.members)];
+    fetch_all(ctl, "groups", &ListQuery::default(), paging.limit)?.print(ctl, ["GROUP", "MEMBERS"], row)
+}
+
+fn add_members(ctl: &Ctl<'_>, members: &Members) -> anyhow::Result<ExitCode> {
+    let change = UserRequest {
+        add_groups: vec![members.group.clone()],
+        ..UserRequest::default()
+    };
+    for name in &members.users {
+        ctl.send("PUT", &path(name), &change)
+            .with_context(|| format!("user {name:?}"))?;
+    }
+    ctl.done()
+}
+
+/// Removes the users that are members, and reports the others.
+fn remove_members(ctl: &Ctl<'_>, members: &Members) -> anyhow::Result<ExitCode> {
+    let group = &members.group;
+    let change = UserRequest {
+        remove_groups: vec![group.clone()],
+        ..UserRequest::default()
+    };
+    let mut were_members = true;
+    for name in &members.users {
+        let context = || format!("user {name:?}");
+        let UserView { groups, .. } = ctl.get(&path(name)).with_context(context)?;
+        // The node's copy may lag, so the removal does not depend on it.
+        ctl.send("PUT", &path(name), &change).with_context(context)?;
+        if !groups.contains(group) {
+            were_members = false;
+            let known = match groups.is_empty() {
+                true => "or in any other".to_owned(),
+                false => format!("but in: {}", plain(&groups.join(", "))),
+            };
+            eprintln!("user {name:?} is not in the group {group:?}, {known}");
+        }
+    }
+    match were_members {
+        true => ctl.done(),
+        false => Ok(ExitCode::from(EXIT_NOT_FOUND)),
+    }
+}
