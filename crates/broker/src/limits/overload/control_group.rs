@@ -1,5 +1,5 @@
 //! Memory limits of this process's control groups, and the memory charged to them: resident memory,
-//! socket buffers and other kernel memory. The kernel kills processes in a container by this count.
+//! socket buffers and other kernel memory. The kernel throttles and kills processes by this count.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,9 @@ pub(super) struct Charge {
 struct Version {
     /// Folder below the root of all groups.
     folder: &'static str,
-    limit: &'static str,
+    /// Files with a limit, of which the lowest counts. Above `memory.high`, the kernel throttles the
+    /// process instead of killing it, so a node would miss its heartbeats.
+    limits: &'static [&'static str],
     usage: &'static str,
     /// Lines of `memory.stat` with file pages, which the kernel reclaims before it kills a process.
     /// They include nested groups. Reading a file makes its pages active, so both kinds count.
@@ -39,14 +41,14 @@ struct Version {
 
 const VERSION_1: Version = Version {
     folder: "memory",
-    limit: "memory.limit_in_bytes",
+    limits: &["memory.limit_in_bytes"],
     usage: "memory.usage_in_bytes",
     file_pages: ["total_inactive_file", "total_active_file"],
     file_names: None,
 };
 const VERSION_2: Version = Version {
     folder: "",
-    limit: "memory.max",
+    limits: &["memory.max", "memory.high"],
     usage: "memory.current",
     file_pages: ["inactive_file", "active_file"],
     file_names: Some("slab_reclaimable"),
@@ -65,7 +67,8 @@ fn read(file: &Path) -> Option<String> {
 fn limited(groups: &str, machine: u64, read: impl Fn(&Path) -> Option<String>) -> Vec<ControlGroup> {
     let group = |(version, folder): (&'static Version, PathBuf)| {
         // Without a limit, the file contains `max` or a number above any machine's memory.
-        let limit = read(&folder.join(version.limit))?.trim().parse().ok()?;
+        let limits = version.limits.iter().filter_map(|file| read(&folder.join(file)));
+        let limit = limits.filter_map(|text| text.trim().parse::<u64>().ok()).min()?;
         (limit < machine).then_some(ControlGroup {
             version,
             folder,
@@ -203,6 +206,27 @@ mod tests {
             charged: Some(330 * MIB),
         };
         assert_eq!(found, [pod]);
+    }
+
+    #[test]
+    fn lower_of_throttling_limit_and_hard_limit_counts() {
+        for (high, max, expected) in [
+            ("1048576\n", "max\n", vec![MIB]),
+            ("1048576\n", "2097152\n", vec![MIB]),
+            ("4194304\n", "2097152\n", vec![2 * MIB]),
+            ("max\n", "2097152\n", vec![2 * MIB]),
+            ("max\n", "max\n", vec![]),
+        ] {
+            let found = charges(
+                "0::/flotilla.service\n",
+                &[
+                    ("/sys/fs/cgroup/flotilla.service/memory.high", high),
+                    ("/sys/fs/cgroup/flotilla.service/memory.max", max),
+                ],
+            );
+            let limits: Vec<u64> = found.iter().map(|charge| charge.limit).collect();
+            assert_eq!(limits, expected, "high {high}, max {max}");
+        }
     }
 
     #[test]
