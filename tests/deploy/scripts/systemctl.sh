@@ -10,7 +10,6 @@ start() {
     local as_user=(setpriv --reuid "$(setting User)" --regid "$(setting Group)" --init-groups
         env --ignore-environment --chdir / "$(setting Environment)")
     umask "$(setting UMask)"
-    "${as_user[@]}" $(setting ExecStartPre)
     "${as_user[@]}" $(setting ExecStart) >>/run/flotilla.log 2>&1 &
     echo $! >/run/flotilla.pid
     until flotilla health >/dev/null 2>&1; do

@@ -126,6 +126,46 @@ fn systemd_accepts_the_unit_and_rates_it_as_hardened() -> Result<()> {
     Ok(())
 }
 
+/// Values of all lines of the unit with this key.
+fn settings<'a>(unit: &'a str, key: &str) -> Vec<&'a str> {
+    let pairs = unit.lines().filter_map(|line| line.split_once('='));
+    pairs
+        .filter(|(name, _)| *name == key)
+        .map(|(_, value)| value)
+        .collect()
+}
+
+#[test]
+fn an_invalid_configuration_ends_the_service_without_restarts() -> Result<()> {
+    let unit = read("deploy/systemd/flotilla.service")?;
+    ensure!(
+        settings(&unit, "ExecStartPre").is_empty(),
+        "RestartPreventExitStatus does not apply to ExecStartPre"
+    );
+    let files = tempfile::tempdir()?;
+    std::fs::write(
+        files.path().join("flotilla.toml"),
+        "[limits]\nfirst = 1\nsecond = 2\n",
+    )?;
+    let start = settings(&unit, "ExecStart").concat();
+    let start = start.replace("/etc/flotilla", &files.path().display().to_string());
+    let ended = Command::new(program()?)
+        .args(start.split(' ').skip(1))
+        .current_dir(files.path())
+        .output()?;
+    let said = String::from_utf8_lossy(&ended.stderr);
+    ensure!(
+        said.contains("limits.first") && said.contains("limits.second"),
+        "{said}"
+    );
+    let code = ended.status.code().context("an exit code")?.to_string();
+    ensure!(
+        settings(&unit, "RestartPreventExitStatus").contains(&code.as_str()),
+        "systemd restarts the service after exit code {code}"
+    );
+    Ok(())
+}
+
 #[test]
 fn the_broker_accepts_the_configuration_for_systemd() -> Result<()> {
     let files = tempfile::tempdir()?;
