@@ -167,6 +167,20 @@ fn an_invalid_configuration_ends_the_service_without_restarts() -> Result<()> {
 }
 
 #[test]
+fn the_service_may_listen_on_port_443() -> Result<()> {
+    let unit = read("deploy/systemd/flotilla.service")?;
+    for key in ["CapabilityBoundingSet", "AmbientCapabilities"] {
+        let found = settings(&unit, key);
+        ensure!(found == ["CAP_NET_BIND_SERVICE"], "{key}: {found:?}");
+    }
+    ensure!(
+        settings(&unit, "PrivateUsers").is_empty(),
+        "capabilities in a user namespace do not apply to the ports of the machine"
+    );
+    Ok(())
+}
+
+#[test]
 fn the_broker_accepts_the_configuration_for_systemd() -> Result<()> {
     let files = tempfile::tempdir()?;
     let folder = files.path().display().to_string();
