@@ -481,6 +481,9 @@ spec:
   privateKey:
     algorithm: ECDSA
     size: 256
+    # The default is Always since cert-manager 1.18. With a new key, nodes with old and new
+    # certificates would refuse each other.
+    rotationPolicy: Never
   issuerRef:
     name: flotilla-cluster-root
     kind: Issuer

@@ -362,6 +362,16 @@ fn the_chart_needs_no_api_rights_no_password_and_no_pod_token() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn cert_manager_keeps_the_key_of_the_authority_when_it_renews() -> Result<()> {
+    let rendered = with("cluster.tls.mode=cert-manager")?;
+    let authority = object(&rendered, "Certificate", "flotilla-cluster-ca")?;
+    needs(authority, &["isCA: true", "rotationPolicy: Never"])?;
+    let of_the_nodes = object(&rendered, "Certificate", "flotilla-cluster-tls")?;
+    needs(of_the_nodes, &["rotationPolicy: Always"])
+}
+
+#[test]
 fn the_chart_has_no_autoscaler() -> Result<()> {
     ensure!(
         !root().join("helm/flotilla/templates/hpa.yaml").exists(),
