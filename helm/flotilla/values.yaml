@@ -356,6 +356,8 @@ metrics:
 
 ## @section Everything else
 
+## @extra enabled For the `condition` of a parent chart that has this chart as a dependency
+## @extra global Values that a parent chart shares with its subcharts. This chart uses none of them
 ## @param nameOverride Replaces the name of the chart
 nameOverride: ""
 ## @param fullnameOverride Replaces the name of all objects

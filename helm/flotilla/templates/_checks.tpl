@@ -1,5 +1,8 @@
 {{/* Checks that the schema cannot express. Each message says what to do. */}}
 {{- define "flotilla.check" -}}
+{{- if and .Chart.IsRoot (eq (toString .Values.enabled) "false") -}}
+{{- fail "enabled: has no effect unless this chart is a dependency of another chart; use `helm uninstall` to remove the release" -}}
+{{- end -}}
 {{- if and .Release.IsInstall (gt (int .Values.replicaCount) 16) -}}
 {{- fail "replicaCount: a new cluster can have at most 16 nodes; install with fewer and scale up afterwards" -}}
 {{- end -}}

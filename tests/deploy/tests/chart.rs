@@ -319,6 +319,7 @@ fn contradicting_values_are_refused_with_a_solution() -> Result<()> {
     let revoked =
         format!("{unknown_clients},listeners.mqtts.insecure=true,listeners.mqtts.tls.clientCa.crlKey=x");
     for (value, reason) in [
+        ("enabled=false", "unless this chart is a dependency"),
         ("replicaCount=17", "can have at most 16 nodes"),
         ("cluster.tls.mode=existing-secret", "needs the name of a secret"),
         ("cluster.tls.existingSecret=x", "has no effect unless"),

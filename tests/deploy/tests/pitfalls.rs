@@ -372,6 +372,32 @@ fn cert_manager_keeps_the_key_of_the_authority_when_it_renews() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn a_parent_chart_can_enable_and_disable_the_chart() -> Result<()> {
+    let helm = tool("helm");
+    let parent = tempfile::tempdir()?;
+    let folder = parent.path().display().to_string();
+    std::fs::create_dir(parent.path().join("charts"))?;
+    let copied = run(
+        "cp".as_ref(),
+        ["-r", "helm/flotilla", &format!("{folder}/charts")],
+    )?;
+    ensure!(copied.success, "{}", copied.err);
+    std::fs::write(
+        parent.path().join("Chart.yaml"),
+        "apiVersion: v2\nname: parent\nversion: 1.0.0\n\
+         dependencies: [{name: flotilla, version: '*', condition: flotilla.enabled}]\n",
+    )?;
+    for enabled in [true, false] {
+        let values = format!("flotilla.enabled={enabled},global.team=messaging");
+        let said = run(&helm, ["template", "flotilla", &folder, "--set", &values])?;
+        ensure!(said.success, "{values}: {}", said.err);
+        ensure!(nodes(&said.out).is_ok() == enabled, "{values}: {}", said.out);
+    }
+    Ok(())
+}
+
+#[test]
 fn the_chart_has_no_autoscaler() -> Result<()> {
     ensure!(
         !root().join("helm/flotilla/templates/hpa.yaml").exists(),
