@@ -11,7 +11,7 @@ config: {}
 zoneFromPodLabel: topology.kubernetes.io/zone
 ## @param clusterDomain DNS domain of the Kubernetes cluster
 clusterDomain: cluster.local
-## @param bindAddress Address that listeners bind to: `0.0.0.0`, or `[::]` if pods have IPv6 addresses
+## @param bindAddress Address that listeners bind to: `0.0.0.0` for IPv4, or `[::]` for IPv6 and IPv4. IPv6 clusters need `[::]`
 bindAddress: 0.0.0.0
 cluster:
   ## @param cluster.port Port for connections between nodes
@@ -104,7 +104,7 @@ listeners:
 ## @extra listeners.NAME.service.allocateLoadBalancerNodePorts Whether node ports are allocated for a load balancer
 ## @extra listeners.NAME.service.externalTrafficPolicy `Cluster`, or `Local` to keep the address of the client
 ## @extra listeners.NAME.service.internalTrafficPolicy `Cluster` or `Local`
-## @extra listeners.NAME.service.ipFamilyPolicy `SingleStack`, `PreferDualStack` or `RequireDualStack`
+## @extra listeners.NAME.service.ipFamilyPolicy `SingleStack`, `PreferDualStack` (set `bindAddress` too) or `RequireDualStack`
 
 ## @section Authentication and access
 ## Files come from existing secrets, and are reloaded without a restart when they change. Other settings are in

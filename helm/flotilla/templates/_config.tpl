@@ -123,7 +123,9 @@ key = "/etc/flotilla/cluster-tls/tls.key"
 
 [[listeners]]
 {{- $_ := set . "clusterUsers" (dig "clusterUsers" false $.Values.auth) }}
-{{- include "flotilla.toml.listener" (set . "address" $.Values.bindAddress) }}
+{{- /* Such a service has an IPv6 address. With PreferDualStack, the kernel may lack IPv6. */}}
+{{- $hasIpv6 := and .service.enabled (eq (default "" .service.ipFamilyPolicy) "RequireDualStack") }}
+{{- include "flotilla.toml.listener" (set . "address" (ternary "[::]" $.Values.bindAddress $hasIpv6)) }}
 {{- end }}
 {{- end -}}
 

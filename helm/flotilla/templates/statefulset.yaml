@@ -124,8 +124,9 @@ spec:
                   fieldPath: metadata.labels['{{ . }}']
             {{- end }}
             # For `flotilla ctl` in the pod: kubectl exec POD -- flotilla ctl cluster status
+            {{- /* A listener on [::] accepts IPv4 too, and a pod without IPv6 may lack [::1]. */}}
             - name: FLOTILLA_ADMIN
-              value: {{ printf "%s:%d" (ternary "[::1]" "127.0.0.1" (hasPrefix "[" .Values.bindAddress)) (int .Values.admin.port) | quote }}
+              value: {{ printf "127.0.0.1:%d" (int .Values.admin.port) | quote }}
             {{- if .Values.admin.tokens.existingSecret }}
             - name: FLOTILLA_TOKEN_FILE
               value: {{ printf "/etc/flotilla/admin-tokens/%s" .Values.admin.tokens.writeKey }}

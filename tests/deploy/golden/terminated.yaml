@@ -306,7 +306,7 @@ spec:
                   fieldPath: metadata.labels['topology.kubernetes.io/zone']
             # For `flotilla ctl` in the pod: kubectl exec POD -- flotilla ctl cluster status
             - name: FLOTILLA_ADMIN
-              value: "[::1]:9200"
+              value: "127.0.0.1:9200"
           ports:
             - name: hidden
               containerPort: 1999

@@ -285,3 +285,16 @@ fn the_notes_name_the_listeners_that_require_authentication() -> Result<()> {
     ensure!(open.contains(&format!("{told}ws.")), "{open}");
     Ok(())
 }
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn the_notes_warn_of_an_ipv6_address_without_a_listener() -> Result<()> {
+    let helm = tool("helm");
+    let warning = "the service of mqtt may have an IPv6 address";
+    let preferred = "listeners.mqtt.service.ipFamilyPolicy=PreferDualStack";
+    let only_ipv4 = notes(&helm, preferred)?;
+    ensure!(only_ipv4.contains(warning), "{only_ipv4}");
+    let both = notes(&helm, &format!("{preferred},bindAddress=[::]"))?;
+    ensure!(!both.contains(warning), "{both}");
+    Ok(())
+}

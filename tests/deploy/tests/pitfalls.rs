@@ -398,6 +398,24 @@ fn a_parent_chart_can_enable_and_disable_the_chart() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn a_listener_with_a_dual_stack_service_accepts_ipv6() -> Result<()> {
+    let rendered = with("listeners.mqtt.service.ipFamilyPolicy=RequireDualStack")?;
+    needs(
+        &broker_config(&rendered, "flotilla")?,
+        &["bind = \"[::]:1883\"", "bind = \"0.0.0.0:8083\""],
+    )
+}
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn every_port_accepts_ipv6_and_ctl_does_not_need_it() -> Result<()> {
+    let rendered = with("bindAddress=[::]")?;
+    lacks(&broker_config(&rendered, "flotilla")?, &["0.0.0.0"])?;
+    needs(nodes(&rendered)?, &["value: \"127.0.0.1:9100\""])
+}
+
+#[test]
 fn the_chart_has_no_autoscaler() -> Result<()> {
     ensure!(
         !root().join("helm/flotilla/templates/hpa.yaml").exists(),
