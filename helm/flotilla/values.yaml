@@ -256,7 +256,7 @@ serviceAccount:
 podSecurityContext:
   ## @param podSecurityContext.runAsNonRoot Refuses to run as root
   runAsNonRoot: true
-  ## @param podSecurityContext.runAsUser User
+  ## @param podSecurityContext.runAsUser User. OpenShift assigns the user and both groups, unless you change one of them
   runAsUser: 65532
   ## @param podSecurityContext.runAsGroup Group
   runAsGroup: 65532

@@ -138,6 +138,22 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 {{- end -}}
 
+{{/* Security context of the pods. OpenShift assigns ids from a range of the namespace and refuses
+     others, so the default ids are left out there. Pods that already run with them keep them, since
+     they own the files on their volumes. */}}
+{{- define "flotilla.podSecurityContext" -}}
+{{- $context := default dict .Values.podSecurityContext -}}
+{{- $hasDefaultIds := and (eq (int $context.runAsUser) 65532) (eq (int $context.runAsGroup) 65532) (eq (int $context.fsGroup) 65532) -}}
+{{- if and $hasDefaultIds (.Capabilities.APIVersions.Has "security.openshift.io/v1") -}}
+{{- $set := include "flotilla.running" . | default "{}" | fromJson -}}
+{{- $user := dig "spec" "template" "spec" "securityContext" "runAsUser" 0 $set -}}
+{{- if not (and (eq (int $user) 65532) (dig "status" "replicas" 0 $set)) -}}
+{{- $context = omit $context "runAsUser" "runAsGroup" "fsGroup" -}}
+{{- end -}}
+{{- end -}}
+{{- toYaml $context -}}
+{{- end -}}
+
 {{- define "flotilla.testLimits" -}}
 resources:
   requests:

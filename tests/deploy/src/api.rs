@@ -9,8 +9,8 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// Kinds of objects in the chart: API group, kind, and plural name. The core group is empty.
-const KINDS: [(&str, &str, &str); 10] = [
+/// Kinds of objects that the API knows: API group, kind, and plural name. The core group is empty.
+const KINDS: [(&str, &str, &str); 11] = [
     ("", "Secret", "secrets"),
     ("", "ConfigMap", "configmaps"),
     ("", "Service", "services"),
@@ -21,6 +21,11 @@ const KINDS: [(&str, &str, &str); 10] = [
     ("networking.k8s.io", "NetworkPolicy", "networkpolicies"),
     ("cert-manager.io", "Certificate", "certificates"),
     ("cert-manager.io", "Issuer", "issuers"),
+    (
+        "security.openshift.io",
+        "SecurityContextConstraints",
+        "securitycontextconstraints",
+    ),
 ];
 
 /// A server with some objects in the namespace `mqtt`, on a loopback address. It ends with the test
@@ -31,7 +36,8 @@ pub struct KubernetesApi {
 }
 
 impl KubernetesApi {
-    /// Starts the server with these objects.
+    /// Starts the server with these objects. With a `SecurityContextConstraints` among them, it has
+    /// OpenShift's API group.
     pub fn start(objects: Vec<Value>) -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let server = format!("http://{}", listener.local_addr()?);
@@ -99,7 +105,13 @@ fn serve(mut stream: TcpStream, objects: &[Value]) -> Result<()> {
 }
 
 fn answer(path: &str, objects: &[Value]) -> Value {
-    let groups = ["apps", "policy", "networking.k8s.io", "cert-manager.io"];
+    let mut groups = vec!["apps", "policy", "networking.k8s.io", "cert-manager.io"];
+    if objects
+        .iter()
+        .any(|object| object["kind"] == "SecurityContextConstraints")
+    {
+        groups.push("security.openshift.io");
+    }
     let of_a_group = groups.iter().find(|group| path == format!("/apis/{group}/v1"));
     match (path, of_a_group) {
         (_, Some(group)) => kinds(group),

@@ -171,6 +171,26 @@ fn tls_between_nodes_is_switched_only_while_no_node_runs() -> Result<()> {
     upgrade(&helm, &[stopped], "cluster.tls.mode=chart", "")
 }
 
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn pods_that_run_on_openshift_keep_their_ids() -> Result<()> {
+    let helm = tool("helm");
+    // A StatefulSet has no pods if OpenShift has refused its ids.
+    for (pods, is_kept) in [(3, true), (0, false)] {
+        let mut set = nodes(&[("cluster-tls", OWN)]);
+        set["spec"]["template"]["spec"]["securityContext"] = json!({"runAsUser": 65532});
+        set["status"]["replicas"] = json!(pods);
+        let policy = json!({"kind": "SecurityContextConstraints", "metadata": {"name": "restricted-v2"}});
+        let api = KubernetesApi::start(vec![set, secret(OWN, OLD), policy])?;
+        let rendered = api.upgrade(&helm, &[])?;
+        ensure!(
+            rendered.contains("runAsUser: 65532") == is_kept,
+            "{pods} pods: {rendered}"
+        );
+    }
+    Ok(())
+}
+
 /// Tests the decision itself for every pair of modes.
 #[test]
 #[cfg_attr(missing = "helm", ignore = "needs helm")]

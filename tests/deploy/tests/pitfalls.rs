@@ -416,6 +416,23 @@ fn every_port_accepts_ipv6_and_ctl_does_not_need_it() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn openshift_assigns_the_ids_unless_the_values_name_others() -> Result<()> {
+    let helm = tool("helm");
+    let openshift = "--api-versions=security.openshift.io/v1";
+    let assigned = render(&helm, &[openshift])?;
+    for pod in [nodes(&assigned)?, test(&assigned)?] {
+        lacks(pod, &["runAsUser:", "runAsGroup:", "fsGroup:"])?;
+        needs(pod, &["runAsNonRoot: true", "type: RuntimeDefault"])?;
+    }
+    let named = render(&helm, &[openshift, "--set", "podSecurityContext.runAsGroup=0"])?;
+    needs(
+        nodes(&named)?,
+        &["runAsUser: 65532", "runAsGroup: 0", "fsGroup: 65532"],
+    )
+}
+
+#[test]
 fn the_chart_has_no_autoscaler() -> Result<()> {
     ensure!(
         !root().join("helm/flotilla/templates/hpa.yaml").exists(),

@@ -30,7 +30,7 @@ spec:
     {{- end }}
   {{- end }}
   securityContext:
-    {{- toYaml .Values.podSecurityContext | nindent 4 }}
+    {{- include "flotilla.podSecurityContext" . | nindent 4 }}
   containers:
     - name: smoke-test
       image: {{ include "flotilla.image" . }}
