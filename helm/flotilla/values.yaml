@@ -192,6 +192,8 @@ resources:
     memory: 2Gi
 ## @param minReadySeconds Time that a new pod has to be ready before the next one is replaced
 minReadySeconds: 10
+## @param updateStrategy `RollingUpdate`, or `OnDelete`: a pod is updated only when you delete it
+updateStrategy: RollingUpdate
 ## @param updatePartition Pods with lower ordinals are not updated
 updatePartition: 0
 podDisruptionBudget:

@@ -15,6 +15,9 @@
 {{- if and (include "flotilla.authoritiesSecret" .) (eq .Values.cluster.tls.mode "none") -}}
 {{- fail "cluster.tls.ca.existingSecret: has no effect in the mode `none`" -}}
 {{- end -}}
+{{- if and .Values.updatePartition (eq (include "flotilla.updateStrategy" .) "OnDelete") -}}
+{{- fail "updatePartition: has no effect with updateStrategy `OnDelete`; set it to 0" -}}
+{{- end -}}
 {{- include "flotilla.checkChanges" . -}}
 {{- $auth := default dict .Values.config.auth -}}
 {{- if and .Values.auth.passwords.existingSecret $auth.password_file -}}

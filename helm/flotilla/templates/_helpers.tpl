@@ -125,6 +125,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- div (sub (min $voters (int (include "flotilla.replicationFactor" .))) 1) 2 -}}
 {{- end -}}
 
+{{/* Has a default, since `helm upgrade --reuse-values` does not add new values. */}}
+{{- define "flotilla.updateStrategy" -}}{{ default "RollingUpdate" .Values.updateStrategy }}{{- end -}}
+
+{{/* Checksum of the pod template. An upgrade that changes it replaces the pods. */}}
+{{- define "flotilla.podChecksum" -}}
+{{- include "flotilla.podTemplate" . | fromYaml | toJson | sha256sum -}}
+{{- end -}}
+
 {{/* Grace period: removal from load balancers, shutdown of the node, and a margin of 20 s. */}}
 {{- define "flotilla.gracePeriod" -}}
 {{- $needed := add (int .Values.drain.loadBalancerSeconds) (int .Values.drain.stopSeconds) 20 -}}

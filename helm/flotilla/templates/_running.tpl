@@ -26,6 +26,53 @@
 {{- with include "flotilla.sizeRefusal" (merge (dict "from" $from "to" $.Values.persistence.size) $names) -}}{{- fail . -}}{{- end -}}
 {{- end -}}
 {{- with include "flotilla.tlsRefusal" (merge (include "flotilla.tlsChange" (list $ $set) | fromJson) $names) -}}{{- fail . -}}{{- end -}}
+{{- if include "flotilla.startsUnguardedRollout" (list $ $set) -}}
+{{- with include "flotilla.rolloutRefusal" (list $ $set) -}}{{- fail . -}}{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* `yes` if this upgrade starts a rolling update that ignores unready pods with lower ordinals, as
+     Kubernetes before 1.37 does with podManagementPolicy Parallel. A StatefulSet without a checksum
+     counts as changed. Argument: a list of context and StatefulSet. */}}
+{{- define "flotilla.startsUnguardedRollout" -}}
+{{- $context := index . 0 -}}
+{{- $set := index . 1 -}}
+{{- $isChanged := ne (dig "metadata" "annotations" "checksum/pods" "" $set) (include "flotilla.podChecksum" $context) -}}
+{{- $wasManual := eq (dig "spec" "updateStrategy" "type" "" $set) "OnDelete" -}}
+{{- $isWidened := lt (int $context.Values.updatePartition) (int (dig "spec" "updateStrategy" "rollingUpdate" "partition" 0 $set)) -}}
+{{- $isRolling := eq (include "flotilla.updateStrategy" $context) "RollingUpdate" -}}
+{{- if and $isRolling (or $isChanged $wasManual $isWidened) (semverCompare "<1.37.0-0" $context.Capabilities.KubeVersion.Version) -}}
+yes
+{{- end -}}
+{{- end -}}
+
+{{/* Error message if a rolling update would stop a ready pod that a majority needs, otherwise empty.
+     Pods are replaced from the highest ordinal down, and each has to become ready first. Argument:
+     a list of context and StatefulSet. */}}
+{{- define "flotilla.rolloutRefusal" -}}
+{{- $context := index . 0 -}}
+{{- $set := index . 1 -}}
+{{- $tolerated := int (include "flotilla.maxUnavailable" $context) -}}
+{{- if and $tolerated (lt (int (dig "status" "readyReplicas" 0 $set)) (int $set.spec.replicas)) -}}
+{{- $unready := list -}}
+{{- $refusal := "" -}}
+{{- range $ordinal := until (int (min $set.spec.replicas $context.Values.replicaCount)) -}}
+{{- $name := printf "%s-%d" $set.metadata.name $ordinal -}}
+{{- if not (include "flotilla.isReady" (lookup "v1" "Pod" $context.Release.Namespace $name)) -}}
+{{- $unready = append $unready $name -}}
+{{- else if and (ge (len $unready) $tolerated) (ge $ordinal (int $context.Values.updatePartition)) -}}
+{{- $refusal = printf "this upgrade would stop the pod %s while others are not ready (%s), and shards would lose their majority. Wait until all pods are ready. If they need this upgrade for that, repeat it with --set updateStrategy=OnDelete, and delete them first (docs/kubernetes.md)" $name (join ", " $unready) -}}
+{{- end -}}
+{{- end -}}
+{{- $refusal -}}
+{{- end -}}
+{{- end -}}
+
+{{/* `yes` if a pod is ready and not terminating, otherwise empty. The pod may be missing. */}}
+{{- define "flotilla.isReady" -}}
+{{- if and . (not (dig "metadata" "deletionTimestamp" "" .)) -}}
+{{- range dig "status" "conditions" list . -}}{{- if and (eq .type "Ready") (eq .status "True") -}}yes{{- end -}}{{- end -}}
 {{- end -}}
 {{- end -}}
 
@@ -114,6 +161,10 @@ Then repeat this upgrade (docs/kubernetes.md)
 {{- end -}}
 {{- $revisions := default dict $set.status -}}
 {{- $rolling := and (not $isSame) (ne (default "" $revisions.currentRevision) (default "" $revisions.updateRevision)) -}}
+{{- if eq (dig "spec" "updateStrategy" "type" "" $set) "OnDelete" -}}
+{{- /* With this strategy, Kubernetes may never advance currentRevision. */}}
+{{- $rolling = and $rolling (lt (int $revisions.updatedReplicas) (int $set.spec.replicas)) -}}
+{{- end -}}
 {{- dict "from" $from "to" $tls.mode "known" $known "isNew" $isNew "rolling" $rolling | toJson -}}
 {{- end -}}
 

@@ -1,4 +1,3 @@
-{{- $listeners := include "flotilla.listeners" . | fromJsonArray -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -6,7 +5,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
-  {{- include "flotilla.annotations" (list . dict) }}
+  {{- include "flotilla.annotations" (list . (dict "checksum/pods" (include "flotilla.podChecksum" .))) }}
 spec:
   serviceName: {{ include "flotilla.headless" . }}
   replicas: {{ .Values.replicaCount }}
@@ -14,9 +13,13 @@ spec:
   podManagementPolicy: Parallel
   minReadySeconds: {{ .Values.minReadySeconds }}
   updateStrategy:
+    {{- if eq (include "flotilla.updateStrategy" .) "OnDelete" }}
+    type: OnDelete
+    {{- else }}
     type: RollingUpdate
     rollingUpdate:
       partition: {{ .Values.updatePartition }}
+    {{- end }}
   selector:
     matchLabels:
       {{- include "flotilla.selectorLabels" . | nindent 6 }}
@@ -25,6 +28,9 @@ spec:
     whenDeleted: {{ .Values.persistence.whenDeleted }}
     whenScaled: {{ .Values.persistence.whenScaled }}
   {{- end }}
+  {{- include "flotilla.podTemplate" . }}
+  {{- define "flotilla.podTemplate" }}
+  {{- $listeners := include "flotilla.listeners" . | fromJsonArray }}
   template:
     metadata:
       labels:
@@ -261,6 +267,7 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+  {{- end }}
   {{- if .Values.persistence.enabled }}
   volumeClaimTemplates:
     - apiVersion: v1

@@ -316,6 +316,8 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.1.0
+  annotations:
+    checksum/pods: 71ba8ede7ad440191521f65404295c4c040a2a0d7ea41571f30debda0ae83ab9
 spec:
   serviceName: flotilla-headless
   replicas: 3

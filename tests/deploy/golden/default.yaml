@@ -275,6 +275,8 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.1.0
+  annotations:
+    checksum/pods: 781df9f505009742fbb93660f8ccc3f70b256fdc73dde42779a9e94d936a2663
 spec:
   serviceName: flotilla-headless
   replicas: 3

@@ -346,6 +346,7 @@ metadata:
     helm.sh/chart: flotilla-0.1.0
     team: messaging
   annotations:
+    checksum/pods: ac87a349f385036613a517bea177076108409b14d5f9e569d0888eb91d43edb2
     owner: messaging
 spec:
   serviceName: flotilla-broker-headless

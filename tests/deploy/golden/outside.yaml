@@ -274,6 +274,8 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.1.0
+  annotations:
+    checksum/pods: 0edea80dc3088c8f92b43b9b2693e874f0e2152b31d5615103a135fe08526ed9
 spec:
   serviceName: flotilla-headless
   replicas: 5

@@ -280,6 +280,8 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.1.0
+  annotations:
+    checksum/pods: dab4819bf888bb6c47541c28b7f2c625e0b466ceddb6fbd8513623419621113e
 spec:
   serviceName: flotilla-headless
   replicas: 3

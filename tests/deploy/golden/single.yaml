@@ -189,6 +189,8 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.1.0
+  annotations:
+    checksum/pods: 3f687ad84438b34b9a3de1c9eaa1a5ff92a4be6a6fb0ecc3007221026cc1998e
 spec:
   serviceName: flotilla-headless
   replicas: 1

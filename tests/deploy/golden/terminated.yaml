@@ -230,6 +230,8 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.1.0
+  annotations:
+    checksum/pods: ca0601cba769beb23139e492929505cbb0db552efa976ae86337840dfa54102b
 spec:
   serviceName: flotilla-headless
   replicas: 3

@@ -301,6 +301,8 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.1.0
+  annotations:
+    checksum/pods: c76b2509fa66aaeaaa1dc1864c9653936aa8b2fe9bc840786eac5360a6eaac61
 spec:
   serviceName: flotilla-headless
   replicas: 3

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use deploy::{KubernetesApi, read, render, tool};
 use serde_json::{Value, json};
 
@@ -187,6 +187,97 @@ fn pods_that_run_on_openshift_keep_their_ids() -> Result<()> {
             rendered.contains("runAsUser: 65532") == is_kept,
             "{pods} pods: {rendered}"
         );
+    }
+    Ok(())
+}
+
+/// A release with one pod for each letter: `r` is ready, `u` unready, `t` terminating, `-` missing.
+fn with_pods(states: &str) -> Vec<Value> {
+    let mut set = nodes(&[("cluster-tls", OWN)]);
+    set["spec"]["replicas"] = json!(states.len());
+    set["status"]["readyReplicas"] = json!(states.matches('r').count());
+    let mut objects = vec![set, secret(OWN, OLD)];
+    for (ordinal, state) in states.char_indices().filter(|(_, state)| *state != '-') {
+        let ready = if state == 'u' { "False" } else { "True" };
+        let mut pod = json!({
+            "apiVersion": "v1", "kind": "Pod", "metadata": {"name": format!("flotilla-{ordinal}"), "namespace": "mqtt"},
+            "status": {"conditions": [{"type": "Ready", "status": ready}]},
+        });
+        if state == 't' {
+            pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        }
+        objects.push(pod);
+    }
+    objects
+}
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn a_rolling_update_that_would_cost_the_majority_is_refused() -> Result<()> {
+    let helm = tool("helm");
+    let refused = "shards would lose their majority";
+    let five_copies = "replicaCount=5,config.cluster.replication_factor=5";
+    for (pods, values, reason) in [
+        ("rrr", "image.tag=new", ""),
+        (
+            "urr",
+            "image.tag=new",
+            "stop the pod flotilla-2 while others are not ready (flotilla-0)",
+        ),
+        ("r-r", "image.tag=new", refused),
+        ("trr", "image.tag=new", refused),
+        // The unready pod is replaced first.
+        ("rru", "image.tag=new", ""),
+        ("uuu", "image.tag=new", ""),
+        ("urr", "image.tag=new,updateStrategy=OnDelete", ""),
+        ("urr", "image.tag=new,updatePartition=3", ""),
+        ("urrrr", five_copies, ""),
+        ("uurrr", five_copies, refused),
+    ] {
+        upgrade(&helm, &with_pods(pods), values, reason).context(pods)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn an_unready_pod_blocks_only_upgrades_that_replace_pods() -> Result<()> {
+    let helm = tool("helm");
+    let refused = "shards would lose their majority";
+    let installed = render(&helm, &[])?;
+    let checksum = installed
+        .lines()
+        .find_map(|line| line.strip_prefix("    checksum/pods: "));
+    let mut release = with_pods("urr");
+    release[0]["metadata"]["annotations"] = json!({"checksum/pods": checksum.context("a checksum")?});
+    upgrade(&helm, &release, "config.limits.connections_max=500", "")?;
+    upgrade(&helm, &release, "replicaCount=5", "")?;
+    upgrade(&helm, &release, "resources.limits.memory=4Gi", refused)?;
+    // Pods that were held back are replaced, although their template stays the same.
+    for held_back in [
+        json!({"type": "OnDelete"}),
+        json!({"rollingUpdate": {"partition": 2}}),
+    ] {
+        release[0]["spec"]["updateStrategy"] = held_back;
+        upgrade(&helm, &release, "updatePartition=0", refused)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn a_manual_update_is_complete_when_every_pod_is_replaced() -> Result<()> {
+    let helm = tool("helm");
+    let manual = render(&helm, &["--set", "updateStrategy=OnDelete"])?;
+    ensure!(manual.contains("type: OnDelete\n  selector:"), "{manual}");
+    let mut release = with_pods("rrr");
+    release.push(secret("both", BOTH));
+    release[0]["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
+    release[0]["status"]["updateRevision"] = json!("b");
+    let values = "updateStrategy=OnDelete,cluster.tls.ca.existingSecret=both";
+    for (updated, reason) in [(2, "is not complete"), (3, "")] {
+        release[0]["status"]["updatedReplicas"] = json!(updated);
+        upgrade(&helm, &release, values, reason)?;
     }
     Ok(())
 }

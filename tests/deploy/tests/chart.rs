@@ -320,6 +320,7 @@ fn contradicting_values_are_refused_with_a_solution() -> Result<()> {
         format!("{unknown_clients},listeners.mqtts.insecure=true,listeners.mqtts.tls.clientCa.crlKey=x");
     for (value, reason) in [
         ("enabled=false", "unless this chart is a dependency"),
+        ("updateStrategy=OnDelete,updatePartition=1", "set it to 0"),
         ("replicaCount=17", "can have at most 16 nodes"),
         ("cluster.tls.mode=existing-secret", "needs the name of a secret"),
         ("cluster.tls.existingSecret=x", "has no effect unless"),
