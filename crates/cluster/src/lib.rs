@@ -97,8 +97,10 @@ pub use ops::{
     Status, SurvivingDisk,
 };
 pub use proposer::BatchDone;
+pub use protocol::LATEST as PROTOCOL;
 pub use publish_order::ForwardedRetained;
 #[doc(hidden)]
 pub use simulation_env::simulate;
+pub use storage::LAYOUT;
 pub use takeover::PreviousConnection;
 pub use view::{Fetch, Outboxed, Queued, SessionInfo};

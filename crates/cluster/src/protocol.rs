@@ -12,8 +12,9 @@ use crate::{Cluster, StartError};
 /// The latest version that this program supports. It supports all earlier ones, too.
 ///
 /// Add a version for each command or field that older nodes would ignore. Propose it only if
-/// [`Cluster::protocol`] has reached that version, and list it in `docs/upgrades.md`.
-pub(crate) const LATEST: u32 = 4;
+/// [`Cluster::protocol`] has reached that version. Raise the program's version with it, and list
+/// both in `docs/upgrades.md`.
+pub const LATEST: u32 = 4;
 
 /// The first version that has each feature.
 pub(crate) mod since {

@@ -13,6 +13,7 @@ use import::ImportArguments;
 #[command(
     name = "flotilla",
     version,
+    long_version = crate::build::LONG_VERSION.as_str(),
     about = "A clustered MQTT broker",
     arg_required_else_help = true
 )]

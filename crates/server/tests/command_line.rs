@@ -62,10 +62,13 @@ fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
 
 #[test]
 fn version_matches_the_package() {
-    let output = output_of(&["--version"]);
-    assert_eq!(
-        text(&output.stdout),
-        format!("flotilla {}\n", env!("CARGO_PKG_VERSION"))
+    let first = format!("flotilla {}\n", env!("CARGO_PKG_VERSION"));
+    assert_eq!(text(&output_of(&["-V"]).stdout), first);
+    let long = text(&output_of(&["--version"]).stdout);
+    let last = format!("\nprotocol: {}\nlayout: {}\n", cluster::PROTOCOL, cluster::LAYOUT);
+    assert!(
+        long.starts_with(&(first + "commit: ")) && long.ends_with(&last),
+        "{long}"
     );
 }
 

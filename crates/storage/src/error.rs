@@ -47,7 +47,7 @@ pub enum StorageError {
     /// The data directory has the layout of another version.
     #[error(
         "the data in {path} has layout {found} and this version reads layout {ours}: start the version that wrote it, \
-         or use an empty directory"
+         or a later one"
     )]
     Layout {
         /// The data directory.

@@ -12,7 +12,7 @@ use crate::files::{Lock, Mount, failed};
 use crate::{Files, StorageError};
 
 /// The layout of the data directory. Layout 2 has separate trees for message bodies.
-const LAYOUT: u64 = 2;
+pub const LAYOUT: u64 = 2;
 
 /// A data directory, locked against other processes.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ mod state;
 
 pub use error::StorageError;
 pub use files::Files;
-pub use identity::{DataDir, Identity};
+pub use identity::{DataDir, Identity, LAYOUT};
 pub use kv::{Kv, MemoryKv, SharedKv, SledKv, Visit};
 pub use log::{
     Flushed, GroupId, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, Turn, Writing, finish_removals,
