@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::io::{self, Write as _};
 
 use clap::CommandFactory;
+use clap_complete::aot::{Bash, Zsh, generate};
 
 use crate::arguments::{Arguments, Shell};
 
@@ -20,16 +21,13 @@ struct CommandCompletions {
 
 pub(crate) fn print(shell: Shell) -> anyhow::Result<()> {
     let mut command = Arguments::command();
-    command.build();
-    let mut commands = Vec::new();
-    collect(&command, "flotilla", &mut commands);
-    let script = match shell {
-        Shell::Bash => bash(&commands),
-        // zsh can run bash completions.
-        Shell::Zsh => format!("autoload -U +X bashcompinit && bashcompinit\n{}", bash(&commands)),
-        Shell::Fish => fish(&commands),
-    };
-    match io::stdout().write_all(script.as_bytes()) {
+    let mut script = Vec::new();
+    match shell {
+        Shell::Bash => generate(Bash, &mut command, "flotilla", &mut script),
+        Shell::Zsh => generate(Zsh, &mut command, "flotilla", &mut script),
+        Shell::Fish => script = fish(command).into_bytes(),
+    }
+    match io::stdout().write_all(&script) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(()),
     }
@@ -80,40 +78,12 @@ fn first_line(text: Option<&clap::builder::StyledStr>) -> String {
     sentence.replace(['\'', '\\', '`'], "")
 }
 
-fn bash(commands: &[CommandCompletions]) -> String {
-    let known: Vec<String> = commands
-        .iter()
-        .map(|command| format!("'{}'", command.words))
-        .collect();
-    let mut cases = String::new();
-    for CommandCompletions { words, next, values } in commands {
-        let next: Vec<&str> = next.iter().map(|(word, _)| word.as_str()).collect();
-        // Writing to a String cannot fail.
-        for (flag, choices) in values {
-            let _ = writeln!(cases, "    '{words}:{flag}') words='{choices}' ;;");
-        }
-        let _ = writeln!(cases, "    '{words}:'*) words='{}' ;;", next.join(" "));
-    }
-    format!(
-        "\
-_flotilla() {{
-  local place=flotilla words='' index
-  for ((index = 1; index < COMP_CWORD; index++)); do
-    case \"$place ${{COMP_WORDS[index]}}\" in
-      {}) place=\"$place ${{COMP_WORDS[index]}}\" ;;
-    esac
-  done
-  case \"$place:${{COMP_WORDS[COMP_CWORD-1]}}\" in
-{cases}  esac
-  COMPREPLY=($(compgen -W \"$words\" -- \"${{COMP_WORDS[COMP_CWORD]}}\"))
-}}
-complete -o default -F _flotilla flotilla
-",
-        known.join(" | ")
-    )
-}
-
-fn fish(commands: &[CommandCompletions]) -> String {
+/// The script of `clap_complete` lacks the flags of commands on the third level, such as `ctl users
+/// add`.
+fn fish(mut program: clap::Command) -> String {
+    program.build();
+    let mut commands = Vec::new();
+    collect(&program, "flotilla", &mut commands);
     let known: Vec<String> = commands
         .iter()
         .map(|command| format!("'{}'", command.words))
@@ -131,7 +101,7 @@ complete -c flotilla -e
 ",
         known.join(" ")
     );
-    for CommandCompletions { words, next, values } in commands {
+    for CommandCompletions { words, next, values } in &commands {
         for (word, help) in next {
             let condition = format!("-n '__flotilla_place {words}'");
             let value = match values.iter().find(|(flag, _)| flag == word) {
@@ -160,29 +130,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_flags_and_their_values_are_completed() {
-        let mut command = Arguments::command();
-        command.build();
-        let mut commands = Vec::new();
-        collect(&command, "flotilla", &mut commands);
-        for (typed, expected) in [
-            ("pu", "pub"),
-            ("sub -C", "-C"),
-            ("pub -r --caf", "--cafile"),
-            ("pub --tls-version ''", "tlsv1.2 tlsv1.3"),
-            ("pub -f ''", ""),
-        ] {
-            let script = format!(
-                "{}COMP_WORDS=(flotilla {typed}); COMP_CWORD={}; _flotilla; echo \"${{COMPREPLY[@]}}\"",
-                bash(&commands),
-                typed.split(' ').count()
-            );
-            let output = std::process::Command::new("bash")
-                .args(["-c", &script])
-                .output()
-                .unwrap();
-            assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{expected}\n"));
-        }
-        assert!(fish(&commands).contains("'__flotilla_place flotilla sub' -s C -r -d "));
+    fn fish_completes_short_flags_and_commands_on_every_level() {
+        let script = fish(Arguments::command());
+        assert!(script.contains("'__flotilla_place flotilla sub' -s C -r -d "));
+        assert!(script.contains("'__flotilla_place flotilla ctl users add' -l group "));
     }
 }

@@ -300,14 +300,13 @@ fn completions_work_in_their_shells() {
         assert!(output.status.success());
         printed(&output)
     };
-    let complete =
-        "\nCOMP_WORDS=(flotilla ctl clients di); COMP_CWORD=3; _flotilla; echo \"${COMPREPLY[@]}\"\n";
+    let complete = "\nCOMP_WORDS=(flotilla ctl clients di); COMP_CWORD=3; _flotilla flotilla di clients; echo \"${COMPREPLY[@]}\"\n";
     let output = std::process::Command::new("bash")
         .args(["-c", &(script("bash") + complete)])
         .output()
         .unwrap();
     assert_eq!(printed(&output), "disconnect\n", "{output:?}");
-    assert!(script("zsh").contains("bashcompinit"));
+    assert!(script("zsh").starts_with("#compdef flotilla"));
     assert!(
         script("fish").contains("complete -c flotilla -f -n '__flotilla_place flotilla ctl clients' -a show")
     );
