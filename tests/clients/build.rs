@@ -3,9 +3,11 @@
 fn main() {
     test_tools::ignore_missing(&[
         "haproxy",
+        "ipv6",
         "mosquitto",
         "mosquitto_pub",
         "mqttjs",
+        "namespaces",
         "node-red",
         "paho",
         "paho-1.6",

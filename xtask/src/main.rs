@@ -25,6 +25,7 @@ use std::process::ExitCode;
 const HELP: &str = "\
 cargo xtask COMMAND
 
+  ci                     runs `verify` and `test`, and fails if a test cannot run on this machine
   verify                 checks format, lints, docs and unit tests; changes no file
   fix                    applies the automatic fixes of clippy and rustfmt
   test                   installs the tools that the tests need, and runs all tests
@@ -76,6 +77,9 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
     };
     std::env::set_current_dir(step::root())?;
     match command {
+        "ci" => verify::run()
+            .and_then(|()| test::run())
+            .and_then(|()| test::check_none_ignored()),
         "verify" => verify::run(),
         "fix" => fix::run(),
         "test" => test::run(),

@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::step::{self, cargo};
 use crate::{fuzz, judges, tools, verify};
@@ -48,6 +48,17 @@ pub(crate) fn run() -> Result<()> {
     step::run("data of older versions", &mut tests(&["upgrade-tests"]))?;
     fuzz::all(FUZZ_SECONDS)?;
     println!("\ntest: all good");
+    Ok(())
+}
+
+/// Fails if tests were ignored because they lack a tool or a right.
+pub(crate) fn check_none_ignored() -> Result<()> {
+    let missing = test_tools::missing(&tools::dir());
+    ensure!(
+        missing.is_empty(),
+        "tests that need {} did not run: run as root, on a machine with IPv6 on its loopback interface",
+        missing.join(", ")
+    );
     Ok(())
 }
 

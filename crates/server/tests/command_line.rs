@@ -2,7 +2,6 @@
 
 mod configuration_files;
 mod failed_backups;
-mod ip_versions;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};

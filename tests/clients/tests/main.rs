@@ -2,6 +2,7 @@
 
 mod bridge;
 mod haproxy;
+mod ip_versions;
 mod manual;
 mod mosquitto;
 mod mqttjs;

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -13,27 +13,16 @@ use tempfile::TempDir;
 
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Flags of `unshare` that isolate the process of an example.
-const NAMESPACES: [&str; 6] = [
-    "--net",
-    "--mount",
-    "--pid",
-    "--fork",
-    "--kill-child",
-    "--mount-proc",
-];
-
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn readme_runs() -> Result<()> {
     run("README.md")
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn getting_started_runs() -> Result<()> {
-    let Some(mut command) = isolated() else {
-        println!("skipped: this user may not create network namespaces");
-        return Ok(());
-    };
+    let mut command = isolated()?;
     command.arg("bash").arg(root().join("tests/getting-started.sh"));
     let ended = output_within(command.arg("--installed"), LIMIT)?;
     ensure!(
@@ -45,61 +34,73 @@ fn getting_started_runs() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn authentication_runs() -> Result<()> {
     run("docs/authentication.md")
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn access_rules_run() -> Result<()> {
     run("docs/access-rules.md")
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn tls_runs() -> Result<()> {
     run("docs/tls.md")
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn certificates_work_with_other_clients_until_revoked() -> Result<()> {
     run_scenario("certs.sh")
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn first_screen_is_true_and_its_commands_work() -> Result<()> {
     run_scenario("first_start.sh")
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn tenants_run() -> Result<()> {
     run("docs/tenants.md")
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn ctl_runs() -> Result<()> {
     run("docs/ctl.md")
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn pub_sub_runs() -> Result<()> {
     run("docs/pub-sub.md")
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn refusals_run() -> Result<()> {
     run("docs/refusals.md")
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn users_run() -> Result<()> {
     run("docs/users.md")
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn api_runs() -> Result<()> {
     run("docs/api.md")
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn migrating_runs() -> Result<()> {
     run("docs/migrating.md")
 }
@@ -126,10 +127,7 @@ fn run_scenario(name: &str) -> Result<()> {
 }
 
 fn run_commands(page: &str, commands: &str) -> Result<()> {
-    let Some(mut command) = isolated() else {
-        println!("skipped: this user may not create network namespaces");
-        return Ok(());
-    };
+    let mut command = isolated()?;
     let files = TempDir::with_prefix("manual-")?;
     let folder = files.path().join("empty");
     std::fs::create_dir(&folder)?;
@@ -143,11 +141,8 @@ fn run_commands(page: &str, commands: &str) -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn every_configuration_in_the_manual_is_valid() -> Result<()> {
-    if isolated().is_none() {
-        println!("skipped: this user may not create network namespaces");
-        return Ok(());
-    }
     let files = TempDir::with_prefix("manual-")?;
     write_files(files.path())?;
     let mut wrong = Vec::new();
@@ -158,7 +153,7 @@ fn every_configuration_in_the_manual_is_valid() -> Result<()> {
             }
             let text: String = block.text.lines().map(with_own_file).collect();
             std::fs::write(files.path().join("flotilla.toml"), &text)?;
-            let mut command = isolated().context("namespaces are no longer permitted")?;
+            let mut command = isolated()?;
             command.args(["flotilla", "check-config", "--config", "flotilla.toml"]);
             let checked = output_within(command.current_dir(files.path()), LIMIT)?;
             if !checked.status.success() {
@@ -302,28 +297,15 @@ fn has_command(help: &str, name: &str) -> bool {
 }
 
 /// A command that runs a program with its own network, mounts and process ids, and with `flotilla`
-/// in the PATH. `None` if that is not permitted.
-fn isolated() -> Option<Command> {
-    let unshare = |more: &[&str]| {
-        let mut command = Command::new("unshare");
-        command.args(NAMESPACES).args(more);
-        command
-    };
-    let variants: [&[&str]; 2] = [&[], &["--map-root-user"]];
-    let more = variants.into_iter().find(|more| {
-        let tried = unshare(more)
-            .args(["ip", "link", "set", "lo", "up"])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .status();
-        tried.is_ok_and(|status| status.success())
-    })?;
-    let program = program().ok()?;
-    let folders = std::env::var_os("PATH")?;
-    let folders = std::iter::once(program.parent()?.to_owned()).chain(std::env::split_paths(&folders));
-    let mut command = unshare(more);
-    command.env("PATH", std::env::join_paths(folders).ok()?);
-    Some(command)
+/// in the PATH.
+fn isolated() -> Result<Command> {
+    let program = program()?;
+    let folders = std::env::var_os("PATH").context("PATH")?;
+    let own = program.parent().context("the program has no folder")?.to_owned();
+    let folders = std::iter::once(own).chain(std::env::split_paths(&folders));
+    let mut command = test_tools::isolated().context("namespaces are no longer permitted")?;
+    command.env("PATH", std::env::join_paths(folders)?);
+    Ok(command)
 }
 
 /// The README and the pages of the manual.

@@ -4,6 +4,7 @@
 //! Each test names what it needs: `#[cfg_attr(missing = "helm", ignore = "needs helm")]`.
 
 use std::fs::File;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::SystemTime;
@@ -12,6 +13,10 @@ use std::time::SystemTime;
 const MOUNT: &str = "mount";
 /// A Docker engine that can run containers: the program, and the right to mount their file systems.
 const DOCKER_ENGINE: &str = "docker-engine";
+/// The right to run a program with its own network, mounts and process ids.
+const NAMESPACES: &str = "namespaces";
+/// A loopback interface with IPv6.
+const IPV6: &str = "ipv6";
 
 /// Programs of the system, by their names in the `PATH`.
 const SYSTEM: [&str; 14] = [
@@ -104,15 +109,48 @@ pub fn record_found(tools: &Path) -> std::io::Result<()> {
     std::fs::write(path, text)
 }
 
+/// The tools and rights that are missing now. Tests that need one of them are ignored.
+pub fn missing(tools: &Path) -> Vec<&'static str> {
+    all().filter(|name| find(name, tools).is_none()).collect()
+}
+
+/// A command that runs a program with its own network, mounts and process ids. `None` if that is
+/// not permitted.
+pub fn isolated() -> Option<Command> {
+    let unshare = |more: &[&str]| {
+        let mut command = Command::new("unshare");
+        command.args([
+            "--net",
+            "--mount",
+            "--pid",
+            "--fork",
+            "--kill-child",
+            "--mount-proc",
+        ]);
+        command.args(more);
+        command
+    };
+    let variants: [&[&str]; 2] = [&[], &["--map-root-user"]];
+    let works = |more: &&[&str]| {
+        let tried = unshare(more).args(["ip", "link", "set", "lo", "up"]).output();
+        tried.is_ok_and(|output| output.status.success())
+    };
+    variants.into_iter().find(works).map(unshare)
+}
+
 fn all() -> impl Iterator<Item = &'static str> {
     let installed = INSTALLED.iter().map(|(name, _)| *name);
-    installed.chain(SYSTEM).chain([MOUNT, DOCKER_ENGINE])
+    installed
+        .chain(SYSTEM)
+        .chain([MOUNT, DOCKER_ENGINE, NAMESPACES, IPV6])
 }
 
 fn find(name: &str, tools: &Path) -> Option<PathBuf> {
     match name {
         MOUNT => return may_mount().then(|| name.into()),
         DOCKER_ENGINE => return find("dockerd", tools).filter(|_| may_mount()),
+        NAMESPACES => return isolated().map(|_| name.into()),
+        IPV6 => return TcpListener::bind("[::1]:0").ok().map(|_| name.into()),
         _ => {}
     }
     let installed = INSTALLED.iter().find(|(known, _)| *known == name);

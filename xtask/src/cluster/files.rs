@@ -143,8 +143,6 @@ const HAPROXY_BACKEND: &str = "    balance leastconn
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
-
     use crate::step;
 
     use super::*;
@@ -164,25 +162,6 @@ mod tests {
             assert!(
                 written == text,
                 "deploy/local/{name} is out of date: FLOTILLA_UPDATE=1 cargo test -p xtask"
-            );
-        }
-    }
-
-    #[test]
-    fn haproxy_accepts_its_configuration_for_any_number_of_nodes() {
-        let folder = tempfile::tempdir().unwrap();
-        for nodes in 1..=9 {
-            let file = folder.path().join("haproxy.cfg");
-            std::fs::write(&file, haproxy_config(nodes)).unwrap();
-            // `cargo xtask tools` installs HAProxy. Without it only the text is compared.
-            let Ok(output) = Command::new("haproxy").arg("-c").arg("-f").arg(&file).output() else {
-                println!("haproxy is not installed: only the text was compared");
-                break;
-            };
-            let said = String::from_utf8_lossy(&output.stderr);
-            assert!(
-                output.status.success() && !said.contains("WARN"),
-                "{nodes} nodes: {said}"
             );
         }
     }
