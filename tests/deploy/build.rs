@@ -2,6 +2,7 @@
 
 fn main() {
     test_tools::ignore_missing(&[
+        "actionlint",
         "checkov",
         "docker-compose",
         "docker-engine",

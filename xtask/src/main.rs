@@ -50,7 +50,8 @@ cargo xtask COMMAND
                          messages, filters and queued references
   users [--flotilla FILE]
                          imports a million users into three nodes, exports them, and replaces a node
-  release [--only archive,deb,image] [--out FOLDER] [--compression 1..9] [--program FILE [--cross-program FILE]]
+  release [--only archive,deb,image,chart] [--out FOLDER] [--compression 1..9] [--tag vVERSION]
+          [--program FILE [--cross-program FILE]]
                          builds the last commit as a static archive, a Debian package and a container image, for this
                          machine and for aarch64; with --program, packages that binary instead
 ";

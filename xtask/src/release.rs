@@ -12,18 +12,26 @@ mod image;
 mod trial;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{flags, step};
+use crate::{flags, judges, step};
 use binary::Binary;
 pub(crate) use build::export;
 use components::Components;
 use contents::Contents;
 use files::Packer;
 
-const FLAGS: [&str; 5] = ["--program", "--cross-program", "--only", "--out", "--compression"];
-const FORMATS: [&str; 3] = ["archive", "deb", "image"];
+const FLAGS: [&str; 6] = [
+    "--tag",
+    "--program",
+    "--cross-program",
+    "--only",
+    "--out",
+    "--compression",
+];
+const FORMATS: [&str; 4] = ["archive", "deb", "image", "chart"];
 
 /// The command line of the task.
 struct Options<'a> {
@@ -64,7 +72,8 @@ impl<'a> Options<'a> {
 }
 
 fn available_formats<'a>() -> Vec<&'a str> {
-    let mut formats = FORMATS.to_vec();
+    // The chart needs helm, so it is packaged only on request.
+    let mut formats = vec!["archive", "deb", "image"];
     if !step::exists("dpkg-deb", "--version") {
         println!("release: Debian package skipped: dpkg-deb is missing; install the package dpkg");
         formats.retain(|format| *format != "deb");
@@ -75,6 +84,13 @@ fn available_formats<'a>() -> Vec<&'a str> {
 /// Builds or takes the binaries, and packages them.
 pub(crate) fn run(args: &[String]) -> Result<()> {
     let options = Options::parse(args)?;
+    if let Some(tag) = flags::value(args, &FLAGS, "--tag")? {
+        let expected = concat!("v", env!("CARGO_PKG_VERSION"));
+        ensure!(
+            tag == expected,
+            "the tag {tag} differs from the version in Cargo.toml: tag {expected}"
+        );
+    }
     let packer = Packer::new(options.compression)?;
     let (source, programs) = match options.program {
         Some(program) => {
@@ -96,6 +112,9 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
     let mut made = Vec::new();
     for binary in &binaries {
         made.extend(package(binary, &contents, &packer, &options.formats)?);
+    }
+    if options.formats.contains(&"chart") {
+        made.push(chart(&contents, staging.path())?);
     }
     if options.formats.contains(&"image") {
         image::write_root(native, &options.out.join("image"))?;
@@ -131,6 +150,20 @@ fn package(binary: &Binary, contents: &Contents, packer: &Packer, formats: &[&st
         made.push(image::make(binary, contents, &licenses, packer)?);
     }
     Ok(made)
+}
+
+/// Packages the Helm chart, which has the version of the program.
+fn chart(contents: &Contents, folder: &Path) -> Result<PathBuf> {
+    let mut helm = Command::new(judges::helm()?);
+    helm.arg("package").arg(contents.source.join("helm/flotilla"));
+    step::run("chart", helm.arg("--destination").arg(folder))?;
+    let file = folder.join(format!("flotilla-{}.tgz", contents.version));
+    ensure!(
+        file.exists(),
+        "set the versions in Chart.yaml to {}",
+        contents.version
+    );
+    Ok(file)
 }
 
 /// Moves finished files to the output folder, and lists their checksums. Other files there are

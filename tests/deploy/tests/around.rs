@@ -24,6 +24,15 @@ fn hadolint_accepts_the_dockerfiles() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(missing = "actionlint", ignore = "needs actionlint")]
+fn actionlint_accepts_the_workflows() -> Result<()> {
+    let workflows = [".github/workflows/ci.yml", ".github/workflows/release.yml"];
+    let said = run(&tool("actionlint"), workflows)?;
+    ensure!(said.success, "{}{}", said.out, said.err);
+    Ok(())
+}
+
+#[test]
 #[cfg_attr(missing = "openapi-spec-validator", ignore = "needs openapi-spec-validator")]
 fn the_description_of_the_api_is_valid_openapi() -> Result<()> {
     let validator = tool("openapi-spec-validator");

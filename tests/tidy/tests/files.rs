@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 const SOURCES: [&str; 4] = ["crates", "tests", "xtask", "fuzz"];
 
 /// Folders and files whose text is checked, of any kind.
-const TREE: [&str; 14] = [
+const TREE: [&str; 15] = [
     "crates",
     "tests",
     "xtask",
@@ -22,6 +22,7 @@ const TREE: [&str; 14] = [
     "CHANGELOG.md",
     "SECURITY.md",
     ".ci",
+    ".github",
 ];
 
 #[test]

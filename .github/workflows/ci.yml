@@ -1,0 +1,21 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  ci:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: taiki-e/install-action@nextest
+      - run: rustup update stable
+      # The tests install packages, and make namespaces and mounts.
+      - run: sudo --preserve-env env "PATH=$PATH" cargo xtask ci
