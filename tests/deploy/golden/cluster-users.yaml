@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 spec:
   podSelector:
     matchLabels:
@@ -80,9 +80,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -100,9 +100,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/cluster-tls.yaml
@@ -114,9 +114,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 type: kubernetes.io/tls
@@ -134,42 +134,35 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 data:
   flotilla.toml: |
     # Generated from the values of the chart. All keys: docs/configuration.md.
-
     [admin]
     bind = "0.0.0.0:9100"
     publish_token_file = "/etc/flotilla/admin-tokens/publish"
     write_token_file = "/etc/flotilla/admin-tokens/write"
-
     [cluster]
     expect = 3
     listen = "0.0.0.0:7883"
     seeds = ["dns:flotilla-headless.mqtt.svc.cluster.local:7883"]
-
     [log]
     format = "json"
-
     [node]
     data_dir = "/var/lib/flotilla"
     stop_timeout = "30s"
-
     [cluster.tls]
     ca = "/etc/flotilla/cluster-tls/ca.crt"
     certificate = "/etc/flotilla/cluster-tls/tls.crt"
     key = "/etc/flotilla/cluster-tls/tls.key"
-
     [[listeners]]
     allow_anonymous = false
     bind = "0.0.0.0:1883"
     insecure = true
     name = "mqtt"
     protocol = "tcp"
-
     [[listeners]]
     allow_anonymous = false
     bind = "0.0.0.0:8883"
@@ -177,7 +170,6 @@ data:
     key = "/etc/flotilla/tls/mqtts/tls.key"
     name = "mqtts"
     protocol = "tls"
-
     [[listeners]]
     allow_anonymous = true
     bind = "0.0.0.0:8083"
@@ -196,9 +188,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -221,9 +213,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: admin
 spec:
   type: ClusterIP
@@ -244,9 +236,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: mqtt
 spec:
   type: ClusterIP
@@ -267,9 +259,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: mqtts
 spec:
   type: ClusterIP
@@ -290,9 +282,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: ws
 spec:
   type: ClusterIP
@@ -313,11 +305,11 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
   annotations:
-    checksum/pods: 71ba8ede7ad440191521f65404295c4c040a2a0d7ea41571f30debda0ae83ab9
+    checksum/pods: 0f4d746491374f3a598722a5068abf350ae2d120231ca07ce02f647a51d4167d
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -374,7 +366,7 @@ spec:
               app.kubernetes.io/instance: flotilla
       containers:
         - name: flotilla
-          image: flotilla:0.1.0
+          image: flotilla:0.2.0
           imagePullPolicy: IfNotPresent
           args: [start, --config, /etc/flotilla/config/flotilla.toml]
           env:
@@ -527,7 +519,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: smoke-test
-      image: flotilla:0.1.0
+      image: flotilla:0.2.0
       imagePullPolicy: IfNotPresent
       args:
         - smoke-test

@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 spec:
   podSelector:
     matchLabels:
@@ -74,9 +74,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -94,9 +94,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/cluster-tls.yaml
@@ -108,9 +108,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 type: kubernetes.io/tls
@@ -128,39 +128,32 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 data:
   flotilla.toml: |
     # Generated from the values of the chart. All keys: docs/configuration.md.
-
     [admin]
     bind = "0.0.0.0:9100"
-
     [cluster]
     expect = 3
     listen = "0.0.0.0:7883"
     seeds = ["dns:flotilla-headless.mqtt.svc.cluster.local:7883"]
-
     [log]
     format = "json"
-
     [node]
     data_dir = "/var/lib/flotilla"
     stop_timeout = "30s"
-
     [cluster.tls]
     ca = "/etc/flotilla/cluster-tls/ca.crt"
     certificate = "/etc/flotilla/cluster-tls/tls.crt"
     key = "/etc/flotilla/cluster-tls/tls.key"
-
     [[listeners]]
     bind = "0.0.0.0:1883"
     insecure = true
     name = "mqtt"
     protocol = "tcp"
-
     [[listeners]]
     bind = "0.0.0.0:8083"
     insecure = true
@@ -178,9 +171,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -203,9 +196,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: admin
 spec:
   type: ClusterIP
@@ -226,9 +219,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: mqtt
 spec:
   type: ClusterIP
@@ -249,9 +242,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: ws
 spec:
   type: ClusterIP
@@ -272,11 +265,11 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
   annotations:
-    checksum/pods: 781df9f505009742fbb93660f8ccc3f70b256fdc73dde42779a9e94d936a2663
+    checksum/pods: 5f90ce0a562fe7b6333c3315b0280526417c100ca296823a3fcb895d253d5ac2
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -333,7 +326,7 @@ spec:
               app.kubernetes.io/instance: flotilla
       containers:
         - name: flotilla
-          image: flotilla:0.1.0
+          image: flotilla:0.2.0
           imagePullPolicy: IfNotPresent
           args: [start, --config, /etc/flotilla/config/flotilla.toml]
           env:
@@ -468,7 +461,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: smoke-test
-      image: flotilla:0.1.0
+      image: flotilla:0.2.0
       imagePullPolicy: IfNotPresent
       args:
         - smoke-test

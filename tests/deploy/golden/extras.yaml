@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     team: messaging
   annotations:
     owner: messaging
@@ -85,9 +85,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     team: messaging
   annotations:
     owner: messaging
@@ -108,9 +108,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     team: messaging
   annotations:
     owner: messaging
@@ -125,9 +125,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     team: messaging
   annotations:
     helm.sh/resource-policy: keep
@@ -147,69 +147,56 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     team: messaging
   annotations:
     owner: messaging
 data:
   flotilla.toml: |
     # Generated from the values of the chart. All keys: docs/configuration.md.
-
     [admin]
     bind = "0.0.0.0:9100"
-
     [auth]
     http = { requests_max = 50, timeout = "2s", url = "http://127.0.0.1:9000/who" }
     order = ["http"]
-
     [cluster]
     expect = 4
     listen = "0.0.0.0:7883"
     meta_voters_max = 3
     seeds = ["dns:flotilla-broker-headless.mqtt.svc.cluster.local:7883"]
     server_reference = "mqtt.example.org \"west\""
-
     [durability]
     ack = "quorum"
-
     [limits]
     connect_timeout = "1m30s"
     connections_max = 1000000
     packet_size_max = "2MiB"
-
     [log]
     format = "text"
     level = "info,broker=debug"
-
     [mqtt]
     retain_available = false
     shared_strategy = "hash-topic"
-
     [node]
     data_dir = "/var/lib/flotilla"
     stop_timeout = "30s"
     worker_threads = 4
-
     [queues]
     node_bytes_max = "1GiB"
     when_full = "drop-new"
-
     [storage]
     shards = 32
-
     [cluster.tls]
     ca = "/etc/flotilla/cluster-tls/ca.crt"
     certificate = "/etc/flotilla/cluster-tls/tls.crt"
     key = "/etc/flotilla/cluster-tls/tls.key"
-
     [[listeners]]
     bind = "0.0.0.0:1883"
     insecure = true
     name = "mqtt"
     protocol = "tcp"
-
     [[listeners]]
     bind = "0.0.0.0:8083"
     insecure = true
@@ -235,9 +222,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     team: messaging
     app.kubernetes.io/component: peers
   annotations:
@@ -263,9 +250,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     team: messaging
     app.kubernetes.io/component: admin
   annotations:
@@ -289,9 +276,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     team: messaging
     app.kubernetes.io/component: mqtt
   annotations:
@@ -315,9 +302,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     team: messaging
     app.kubernetes.io/component: ws
   annotations:
@@ -341,12 +328,12 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     team: messaging
   annotations:
-    checksum/pods: ac87a349f385036613a517bea177076108409b14d5f9e569d0888eb91d43edb2
+    checksum/pods: 6b1a3aec848f09fdb362a6c627fd139f8c1579d2e7e37bffa150607395fd2413
     owner: messaging
 spec:
   serviceName: flotilla-broker-headless
@@ -432,7 +419,7 @@ spec:
           name: before
       containers:
         - name: flotilla
-          image: flotilla:0.1.0
+          image: flotilla:0.2.0
           imagePullPolicy: IfNotPresent
           args: [start, --config, /etc/flotilla/config/flotilla.toml]
           env:
@@ -578,7 +565,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: smoke-test
-      image: flotilla:0.1.0
+      image: flotilla:0.2.0
       imagePullPolicy: IfNotPresent
       args:
         - smoke-test

@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 spec:
   podSelector:
     matchLabels:
@@ -78,9 +78,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: IfHealthyBudget
@@ -98,39 +98,32 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 data:
   flotilla.toml: |
     # Generated from the values of the chart. All keys: docs/configuration.md.
-
     [admin]
     bind = "0.0.0.0:9100"
-
     [cluster]
     expect = 3
     listen = "0.0.0.0:7883"
     seeds = ["dns:flotilla-headless.mqtt.svc.cluster.local:7883"]
-
     [log]
     format = "json"
-
     [node]
     data_dir = "/var/lib/flotilla"
     stop_timeout = "30s"
-
     [cluster.tls]
     ca = "/etc/flotilla/cluster-ca/ca.crt"
     certificate = "/etc/flotilla/cluster-tls/tls.crt"
     key = "/etc/flotilla/cluster-tls/tls.key"
-
     [[listeners]]
     bind = "0.0.0.0:1883"
     insecure = true
     name = "mqtt"
     protocol = "tcp"
-
     [[listeners]]
     allow_anonymous = true
     bind = "0.0.0.0:8883"
@@ -138,7 +131,6 @@ data:
     key = "/etc/flotilla/tls/mqtts/tls.key"
     name = "mqtts"
     protocol = "tls"
-
     [[listeners]]
     bind = "0.0.0.0:8084"
     cert = "/etc/flotilla/tls/wss/tls.crt"
@@ -158,9 +150,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -183,9 +175,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: admin
 spec:
   type: ClusterIP
@@ -206,9 +198,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: mqtt
 spec:
   type: ClusterIP
@@ -229,9 +221,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: mqtts
 spec:
   type: ClusterIP
@@ -252,9 +244,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: wss
 spec:
   type: NodePort
@@ -277,9 +269,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
   annotations:
     checksum/pods: dab4819bf888bb6c47541c28b7f2c625e0b466ceddb6fbd8513623419621113e
 spec:

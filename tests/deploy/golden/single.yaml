@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/cluster-tls.yaml
@@ -22,9 +22,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 type: kubernetes.io/tls
@@ -42,39 +42,32 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 data:
   flotilla.toml: |
     # Generated from the values of the chart. All keys: docs/configuration.md.
-
     [admin]
     bind = "0.0.0.0:9100"
-
     [cluster]
     expect = 1
     listen = "0.0.0.0:7883"
     seeds = ["dns:flotilla-headless.mqtt.svc.cluster.local:7883"]
-
     [log]
     format = "json"
-
     [node]
     data_dir = "/var/lib/flotilla"
     stop_timeout = "30s"
-
     [cluster.tls]
     ca = "/etc/flotilla/cluster-tls/ca.crt"
     certificate = "/etc/flotilla/cluster-tls/tls.crt"
     key = "/etc/flotilla/cluster-tls/tls.key"
-
     [[listeners]]
     bind = "0.0.0.0:1883"
     insecure = true
     name = "mqtt"
     protocol = "tcp"
-
     [[listeners]]
     bind = "0.0.0.0:8083"
     insecure = true
@@ -92,9 +85,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -117,9 +110,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: admin
 spec:
   type: ClusterIP
@@ -140,9 +133,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: mqtt
 spec:
   type: ClusterIP
@@ -163,9 +156,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: ws
 spec:
   type: ClusterIP
@@ -186,11 +179,11 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
   annotations:
-    checksum/pods: 3f687ad84438b34b9a3de1c9eaa1a5ff92a4be6a6fb0ecc3007221026cc1998e
+    checksum/pods: 34b1cfe1b84568ad5e338452766a981f5d2cc8ddb0a3685bb10076cdd5535637
 spec:
   serviceName: flotilla-headless
   replicas: 1
@@ -229,7 +222,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: flotilla
-          image: flotilla:0.1.0
+          image: flotilla:0.2.0
           imagePullPolicy: IfNotPresent
           args: [start, --config, /etc/flotilla/config/flotilla.toml]
           env:
@@ -342,7 +335,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: smoke-test
-      image: flotilla:0.1.0
+      image: flotilla:0.2.0
       imagePullPolicy: IfNotPresent
       args:
         - smoke-test

@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 spec:
   podSelector:
     matchLabels:
@@ -77,9 +77,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -97,9 +97,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/cluster-tls.yaml
@@ -111,9 +111,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
   annotations:
     helm.sh/resource-policy: keep
 type: kubernetes.io/tls
@@ -131,21 +131,18 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
 data:
   flotilla.toml: |
     # Generated from the values of the chart. All keys: docs/configuration.md.
-
     [access]
     rules = "/etc/flotilla/config/rules"
-
     [admin]
     bind = "0.0.0.0:9100"
     read_token_file = "/etc/flotilla/admin-tokens/read"
     write_token_file = "/etc/flotilla/admin-tokens/write"
-
     [auth]
     certificate_client_id = "common-name"
     http = { ca = "/etc/flotilla/auth-service-ca/ca.crt", timeout = "2s", url = "https://auth.example/mqtt" }
@@ -154,24 +151,19 @@ data:
     jwt_keys_ca = "/etc/flotilla/auth-service-ca/ca.crt"
     jwt_keys_url = "https://id.example/keys"
     password_file = "/etc/flotilla/auth-passwords/users"
-
     [cluster]
     expect = 3
     listen = "0.0.0.0:7883"
     seeds = ["dns:flotilla-headless.mqtt.svc.cluster.local:7883"]
-
     [log]
     format = "json"
-
     [node]
     data_dir = "/var/lib/flotilla"
     stop_timeout = "30s"
-
     [cluster.tls]
     ca = "/etc/flotilla/cluster-tls/ca.crt"
     certificate = "/etc/flotilla/cluster-tls/tls.crt"
     key = "/etc/flotilla/cluster-tls/tls.key"
-
     [[listeners]]
     bind = "0.0.0.0:8885"
     cert = "/etc/flotilla/tls/devices/tls.crt"
@@ -181,7 +173,6 @@ data:
     key = "/etc/flotilla/tls/devices/tls.key"
     name = "devices"
     protocol = "tls"
-
     [[listeners]]
     bind = "0.0.0.0:8883"
     cert = "/etc/flotilla/tls/mqtts/tls.crt"
@@ -192,6 +183,7 @@ data:
     deny  all       devices/${client}/firmware
     allow all       devices/${client}/#
     group staff     anna
+    
 ---
 # Source: flotilla/templates/services.yaml
 # DNS names for connections between nodes. Also published for pods that are not ready, since a node
@@ -204,9 +196,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -229,9 +221,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: admin
 spec:
   type: ClusterIP
@@ -252,9 +244,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: devices
 spec:
   type: ClusterIP
@@ -275,9 +267,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
     app.kubernetes.io/component: mqtts
 spec:
   type: ClusterIP
@@ -298,11 +290,11 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.1.0
+    helm.sh/chart: flotilla-0.2.0
   annotations:
-    checksum/pods: c76b2509fa66aaeaaa1dc1864c9653936aa8b2fe9bc840786eac5360a6eaac61
+    checksum/pods: 68a17cc39c89c5377a4d0b02b8cf9d6508428035e77bd645d66c86de2daad186
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -359,7 +351,7 @@ spec:
               app.kubernetes.io/instance: flotilla
       containers:
         - name: flotilla
-          image: flotilla:0.1.0
+          image: flotilla:0.2.0
           imagePullPolicy: IfNotPresent
           args: [start, --config, /etc/flotilla/config/flotilla.toml]
           env:
@@ -545,7 +537,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: smoke-test
-      image: flotilla:0.1.0
+      image: flotilla:0.2.0
       imagePullPolicy: IfNotPresent
       args:
         - smoke-test

@@ -66,10 +66,11 @@ fn the_chart_renders_the_expected_objects() -> Result<()> {
     Ok(())
 }
 
-/// Replaces certificates, which are new in each rendering.
+/// Replaces certificates, which are new in each rendering. Drops empty lines, which depend on the
+/// version of Helm.
 fn without_secrets(rendered: &str) -> String {
     let mut text = String::new();
-    for line in rendered.lines() {
+    for line in rendered.lines().filter(|line| !line.is_empty()) {
         match line.split_once(": ") {
             Some((key @ ("  ca.crt" | "  tls.crt" | "  tls.key"), _)) => text += &format!("{key}: MADE"),
             _ => text += line,
