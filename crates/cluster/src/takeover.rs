@@ -20,12 +20,12 @@ const FENCED_WITHIN: Duration = Duration::from_millis(200);
 /// The state of a client's previous connection after a request to close it.
 #[derive(Debug, PartialEq, Eq)]
 pub enum PreviousConnection {
-    /// It has ended, and its last commands are committed. The address is empty if there was no
-    /// connection or it is not known.
+    /// The connection has ended, and its last commands are committed. The address is empty if there
+    /// was none or it is not known.
     Closed(String),
-    /// Its node has not answered, and has lost its lease. That closes all connections.
+    /// The node has not answered, and has lost its lease. That closes all its connections.
     LeaseExpired,
-    /// Its node cannot be reached from here, but may still serve the client.
+    /// The node cannot be reached from here, but may still serve the client.
     MayBeOpen,
 }
 
@@ -37,10 +37,11 @@ impl Cluster {
         let Some(peers) = self.0.links.peers.as_ref().filter(|_| is_elsewhere) else {
             return PreviousConnection::Closed(String::new());
         };
+        let asked = ask(peers, previous.node, question(previous, client, &by));
         tokio::select! {
             biased;
             ended = self.0.await_lease_end(previous.node) => ended,
-            address = ask(peers, previous.node, question(previous, client, &by)) => PreviousConnection::Closed(address),
+            address = asked => PreviousConnection::Closed(address),
         }
     }
 }

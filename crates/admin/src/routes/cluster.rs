@@ -24,7 +24,10 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Members of the cluster.
-#[utoipa::path(get, path = "/api/v1/cluster", operation_id = "cluster", responses((status = 200, body = ClusterStatus)))]
+#[utoipa::path(
+    get, path = "/api/v1/cluster", operation_id = "cluster",
+    responses((status = 200, body = ClusterStatus)),
+)]
 async fn members(this: ThisNode) -> Json<ClusterStatus> {
     Json(status(&this))
 }

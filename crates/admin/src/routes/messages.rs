@@ -131,7 +131,10 @@ async fn delete_retained(this: ThisNode, Query(OneTopic { topic }): Query<OneTop
     request_body = Messages,
     responses(
         (status = 200, body = Outcomes, description = "All messages are published."),
-        (status = 422, body = Outcomes, description = "At least one message is invalid. The others were accepted."),
+        (
+            status = 422, body = Outcomes,
+            description = "At least one message is invalid. The others were accepted.",
+        ),
     ),
 )]
 async fn publish(
@@ -157,7 +160,10 @@ async fn publish(
     request_body = Messages,
     responses(
         (status = 200, body = Outcomes, description = "All messages are committed."),
-        (status = 422, body = Outcomes, description = "At least one message is invalid. The others were accepted."),
+        (
+            status = 422, body = Outcomes,
+            description = "At least one message is invalid. The others were accepted.",
+        ),
     ),
 )]
 async fn retain(this: ThisNode, Json(messages): Json<Messages>) -> Result<Response, AdminError> {
@@ -173,7 +179,7 @@ async fn retain(this: ThisNode, Json(messages): Json<Messages>) -> Result<Respon
     get, path = "/api/v1/watch",
     params(WatchQuery),
     responses(
-        (status = 200, body = String, content_type = "text/event-stream", description = "Server-sent events."),
+        (status = 200, content((String = "text/event-stream")), description = "Server-sent events."),
     ),
 )]
 async fn watch(

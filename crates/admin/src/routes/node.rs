@@ -124,7 +124,10 @@ async fn undrain(this: ThisNode) -> Done {
     post, path = "/api/v1/rebalance",
     params(RateQuery),
     responses(
-        (status = 200, body = Items<ShareView>, description = "The connections of each node in service, and how many it will disconnect."),
+        (
+            status = 200, body = Items<ShareView>,
+            description = "The connections of each node in service, and how many it will disconnect.",
+        ),
     ),
 )]
 async fn rebalance(this: ThisNode, Query(query): Query<RateQuery>) -> Reply<Items<ShareView>> {

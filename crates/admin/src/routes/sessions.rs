@@ -66,9 +66,15 @@ async fn save_sessions(this: ThisNode, Query(query): Query<SessionsQuery>) -> Re
     post, path = "/api/v1/sessions",
     request_body = Restore,
     responses(
-        (status = 200, body = Items<RestoreOutcome>, description = "The result of every line is `restored`, `known`, `full` or `newer`."),
+        (
+            status = 200, body = Items<RestoreOutcome>,
+            description = "The result of every line is `restored`, `known`, `full` or `newer`.",
+        ),
         (status = 422, body = Items<RestoreOutcome>, description = "At least one line is invalid."),
-        (status = 503, body = Items<RestoreOutcome>, description = "At least one line may not have been restored, or the node is not ready."),
+        (
+            status = 503, body = Items<RestoreOutcome>,
+            description = "At least one line may not have been restored, or the node is not ready.",
+        ),
     ),
 )]
 async fn restore_sessions(this: ThisNode, Json(restore): Json<Restore>) -> Result<Response, AdminError> {

@@ -43,7 +43,7 @@ pub(super) fn routes() -> Routes {
     get, path = "/api/v1/trace",
     params(TraceQuery),
     responses(
-        (status = 200, body = String, content_type = "text/event-stream", description = "Server-sent events."),
+        (status = 200, content((String = "text/event-stream")), description = "Server-sent events."),
     ),
 )]
 async fn trace(

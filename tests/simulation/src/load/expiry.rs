@@ -82,7 +82,7 @@ impl Expiry {
             kinds == ["early will", "long"],
             "messages that are not due arrived: {kinds:?}"
         );
-        // Without an expiry interval, a repeated attempt cannot find the session of the one before.
+        // This session ends at once, so a repeated attempt cannot find it.
         let short = connect(session(&self.name, "short", 0)).await?;
         ensure!(
             !short.connack().session_present,
