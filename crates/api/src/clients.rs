@@ -133,9 +133,9 @@ pub struct QueuedView {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct DisconnectQuery {
-    /// `end`: also delete the session.
+    /// `end`: also delete the session. Default: keep.
     #[serde(default)]
-    #[param(inline, default = "keep")]
+    #[param(inline)]
     pub session: SessionAction,
 }
 

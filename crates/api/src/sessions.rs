@@ -1,4 +1,4 @@
-//! Backups of sessions.
+//! The parts in which a backup of sessions is read and restored.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};

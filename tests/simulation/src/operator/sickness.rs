@@ -186,7 +186,8 @@ impl Operator {
         let within = if suspects.is_empty() {
             Duration::ZERO
         } else {
-            MARGIN
+            // The limits for a late answer grow with the lease.
+            MARGIN.max(4 * self.down_after())
         };
         wait_until("the sick node is named, and no other", within, is_named).await
     }

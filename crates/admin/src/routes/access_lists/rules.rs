@@ -1,4 +1,4 @@
-//! Access rules.
+//! The routes that show and change the access rules.
 
 use api::{NewRules, RulesView};
 use axum::response::NoContent;
