@@ -83,8 +83,12 @@ impl Watch {
         let (queued, written) = groups.log.operations();
         self.disk.observe(queued, written, limit);
         groups.is_stalled.store(self.disk.is_late(), Ordering::Relaxed);
-        // A replica without a vote is being filled or removed.
-        let voters = groups.replicas().filter(|replica| replica.is_voter());
+        // A replica without a vote is being filled or removed. One whose leader does not answer gets
+        // no entries: the link is at fault, and only one of its ends must be taken out.
+        let late = self.peers(|link| link.lag.is_late());
+        let voters = groups.replicas().filter(|replica| {
+            replica.is_voter() && replica.leader().is_none_or(|node| !late.contains(&node))
+        });
         let shards = voters.map(|replica| {
             (
                 replica.id,
