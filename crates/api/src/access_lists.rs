@@ -48,9 +48,9 @@ pub enum Format {
 pub struct ListQuery {
     /// Text in the name, or in the value or reason of a ban.
     pub filter: String,
-    /// Only the users in this group. Empty: all users.
+    /// For users: only those in this group. Empty: all. Other lists ignore it.
     pub group: String,
-    /// Whether users come with their password hashes.
+    /// For users: whether they come with their password hashes. Other lists ignore it.
     pub hashes: bool,
     /// `next` of the previous page.
     pub after: String,
@@ -90,9 +90,10 @@ pub struct UserView {
 
 /// A new user, or the parts of a user to change.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
+#[serde(deny_unknown_fields)]
 pub struct UserRequest {
     /// User name.
+    #[serde(default)]
     pub name: String,
     /// Password in plain text.
     #[schema(nullable = false)]
@@ -107,8 +108,10 @@ pub struct UserRequest {
     #[schema(nullable = false)]
     pub groups: Option<Vec<String>>,
     /// Groups to join.
+    #[serde(default)]
     pub add_groups: Vec<String>,
     /// Groups to leave.
+    #[serde(default)]
     pub remove_groups: Vec<String>,
 }
 

@@ -73,7 +73,7 @@ impl Listed {
         }
         let rows = self.items.iter().map(|item| typed(item).map(|item| row(&item)));
         ctl.write(&table(head, rows.collect::<Result<_, _>>()?))?;
-        // On standard error, so that scripts can count the lines of the table.
+        // This goes to standard error, so that scripts can count the lines of the table.
         if let Some(Covers { shards, of, .. }) = self.covers.filter(|covers| covers.shards < covers.of) {
             eprintln!(
                 "incomplete: only {shards} of {of} shards are included, since no node with a \

@@ -301,8 +301,10 @@ fn completions_work_in_their_shells() {
         printed(&output)
     };
     let complete = "\nCOMP_WORDS=(flotilla ctl clients di); COMP_CWORD=3; _flotilla flotilla di clients; echo \"${COMPREPLY[@]}\"\n";
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, script("bash") + complete).unwrap();
     let output = std::process::Command::new("bash")
-        .args(["-c", &(script("bash") + complete)])
+        .arg(file.path())
         .output()
         .unwrap();
     assert_eq!(printed(&output), "disconnect\n", "{output:?}");

@@ -41,7 +41,7 @@ async fn set_rules(lists: Lists, Json(new): Json<NewRules>) -> Done {
 
 /// Removes the list of rules.
 ///
-/// Without a rules file, everything is allowed then.
+/// Everything is allowed then, unless there is a rules file.
 #[utoipa::path(
     delete, path = "/api/v1/rules",
     responses((status = 204, description = "In force on all nodes.")),
