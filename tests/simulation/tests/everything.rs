@@ -131,7 +131,7 @@ fn heartbeats_that_wait_for_the_disk_are_caught() {
 #[test]
 fn deadlines_below_the_round_trip_are_caught() {
     catches(
-        "has dropped its clients",
+        "a healthy node does not serve",
         three,
         &[Suffer(AllLinksSlow)],
         |options| options.faults.short_deadlines = true,
