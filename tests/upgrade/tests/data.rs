@@ -8,8 +8,8 @@ use harness::{Cluster, ClusterOptions};
 use tokio::task::block_in_place;
 use upgrade_tests::{Away, OLD_PROGRAM, check, pack, unpack, write};
 
-/// Data directory layouts that this version can read.
-const LAYOUTS: [&str; 1] = ["layout-2"];
+/// The folders with data that released versions wrote.
+const LAYOUTS: [&str; 2] = ["layout-2", "layout-2-protocol-3"];
 /// Environment variable with the name of the layout to write.
 const LAYOUT: &str = "FLOTILLA_WRITE_LAYOUT";
 
@@ -89,8 +89,8 @@ async fn expiries_and_wills_due_during_downtime_take_effect() -> Result<()> {
     THREE.open(Away::TwoHours).await
 }
 
-/// The time since the archive was written is unknown, as after an upgrade: layout 2 does not record
-/// the cluster's time.
+/// The time since the archive was written is unknown, as after an upgrade from the first release. It
+/// did not record the cluster's time.
 #[tokio::test(flavor = "multi_thread")]
 async fn archived_data_can_be_read_without_a_recorded_time() -> Result<()> {
     STOPPED.open(Away::Unknown).await
