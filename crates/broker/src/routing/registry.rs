@@ -62,6 +62,8 @@ struct Clients {
 #[derive(Default, Debug)]
 struct Claims {
     count: usize,
+    /// The number of the latest of them.
+    latest: u64,
     /// Highest epoch that was fenced since the first of them began.
     fenced: Option<u64>,
 }
@@ -72,6 +74,16 @@ struct Claims {
 pub(crate) struct Claim<'a> {
     registry: &'a Registry,
     client: ByteString,
+    number: u64,
+}
+
+impl Claim<'_> {
+    /// Whether a later connection to this node has claimed the same client id.
+    pub(crate) fn is_overtaken(&self) -> bool {
+        let clients = self.registry.clients.lock();
+        let claims = clients.claims.get(&self.client);
+        claims.is_some_and(|claims| claims.latest > self.number)
+    }
 }
 
 impl Drop for Claim<'_> {
@@ -95,10 +107,13 @@ impl Registry {
     /// Begins a claim. Call it before the client's shard is asked, and keep it until `enter`.
     pub(crate) fn claim(&self, client: ByteString) -> Claim<'_> {
         let mut clients = self.clients.lock();
-        clients.claims.entry(client.clone()).or_default().count += 1;
+        let claims = clients.claims.entry(client.clone()).or_default();
+        claims.count += 1;
+        claims.latest += 1;
         Claim {
             registry: self,
             client,
+            number: claims.latest,
         }
     }
 
@@ -236,6 +251,18 @@ mod tests {
             registry.enter(claim, connected(3)),
             "only what is being claimed remembers"
         );
+    }
+
+    #[test]
+    fn a_claim_stays_overtaken_after_the_later_one_has_ended() {
+        let registry = Registry::default();
+        let first = registry.claim("c".into());
+        drop(registry.claim("other".into()));
+        assert!(!first.is_overtaken());
+        let second = registry.claim("c".into());
+        assert!(!second.is_overtaken());
+        assert!(registry.enter(second, connected(1)));
+        assert!(first.is_overtaken());
     }
 
     #[test]

@@ -34,6 +34,9 @@ use super::{Accepted, Arrival, CheckedConnect, Refusal, SHORT_OF_MEMORY};
 
 /// Time for the client's previous connection on this node to end.
 const TAKEOVER_WAIT: Duration = Duration::from_secs(1);
+/// A CONNECT that has waited this long does not close a connection that was opened meanwhile. Its
+/// client may have given up, and opened that one.
+const OVERTAKEN_AFTER: Duration = Duration::from_secs(2);
 /// How long an unreachable node is notified that its connection has lost the session.
 const NOTIFY_WITHIN: Duration = Duration::from_secs(30);
 /// Pause between two such attempts.
@@ -55,7 +58,7 @@ impl<S: Stream> Arrival<'_, S> {
         let node = self.node;
         let takes_over = self.close_previous(&connect).await;
         let claim = node.registry.claim(connect.client.clone());
-        let connected = self.take_session(&connect, takes_over).await?;
+        let connected = self.take_session(&connect, &claim, takes_over).await?;
         // A resumed session stays in its shard, even if it is to end with this connection.
         let durable = connected.session_present || connect.handshake.session_expiry_interval > 0;
         let (mut attachment, facts) = self.register(claim, &mut connect, connected.epoch, durable)?;
@@ -223,11 +226,11 @@ impl<S: Stream> Arrival<'_, S> {
 
     /// Makes this connection the owner of its session. A connection on another node is asked to
     /// close first, so that its last acknowledgements are committed before this one reads the
-    /// session. If that node does not answer, a message may be repeated, but the client still
-    /// connects.
+    /// session. If that node loses its lease instead, a message may be repeated.
     async fn take_session(
         &self,
         connect: &CheckedConnect,
+        claim: &Claim<'_>,
         mut takes_over: bool,
     ) -> Result<Connected, Refusal> {
         let CheckedConnect {
@@ -249,7 +252,7 @@ impl<S: Stream> Arrival<'_, S> {
         );
         let mut owner = cluster.owner_elsewhere(client);
         // Epoch of the latest connection whose node has answered.
-        let mut answered = 0;
+        let (mut answered, begun) = (0, Instant::now());
         // Only the shard knows for certain who owns the session.
         for tried in 0..=KICKS_MAX {
             if let Some(owner) = &owner {
@@ -263,6 +266,10 @@ impl<S: Stream> Arrival<'_, S> {
                     PreviousConnection::LeaseExpired => {}
                     PreviousConnection::MayBeOpen => return Err(still_owned(handshake.version)),
                 }
+            }
+            let has_waited = begun.elapsed() > OVERTAKEN_AFTER;
+            if has_waited && claim.is_overtaken() {
+                return Err(overtaken(handshake.version));
             }
             let asked = owner.as_ref().map_or(0, |owner| owner.epoch);
             let heard_out = (tried < KICKS_MAX).then_some(asked);
@@ -283,6 +290,7 @@ impl<S: Stream> Arrival<'_, S> {
                     }
                     return Ok(connected);
                 }
+                Claimed::OwnedBy(_) if has_waited => return Err(overtaken(handshake.version)),
                 Claimed::OwnedBy(later) => owner = Some(later),
             }
         }
@@ -401,6 +409,15 @@ fn still_owned(version: ProtocolVersion) -> Refusal {
         version,
         ReasonCode::ServerUnavailable,
         "the node of the previous connection cannot be reached",
+    )
+}
+
+fn overtaken(version: ProtocolVersion) -> Refusal {
+    Refusal::new(
+        Rejected::Unavailable,
+        version,
+        ReasonCode::ServerUnavailable,
+        "another connection with the same client id was opened meanwhile",
     )
 }
 
