@@ -48,9 +48,9 @@ pub enum Format {
 pub struct ListQuery {
     /// Text in the name, or in the value or reason of a ban.
     pub filter: String,
-    /// For users: only those in this group. Empty: all. Other lists ignore it.
+    /// The group whose users are listed. Empty: all users. Lists of groups and bans ignore it.
     pub group: String,
-    /// For users: whether they come with their password hashes. Other lists ignore it.
+    /// Whether users come with their password hashes. Lists of groups and bans ignore it.
     pub hashes: bool,
     /// `next` of the previous page.
     pub after: String,

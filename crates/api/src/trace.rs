@@ -95,7 +95,7 @@ pub struct TraceLine {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub rule_line: Option<u32>,
-    /// For `place`: the node that the client is connected to. null if the client is offline.
+    /// The client's node, in a `place` event. null if the client is offline.
     #[serde(
         default,
         deserialize_with = "present",

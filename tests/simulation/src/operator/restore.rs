@@ -19,8 +19,8 @@ impl Operator {
     pub(super) async fn restore_one(&mut self) -> Result<()> {
         self.settle().await?;
         let node = match self.world.installed()[..] {
-            // With two nodes, only the meta group's leader votes in it. Its older copy could not
-            // catch up, so the other node is restored.
+            // The meta group of two nodes has one voter, its leader. An older copy of that node
+            // could not catch up, so the other node is restored.
             [one, other] if self.status(one).meta_leader == self.world.id(one) => vec![other],
             [one, _] => vec![one],
             _ => self.pick(1),

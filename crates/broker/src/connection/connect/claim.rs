@@ -45,6 +45,9 @@ const NOTIFY_PAUSE: Duration = Duration::from_millis(250);
 /// session is taken over without asking.
 const KICKS_MAX: usize = 3;
 
+const STILL_OWNED: &str = "the node of the previous connection cannot be reached";
+const OVERTAKEN: &str = "another connection with the same client id was opened meanwhile";
+
 /// A shard's answer to a CONNECT.
 enum Claimed {
     Taken(Connected),
@@ -264,12 +267,12 @@ impl<S: Stream> Arrival<'_, S> {
                         }
                     }
                     PreviousConnection::LeaseExpired => {}
-                    PreviousConnection::MayBeOpen => return Err(still_owned(handshake.version)),
+                    PreviousConnection::MayBeOpen => return Err(unavailable(handshake.version, STILL_OWNED)),
                 }
             }
             let has_waited = begun.elapsed() > OVERTAKEN_AFTER;
             if has_waited && claim.is_overtaken() {
-                return Err(overtaken(handshake.version));
+                return Err(unavailable(handshake.version, OVERTAKEN));
             }
             let asked = owner.as_ref().map_or(0, |owner| owner.epoch);
             let heard_out = (tried < KICKS_MAX).then_some(asked);
@@ -290,7 +293,7 @@ impl<S: Stream> Arrival<'_, S> {
                     }
                     return Ok(connected);
                 }
-                Claimed::OwnedBy(_) if has_waited => return Err(overtaken(handshake.version)),
+                Claimed::OwnedBy(_) if has_waited => return Err(unavailable(handshake.version, OVERTAKEN)),
                 Claimed::OwnedBy(later) => owner = Some(later),
             }
         }
@@ -345,12 +348,7 @@ impl<S: Stream> Arrival<'_, S> {
             }),
             Err(error) => {
                 info!(client_id = ?client, %error, "connection refused: the session's shard is not available");
-                Err(Refusal::new(
-                    Rejected::Unavailable,
-                    version,
-                    ReasonCode::ServerUnavailable,
-                    "the session's shard is not available",
-                ))
+                Err(unavailable(version, "the session's shard is not available"))
             }
         }
     }
@@ -403,21 +401,12 @@ async fn notify(node: Arc<Node>, previous: proto::Owner, client: ByteString, by:
     }
 }
 
-fn still_owned(version: ProtocolVersion) -> Refusal {
+fn unavailable(version: ProtocolVersion, detail: &'static str) -> Refusal {
     Refusal::new(
         Rejected::Unavailable,
         version,
         ReasonCode::ServerUnavailable,
-        "the node of the previous connection cannot be reached",
-    )
-}
-
-fn overtaken(version: ProtocolVersion) -> Refusal {
-    Refusal::new(
-        Rejected::Unavailable,
-        version,
-        ReasonCode::ServerUnavailable,
-        "another connection with the same client id was opened meanwhile",
+        detail,
     )
 }
 
