@@ -14,7 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{Kv, SledKv, Visit, Write, verify};
-use crate::{StorageError, files, reserve};
+use crate::{DiskSpace, StorageError, files, reserve};
 
 /// Limits that decide whether a store is copied, and when a copy is abandoned.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +49,9 @@ const BATCH_BYTES: usize = 1 << 20;
 const COPY_CACHE_BYTES: u64 = 8 << 20;
 /// A larger store is not copied to verify it. Its cache hides only a small part of it.
 const VERIFIED_BYTES_MAX: u64 = 512 << 20;
+/// A copy for a verification leaves a tenth of the disk free, or this much if that is less. That is
+/// twice the space at which a node calls its disk nearly full.
+const VERIFY_MARGIN_BYTES_MAX: u64 = 512 << 20;
 /// The longest wait for sled's threads to let go of a closed store.
 const CLOSED_WITHIN: Duration = Duration::from_secs(2);
 /// The longest wait for a moment without readers. Checkpoints wait meanwhile.
@@ -176,8 +179,12 @@ impl ShrinkingKv {
         let (_copying, copy) = (self.copying.lock(), copy_path(&self.path));
         let bytes = self.with(Kv::size_on_disk)?;
         let space = reserve::space_of(&self.path).map_err(files::failed(&self.path))?;
-        // The copy must not bring the disk close to full.
-        if bytes > VERIFIED_BYTES_MAX || space.free_bytes < 2 * bytes + space.total_bytes / 10 {
+        if bytes > VERIFIED_BYTES_MAX {
+            return Ok(());
+        }
+        if !has_room_to_verify(space, bytes) {
+            tracing::warn!(path = %self.path.display(), bytes, free_bytes = space.free_bytes,
+                "state store not verified behind its cache: the disk has no room for a copy");
             return Ok(());
         }
         remove_copy(&copy)?;
@@ -248,6 +255,10 @@ impl ShrinkingKv {
         tracing::debug!(pause = ?begun.elapsed(), "state store replaced by its copy");
         swapped.map(|()| None)
     }
+}
+
+fn has_room_to_verify(space: DiskSpace, store_bytes: u64) -> bool {
+    space.free_bytes >= 2 * store_bytes + (space.total_bytes / 10).min(VERIFY_MARGIN_BYTES_MAX)
 }
 
 /// Copies the records of a tree in batches. `check` is called after each one, and may end the copy.
@@ -432,6 +443,19 @@ mod tests {
         assert_eq!(kv.get(1, &[1]).unwrap().unwrap(), b"the value");
         assert!(kv.verify_cached().unwrap_err().is_damage());
         assert!(!copy_path(&path).exists());
+    }
+
+    #[test]
+    fn a_store_is_verified_on_a_large_disk_that_is_mostly_in_use() {
+        let has_room = |free_mib: u64, total_mib: u64| {
+            let space = DiskSpace {
+                free_bytes: free_mib << 20,
+                total_bytes: total_mib << 20,
+            };
+            has_room_to_verify(space, 10 << 20)
+        };
+        assert!(has_room(1_000, 1_000_000) && !has_room(500, 1_000_000));
+        assert!(has_room(120, 1_000) && !has_room(119, 1_000));
     }
 
     #[test]
