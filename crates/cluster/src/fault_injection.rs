@@ -1,10 +1,9 @@
 //! Fault injection for tests: each flag disables one safeguard, and a test has to notice that it is
 //! missing.
 //!
-//! The flags exist only with the Cargo feature `fault-injection`, which `tests/simulation` enables.
-//! Build a release with `cargo build --release` in the workspace's root: its default member is the
-//! server alone, so the feature is off and every flag reads as a constant `false`. A build with
-//! `--workspace` unifies features and compiles the flags in, but no option of the server sets them.
+//! The flags exist only with the Cargo feature `fault-injection`, which the simulator enables. It is
+//! no default member of the workspace, so in `cargo build` every flag reads as a constant `false`. A
+//! build with `--workspace` compiles the flags in, but no option of the server sets them.
 
 /// Defines [`FaultInjection`] with a public field for each flag, and a method of the same name that
 /// reads it.
@@ -124,6 +123,8 @@ flags! {
     chooses_again,
     /// The meta group's leader goes on leading although no renewal reaches it.
     leads_unheard,
+    /// The meta group's leader grants leases after it has begun to transfer its leadership.
+    grants_after_transfer,
     /// A restarted leader of a shard changes its voters by the placement in its last checkpoint.
     trusts_old_placement,
 }

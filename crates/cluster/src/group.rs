@@ -69,6 +69,9 @@ pub(crate) struct Group<M: Machine> {
     refill_index: AtomicU64,
     /// Set when a leader's log contradicts what this replica has applied.
     has_diverged: AtomicBool,
+    /// The last term whose leadership this replica has begun to transfer.
+    transferred_term: AtomicU64,
+    faults: FaultInjection,
 }
 
 /// Members of a group according to the last membership in this replica's log.
@@ -138,6 +141,8 @@ impl<M: Machine> Group<M> {
             log,
             refill_index: AtomicU64::new(refill_index),
             has_diverged: AtomicBool::new(false),
+            transferred_term: AtomicU64::new(0),
+            faults,
         })
     }
 
@@ -337,11 +342,14 @@ impl<M: Machine> Group<M> {
         self.raft.metrics().borrow_watched().current_leader
     }
 
-    /// Time since a quorum last answered this leader; none if this node does not lead.
+    /// Time since a quorum last answered this leader; none if this node does not lead. A transfer
+    /// ends the leadership at once: the successor is elected without a delay, and its calls may
+    /// never arrive here.
     pub(crate) fn since_quorum(&self) -> Option<Duration> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        if metrics.state != ServerState::Leader {
+        let is_transferred = self.transferred_term.load(Ordering::Acquire) == metrics.current_term;
+        if metrics.state != ServerState::Leader || is_transferred && !self.faults.grants_after_transfer() {
             return None;
         }
         if metrics.membership_config.membership().voter_ids().count() == 1 {
@@ -351,6 +359,15 @@ impl<M: Machine> Group<M> {
             .last_quorum_acked
             .as_ref()
             .map(|acked| openraft::Instant::elapsed(&**acked))
+    }
+
+    /// Begins to transfer the leadership to a voter. This replica does not lead again in its term.
+    pub(crate) async fn transfer_leadership(&self, successor: u64) {
+        let term = self.raft.metrics().borrow_watched().current_term;
+        self.transferred_term.store(term, Ordering::Release);
+        if let Err(error) = self.raft.trigger().transfer_leader(successor).await {
+            tracing::warn!(%error, group = self.id, "transferring the leadership failed");
+        }
     }
 
     /// The membership. It is committed unless a change is under way.

@@ -18,7 +18,7 @@ use crate::settings::Agreed;
 const HERE_WITHIN: Duration = Duration::from_millis(1500);
 /// Time after an election in which the old leader may still grant leases, with a margin for a node
 /// to stop serving. Its last quorum is a Raft lease (0.8 s) older than the election, and counts for
-/// a second.
+/// a second. A leader that transfers its leadership grants none from then on.
 const OVERLAP: Duration = Duration::from_millis(400);
 
 /// This node's own lease.

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use harness::{ConnectOptions, Message};
-use simulation::{Fault, Options, World, connect, for_seeds, is_caught, run};
+use simulation::{Fault, Options, World, connect, for_seeds, is_caught, run, wait_until};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::{START, sound};
@@ -130,5 +130,43 @@ fn verdicts_of_a_leader_without_a_quorum_are_caught() {
         let mut options = sound(seed, 6100);
         options.faults.judges_without_quorum = true;
         run(&options, async |world| leader_returns(&world).await)
+    });
+}
+
+/// The meta group's leader transfers its leadership, and never hears of its successor. The
+/// successor counts on the end of its lease.
+async fn transfer_behind_firewall(world: &World) -> Result<()> {
+    world.settled(START).await?;
+    let leader_for = |node| world.cluster(node)?.status().meta_leader;
+    let old = world.nodes().find(|node| world.id(*node) == leader_for(1));
+    let old = old.context("the meta group has no leader")?;
+    let others: Vec<usize> = world.nodes().filter(|node| *node != old).collect();
+    world.fault(Fault::Firewall(old));
+    let has_successor = || others.iter().any(|node| leader_for(*node) == world.id(*node));
+    wait_until("another node leads", START, has_successor).await?;
+    world.fault(Fault::Partition(vec![old], others));
+    let has_ended = || {
+        world
+            .cluster(old)
+            .is_some_and(|cluster| !cluster.may_acknowledge())
+    };
+    wait_until("the old leader's lease has ended", world.options.lease, has_ended).await
+}
+
+#[test]
+fn a_transfer_ends_the_old_leaders_grants() {
+    for_seeds("a_transfer_ends_the_old_leaders_grants", |seed| {
+        run(&sound(seed, 6200), async |world| {
+            transfer_behind_firewall(&world).await
+        })
+    });
+}
+
+#[test]
+fn grants_after_a_transfer_are_caught() {
+    is_caught("the old leader's lease has ended", |seed| {
+        let mut options = sound(seed, 6200);
+        options.faults.grants_after_transfer = true;
+        run(&options, async |world| transfer_behind_firewall(&world).await)
     });
 }

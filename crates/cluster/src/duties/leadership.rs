@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use foldhash::HashMap;
 use tokio::time::{Instant, sleep};
-use tracing::{debug, warn};
 
 use crate::ShardId;
 use crate::group::Group;
@@ -117,9 +116,7 @@ impl Inner {
             return;
         }
         transfers.insert(slot.id, Instant::now());
-        if let Err(error) = group.raft.trigger().transfer_leader(preferred).await {
-            warn!(%error, shard = slot.id, "transferring the shard's leadership failed");
-        }
+        group.transfer_leadership(preferred).await;
     }
 }
 
@@ -131,8 +128,6 @@ async fn give_lead_away<M: Machine>(group: &Group<M>, successors: &[u64]) -> boo
         .iter()
         .find(|node| members.voters.contains(node) && group.is_caught_up(**node));
     let Some(successor) = successor else { return false };
-    if let Err(error) = group.raft.trigger().transfer_leader(*successor).await {
-        debug!(%error, group = group.id, "transferring the leadership failed");
-    }
+    group.transfer_leadership(*successor).await;
     true
 }
