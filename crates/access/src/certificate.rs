@@ -1,10 +1,8 @@
 //! Names in a client's certificate. TLS has verified the certificate before.
 
 use aws_lc_rs::digest;
-
-use crate::der::{
-    BOOLEAN, COMMON_NAME, EXPLICIT_0, EXPLICIT_3, Elements, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, SET,
-};
+use x509_parser::asn1_rs::Tag;
+use x509_parser::prelude::{AttributeTypeAndValue, GeneralName, X509Name};
 
 /// The names in a certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,23 +42,23 @@ pub struct AmbiguousName;
 impl Certificate {
     /// Reads a certificate in DER (RFC 5280 section 4.1). Returns `None` if it is malformed.
     pub fn parse(der: &[u8]) -> Option<Self> {
-        let mut found = Self::default();
-        let certificate = Elements::new(der).expect(SEQUENCE)?;
-        let mut fields = Elements::new(Elements::new(certificate).expect(SEQUENCE)?);
-        let (first, _) = fields.next()?;
-        // The version is optional. Serial number, signature, issuer and validity follow.
-        let before_subject = if first == EXPLICIT_0 { 4 } else { 3 };
-        for _ in 0..before_subject {
-            fields.next()?;
-        }
-        found.common_names = common_names(fields.expect(SEQUENCE)?)?;
-        while !fields.is_empty() {
-            let (tag, content) = fields.next()?;
-            if tag == EXPLICIT_3 {
-                found.read_extensions(content)?;
+        let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+        let mut found = Self {
+            common_names: common_names(certificate.subject())?,
+            fingerprint: Some(hex::encode(digest::digest(&digest::SHA256, der))),
+            ..Self::default()
+        };
+        let extension = certificate.subject_alternative_name().ok()?;
+        for name in extension.iter().flat_map(|names| &names.value.general_names) {
+            match name {
+                GeneralName::RFC822Name(email) => found.emails.push((*email).to_owned()),
+                GeneralName::DNSName(name) => found.dns_names.push((*name).to_owned()),
+                GeneralName::URI(uri) => found.uris.push((*uri).to_owned()),
+                // An e-mail address, DNS name or URI. Without it, another one could seem unique.
+                GeneralName::Invalid(Tag(1 | 2 | 6), _) => return None,
+                _ => {}
             }
         }
-        found.fingerprint = Some(hex::encode(digest::digest(&digest::SHA256, der)));
         Some(found)
     }
 
@@ -104,81 +102,28 @@ impl Certificate {
             _ => Err(AmbiguousName),
         }
     }
-
-    fn read_extensions(&mut self, extensions: &[u8]) -> Option<()> {
-        for (tag, name) in alternative_names(extensions)? {
-            let list = match tag {
-                0x81 => &mut self.emails,
-                0x82 => &mut self.dns_names,
-                0x86 => &mut self.uris,
-                _ => continue,
-            };
-            list.push(std::str::from_utf8(name).ok()?.to_owned());
-        }
-        Some(())
-    }
 }
 
-/// Tag and content of each subject alternative name in the field `[3]` of a certificate. Returns
-/// `None` if it is malformed.
-pub fn alternative_names(extensions: &[u8]) -> Option<Vec<(u8, &[u8])>> {
-    let mut found = Vec::new();
-    let mut extensions = Elements::new(Elements::new(extensions).expect(SEQUENCE)?);
-    while !extensions.is_empty() {
-        let mut extension = Elements::new(extensions.expect(SEQUENCE)?);
-        if extension.expect(OBJECT_IDENTIFIER)? != SUBJECT_ALTERNATIVE_NAME {
-            continue;
-        }
-        let (mut tag, mut wrapped) = extension.next()?;
-        if tag == BOOLEAN {
-            (tag, wrapped) = extension.next()?;
-        }
-        if tag != OCTET_STRING {
-            return None;
-        }
-        let mut names = Elements::new(Elements::new(wrapped).expect(SEQUENCE)?);
-        while !names.is_empty() {
-            found.push(names.next()?);
-        }
-    }
-    Some(found)
+/// The common names of a subject or an issuer. Returns `None` if one cannot be decoded.
+pub fn common_names(name: &X509Name<'_>) -> Option<Vec<String>> {
+    name.iter_common_name().map(text).collect()
 }
 
-/// 2.5.29.17
-const SUBJECT_ALTERNATIVE_NAME: &[u8] = &[0x55, 0x1D, 0x11];
-
-/// The common names of a subject. Returns `None` if it is malformed.
-pub fn common_names(subject: &[u8]) -> Option<Vec<String>> {
-    let (mut names, mut parts) = (Vec::new(), Elements::new(subject));
-    while !parts.is_empty() {
-        let mut attributes = Elements::new(parts.expect(SET)?);
-        while !attributes.is_empty() {
-            let mut attribute = Elements::new(attributes.expect(SEQUENCE)?);
-            if attribute.expect(OBJECT_IDENTIFIER)? == COMMON_NAME {
-                let (tag, content) = attribute.next()?;
-                names.push(text(tag, content)?);
-            }
-        }
-    }
-    Some(names)
-}
-
-/// Decodes the string types of names: UTF8String, PrintableString, IA5String, BMPString and
-/// TeletexString.
-fn text(tag: u8, content: &[u8]) -> Option<String> {
-    match tag {
-        0x0C | 0x13 | 0x16 => std::str::from_utf8(content).ok().map(str::to_owned),
-        0x1E => {
+/// Decodes the string types of names. The parser itself has no BMPString and TeletexString.
+fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let content = attribute.as_slice();
+    match attribute.attr_value().tag() {
+        Tag::BmpString => {
             let units = content.chunks(2).map(|pair| match pair {
                 [high, low] => Some(u16::from_be_bytes([*high, *low])),
                 _ => None,
             });
             String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
         }
-        0x14 => content
+        Tag::TeletexString => content
             .is_ascii()
             .then(|| String::from_utf8_lossy(content).into_owned()),
-        _ => None,
+        _ => attribute.as_str().ok().map(str::to_owned),
     }
 }
 

@@ -1,28 +1,14 @@
-//! Reads and writes elements of DER (X.690), as far as certificates need it. Reading does not copy.
-//!
-//! The crate `x509-parser` would add 19 crates to the binary. The crate `der` has no
-//! UniversalString, so it refuses some valid certificates.
+//! Splits and joins elements of DER (X.690): to tell the kinds of keys apart, and to re-encode
+//! certificates of version 1. Reading does not copy.
 
-/// BOOLEAN.
-pub const BOOLEAN: u8 = 0x01;
 /// INTEGER.
 pub const INTEGER: u8 = 0x02;
-/// BIT STRING.
-pub const BIT_STRING: u8 = 0x03;
-/// OCTET STRING.
-pub const OCTET_STRING: u8 = 0x04;
-/// OBJECT IDENTIFIER.
-pub const OBJECT_IDENTIFIER: u8 = 0x06;
 /// SEQUENCE.
 pub const SEQUENCE: u8 = 0x30;
-/// SET.
-pub const SET: u8 = 0x31;
 /// `[0]`, the version of a certificate.
 pub const EXPLICIT_0: u8 = 0xA0;
 /// `[3]`, the extensions of a certificate.
 pub const EXPLICIT_3: u8 = 0xA3;
-/// 2.5.4.3, the common name of a subject.
-pub const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 
 /// Iterator over the elements in a slice. Tags are below 31, and contents at most 16 MiB.
 #[derive(Debug, Clone)]
@@ -32,11 +18,6 @@ impl<'a> Elements<'a> {
     /// Iterates over all elements of a slice.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
-    }
-
-    /// Whether all elements have been read.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 
     /// The bytes that have not been read.

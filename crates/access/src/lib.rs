@@ -17,7 +17,7 @@ pub mod rules;
 pub mod scram;
 pub mod secret_text;
 
-pub use certificate::{Certificate, NameSource, alternative_names, common_names};
+pub use certificate::{Certificate, NameSource, common_names};
 pub use cidr::{Cidr, CidrError};
 pub use client_id::ClientIdRule;
 pub use principal::Principal;

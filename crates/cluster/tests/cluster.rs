@@ -15,7 +15,7 @@ use cluster::proto::{
 use cluster::{
     Cluster, Config, Fetch, Observer, ProposeError, Queued, SessionWaker, StartError, SystemClock,
 };
-use common::{connect, request, subscribe};
+use common::{connect, request, subscribe, wait_for};
 use storage::{Files, SharedKv, StateStore};
 
 #[derive(Default)]
@@ -246,9 +246,11 @@ async fn checkpoints_and_purges_keep_queues_and_bodies_over_a_restart() {
     let epoch = connect(&cluster, "durable").await.epoch;
     subscribe(&cluster, "durable", epoch, "a/#").await;
     subscribe(&cluster, "durable", epoch, "$share/s/x").await;
+    let checkpoints = || std::fs::read(dir.path().join("state/CHECKPOINTS")).unwrap();
     for round in 0..8 {
+        let before = checkpoints();
         publish(&cluster, "durable", "a/b", round * 20..(round + 1) * 20, 100_000).await;
-        tokio::time::sleep(Duration::from_millis(250)).await;
+        wait_for("a checkpoint is written", || checkpoints() != before).await;
     }
     acknowledge_up_to(&cluster, epoch, 9).await;
     cluster.shutdown().await;
@@ -390,12 +392,7 @@ async fn old_log_files_are_removed_even_without_new_entries() {
     acknowledge_up_to(&cluster, epoch, 11).await;
 
     let log = dir.path().join("log");
-    let mut looks = 0;
-    while bytes_in(&log) > 6 * MIB {
-        looks += 1;
-        assert!(looks < 300, "{} bytes are left", bytes_in(&log));
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    wait_for("the log has shrunk", || bytes_in(&log) <= 6 * MIB).await;
 }
 
 /// Leaves a disconnected client with this many messages in its queue.
@@ -624,8 +621,7 @@ async fn a_full_proposal_queue_is_congested_then_busy_and_recovers() {
     assert_eq!(results.len(), 400, "every proposal has an answer");
     assert!(results.iter().any(Result::is_ok));
     assert!(results.contains(&Err(ProposeError::Busy)));
-    tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(!cluster.is_congested(0));
+    wait_for("the congestion ends", || !cluster.is_congested(0)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -28,9 +28,9 @@ pub struct Endpoint {
 }
 
 /// A connection with or without TLS.
-pub(super) trait Stream: Read + Write {}
+pub(super) trait Stream: Read + Write + fmt::Debug + Send + Sync {}
 
-impl<T: Read + Write> Stream for T {}
+impl<T: Read + Write + fmt::Debug + Send + Sync> Stream for T {}
 
 impl FromStr for Endpoint {
     type Err = anyhow::Error;

@@ -1,24 +1,22 @@
-//! Minimal HTTP client for the admin listener of a node. Each request has its own connection.
+//! Requests to the admin listener of a node. Each request has its own connection.
 
-use std::fmt::Write as _;
-use std::io::{BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde_json::{Value, json};
-
-use super::endpoint::{Endpoint, Stream};
 use terminal::plain;
+use ureq::Body;
+use ureq::http::Response;
+
+use super::connection;
+use super::endpoint::Endpoint;
 
 const USE_PRINTED: &str =
     "set --admin or FLOTILLA_ADMIN to the dashboard address that `flotilla start` printed";
-/// Maximum size of the status line and the headers of a response.
-const HEAD_BYTES_MAX: u64 = 64 * 1024;
 /// Larger than any response of a node.
 const RESPONSE_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Enough for the headers of a node and of proxies in front of it.
-const HEADERS_MAX: usize = 100;
 /// The characters to escape: all but the unreserved ones of RFC 3986 section 2.3.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -58,41 +56,33 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Opens a connection and sends the request. With HTTP 1.0, the response is not chunked: its
-    /// body ends with the connection.
-    fn send(&self) -> anyhow::Result<Box<dyn Stream>> {
-        let Self {
-            endpoint,
-            method,
-            path,
-            ..
-        } = self;
-        let (prefix, host) = (&endpoint.prefix, endpoint.authority());
-        let mut head = format!("{method} {prefix}{path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n");
+    /// Sends the request and reads the head of the response, which has to come from a node.
+    fn open(&self) -> anyhow::Result<Response<Body>> {
+        let (host, prefix) = (self.endpoint.authority(), &self.endpoint.prefix);
+        // The connection has TLS already if the endpoint asks for it.
+        let mut request = ureq::http::Request::builder()
+            .method(self.method)
+            .uri(format!("http://{host}{prefix}{}", self.path))
+            .header("host", host)
+            .header("connection", "close");
         if let Some(token) = self.token {
             ensure!(
                 token.bytes().all(|byte| byte.is_ascii_graphic()),
                 "the token contains characters that are not allowed in a token"
             );
-            // Writing to a String cannot fail.
-            let _ = write!(head, "Authorization: Bearer {token}\r\n");
+            request = request.header("authorization", format!("Bearer {token}"));
         }
-        if self.body.is_some() {
-            head.push_str("Content-Type: application/json\r\n");
-        }
-        let body = self.body.as_deref().unwrap_or("");
-        let mut stream = BufWriter::new(endpoint.connect()?);
-        write!(stream, "{head}Content-Length: {}\r\n\r\n{body}", body.len())?;
-        stream.flush()?;
-        Ok(stream.into_parts().0)
-    }
-
-    /// Sends the request and reads the head of the response, which has to come from a node.
-    fn open(&self) -> anyhow::Result<(Head, BufReader<Box<dyn Stream>>)> {
-        let mut reader = BufReader::new(self.send()?);
-        let head = Head::read(&mut reader)?;
-        head.check_sender(self.path)?;
-        Ok((head, reader))
+        let agent = connection::agent(self.endpoint.connect()?);
+        let response = match &self.body {
+            Some(body) => agent.run(request.header("content-type", "application/json").body(body)?),
+            None => agent.run(request.body(())?),
+        };
+        let response = response.map_err(|error| match error {
+            ureq::Error::Io(error) if error.kind() != ErrorKind::UnexpectedEof => error.into(),
+            _ => anyhow!("no HTTP response. If this is an MQTT or TLS port, {USE_PRINTED}"),
+        })?;
+        check_sender(&response, self.path)?;
+        Ok(response)
     }
 
     fn context(&self) -> String {
@@ -102,7 +92,7 @@ impl<'a> Request<'a> {
 
 /// Sends a request and waits for the whole response.
 pub fn ask(request: &Request<'_>) -> anyhow::Result<Answer> {
-    let answer = request.open().and_then(|(head, reader)| head.read_body(reader));
+    let answer = request.open().and_then(read_body);
     answer.with_context(|| request.context())
 }
 
@@ -112,103 +102,60 @@ pub(crate) fn follow(
     request: &Request<'_>,
     mut show: impl FnMut(&str) -> anyhow::Result<()>,
 ) -> anyhow::Result<Answer> {
-    let (head, reader) = request.open().with_context(|| request.context())?;
-    if head.status != 200 {
-        return head.read_body(reader);
+    let response = request.open().with_context(|| request.context())?;
+    if response.status() != 200 {
+        return read_body(response);
     }
-    for line in reader.lines() {
+    for line in BufReader::new(response.into_body().into_reader()).lines() {
         match line {
-            Err(error) if is_end_of_tls(&error) => break,
+            // The node has stopped, or a proxy has closed the connection.
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => break,
             line => show(&line?)?,
         }
     }
     Ok(Answer {
-        status: head.status,
+        status: 200,
         body: String::new(),
     })
 }
 
-/// Whether a proxy closed a TLS connection without announcing it, as many do.
-fn is_end_of_tls(error: &std::io::Error) -> bool {
-    error.kind() == ErrorKind::UnexpectedEof
+/// Fails if another program has answered. The API and the health checks of every version never
+/// return HTML, and mark their plain text with `no-store`.
+fn check_sender(response: &Response<Body>, path: &str) -> anyhow::Result<()> {
+    let header = |name: &str| {
+        let value = response.headers().get(name).map(|value| value.as_bytes());
+        plain(&String::from_utf8_lossy(value.unwrap_or_default()))
+    };
+    let (status, content) = (response.status().as_u16(), header("content-type"));
+    let is_data = ["json", "csv", "event-stream"]
+        .iter()
+        .any(|name| content.contains(name));
+    let fits_api = (status == 200 && is_data) || matches!(status, 202 | 204 | 405 | 413);
+    let is_node = header("cache-control").contains("no-store") || (path.starts_with("/api/") && fits_api);
+    match status {
+        300..=399 => bail!("the server redirects to {}: use its address", header("location")),
+        _ if is_node && !content.contains("html") => Ok(()),
+        401 | 403 | 413 => bail!("a proxy or another program refuses the request with HTTP {status}"),
+        502..=504 => bail!("a proxy answers with HTTP {status}: check that it can reach the node"),
+        _ => bail!(
+            "the answer (HTTP {status}) is not from Flotilla's API. Another program may have this \
+             port, as node_exporter has 9100: {USE_PRINTED}"
+        ),
+    }
 }
 
-/// The status line and the headers of a response.
-struct Head {
-    status: u16,
-    /// Names in lower case, and values.
-    headers: Vec<(String, String)>,
-}
-
-impl Head {
-    fn read(reader: impl BufRead) -> anyhow::Result<Self> {
-        let (mut reader, mut bytes) = (reader.take(HEAD_BYTES_MAX), Vec::new());
-        loop {
-            let count = reader.read_until(b'\n', &mut bytes)?;
-            let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-            let mut response = httparse::Response::new(&mut headers);
-            match response.parse(&bytes) {
-                Ok(httparse::Status::Complete(_)) => {}
-                Ok(httparse::Status::Partial) if count > 0 => continue,
-                _ => bail!("no HTTP response. If this is an MQTT or TLS port, {USE_PRINTED}"),
-            }
-            let headers = response.headers.iter().map(|header| {
-                let value = String::from_utf8_lossy(header.value);
-                (header.name.to_ascii_lowercase(), plain(value.trim()))
-            });
-            return Ok(Self {
-                status: response.code.context("the response has no status")?,
-                headers: headers.collect(),
-            });
+fn read_body(mut response: Response<Body>) -> anyhow::Result<Answer> {
+    let limited = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX);
+    let body = limited.read_to_vec().map_err(|error| match error {
+        ureq::Error::Io(error) if error.kind() == ErrorKind::UnexpectedEof => {
+            anyhow!("the response is incomplete: the connection was closed early")
         }
-    }
-
-    /// The value of a header; empty if it is missing.
-    fn header(&self, wanted: &str) -> &str {
-        let found = self.headers.iter().find(|(name, _)| name == wanted);
-        found.map_or("", |(_, value)| value)
-    }
-
-    /// Fails if another program has answered. The API and the health checks of every version never
-    /// return HTML, and mark their plain text with `no-store`.
-    fn check_sender(&self, path: &str) -> anyhow::Result<()> {
-        let (status, content) = (self.status, self.header("content-type"));
-        let is_data = ["json", "csv", "event-stream"]
-            .iter()
-            .any(|name| content.contains(name));
-        let fits_api = (status == 200 && is_data) || matches!(status, 202 | 204 | 405 | 413);
-        let is_node =
-            self.header("cache-control").contains("no-store") || (path.starts_with("/api/") && fits_api);
-        match status {
-            300..=399 => bail!(
-                "the server redirects to {}: use its address",
-                self.header("location")
-            ),
-            _ if is_node && !content.contains("html") => Ok(()),
-            401 | 403 | 413 => bail!("a proxy or another program refuses the request with HTTP {status}"),
-            502..=504 => bail!("a proxy answers with HTTP {status}: check that it can reach the node"),
-            _ => bail!(
-                "the answer (HTTP {status}) is not from Flotilla's API. Another program may have this \
-                 port, as node_exporter has 9100: {USE_PRINTED}"
-            ),
-        }
-    }
-
-    fn read_body(&self, reader: impl Read) -> anyhow::Result<Answer> {
-        let (length, mut body) = (self.header("content-length").parse::<usize>().ok(), Vec::new());
-        match reader.take(RESPONSE_BYTES_MAX).read_to_end(&mut body) {
-            Err(error) if !(is_end_of_tls(&error) && length.is_some()) => return Err(error.into()),
-            _ => {}
-        }
-        ensure!(
-            length.is_none_or(|length| length == body.len()),
-            "the response is incomplete: the connection was closed early"
-        );
-        Ok(Answer {
-            status: self.status,
-            body: String::from_utf8(body).context("the response is not UTF-8 text")?,
-        })
-    }
+        error => error.into(),
+    })?;
+    Ok(Answer {
+        status: response.status().as_u16(),
+        body: String::from_utf8(body).context("the response is not UTF-8 text")?,
+    })
 }
 
 /// Formats the parameters that differ from their defaults as the query of a URL. An older node
@@ -231,21 +178,35 @@ pub(crate) fn escaped(part: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+    use std::net::TcpListener;
+
     use super::*;
 
-    fn parse(mut response: &[u8]) -> anyhow::Result<Answer> {
-        Head::read(&mut response)?.read_body(response)
+    /// Asks a server that sends these bytes.
+    fn parse(response: &'static [u8]) -> anyhow::Result<Answer> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let endpoint = listener.local_addr()?.to_string().parse()?;
+        std::thread::spawn(move || {
+            let (mut socket, _) = listener.accept().unwrap();
+            let mut head = BufReader::new(&socket).lines();
+            while !head.next().unwrap().unwrap().is_empty() {}
+            socket.write_all(response).unwrap();
+        });
+        ask(&Request::get(&endpoint, "/"))
     }
 
     #[test]
     fn responses_have_status_and_body() {
-        let answer = parse(b"HTTP/1.1 409 Conflict\r\nContent-Length: 3\r\n\r\nno\n").unwrap();
+        let answer =
+            parse(b"HTTP/1.1 409 Conflict\r\nCache-Control: no-store\r\nContent-Length: 3\r\n\r\nno\n")
+                .unwrap();
         assert_eq!((answer.status, answer.body.as_str()), (409, "no\n"));
         for broken in [
             &b""[..],
             b"HTTP/1.1 200 OK\r\n",
             b"HTTP/1.1\r\n\r\n",
-            b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nno",
+            b"HTTP/1.1 200 OK\r\ncache-control: no-store\r\ncontent-length: 9\r\n\r\nno",
         ] {
             assert!(parse(broken).is_err(), "{broken:?}");
         }
@@ -266,7 +227,7 @@ mod tests {
         };
         assert!(
             request
-                .send()
+                .open()
                 .is_err_and(|error| error.to_string().contains("token"))
         );
     }

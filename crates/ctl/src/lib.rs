@@ -7,6 +7,7 @@ mod backup_output;
 mod bans;
 mod clients;
 mod cluster;
+mod connection;
 mod drain;
 mod endpoint;
 pub mod http;

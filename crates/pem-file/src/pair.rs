@@ -4,20 +4,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use access::der::{EXPLICIT_0, Elements, INTEGER, SEQUENCE};
 use rustls::crypto::CryptoProvider;
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SigningKey};
 use rustls_pki_types::CertificateDer;
+use x509_parser::prelude::{X509Certificate, X509Version};
 
 use crate::other_format::quoted;
 use crate::{PemError, PemFile};
-
-/// Serial number, signature, issuer, validity and subject precede the public key. (RFC 5280 section
-/// 4.1)
-const FIELDS_BEFORE_KEY: usize = 5;
-/// Serial number and signature precede the issuer.
-const FIELDS_BEFORE_ISSUER: usize = 2;
 
 /// Combines a certificate chain with its private key.
 ///
@@ -57,10 +51,7 @@ pub fn certified_key(
 
 /// Whether a certificate has X.509 version 1, which cannot name a host.
 pub fn is_version_1(certificate: &[u8]) -> bool {
-    let fields = Elements::new(certificate).expect(SEQUENCE);
-    let fields = fields.and_then(|content| Elements::new(content).expect(SEQUENCE));
-    let first = fields.and_then(|content| Elements::new(content).next());
-    first.is_some_and(|(tag, _)| tag == INTEGER)
+    parse(certificate).is_some_and(|parsed| parsed.version() == X509Version::V1)
 }
 
 /// The command that replaces a version 1 certificate by one of version 3.
@@ -95,8 +86,8 @@ fn belongs(certificate: &CertificateDer<'_>, private: &Arc<dyn SigningKey>) -> b
 /// The index of the first certificate whose issuer is not the subject of the next one. Some clients
 /// do not search further.
 pub fn first_unsigned(chain: &[CertificateDer<'_>]) -> Option<usize> {
-    let is_signed = |pair: &[CertificateDer<'_>]| match (names(&pair[0]), names(&pair[1])) {
-        (Some((issuer, _)), Some((_, subject))) => issuer == subject,
+    let is_signed = |pair: &[CertificateDer<'_>]| match (parse(&pair[0]), parse(&pair[1])) {
+        (Some(signed), Some(next)) => signed.issuer().as_raw() == next.subject().as_raw(),
         _ => false,
     };
     let position = chain.windows(2).position(|pair| !is_signed(pair));
@@ -105,28 +96,10 @@ pub fn first_unsigned(chain: &[CertificateDer<'_>]) -> Option<usize> {
 
 /// The SubjectPublicKeyInfo of a certificate: its public key with the algorithm.
 fn public_key(certificate: &[u8]) -> Option<&[u8]> {
-    let mut fields = fields_from(certificate, FIELDS_BEFORE_KEY)?;
-    let from_key = fields.rest();
-    fields.expect(SEQUENCE)?;
-    from_key.get(..from_key.len() - fields.rest().len())
+    parse(certificate).map(|parsed| parsed.tbs_certificate.subject_pki.raw)
 }
 
-/// The issuer and the subject of a certificate.
-fn names(certificate: &[u8]) -> Option<(&[u8], &[u8])> {
-    let mut fields = fields_from(certificate, FIELDS_BEFORE_ISSUER)?;
-    let issuer = fields.expect(SEQUENCE)?;
-    let _validity = fields.expect(SEQUENCE)?;
-    Some((issuer, fields.expect(SEQUENCE)?))
-}
-
-/// The fields of a certificate, without the version and the first `skipped` ones behind it.
-fn fields_from(certificate: &[u8], skipped: usize) -> Option<Elements<'_>> {
-    let content = Elements::new(certificate).expect(SEQUENCE)?;
-    let mut fields = Elements::new(Elements::new(content).expect(SEQUENCE)?);
-    let (first, _) = fields.next()?;
-    // Version 1 certificates have no version field and start with the serial number.
-    for _ in usize::from(first != EXPLICIT_0)..skipped {
-        fields.next()?;
-    }
-    Some(fields)
+fn parse(certificate: &[u8]) -> Option<X509Certificate<'_>> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    Some(parsed)
 }

@@ -3,7 +3,7 @@
 mod configuration_files;
 mod failed_backups;
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -33,18 +33,6 @@ impl Drop for Running {
         self.0.kill().ok();
         self.0.wait().ok();
     }
-}
-
-fn get(address: SocketAddr, path: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    write!(
-        stream,
-        "GET {path} HTTP/1.1\r\nHost: flotilla\r\nConnection: close\r\n\r\n"
-    )
-    .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
 }
 
 /// Polls a condition until it returns a value. Panics after 20 seconds.
@@ -125,10 +113,9 @@ fn node_prints_its_listeners_becomes_ready_and_stops_on_sigterm() {
     let admin: SocketAddr = listening[0][3].parse().unwrap();
     let mqtt: SocketAddr = listening[1][3].parse().unwrap();
     assert!(TcpStream::connect(mqtt).is_ok());
-    wait_for("readiness", || {
-        get(admin, "/readyz").contains(" 200 ").then_some(())
-    });
-    assert!(get(admin, "/metrics").contains("\nflotilla_build_info{"));
+    wait_for("readiness", || test_tools::http::get(admin, "/readyz").ok());
+    let metrics = test_tools::http::get(admin, "/metrics").unwrap();
+    assert!(metrics.contains("\nflotilla_build_info{"));
 
     let ctl = |arguments: &[&str]| {
         let admin = admin.to_string();

@@ -2,8 +2,6 @@
 //! stop. The secrets are passwords, tokens, requests and answers of an authentication service, API
 //! tokens, and the keys of the nodes.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -136,21 +134,9 @@ async fn is_refused(cluster: &Cluster, node: usize, who: (&str, &str), expected:
 
 /// Sends a request to a node's API. Returns the status of the answer.
 fn ask(cluster: &Cluster, node: usize, token: &str, request: &str, body: &str) -> Result<u16> {
-    block_in_place(|| {
-        let mut stream = TcpStream::connect(cluster.admin_addr(node))?;
-        stream.set_read_timeout(Some(READY))?;
-        let length = body.len();
-        write!(
-            stream,
-            "{request} HTTP/1.0\r\nHost: {}\r\nAuthorization: Bearer {token}\r\n\
-             Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}",
-            cluster.admin_addr(node),
-        )?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        let status = answer.split_whitespace().nth(1).context("no status")?;
-        Ok(status.parse()?)
-    })
+    let headers = [("authorization", &*format!("Bearer {token}"))];
+    let opened = block_in_place(|| test_tools::http::open(cluster.admin_addr(node), request, &headers, body));
+    Ok(opened?.0)
 }
 
 /// Receives messages with these payloads, in any order.

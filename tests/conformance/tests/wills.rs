@@ -195,8 +195,9 @@ async fn a_will_reaches_a_session_that_is_away() -> Result<()> {
     let mut away = connected(ConnectOptions::v5(&id).persistent()).await?;
     away.subscribe(&topic, 1).await?;
     away.disconnect().await?;
+    let mut watcher = subscriber(&topic, 1).await?;
     drop(connected(ConnectOptions::v5(unique("w")).will(Message::new(&topic, "gone").qos(1))).await?);
-    tokio::time::sleep(MOMENT).await;
+    expect_text(&mut watcher, "gone").await?;
     expect_text(
         &mut connected(ConnectOptions::v5(&id).persistent()).await?,
         "gone",

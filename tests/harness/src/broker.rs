@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use crate::LIMIT;
 use crate::certificate::Certificate;
-use crate::process::{PAUSE, Process, http_get, program, tail};
+use crate::process::{PAUSE, Process, program, tail};
 use crate::wait::wait_for;
 
 const START_LIMIT: Duration = Duration::from_secs(30);
@@ -189,7 +189,7 @@ impl Broker {
 
     /// Body of an HTTP GET on the admin listener; an error unless the status is 200.
     pub fn admin_get(&self, path: &str) -> Result<String> {
-        http_get(self.admin_addr(), path)
+        Ok(test_tools::http::get(self.admin_addr(), path)?)
     }
 
     fn launch(&mut self) -> Result<()> {
@@ -246,7 +246,7 @@ impl Broker {
                 .collect();
             if let Some(admin) = found.get("admin")
                 && missing.is_empty()
-                && http_get(*admin, "/readyz").is_ok()
+                && test_tools::http::get(*admin, "/readyz").is_ok()
             {
                 return Ok(found);
             }

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use crate::broker::UNFINISHED;
 use crate::certificate::write_peer_certificate;
 use crate::link::{Cut, Link};
-use crate::process::{PAUSE, Process, http_get, program, tail};
+use crate::process::{PAUSE, Process, program, tail};
 
 const START_LIMIT: Duration = Duration::from_secs(30);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
@@ -386,7 +386,7 @@ impl Cluster {
 
     /// Body of an HTTP GET on the admin listener; an error unless the status is 200.
     pub fn admin_get(&self, node: usize, path: &str) -> Result<String> {
-        http_get(self.admin_addr(node), path)
+        Ok(test_tools::http::get(self.admin_addr(node), path)?)
     }
 
     /// Everything the node wrote to stderr since its first start.

@@ -1,8 +1,8 @@
 //! A `flotilla` process of a test: signals, its end, and a guard that kills it if the test process
 //! dies.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::Read;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
@@ -137,25 +137,6 @@ pub fn flotilla(admin: SocketAddr) -> Result<Command> {
     command.env("FLOTILLA_ADMIN", admin.to_string());
     command.env("FLOTILLA_NO_CONFIG", "1");
     Ok(command)
-}
-
-/// Body of an HTTP GET; an error unless the status is 200.
-pub(crate) fn http_get(address: SocketAddr, path: &str) -> Result<String> {
-    let limit = Duration::from_secs(5);
-    let mut stream = TcpStream::connect_timeout(&address, limit)?;
-    stream.set_read_timeout(Some(limit))?;
-    stream.set_write_timeout(Some(limit))?;
-    write!(
-        stream,
-        "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n"
-    )?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    let answer = String::from_utf8_lossy(&answer);
-    let (head, body) = answer.split_once("\r\n\r\n").context("not an HTTP answer")?;
-    let status = head.split_whitespace().nth(1).unwrap_or_default();
-    ensure!(status == "200", "GET {path} answered {status}: {body}");
-    Ok(body.to_owned())
 }
 
 /// The end of a log, for an error message.

@@ -12,7 +12,7 @@ use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use test_tools::tool;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
@@ -71,7 +71,7 @@ impl Browser {
 
     /// Opens an empty page of this size in points, with the light or the dark color scheme.
     pub async fn page(&self, width: u32, height: u32, dark: bool) -> Result<Page> {
-        let target = self.new_target().await?;
+        let target = self.new_target()?;
         let url = target["webSocketDebuggerUrl"]
             .as_str()
             .context("a page has an address")?
@@ -94,32 +94,9 @@ impl Browser {
         Ok(page)
     }
 
-    /// Chromium keeps the connection open, so the content length marks the end of its answer.
-    async fn new_target(&self) -> Result<Value> {
-        let mut stream = TcpStream::connect(self.address).await?;
-        let request = format!(
-            "PUT /json/new?about:blank HTTP/1.1\r\nHost: {}\r\n\r\n",
-            self.address
-        );
-        stream.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::new();
-        loop {
-            anyhow::ensure!(
-                stream.read_buf(&mut answer).await? > 0,
-                "the browser closed the connection"
-            );
-            let text = String::from_utf8_lossy(&answer);
-            let Some((head, body)) = text.split_once("\r\n\r\n") else {
-                continue;
-            };
-            let lengths = head.lines().filter_map(|line| line.split_once(':'));
-            let length = lengths
-                .filter(|(name, _)| name.eq_ignore_ascii_case("content-length"))
-                .find_map(|(_, length)| length.trim().parse::<usize>().ok());
-            if body.len() >= length.context("an answer with a length")? {
-                return serde_json::from_str(body).with_context(|| text.to_string());
-            }
-        }
+    fn new_target(&self) -> Result<Value> {
+        let (_, body) = test_tools::http::open(self.address, "PUT /json/new?about:blank", &[], "")?;
+        Ok(serde_json::from_reader(body)?)
     }
 }
 

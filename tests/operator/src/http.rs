@@ -1,31 +1,27 @@
-//! Requests to a node's admin listener, with full control of the HTTP header.
+//! Requests to a node's admin listener.
 
-use std::io::{BufRead, BufReader, Lines, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::io::{BufRead, Lines};
+use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
-
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// Client of a node's API.
 #[derive(Clone, Debug)]
 pub struct Api {
     address: SocketAddr,
-    head: String,
+    /// Further header lines.
+    head: Vec<String>,
 }
 
 /// A stream of events from a node.
-pub struct Events(Lines<BufReader<TcpStream>>);
+pub struct Events(Lines<Box<dyn BufRead + Send>>);
 
 /// An HTTP answer.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// HTTP status.
     pub status: u16,
-    /// Everything before the body.
-    pub head: String,
     /// Body.
     pub body: String,
 }
@@ -35,14 +31,13 @@ impl Api {
     pub fn at(address: SocketAddr) -> Self {
         Self {
             address,
-            head: String::new(),
+            head: Vec::new(),
         }
     }
 
     /// Adds a header line to every request.
     pub fn with(mut self, line: &str) -> Self {
-        self.head.push_str(line);
-        self.head.push_str("\r\n");
+        self.head.push(line.to_owned());
         self
     }
 
@@ -53,45 +48,26 @@ impl Api {
 
     /// Sends a request with an optional JSON body.
     pub fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Answer> {
-        let mut stream = TcpStream::connect(self.address)?;
-        stream.set_read_timeout(Some(LIMIT))?;
-        let body = body.map(Value::to_string).unwrap_or_default();
-        let mut head = self.head.clone();
-        if !body.is_empty() {
-            head.push_str("Content-Type: application/json\r\n");
-        }
-        if !head.to_lowercase().contains("host:") {
-            head.push_str(&format!("Host: {}\r\n", self.address));
-        }
-        write!(
-            stream,
-            "{method} {path} HTTP/1.0\r\n{head}Content-Length: {}\r\n\r\n{body}",
-            body.len()
-        )?;
-        let mut answer = String::new();
-        stream
-            .read_to_string(&mut answer)
-            .with_context(|| format!("{method} {path}"))?;
-        let (head, body) = answer.split_once("\r\n\r\n").context("not an HTTP answer")?;
-        let status = head.split_whitespace().nth(1).context("no status")?.parse()?;
-        Ok(Answer {
-            status,
-            head: head.to_lowercase(),
-            body: body.to_owned(),
-        })
+        let line = format!("{method} {path}");
+        let (status, body) = self.open(&line, &body.map(Value::to_string).unwrap_or_default())?;
+        let body = std::io::read_to_string(body).context(line)?;
+        Ok(Answer { status, body })
     }
 
     /// Opens an event stream, and waits until the node has confirmed it.
     pub fn follow(&self, path: &str) -> Result<Events> {
-        let mut stream = TcpStream::connect(self.address)?;
-        stream.set_read_timeout(Some(LIMIT))?;
-        let (head, host) = (&self.head, self.address);
-        write!(stream, "GET {path} HTTP/1.0\r\n{head}Host: {host}\r\n\r\n")?;
-        let mut lines = BufReader::new(stream).lines();
-        let status = lines.next().context("an answer")??;
-        anyhow::ensure!(status.contains(" 200 "), "{path}: {status}");
-        while !lines.next().context("the end of the head")??.is_empty() {}
-        Ok(Events(lines))
+        let (status, body) = self.open(&format!("GET {path}"), "")?;
+        anyhow::ensure!(status == 200, "{path}: {status}");
+        Ok(Events(body.lines()))
+    }
+
+    fn open(&self, line: &str, body: &str) -> Result<(u16, Box<dyn BufRead + Send>)> {
+        let headers: Vec<_> = self
+            .head
+            .iter()
+            .filter_map(|line| line.split_once(": "))
+            .collect();
+        test_tools::http::open(self.address, line, &headers, body).with_context(|| line.to_owned())
     }
 
     /// Sends GET and expects a successful JSON answer.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use harness::{ConnectOptions, Message};
-use simulation::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, run};
+use simulator::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, run};
 use tokio::time::sleep;
 
 use crate::common::{START, sound};

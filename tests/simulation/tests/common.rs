@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use harness::{ConnectOptions, Message};
-use simulation::{Options, connect};
+use simulator::{Options, connect};
 
 /// Time for a cluster to form or to recover.
 pub(crate) const START: Duration = Duration::from_secs(60);

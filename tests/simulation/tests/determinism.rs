@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use simulation::{Fault, World, run_and_tell};
+use simulator::{Fault, World, run_and_tell};
 use tokio::time::sleep;
 
 use crate::common::{START, sound};

@@ -8,9 +8,9 @@ use anyhow::Result;
 use broker::config::AckLevel;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use simulation::Procedure::{self, ChangeFactor, Grow, PowerLoss, Suffer, Trouble};
-use simulation::Sickness::{self, *};
-use simulation::{Damage, Features, Options, for_seeds, is_caught, operate, run};
+use simulator::Procedure::{self, ChangeFactor, Grow, PowerLoss, Suffer, Trouble};
+use simulator::Sickness::{self, *};
+use simulator::{Damage, Features, Options, for_seeds, is_caught, operate, run};
 
 use crate::common::sound;
 

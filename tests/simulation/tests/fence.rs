@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{ConnectOptions, Message};
-use simulation::{Fault, Options, World, connect, for_seeds, is_caught, run, wait_until};
+use simulator::{Fault, Options, World, connect, for_seeds, is_caught, run, wait_until};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::{START, sound};

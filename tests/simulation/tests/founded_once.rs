@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster::ShardStatus;
 use harness::{ConnectOptions, Message};
-use simulation::{
+use simulator::{
     Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, look, run, wait_until,
 };
 use tokio::time::sleep;

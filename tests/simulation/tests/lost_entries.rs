@@ -10,7 +10,7 @@ use broker::config::AckLevel;
 use crash::Stream;
 use harness::{ConnectOptions, Message};
 use mqtt_codec::ProtocolVersion::{V3_1_1, V5};
-use simulation::{Fault, Load, Options, World, connect, for_seeds, is_caught, look, run, wait_until};
+use simulator::{Fault, Load, Options, World, connect, for_seeds, is_caught, look, run, wait_until};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{START, accepted_everywhere, sound};

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use harness::{ConnectOptions, Message};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use simulation::{Fault, Options, World, connect, for_seeds, is_caught, run};
+use simulator::{Fault, Options, World, connect, for_seeds, is_caught, run};
 use tokio::time::timeout;
 
 use crate::common::{START, sound};

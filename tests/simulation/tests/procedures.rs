@@ -8,8 +8,8 @@ use cluster::FaultInjection;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use simulation::Procedure::{self, *};
-use simulation::{Options, for_seeds, is_caught, operate, run};
+use simulator::Procedure::{self, *};
+use simulator::{Options, for_seeds, is_caught, operate, run};
 
 use crate::common::sound;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crash::Stream;
 use mqtt_codec::ProtocolVersion::{V3_1_1, V5};
-use simulation::{Fault, Load, Options, is_caught, run};
+use simulator::{Fault, Load, Options, is_caught, run};
 use tokio::time::sleep;
 
 use crate::common::{START, sound};

@@ -9,7 +9,7 @@ use broker::config::AckLevel;
 use harness::{ConnectOptions, Message};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use simulation::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, look, run, trouble};
+use simulator::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, look, run, trouble};
 use tokio::time::sleep;
 
 use crate::common::{START, sound};

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use harness::{Client, ConnectOptions, Message};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use simulation::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, run};
+use simulator::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, run};
 use tokio::time::timeout;
 
 use crate::common::{START, sound};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use simulation::{Fault, Options, World, for_seeds, is_caught, run, wait_until};
+use simulator::{Fault, Options, World, for_seeds, is_caught, run, wait_until};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{START, accepted_everywhere, sound};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use harness::{Client, ConnectOptions, Message};
 use mqtt_codec::ReasonCode;
-use simulation::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, open, run};
+use simulator::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, open, run};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{START, sound};

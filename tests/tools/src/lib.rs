@@ -3,6 +3,8 @@
 //! The build script of a test crate calls `ignore_missing`, which sets `cfg(missing = "NAME")`.
 //! Each test names what it needs: `#[cfg_attr(missing = "helm", ignore = "needs helm")]`.
 
+pub mod http;
+
 use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};

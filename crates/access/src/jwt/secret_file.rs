@@ -86,7 +86,7 @@ fn is_key_in_der(bytes: &[u8]) -> bool {
     let Some(content) = elements.expect(SEQUENCE) else {
         return false;
     };
-    let is_whole = elements.is_empty() || !bytes.is_ascii();
+    let is_whole = elements.rest().is_empty() || !bytes.is_ascii();
     is_whole && matches!(Elements::new(content).next(), Some((SEQUENCE | INTEGER, _)))
 }
 
