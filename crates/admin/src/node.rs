@@ -103,21 +103,21 @@ impl Node {
     }
 
     pub(crate) fn covers_all(&self, operator: &Operator) -> Covers {
-        self.covers(operator, operator.cluster().shards().into())
+        self.covers(operator, operator.cluster().shards().count().into())
     }
 
     pub(crate) fn covers(&self, operator: &Operator, shards: usize) -> Covers {
         Covers {
             node: self.name(),
             shards: shards as u32,
-            of: u32::from(operator.cluster().shards()),
+            of: u32::from(operator.cluster().shards().count()),
         }
     }
 }
 
 /// The error of a node that is not ready. A node that has left says that instead of `reason`.
 pub(crate) fn not_ready(cluster: &Cluster, reason: &str) -> AdminError {
-    let reason = match cluster.leaving() {
+    let reason = match cluster.ops().leaving() {
         LeaveState::Left => "this node has left the cluster: ask another node",
         LeaveState::Leaving | LeaveState::Staying => reason,
     };
@@ -129,7 +129,7 @@ pub(crate) struct MemberNames(HashMap<u64, String>);
 
 impl MemberNames {
     pub(crate) fn of(operator: &Operator) -> Self {
-        let members = operator.cluster().status().members;
+        let members = operator.cluster().ops().status().members;
         let mut names: HashMap<u64, String> = members
             .into_iter()
             .map(|member| (member.node, member.name))

@@ -311,7 +311,7 @@ impl Broker {
 
     /// How many shards the sessions and retained messages are spread over.
     pub fn shards(&self) -> u16 {
-        self.node.cluster.shards()
+        self.node.cluster.shards().count()
     }
 
     /// Drains the node, unless that was done, lets the last connections go for a few seconds, and

@@ -78,7 +78,7 @@ pub(crate) fn subscribe(
             durable,
         };
         node.dispatcher.router.subscribe(filter_part, subscriber);
-        node.cluster.want(filter, false);
+        node.cluster.routes().want(filter, false);
     }
     mailbox
 }

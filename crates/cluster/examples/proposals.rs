@@ -45,7 +45,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let idle = cpu_seconds();
     tokio::time::sleep(Duration::from_secs(5)).await;
     println!("idle: {:.2} % of a core", (cpu_seconds() - idle) / 5.0 * 100.0);
-    for shard in 0..u64::from(cluster.shards()) {
+    for shard in 0..u64::from(cluster.shards().count()) {
         subscribe(&cluster, shard).await?;
     }
     let started = Instant::now();
@@ -71,7 +71,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// Creates a durable session that subscribes to one publisher's topic.
 async fn subscribe(cluster: &Cluster, number: u64) -> Result<(), cluster::ProposeError> {
     let client = format!("session-{number}");
-    let shard = cluster.shard_of_client(&client);
+    let shard = cluster.shards().shard_of_client(&client);
     let connect = Connect {
         client: client.clone(),
         node: cluster.node_id(),
@@ -84,6 +84,7 @@ async fn subscribe(cluster: &Cluster, number: u64) -> Result<(), cluster::Propos
         ..Connect::default()
     };
     let connected = cluster
+        .shards()
         .request(
             shard,
             ShardCommand {
@@ -106,6 +107,7 @@ async fn subscribe(cluster: &Cluster, number: u64) -> Result<(), cluster::Propos
         subscriptions: vec![subscription],
     };
     cluster
+        .shards()
         .request(
             shard,
             ShardCommand {
@@ -117,7 +119,7 @@ async fn subscribe(cluster: &Cluster, number: u64) -> Result<(), cluster::Propos
 }
 
 async fn publish(cluster: Cluster, publisher: u64, bytes: usize, end: Instant) -> (u64, Duration) {
-    let shard = (publisher % u64::from(cluster.shards())) as u16;
+    let shard = (publisher % u64::from(cluster.shards().count())) as u16;
     let payload = bytes::Bytes::from(vec![b'x'; bytes]);
     let (mut count, mut longest) = (0, Duration::ZERO);
     while Instant::now() < end {
@@ -133,6 +135,7 @@ async fn publish(cluster: Cluster, publisher: u64, bytes: usize, end: Instant) -
         };
         let begun = Instant::now();
         if cluster
+            .shards()
             .request(
                 shard,
                 ShardCommand {

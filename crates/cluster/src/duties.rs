@@ -1,9 +1,18 @@
-//! Background duties that follow from the meta group's state: of its leader, and of every node for
-//! its shards.
+//! Background tasks: of the meta group's leader, of each node for its shards, and for its disk.
 
-mod catch_up;
+pub(crate) mod checkpointer;
+pub(crate) mod clock_record;
+pub(crate) mod damage;
+mod deadlines;
+mod disk_space;
 mod leadership;
-pub(crate) mod meta;
+mod meta;
 mod replicas;
-mod routes;
-pub(crate) mod shard;
+mod shard;
+
+pub(crate) use checkpointer::Checkpointer;
+pub(crate) use damage::Repair;
+pub(crate) use disk_space::DiskWatch;
+pub(crate) use leadership::Leadership;
+pub(crate) use meta::MetaDuties;
+pub(crate) use shard::ShardDuties;

@@ -11,6 +11,7 @@ mod probation;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{Finding, HealthReport, Lease, RenewLease, Restriction, Symptom};
@@ -18,8 +19,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::node::Inner;
-use crate::protocol::since;
+use crate::base::protocol::since;
+use crate::local::LocalNode;
+use crate::meta::MetaGroup;
+
 use diagnosis::{Observations, finding};
 use probation::Probation;
 
@@ -29,7 +32,8 @@ const REPORTED_WITHIN: Duration = Duration::from_millis(1500);
 
 /// This node's health, and what it knows of the others'.
 pub(crate) struct Health {
-    node: u64,
+    local: Arc<LocalNode>,
+    meta: Arc<MetaGroup>,
     state: Mutex<State>,
     /// The members' latest reports, while this node leads the meta group.
     reports: Mutex<BTreeMap<u64, (Instant, HealthReport)>>,
@@ -71,9 +75,10 @@ impl State {
 }
 
 impl Health {
-    pub(crate) fn new(node: u64) -> Self {
+    pub(crate) fn new(local: &Arc<LocalNode>, meta: &Arc<MetaGroup>) -> Self {
         Self {
-            node,
+            local: local.clone(),
+            meta: meta.clone(),
             state: Mutex::default(),
             reports: Mutex::default(),
             renewals: Mutex::default(),
@@ -84,7 +89,7 @@ impl Health {
         let (mut state, now) = (self.state.lock(), Instant::now());
         // A node that has lost its lease while others serve is the sick one.
         if is_deaf || state.heard.is_some_and(|heard| now > heard + lease) && !serving.is_empty() {
-            let cut_off = finding(self.node, Symptom::Unreachable, Restriction::Leadership);
+            let cut_off = finding(self.local.id, Symptom::Unreachable, Restriction::Leadership);
             state.probation.note(cut_off, now);
         }
         (state.observed, state.serving, state.is_deaf) = (report, serving, is_deaf);
@@ -119,10 +124,15 @@ impl Health {
     /// Takes in the leader's findings. Returns this node's restriction.
     pub(crate) fn hear(&self, lease: &Lease, is_ready: bool) -> Restriction {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        let own = |findings: &[Finding]| findings.iter().copied().find(|finding| finding.node == self.node);
+        let own = |findings: &[Finding]| {
+            findings
+                .iter()
+                .copied()
+                .find(|finding| finding.node == self.local.id)
+        };
         let (before, own) = (own(&state.findings), own(&lease.findings));
         (state.heard, state.committed_meta) = (Some(now), lease.meta_index);
-        state.take_findings(&lease.findings, self.node, now);
+        state.take_findings(&lease.findings, self.local.id, now);
         let restriction = own.map_or(Restriction::None, |own| own.restriction());
         // A node that has not served yet has harmed nobody. It only waits for the symptom to end.
         let is_on_probation = is_ready || state.probation.finding(now).is_some();
@@ -151,7 +161,7 @@ impl Health {
             .find(|finding| finding.node == node);
         // A node that cannot reach the leader still knows its own symptom.
         let symptom = state.observed.symptom();
-        let has_own = node == self.node && symptom != Symptom::None && state.heard.is_some();
+        let has_own = node == self.local.id && symptom != Symptom::None && state.heard.is_some();
         heard.or_else(|| has_own.then(|| finding(node, symptom, Restriction::None)))
     }
 
@@ -166,7 +176,7 @@ impl Health {
         };
         state.findings.iter().any(restricts)
             || state.observed.late_peers.contains(&node)
-            || state.is_deaf && node == self.node
+            || state.is_deaf && node == self.local.id
     }
 
     /// The nodes with damaged files.
@@ -183,19 +193,20 @@ impl Health {
     pub(crate) fn serving_peers(&self) -> Vec<u64> {
         self.state.lock().serving.clone()
     }
-}
 
-impl Inner {
     /// Takes in a member's report, and names the sick nodes. Called on the meta group's leader.
     pub(crate) fn diagnose(&self, request: &RenewLease) -> Vec<Finding> {
-        if self.protocol() < since::HEALTH || self.is_alone() || self.config.faults.ignores_symptoms() {
+        if self.meta.protocol() < since::HEALTH
+            || self.local.is_alone()
+            || self.local.config.faults.ignores_symptoms()
+        {
             return Vec::new();
         }
         let members: Vec<(u64, bool)> = self
-            .groups
-            .read_meta(|state| state.members().map(|member| (member.node, member.down)).collect());
-        let (now, age_max) = (Instant::now(), self.agreed().lease);
-        let mut reports = self.health.reports.lock();
+            .meta
+            .read(|state| state.members().map(|member| (member.node, member.down)).collect());
+        let (now, age_max) = (Instant::now(), self.meta.agreed().lease);
+        let mut reports = self.reports.lock();
         reports.extend(request.health.clone().map(|report| (request.node, (now, report))));
         reports.retain(|node, (at, _)| now < *at + age_max && members.iter().any(|(id, _)| id == node));
         let reports = reports.iter().map(|(node, (_, report))| (*node, report.clone()));
@@ -204,9 +215,9 @@ impl Inner {
             reports: &reports.collect(),
             live: &live.collect::<Vec<_>>(),
             members: members.len(),
-            leader: self.node_id,
+            leader: self.local.id,
         };
-        match self.config.faults.restricts_without_majority() {
+        match self.local.config.faults.restricts_without_majority() {
             true => observations.suspects(),
             false => observations.findings(),
         }

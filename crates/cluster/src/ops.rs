@@ -1,18 +1,62 @@
 //! Operator requests: inspecting sessions and routes, backups, status, and removing or recovering
 //! nodes.
 
+pub(crate) mod access;
 mod backup;
-pub(crate) mod inspect;
+mod drain;
+mod inspect;
 mod leave;
+mod measure;
 mod quorums;
 mod recover;
 mod scale_in;
 mod status;
 
-pub use inspect::{
-    ClusterRefusals, ConnectionSummary, RefusalPage, RouteView, SessionDetails, ShardItems, ShardUnavailable,
-};
+use std::sync::Arc;
+
+use crate::duties::Leadership;
+use crate::health::Health;
+use crate::local::LocalNode;
+use crate::membership::Membership;
+use crate::meta::MetaGroup;
+use crate::routes::Routes;
+use crate::shard::Shards;
+
+pub use inspect::{ClusterRefusals, RouteView, SessionDetails, ShardItems, ShardUnavailable};
 pub use leave::{LeaveState, LeaveTerms};
 pub use recover::{RecoverError, SurvivingDisk};
 pub use scale_in::{ScaleIn, ScaleInState};
-pub use status::{Hold, MemberStatus, ShardStatus, Status};
+pub use status::{MemberStatus, ShardStatus, Status};
+
+/// The requests of operators.
+pub struct Ops {
+    local: Arc<LocalNode>,
+    meta: Arc<MetaGroup>,
+    shards: Arc<Shards>,
+    routes: Arc<Routes>,
+    health: Arc<Health>,
+    membership: Arc<Membership>,
+    leadership: Arc<Leadership>,
+}
+
+impl Ops {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        meta: &Arc<MetaGroup>,
+        shards: &Arc<Shards>,
+        routes: &Arc<Routes>,
+        health: &Arc<Health>,
+        membership: &Arc<Membership>,
+        leadership: &Arc<Leadership>,
+    ) -> Self {
+        Self {
+            local: local.clone(),
+            meta: meta.clone(),
+            shards: shards.clone(),
+            routes: routes.clone(),
+            health: health.clone(),
+            membership: membership.clone(),
+            leadership: leadership.clone(),
+        }
+    }
+}

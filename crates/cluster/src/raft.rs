@@ -1,22 +1,27 @@
-//! Adapters for openraft: its types, log storage, state machine, network and runtime.
+//! One Raft group: its replica on this node, the proposer, and the adapters for openraft.
 
 pub(crate) mod convert;
+mod group;
 mod heartbeat_answer;
 mod kept_log;
 mod log_store;
 mod machine;
 mod network;
+mod proposer;
 mod runtime;
+mod snapshot_metric;
 mod types;
 mod vote_pause;
 
-pub(crate) use heartbeat_answer::{HeartbeatAnswers, end_of};
+pub(crate) use group::{Group, META_GROUP, group_of};
+pub(crate) use heartbeat_answer::HeartbeatAnswers;
 pub(crate) use kept_log::KeptLog;
 pub(crate) use log_store::LogStore;
-pub(crate) use machine::{Applied, Machine, SnapshotData, StateMachine, received_snapshot};
-pub(crate) use network::Network;
+pub(crate) use machine::{Applied, Machine, SnapshotData, received_snapshot};
+pub use proposer::BatchDone;
+pub(crate) use proposer::{Number, Proposer, Target, stamped};
 pub(crate) use types::{Callback, Payload, Responses, TypeConfig};
-pub(crate) use vote_pause::{VotePause, brings_all_committed};
+pub(crate) use vote_pause::VotePause;
 
 #[cfg(test)]
-pub(crate) mod conformance;
+pub(crate) mod conformance_tests;

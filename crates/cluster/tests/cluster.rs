@@ -100,7 +100,11 @@ async fn publish(
 ) {
     for number in numbers {
         let response = cluster
-            .request(cluster.shard_of_client(client), message(topic, number, bytes))
+            .shards()
+            .request(
+                cluster.shards().shard_of_client(client),
+                message(topic, number, bytes),
+            )
             .await
             .unwrap();
         assert!(
@@ -118,10 +122,10 @@ fn number(queued: &Queued) -> usize {
 /// Fetches the whole queue. Also returns how often it had to wait for bodies to be read from disk.
 async fn fetch_all(cluster: &Cluster, client: &str, epoch: u64) -> (Vec<Queued>, usize) {
     let waker = Arc::new(Waker::default());
-    cluster.attach(client, epoch, waker.clone());
+    cluster.shards().attach(client, epoch, waker.clone());
     let (mut all, mut from, mut loads) = (Vec::new(), 0, 0);
     loop {
-        match cluster.fetch(client, epoch, from, 50, 1 << 20) {
+        match cluster.shards().fetch(client, epoch, from, 50, 1 << 20) {
             Fetch::Ready { messages, .. } if messages.is_empty() => break,
             Fetch::Ready {
                 messages,
@@ -139,7 +143,7 @@ async fn fetch_all(cluster: &Cluster, client: &str, epoch: u64) -> (Vec<Queued>,
             Fetch::Gone => panic!("the session does not exist"),
         }
     }
-    cluster.detach(client, epoch);
+    cluster.shards().detach(client, epoch);
     (all, loads)
 }
 
@@ -177,7 +181,7 @@ async fn queued_messages_survive_a_kill_without_a_checkpoint() {
         (reopened.node_id(), reopened.incarnation()),
         (cluster.node_id(), 2)
     );
-    let info = reopened.session_info("durable").unwrap();
+    let info = reopened.sessions().session_info("durable").unwrap();
     assert!(!info.connected, "the earlier incarnation's connections are gone");
     assert_eq!(info.queued_messages, 40);
     let epoch = connect(&reopened, "durable").await.epoch;
@@ -209,14 +213,14 @@ async fn many_sessions_lose_their_connections_with_a_kill_and_expire_afterwards(
         request(&cluster, "", Command::Connect(connect))
     });
     futures_util::future::join_all(connecting).await;
-    assert_eq!(cluster.totals().connected, SESSIONS as u64);
+    assert_eq!(cluster.shards().totals().connected, SESSIONS as u64);
 
     let image = crash_image(dir.path());
     let reopened = start(one_shard(image.path())).await;
 
-    assert_eq!(reopened.totals().connected, 0);
+    assert_eq!(reopened.shards().totals().connected, 0);
     let expired = async {
-        while reopened.totals().sessions > 0 {
+        while reopened.shards().totals().sessions > 0 {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -312,7 +316,7 @@ async fn spilled(dir: &Path, messages: usize) -> u16 {
     let epoch = connect(&cluster, "durable").await.epoch;
     subscribe(&cluster, "durable", epoch, "t").await;
     publish(&cluster, "durable", "t", 0..messages, 1000).await;
-    let shard = cluster.shard_of_client("durable");
+    let shard = cluster.shards().shard_of_client("durable");
     cluster.shutdown().await;
     drop(cluster);
     // A start with a shutdown writes the second checkpoint.
@@ -333,7 +337,14 @@ async fn a_start_reads_the_index_and_no_bodies() {
     let cluster = start(config(dir.path())).await;
 
     // The start did not need the bodies.
-    assert_eq!(cluster.session_info("durable").unwrap().queued_messages, 300);
+    assert_eq!(
+        cluster
+            .sessions()
+            .session_info("durable")
+            .unwrap()
+            .queued_messages,
+        300
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -363,7 +374,9 @@ async fn propose_all(cluster: &Cluster, client: &str, messages: usize) {
     let commands = (0..messages).map(|number| message(client, number, 10)).collect();
     let (done, stored) = tokio::sync::oneshot::channel();
     let report = Box::new(move |result: Result<_, _>| done.send(result.is_ok()).unwrap());
-    cluster.propose_batch(cluster.shard_of_client(client), commands, report);
+    cluster
+        .shards()
+        .propose_batch(cluster.shards().shard_of_client(client), commands, report);
     assert!(stored.await.unwrap());
 }
 
@@ -419,20 +432,20 @@ async fn the_longest_queues_of_disconnected_clients_are_shortened() {
     for (client, messages) in [("long", 1500), ("longer", 2500), ("short", 20)] {
         leave_queue(&cluster, client, messages).await;
     }
-    let before = cluster.index_bytes();
+    let before = cluster.shards().index_bytes();
 
     assert_eq!(
-        cluster.shorten_queues(500, 100 * before).await,
+        cluster.shards().shorten_queues(500, 100 * before).await,
         0,
         "the queues are below the limit"
     );
-    let gone = cluster.shorten_queues(500, 0).await;
+    let gone = cluster.shards().shorten_queues(500, 0).await;
 
-    let queued = |client| cluster.session_info(client).unwrap().queued_messages;
+    let queued = |client| cluster.sessions().session_info(client).unwrap().queued_messages;
     assert_eq!(gone, 2010);
     assert_eq!(["long", "longer", "short"].map(queued), [995, 995, 20]);
-    assert_eq!(cluster.index_bytes(), before / 2);
-    assert_eq!(cluster.shorten_queues(0, 0).await, 0);
+    assert_eq!(cluster.shards().index_bytes(), before / 2);
+    assert_eq!(cluster.shards().shorten_queues(0, 0).await, 0);
 }
 
 fn resident_mib() -> u64 {
@@ -462,7 +475,7 @@ async fn what_a_long_backlog_costs() {
         let before = std::time::Instant::now();
         let cluster = start(measured(Path::new(&dir))).await;
         println!("start: {:?}, {} MiB resident", before.elapsed(), resident_mib());
-        assert_eq!(cluster.totals().queued_messages, 200_000);
+        assert_eq!(cluster.shards().totals().queued_messages, 200_000);
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -479,7 +492,9 @@ async fn what_a_long_backlog_costs() {
                 .collect();
             let (done, stored) = tokio::sync::oneshot::channel();
             let report = Box::new(move |result: Result<_, _>| done.send(result.is_ok()).unwrap());
-            cluster.propose_batch(cluster.shard_of_client(client), commands, report);
+            cluster
+                .shards()
+                .propose_batch(cluster.shards().shard_of_client(client), commands, report);
             assert!(stored.await.unwrap());
         }
     }
@@ -526,9 +541,12 @@ async fn a_takeover_fences_the_earlier_connection() {
 
     assert!(second > first);
     assert_eq!(notes.owners_lost.load(Ordering::Relaxed), 1);
-    assert!(matches!(cluster.fetch("phone", first, 0, 10, 1000), Fetch::Gone));
     assert!(matches!(
-        cluster.fetch("phone", second, 0, 10, 1000),
+        cluster.shards().fetch("phone", first, 0, 10, 1000),
+        Fetch::Gone
+    ));
+    assert!(matches!(
+        cluster.shards().fetch("phone", second, 0, 10, 1000),
         Fetch::Ready { .. }
     ));
     let stale = Subscribe {
@@ -546,16 +564,16 @@ async fn a_takeover_fences_the_earlier_connection() {
 async fn a_durable_subscription_routes_its_topics_to_its_shard() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start(config(dir.path())).await;
-    let before = cluster.routes_generation();
+    let before = cluster.routes().generation();
     let epoch = connect(&cluster, "durable").await.epoch;
     subscribe(&cluster, "durable", epoch, "a/+").await;
 
     let mut shards = Vec::new();
-    cluster.destinations("a/b", &mut Vec::new(), &mut shards);
-    cluster.destinations("b/b", &mut Vec::new(), &mut shards);
+    cluster.routes().destinations("a/b", &mut Vec::new(), &mut shards);
+    cluster.routes().destinations("b/b", &mut Vec::new(), &mut shards);
 
-    assert_eq!(shards, [cluster.shard_of_client("durable")]);
-    assert!(cluster.routes_generation() > before);
+    assert_eq!(shards, [cluster.shards().shard_of_client("durable")]);
+    assert!(cluster.routes().generation() > before);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -608,8 +626,10 @@ async fn a_full_proposal_queue_is_congested_then_busy_and_recovers() {
     for number in 0..400 {
         let sender = sender.clone();
         let done = move |result: Result<ShardResponse, ProposeError>| sender.try_send(result).unwrap();
-        cluster.propose(0, message("t", number, 10_000), Box::new(done));
-        congested |= cluster.is_congested(0);
+        cluster
+            .shards()
+            .propose(0, message("t", number, 10_000), Box::new(done));
+        congested |= cluster.shards().is_congested(0);
     }
     drop(sender);
     let mut results = Vec::new();
@@ -621,7 +641,7 @@ async fn a_full_proposal_queue_is_congested_then_busy_and_recovers() {
     assert_eq!(results.len(), 400, "every proposal has an answer");
     assert!(results.iter().any(Result::is_ok));
     assert!(results.contains(&Err(ProposeError::Busy)));
-    wait_for("the congestion ends", || !cluster.is_congested(0)).await;
+    wait_for("the congestion ends", || !cluster.shards().is_congested(0)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -630,7 +650,7 @@ async fn after_a_shutdown_proposals_are_refused() {
     let cluster = start(config(dir.path())).await;
     cluster.shutdown().await;
 
-    let refused = cluster.request(0, message("t", 0, 10)).await;
+    let refused = cluster.shards().request(0, message("t", 0, 10)).await;
 
     assert_eq!(refused, Err(ProposeError::Stopping));
     assert!(!cluster.is_ready());

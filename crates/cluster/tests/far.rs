@@ -19,7 +19,7 @@ fn client_of(shard: u16, shards: u16) -> String {
 }
 
 fn has_replica(cluster: &Cluster, shard: u16) -> bool {
-    let status = cluster.status();
+    let status = cluster.ops().status();
     status.shards[usize::from(shard)].placed.contains(&status.node)
 }
 
@@ -27,7 +27,7 @@ fn has_replica(cluster: &Cluster, shard: u16) -> bool {
 async fn a_shard_serves_nodes_without_a_replica_when_its_first_replica_is_dead() {
     let fleet = Fleet::new(5);
     let nodes = fleet.form().await;
-    let placed = nodes[0].cluster.status().shards[0].placed.clone();
+    let placed = nodes[0].cluster.ops().status().shards[0].placed.clone();
     let dead = nodes
         .iter()
         .position(|node| node.cluster.node_id() == placed[0])
@@ -39,7 +39,7 @@ async fn a_shard_serves_nodes_without_a_replica_when_its_first_replica_is_dead()
         .filter(|node| !has_replica(&node.cluster, 0))
         .collect();
     assert!(!far.is_empty(), "a shard has three replicas");
-    let client = client_of(0, nodes[0].cluster.shards());
+    let client = client_of(0, nodes[0].cluster.shards().count());
     let topic = client.as_str();
     let retain = |cluster: &Cluster, payload: &str| {
         let retain = Command::Retain(Retain {
@@ -49,8 +49,8 @@ async fn a_shard_serves_nodes_without_a_replica_when_its_first_replica_is_dead()
         let command = ShardCommand {
             command: Some(retain),
         };
-        let (cluster, shard) = (cluster.clone(), cluster.shard_of_topic(topic));
-        async move { cluster.request(shard, command).await }
+        let (cluster, shard) = (cluster.clone(), cluster.shards().shard_of_topic(topic));
+        async move { cluster.shards().request(shard, command).await }
     };
     for node in &far {
         retain(&node.cluster, "before").await.unwrap();
@@ -59,7 +59,7 @@ async fn a_shard_serves_nodes_without_a_replica_when_its_first_replica_is_dead()
     let numbers: Vec<usize> = others.iter().map(|place| place + 1).collect();
     fleet.isolate(dead + 1, &numbers);
     let is_down = |node: &Node| {
-        let status = node.cluster.status();
+        let status = node.cluster.ops().status();
         status
             .members
             .iter()
@@ -72,7 +72,7 @@ async fn a_shard_serves_nodes_without_a_replica_when_its_first_replica_is_dead()
     for node in far {
         // Nothing was proposed since, so this node still takes the dead node for the shard's
         // leader.
-        let found = node.cluster.retained(topic, 10).await.unwrap();
+        let found = node.cluster.shards().retained(topic, 10).await.unwrap();
         assert_eq!(&found[0].payload[..], b"before");
         let session = connect(&node.cluster, &client).await;
         subscribe(&node.cluster, &client, session.epoch, topic).await;
@@ -92,7 +92,7 @@ impl Reader {
         let epoch = connect(&node.cluster, &client).await.epoch;
         subscribe(&node.cluster, &client, epoch, &client).await;
         let waker = Arc::new(Waker::default());
-        node.cluster.attach(&client, epoch, waker.clone());
+        node.cluster.shards().attach(&client, epoch, waker.clone());
         Self {
             client,
             epoch,
@@ -112,7 +112,11 @@ impl Reader {
         assert!(matches!(appended, Response::Appended(appended) if appended.sessions == 1));
         wait_for("the connection is woken", || self.waker.count() > before).await;
         let expected = self.read + 1;
-        let mut fetch = || match node.cluster.fetch(&self.client, self.epoch, 0, 100, 1 << 20) {
+        let mut fetch = || match node
+            .cluster
+            .shards()
+            .fetch(&self.client, self.epoch, 0, 100, 1 << 20)
+        {
             Fetch::Ready { messages, .. } => messages.len() == expected,
             Fetch::Loading => false,
             Fetch::Gone => panic!("{} owns its session", self.client),
@@ -134,8 +138,8 @@ async fn connections_go_on_reading_while_the_replicas_of_their_shards_move() {
     let fourth = fleet.start(4).await;
     ready(&fourth.cluster).await;
     let moved = || {
-        let settled = |node: &Node| node.cluster.status().is_settled();
-        let gone = nodes.iter().flat_map(|node| node.cluster.status().shards);
+        let settled = |node: &Node| node.cluster.ops().status().is_settled();
+        let gone = nodes.iter().flat_map(|node| node.cluster.ops().status().shards);
         gone.filter(|shard| shard.applied.is_none()).count() >= 2 && nodes.iter().all(settled)
     };
     wait_for("replicas have moved to the new node", moved).await;
@@ -145,9 +149,14 @@ async fn connections_go_on_reading_while_the_replicas_of_their_shards_move() {
 
     // Back again: the connections that read from the leader get a replica on their node.
     let id = fourth.cluster.node_id();
-    fourth.cluster.leave(id, LeaveTerms::default()).await.unwrap();
+    fourth
+        .cluster
+        .ops()
+        .leave(id, LeaveTerms::default())
+        .await
+        .unwrap();
     let back = || {
-        let status = nodes[0].cluster.status();
+        let status = nodes[0].cluster.ops().status();
         status.members.iter().all(|member| member.node != id) && status.is_settled()
     };
     wait_for("the fourth node has left", back).await;
@@ -161,7 +170,7 @@ async fn a_disk_without_all_shards_does_not_become_a_cluster_of_its_own() {
     let fleet = Fleet::new(4);
     let nodes = fleet.form().await;
     let cluster = &nodes[0].cluster;
-    let absent: Vec<u16> = (0..cluster.shards())
+    let absent: Vec<u16> = (0..cluster.shards().count())
         .filter(|shard| !has_replica(cluster, *shard))
         .collect();
     assert!(!absent.is_empty(), "a shard has three replicas");

@@ -40,7 +40,7 @@ async fn a_session_moves_between_nodes_with_its_queue() {
     let nodes = Fleet::new(3).form().await;
     for (number, client) in (0..12).map(|number| (number, format!("client-{number}"))) {
         let (here, there) = (&nodes[number % 3].cluster, &nodes[(number + 1) % 3].cluster);
-        let (shard, topic) = (here.shard_of_client(&client), format!("to/{client}"));
+        let (shard, topic) = (here.shards().shard_of_client(&client), format!("to/{client}"));
         let first = connect(here, &client).await;
         let subscribed = subscribe(here, &client, first.epoch, &topic).await;
         assert_eq!(subscribed.unannounced, [topic.as_str()]);
@@ -49,7 +49,7 @@ async fn a_session_moves_between_nodes_with_its_queue() {
             filters: subscribed.unannounced,
             version: subscribed.index,
         };
-        here.announced(Some(unannounced)).await.unwrap();
+        here.routes().announced(Some(unannounced)).await.unwrap();
         for node in &nodes {
             assert_eq!(
                 destinations(&node.cluster, &topic).1,
@@ -70,7 +70,7 @@ async fn a_session_moves_between_nodes_with_its_queue() {
         assert_eq!(second.previous.unwrap().node, here.node_id());
         assert_eq!(second.subscriptions.len(), 1);
         let mut fetched = Vec::new();
-        let mut fetch = || match there.fetch(&client, second.epoch, 0, 10, 1 << 20) {
+        let mut fetch = || match there.shards().fetch(&client, second.epoch, 0, 10, 1 << 20) {
             Fetch::Ready { messages, .. } => {
                 fetched = messages;
                 !fetched.is_empty()
@@ -86,9 +86,9 @@ async fn a_session_moves_between_nodes_with_its_queue() {
 async fn messages_are_forwarded_to_nodes_with_subscribers() {
     let nodes = Fleet::new(3).form().await;
     let [one, two, three] = [&nodes[0], &nodes[1], &nodes[2]];
-    one.cluster.want("a/+", false);
-    one.cluster.want("b", true);
-    one.cluster.announced(None).await.unwrap();
+    one.cluster.routes().want("a/+", false);
+    one.cluster.routes().want("b", true);
+    one.cluster.routes().announced(None).await.unwrap();
 
     for (topic, qos_0_only) in [("a/x", false), ("b", true)] {
         let (routes, shards) = destinations(&two.cluster, topic);
@@ -107,6 +107,7 @@ async fn messages_are_forwarded_to_nodes_with_subscribers() {
     let messages = (0..100).map(message).collect();
     let sent = three
         .cluster
+        .routes()
         .forward(one.cluster.node_id(), "publisher", messages, done);
     sent.unwrap();
     received.await.unwrap().unwrap();
@@ -118,7 +119,7 @@ async fn messages_are_forwarded_to_nodes_with_subscribers() {
     let expected: Vec<String> = (0..100).map(|number| number.to_string()).collect();
     assert_eq!(arrived, expected);
 
-    one.cluster.unwant("a/+", false);
+    one.cluster.routes().unwant("a/+", false);
     wait_for("the route is removed", || {
         destinations(&two.cluster, "a/x").0.is_empty()
     })
@@ -139,14 +140,15 @@ async fn a_retained_message_is_the_same_from_every_node() {
             command: Some(Command::Retain(retain)),
         };
         writer
-            .request(writer.shard_of_topic(&topic), command)
+            .shards()
+            .request(writer.shards().shard_of_topic(&topic), command)
             .await
             .unwrap();
 
         for node in &nodes {
-            let found = node.cluster.retained(&topic, 10).await.unwrap();
+            let found = node.cluster.shards().retained(&topic, 10).await.unwrap();
             assert_eq!(&found[0].payload[..], round.to_string().as_bytes());
-            let all = node.cluster.retained("state/#", 1000).await.unwrap();
+            let all = node.cluster.shards().retained("state/#", 1000).await.unwrap();
             assert_eq!(all.len(), round + 1);
         }
     }
@@ -185,7 +187,8 @@ async fn a_cut_off_node_stops_serving_and_rejoins() {
 }
 
 fn destinations_know_it_is_down(one: &cluster::Cluster, other: &cluster::Cluster) -> bool {
-    one.status()
+    one.ops()
+        .status()
         .members
         .iter()
         .any(|member| member.node == other.node_id() && member.down)
@@ -206,12 +209,12 @@ async fn pending_commands_of_a_cut_off_node_are_not_applied_later() {
         };
         command(Command::Retain(retain))
     };
-    let shard = other.cluster.shard_of_topic("state");
+    let shard = other.cluster.shards().shard_of_topic("state");
     fleet.isolate(1, &[2, 3]);
-    let lost = alone.cluster.request(shard, retain("old"));
+    let lost = alone.cluster.shards().request(shard, retain("old"));
     let (lost, newer) = tokio::join!(lost, async {
         wait_for("it is cut off", || alone.notes.fenced.load(Ordering::Relaxed) > 0).await;
-        let newer = other.cluster.request(shard, retain("new")).await;
+        let newer = other.cluster.shards().request(shard, retain("new")).await;
         fleet.heal(1, &[2, 3]);
         newer
     });
@@ -220,8 +223,8 @@ async fn pending_commands_of_a_cut_off_node_are_not_applied_later() {
     // Wait for an entry that this node proposes now. Its earlier entries have been applied by then,
     // if ever.
     let tick = command(Command::Tick(cluster::proto::Tick::default()));
-    alone.cluster.request(shard, tick).await.unwrap();
-    let found = other.cluster.retained("state", 10).await.unwrap();
+    alone.cluster.shards().request(shard, tick).await.unwrap();
+    let found = other.cluster.shards().retained("state", 10).await.unwrap();
     assert_eq!(&found[0].payload[..], b"new");
 }
 
@@ -242,7 +245,7 @@ async fn proposals_fail_without_a_quorum_and_work_again_afterwards() {
             ..Append::default()
         })),
     };
-    let refused = nodes[0].cluster.request(0, append).await;
+    let refused = nodes[0].cluster.shards().request(0, append).await;
     assert_eq!(refused.unwrap_err(), ProposeError::NoQuorum);
 
     fleet.heal(1, &[2, 3]);
@@ -257,7 +260,7 @@ async fn proposals_fail_without_a_quorum_and_work_again_afterwards() {
 async fn leaders_are_spread_and_a_restarted_node_keeps_its_id() {
     let fleet = Fleet::new(3);
     let mut nodes = fleet.form().await;
-    let spread = || nodes.iter().all(|node| node.cluster.leads_count() >= 1);
+    let spread = || nodes.iter().all(|node| node.cluster.shards().leads_count() >= 1);
     wait_for("every node leads a shard", spread).await;
 
     let stopped = nodes.remove(0);
@@ -294,7 +297,7 @@ async fn a_node_with_an_empty_disk_replaces_its_former_id() {
     assert!(taken.session_present && taken.epoch > session.epoch);
     // The node has full replicas again: the cluster survives the loss of another one.
     let replaced = || {
-        let status = fresh.cluster.status();
+        let status = fresh.cluster.ops().status();
         status.is_settled() && status.meta_voters.contains(&status.node)
     };
     wait_for("the node's former id is replaced everywhere", replaced).await;
@@ -310,7 +313,7 @@ async fn growing_from_one_node_to_three_keeps_all_data() {
     assert!(first.cluster.is_ready() && first.cluster.is_alone());
     let session = connect(&first.cluster, "early-bird").await;
     subscribe(&first.cluster, "early-bird", session.epoch, "news").await;
-    first.cluster.want("live/#", false);
+    first.cluster.routes().want("live/#", false);
 
     let joining = Fleet {
         seeds: vec![address(1)],
@@ -350,12 +353,12 @@ async fn adding_and_removing_a_fourth_node_loses_nothing() {
     let fourth = fleet.start(4).await;
     ready(&fourth.cluster).await;
     let taken_over = || {
-        let status = fourth.cluster.status();
+        let status = fourth.cluster.ops().status();
         let has_some = status
             .shards
             .iter()
             .any(|shard| shard.placed.contains(&status.node));
-        has_some && nodes.iter().all(|node| node.cluster.status().is_settled())
+        has_some && nodes.iter().all(|node| node.cluster.ops().status().is_settled())
     };
     wait_for("the new node has its share of the replicas", taken_over).await;
     // Some of these clients are connected to a node without a replica of their shard.
@@ -369,9 +372,16 @@ async fn adding_and_removing_a_fourth_node_loses_nothing() {
         };
         request(&nodes[0].cluster, &client, Command::Append(append)).await;
         let waker = std::sync::Arc::new(common::Waker::default());
-        fourth.cluster.attach(&client, session.epoch, waker.clone());
+        fourth
+            .cluster
+            .shards()
+            .attach(&client, session.epoch, waker.clone());
         let mut found = Vec::new();
-        let mut fetch = || match fourth.cluster.fetch(&client, session.epoch, 0, 10, 1 << 20) {
+        let mut fetch = || match fourth
+            .cluster
+            .shards()
+            .fetch(&client, session.epoch, 0, 10, 1 << 20)
+        {
             Fetch::Ready { messages, .. } => {
                 found = messages;
                 !found.is_empty()
@@ -383,14 +393,19 @@ async fn adding_and_removing_a_fourth_node_loses_nothing() {
     }
 
     let id = fourth.cluster.node_id();
-    fourth.cluster.leave(id, LeaveTerms::default()).await.unwrap();
+    fourth
+        .cluster
+        .ops()
+        .leave(id, LeaveTerms::default())
+        .await
+        .unwrap();
     let gone = || {
-        let status = nodes[0].cluster.status();
+        let status = nodes[0].cluster.ops().status();
         status.members.iter().all(|member| member.node != id) && status.is_settled()
     };
     wait_for("the node has left", gone).await;
     wait_for("the node itself knows that it has left", || {
-        let members = fourth.cluster.status().members;
+        let members = fourth.cluster.ops().status().members;
         members.iter().all(|member| member.node != id)
     })
     .await;
@@ -406,15 +421,15 @@ async fn only_a_node_that_is_down_can_be_forgotten() {
     let mut nodes = fleet.form().await;
     let dead = nodes.remove(2);
     let id = dead.cluster.node_id();
-    let refused = nodes[0].cluster.forget(id).await.unwrap_err();
+    let refused = nodes[0].cluster.ops().forget(id).await.unwrap_err();
     assert!(refused.contains("not down"), "{refused}");
 
     dead.cluster.shutdown().await;
     let down = || destinations_know_it_is_down(&nodes[0].cluster, &dead.cluster);
     wait_for("it is declared down", down).await;
-    nodes[0].cluster.forget(id).await.unwrap();
+    nodes[0].cluster.ops().forget(id).await.unwrap();
 
-    let settled = || nodes.iter().all(|node| node.cluster.status().is_settled());
+    let settled = || nodes.iter().all(|node| node.cluster.ops().status().is_settled());
     wait_for("the shards have two replicas", settled).await;
     connect(&nodes[1].cluster, "goes-on").await;
 }
@@ -561,7 +576,7 @@ async fn users_are_not_stored_beside_a_node_that_could_not_apply_them() {
         nodes.push(fleet.start_as(protocol, number, dir).await.unwrap());
     }
     ready(&nodes[0].cluster).await;
-    let changed = nodes[0].cluster.change_access(Default::default()).await;
+    let changed = nodes[0].cluster.ops().change_access(Default::default()).await;
     assert!(
         matches!(changed, Err(cluster::access::ChangeError::OlderMembers)),
         "{changed:?}"

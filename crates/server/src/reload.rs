@@ -199,7 +199,7 @@ impl Reloader {
         let broker = self.broker.read().unwrap_or_else(PoisonError::into_inner);
         broker
             .as_ref()
-            .is_some_and(|broker| !broker.cluster().status().members.is_empty())
+            .is_some_and(|broker| !broker.cluster().ops().status().members.is_empty())
     }
 
     /// Applies the new values of the changed keys. Keys that require a restart keep their old

@@ -1,7 +1,6 @@
 //! A `flotilla` process of a test: signals, its end, and a guard that kills it if the test process
 //! dies.
 
-use std::io::Read;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};

@@ -15,7 +15,7 @@ async fn formed(world: Arc<World>) -> Result<()> {
     world.settled(START).await?;
     for node in world.nodes() {
         if let Some(cluster) = world.cluster(node) {
-            let (id, leads) = (cluster.node_id(), cluster.leads_count());
+            let (id, leads) = (cluster.node_id(), cluster.shards().leads_count());
             world.note(format_args!("node {node} is {id:016x} and leads {leads} shards"));
         }
     }

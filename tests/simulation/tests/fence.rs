@@ -71,7 +71,7 @@ async fn cut_off(world: &World) -> Result<()> {
 fn is_down(world: &World, witness: usize, id: Option<u64>) -> bool {
     let status = world
         .cluster(witness)
-        .map(|cluster| cluster.status())
+        .map(|cluster| cluster.ops().status())
         .unwrap_or_default();
     let mut members = status.members.iter();
     members.any(|member| Some(member.node) == id && member.down)
@@ -137,7 +137,7 @@ fn verdicts_of_a_leader_without_a_quorum_are_caught() {
 /// successor counts on the end of its lease.
 async fn transfer_behind_firewall(world: &World) -> Result<()> {
     world.settled(START).await?;
-    let leader_for = |node| world.cluster(node)?.status().meta_leader;
+    let leader_for = |node| world.cluster(node)?.ops().status().meta_leader;
     let old = world.nodes().find(|node| world.id(*node) == leader_for(1));
     let old = old.context("the meta group has no leader")?;
     let others: Vec<usize> = world.nodes().filter(|node| *node != old).collect();

@@ -31,7 +31,7 @@ fn six(seed: u64) -> Options {
 
 /// Status of the shard, as a node reports it.
 fn shard(world: &World, node: usize) -> Option<ShardStatus> {
-    world.cluster(node)?.status().shards.into_iter().next()
+    world.cluster(node)?.ops().status().shards.into_iter().next()
 }
 
 /// Numbers of the nodes on which the shard is placed, as a running node reports them.

@@ -124,7 +124,7 @@ fn a_node_on_an_older_volume_copy_gets_the_missing_entries() {
 
 /// The leader of a shard and its followers, by node number.
 fn leader_and_followers(world: &World, shard: u16) -> Result<(usize, Vec<usize>)> {
-    let status = world.cluster(1).context("node 1 runs")?.status();
+    let status = world.cluster(1).context("node 1 runs")?.ops().status();
     let shard = status.shards.into_iter().find(|one| one.shard == shard);
     let leader = shard.and_then(|shard| shard.leader);
     let leader = world

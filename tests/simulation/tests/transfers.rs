@@ -33,7 +33,7 @@ fn led_by_the_first(world: &World) -> bool {
     world.nodes().all(|node| {
         let status = world
             .cluster(node)
-            .map(|cluster| cluster.status())
+            .map(|cluster| cluster.ops().status())
             .unwrap_or_default();
         !status.shards.is_empty()
             && status

@@ -33,7 +33,7 @@ struct Scene {
 
 fn scene(world: &World) -> Result<Scene> {
     let cluster = world.cluster(1).context("node 1 runs")?;
-    let status = cluster.status();
+    let status = cluster.ops().status();
     let number = |id: u64| world.nodes().find(|node| world.id(*node) == Some(id));
     for shard in status.shards {
         let followers: Vec<u64> = shard
@@ -62,7 +62,7 @@ fn scene(world: &World) -> Result<Scene> {
 fn client_of(world: &World, shard: u16, from: usize) -> Result<String> {
     let cluster = world.cluster(1).context("node 1 runs")?;
     let mut names = (from..).map(|number| format!("client-{number}"));
-    let found = names.find(|name| cluster.shard_of_client(name) == shard);
+    let found = names.find(|name| cluster.shards().shard_of_client(name) == shard);
     found.context("no client id belongs to this shard")
 }
 
@@ -132,7 +132,7 @@ async fn abandoned(world: &World) -> Result<()> {
     // The node still serves sessions of other shards.
     let status = world
         .cluster(scene.leader)
-        .map(|cluster| cluster.status())
+        .map(|cluster| cluster.ops().status())
         .unwrap_or_default();
     let lost: Vec<u64> = scene
         .followers

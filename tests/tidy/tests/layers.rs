@@ -1,5 +1,5 @@
-//! Checks that modules of `broker` import only from layers below their own, in the order of the
-//! table "Layers of `broker`" in ARCHITECTURE.md.
+//! Checks that modules import only from layers below their own, in the order of the tables "Layers
+//! of …" in ARCHITECTURE.md.
 
 use std::path::{Path, PathBuf};
 
@@ -9,36 +9,42 @@ use anyhow::{Context, Result};
 /// fuzzers and tests.
 const OUTSIDE: [&str; 3] = ["lib", "fuzz", "testing"];
 
+const LAYERED_CRATES: [&str; 2] = ["broker", "cluster"];
+
 #[test]
-fn every_module_of_broker_is_in_a_layer() {
-    let layers = layers().unwrap();
-    let mut missing: Vec<String> = modules()
-        .into_iter()
-        .map(|(module, _)| module[0].clone())
-        .collect();
-    missing.dedup();
-    missing.retain(|name| !layers.contains(name));
-    assert!(
-        missing.is_empty(),
-        "not in the table \"Layers of `broker`\" in ARCHITECTURE.md: {}",
-        missing.join(", ")
-    );
+fn every_module_is_in_a_layer() {
+    for name in LAYERED_CRATES {
+        let layers = layers(name).unwrap();
+        let mut missing: Vec<String> = modules(name)
+            .into_iter()
+            .map(|(module, _)| module[0].clone())
+            .collect();
+        missing.dedup();
+        missing.retain(|module| !layers.contains(module));
+        assert!(
+            missing.is_empty(),
+            "not in the table \"Layers of `{name}`\" in ARCHITECTURE.md: {}",
+            missing.join(", ")
+        );
+    }
 }
 
 #[test]
-fn imports_in_broker_point_down() {
-    let layers = layers().unwrap();
-    let mut wrong = Vec::new();
-    for (module, file) in modules() {
-        let text = std::fs::read_to_string(&file).unwrap();
-        let upward = upward_imports(&layers, &module, &text).into_iter();
-        wrong.extend(upward.map(|import| format!("{} imports {import}", module.join("::"))));
+fn imports_point_down() {
+    for name in LAYERED_CRATES {
+        let layers = layers(name).unwrap();
+        let mut wrong = Vec::new();
+        for (module, file) in modules(name) {
+            let text = std::fs::read_to_string(&file).unwrap();
+            let upward = upward_imports(&layers, &module, &text).into_iter();
+            wrong.extend(upward.map(|import| format!("{} imports {import}", module.join("::"))));
+        }
+        assert!(
+            wrong.is_empty(),
+            "the table \"Layers of `{name}`\" in ARCHITECTURE.md has the imported module above: {}",
+            wrong.join(", ")
+        );
     }
-    assert!(
-        wrong.is_empty(),
-        "the table \"Layers of `broker`\" in ARCHITECTURE.md has the imported module above: {}",
-        wrong.join(", ")
-    );
 }
 
 #[test]
@@ -81,22 +87,21 @@ fn upward_imports(layers: &[String], module: &[String], text: &str) -> Vec<Strin
     paths.filter(is_upward).map(str::to_owned).collect()
 }
 
-/// The layers, lowest first.
-fn layers() -> Result<Vec<String>> {
+/// The layers of a crate, lowest first.
+fn layers(name: &str) -> Result<Vec<String>> {
     let text = std::fs::read_to_string(root().join("ARCHITECTURE.md"))?;
-    let section = text
-        .split("\n## ")
-        .find(|section| section.starts_with("Layers of `broker`\n"));
-    let section = section.context("ARCHITECTURE.md has no section \"Layers of `broker`\"")?;
+    let heading = format!("Layers of `{name}`\n");
+    let section = text.split("\n## ").find(|section| section.starts_with(&heading));
+    let section = section.with_context(|| format!("ARCHITECTURE.md has no section {heading}"))?;
     let rows = section.lines().filter_map(|line| line.strip_prefix("| `"));
     Ok(rows
         .filter_map(|row| Some(row.split_once('`')?.0.to_owned()))
         .collect())
 }
 
-/// Modules of `broker` without those that only tests compile: path and file.
-fn modules() -> Vec<(Vec<String>, PathBuf)> {
-    let source = root().join("crates/broker/src");
+/// Modules of a crate without those that only tests compile: path and file.
+fn modules(name: &str) -> Vec<(Vec<String>, PathBuf)> {
+    let source = root().join("crates").join(name).join("src");
     let module = |file: PathBuf| {
         let path = file.strip_prefix(&source).ok()?.with_extension("");
         let mut names: Vec<String> = path

@@ -67,6 +67,7 @@ impl Lists {
     async fn commit(&self, mut change: ChangeAccess) -> Result<(), AdminError> {
         change.request = rand::random();
         self.cluster
+            .ops()
             .change_access(change)
             .await
             .map_err(|error| match error {

@@ -50,12 +50,12 @@ async fn clients(this: ThisNode, Query(query): Query<ClientQuery>) -> Reply<Page
         connected: query.connected,
         node,
     };
-    let found = operator.cluster().sessions(&session_query).await;
+    let found = operator.cluster().ops().sessions(&session_query).await;
     let (covers, mut items) = (this.covers(&operator, found.shards), found.items);
     let more = items.len() > limit;
     items.truncate(limit);
     let next = items.last().filter(|_| more).map(|last| last.client.clone());
-    let (mut summaries, silent) = operator.cluster().summaries(&items).await;
+    let (mut summaries, silent) = operator.cluster().ops().summaries(&items).await;
     let items = items.into_iter().map(|facts| {
         let summary = summaries.remove(&facts.client);
         client_view(&operator, &names, facts, summary)
@@ -81,7 +81,7 @@ async fn clients(this: ThisNode, Query(query): Query<ClientQuery>) -> Reply<Page
 async fn client(this: ThisNode, Path(client): Path<String>) -> Reply<ClientDetail> {
     let operator = this.operator()?;
     let (names, cluster) = (MemberNames::of(&operator), operator.cluster());
-    let session = cluster.session(&client, QUEUE_SHOWN).await;
+    let session = cluster.ops().session(&client, QUEUE_SHOWN).await;
     let session = session.map_err(|ShardUnavailable(shard)| {
         AdminError::Unavailable(format!(
             "no node with a replica of shard {shard}, which stores the session of `{client}`, responded"
@@ -91,7 +91,7 @@ async fn client(this: ThisNode, Path(client): Path<String>) -> Reply<ClientDetai
     let session_facts = session.facts;
     let node = connected_to(&session_facts);
     let connection_facts = match node {
-        Some(node) => cluster.connection(node, &client).await,
+        Some(node) => cluster.ops().connection(node, &client).await,
         None => None,
     };
     let mut notes = Vec::new();
@@ -189,7 +189,7 @@ fn client_view(
     let left = |at: u64| at.saturating_sub(now_ms) / 1000;
     let non_persistent = summary.as_ref().map_or(0, |summary| summary.subscriptions);
     ClientView {
-        shard: u32::from(operator.cluster().shard_of_client(&facts.client)),
+        shard: u32::from(operator.cluster().shards().shard_of_client(&facts.client)),
         client_id: facts.client,
         connected: facts.connected,
         node: node.map(|node| names.get(node)),

@@ -34,7 +34,7 @@ async fn members(this: ThisNode) -> Json<ClusterStatus> {
 
 /// The cluster as this node sees it. Empty once the node is stopping.
 pub(super) fn status(this: &Node) -> ClusterStatus {
-    let found = this.with_broker(|broker| (broker.cluster().status(), broker.is_ready()));
+    let found = this.with_broker(|broker| (broker.cluster().ops().status(), broker.is_ready()));
     let Ok((status, ready)) = found else {
         return ClusterStatus {
             node: this.name(),
@@ -64,13 +64,13 @@ async fn leaving(this: ThisNode) -> Reply<Leave> {
 fn leave_status(this: &Node) -> Result<Leave, AdminError> {
     let operator = this.operator()?;
     let cluster = operator.cluster();
-    let status = cluster.status();
+    let status = cluster.ops().status();
     let mut members = status.members.iter();
     let own = members.find(|member| member.node == status.node);
     Ok(Leave {
         node: this.name(),
         node_id: format_node_id(status.node),
-        state: leave_state(cluster.leaving()),
+        state: leave_state(cluster.ops().leaving()),
         replicas: own.map_or(0, |member| member.replicas as u32),
         connections: operator.drain_progress().1 as u64,
     })
@@ -95,7 +95,11 @@ async fn leave(this: ThisNode, Query(terms): Query<LeaveTerms>) -> Reply<Leave> 
         fewer_copies: terms.fewer_copies,
         beside_down: terms.beside_down,
     };
-    cluster.leave(node, terms).await.map_err(AdminError::Conflict)?;
+    cluster
+        .ops()
+        .leave(node, terms)
+        .await
+        .map_err(AdminError::Conflict)?;
     leave_status(&this).map(Json)
 }
 
@@ -107,8 +111,12 @@ async fn leave(this: ThisNode, Query(terms): Query<LeaveTerms>) -> Reply<Leave> 
 )]
 async fn forget(this: ThisNode, Path(wanted): Path<String>) -> Done {
     let cluster = this.with_broker(Broker::cluster)?;
-    let member = find_member(cluster.status(), &wanted)?;
-    cluster.forget(member.node).await.map_err(AdminError::Conflict)?;
+    let member = find_member(cluster.ops().status(), &wanted)?;
+    cluster
+        .ops()
+        .forget(member.node)
+        .await
+        .map_err(AdminError::Conflict)?;
     Ok(NoContent)
 }
 
@@ -120,8 +128,8 @@ async fn forget(this: ThisNode, Path(wanted): Path<String>) -> Done {
 )]
 async fn can_stop(this: ThisNode, Path(wanted): Path<String>) -> Reply<CanStop> {
     let cluster = this.with_broker(Broker::cluster)?;
-    let member = find_member(cluster.status(), &wanted)?;
-    let obstacle = cluster.can_stop(member.node).await.err();
+    let member = find_member(cluster.ops().status(), &wanted)?;
+    let obstacle = cluster.ops().can_stop(member.node).await.err();
     Ok(Json(CanStop {
         node: member.name,
         can_stop: obstacle.is_none(),
@@ -139,9 +147,9 @@ async fn can_stop(this: ThisNode, Path(wanted): Path<String>) -> Reply<CanStop> 
 )]
 async fn scale_in(this: ThisNode, Query(target): Query<TargetSize>) -> Reply<ScaleIn> {
     let cluster = this.with_broker(Broker::cluster)?;
-    let found = cluster.scale_in(target.to as usize, target.fewer_copies);
+    let found = cluster.ops().scale_in(target.to as usize, target.fewer_copies);
     let found = found.map_err(AdminError::Conflict)?;
-    Ok(Json(scale_in_view(target.to, found, &cluster.status())))
+    Ok(Json(scale_in_view(target.to, found, &cluster.ops().status())))
 }
 
 /// Makes the next node leave, if `state` is `ready`.
@@ -155,10 +163,11 @@ async fn scale_in(this: ThisNode, Query(target): Query<TargetSize>) -> Reply<Sca
 async fn scale_in_step(this: ThisNode, Query(target): Query<TargetSize>) -> Reply<ScaleIn> {
     let cluster = this.with_broker(Broker::cluster)?;
     let found = cluster
+        .ops()
         .scale_in_step(target.to as usize, target.fewer_copies)
         .await;
     let found = found.map_err(AdminError::Conflict)?;
-    Ok(Json(scale_in_view(target.to, found, &cluster.status())))
+    Ok(Json(scale_in_view(target.to, found, &cluster.ops().status())))
 }
 
 /// The member with this name or id.

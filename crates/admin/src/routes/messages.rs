@@ -54,6 +54,7 @@ async fn retained(this: ThisNode, Query(query): Query<RetainedQuery>) -> Reply<P
     // One more than requested shows whether there is another page.
     let found = operator
         .cluster()
+        .shards()
         .retained_page(filter, &query.after, limit + 1)
         .await;
     let mut found = found.map_err(|error| AdminError::Unavailable(error.to_string()))?;
@@ -92,7 +93,7 @@ async fn retained(this: ThisNode, Query(query): Query<RetainedQuery>) -> Reply<P
 async fn retained_message(this: ThisNode, Query(OneTopic { topic }): Query<OneTopic>) -> Reply<RetainedView> {
     let operator = this.operator()?;
     TopicName::parse(topic.as_str().into()).map_err(|error| AdminError::Invalid(error.to_string()))?;
-    let found = operator.cluster().retained(&topic, 1).await;
+    let found = operator.cluster().shards().retained(&topic, 1).await;
     let found = found.map_err(|error| AdminError::Unavailable(error.to_string()))?;
     match found.first() {
         Some(message) => Ok(Json(retained_view(&operator, message, true))),
@@ -325,7 +326,7 @@ fn retained_view(operator: &Operator, message: &Publication, full: bool) -> Reta
     let now_ms = operator.now_ms();
     let expires = (message.expires_at_ms != 0).then_some(message.expires_at_ms);
     RetainedView {
-        shard: u32::from(operator.cluster().shard_of_topic(&message.topic)),
+        shard: u32::from(operator.cluster().shards().shard_of_topic(&message.topic)),
         topic: message.topic.clone(),
         qos: message.qos as u8,
         bytes: bytes as u64,

@@ -45,7 +45,7 @@ pub(super) fn view(this: &Node) -> NodeView {
     let broker = this.broker();
     let node = broker.as_ref().map_or(0, Broker::node_id);
     let drain = broker.as_ref().and_then(|broker| drain_view(&broker.operator()));
-    let leave = broker.as_ref().map(|broker| broker.cluster().leaving());
+    let leave = broker.as_ref().map(|broker| broker.cluster().ops().leaving());
     let state = match (broker.as_ref(), &drain) {
         (None, _) => "stopping",
         (Some(_), Some(drain)) if drain.phase == DRAINED => DRAINED,
@@ -80,7 +80,7 @@ fn drain_view(operator: &Operator) -> Option<DrainView> {
     Some(DrainView {
         phase: phase.to_owned(),
         remaining_connections: remaining as u64,
-        cause: match operator.cluster().leaving() {
+        cause: match operator.cluster().ops().leaving() {
             LeaveState::Leaving | LeaveState::Left => DrainCause::Leave,
             LeaveState::Staying if operator.is_stopping() => DrainCause::Shutdown,
             LeaveState::Staying => DrainCause::Operator,
@@ -107,7 +107,7 @@ async fn drain(this: ThisNode, Query(query): Query<RateQuery>) -> Result<StatusC
 #[utoipa::path(post, path = "/api/v1/node/undrain", responses((status = 204), (status = 409)))]
 async fn undrain(this: ThisNode) -> Done {
     let operator = this.operator()?;
-    let reason = match operator.cluster().leaving() {
+    let reason = match operator.cluster().ops().leaving() {
         LeaveState::Left => HAS_LEFT,
         LeaveState::Leaving => "the node is leaving the cluster, which cannot be undone",
         LeaveState::Staying if operator.undrain() => return Ok(NoContent),

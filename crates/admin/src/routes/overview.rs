@@ -25,7 +25,7 @@ async fn overview(this: ThisNode) -> Reply<Overview> {
 pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
-    let members = operator.cluster().status().members;
+    let members = operator.cluster().ops().status().members;
     let peer_address = |node: u64| {
         let member = members.iter().find(|member| member.node == node);
         member.map_or("", |member| &member.address)
@@ -33,6 +33,7 @@ pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
     let own_address = peer_address(operator.cluster().node_id());
     let nodes: Vec<_> = operator
         .cluster()
+        .ops()
         .numbers()
         .await
         .into_iter()
@@ -56,8 +57,8 @@ pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
             }
         })
         .collect();
-    let (totals, counted) = operator.cluster().totals_of_all().await;
-    let status = operator.cluster().status();
+    let (totals, counted) = operator.cluster().ops().totals_of_all().await;
+    let status = operator.cluster().ops().status();
     let (node, cluster, shards) = (
         super::node::view(this),
         super::cluster::status(this),

@@ -38,7 +38,7 @@ async fn refusals(this: ThisNode, Query(query): Query<RefusalQuery>) -> Reply<Re
         // One more than requested shows whether there are more.
         limit: limit as u64 + 1,
     };
-    let found = operator.cluster().refusals(&asked).await;
+    let found = operator.cluster().ops().refusals(&asked).await;
     let kinds = RefusalKind::ALL.map(|kind| RefusalKindView {
         kind: kind.as_str().to_owned(),
         description: kind.description().to_owned(),

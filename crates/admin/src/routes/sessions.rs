@@ -35,18 +35,19 @@ async fn save_sessions(this: ThisNode, Query(query): Query<SessionsQuery>) -> Re
     let (shard, place) = match query.after.as_str() {
         "" => (0, SessionPlace::default()),
         after => {
-            let place = parse_position(after).filter(|(shard, _)| *shard < operator.cluster().shards());
+            let place =
+                parse_position(after).filter(|(shard, _)| *shard < operator.cluster().shards().count());
             place.ok_or_else(|| {
                 AdminError::Invalid("`after` is not the `next` value of a previous part".to_owned())
             })?
         }
     };
-    let copies = operator.cluster().session_copies(shard, place).await;
+    let copies = operator.cluster().ops().session_copies(shard, place).await;
     let copies = copies.map_err(|error| AdminError::Unavailable(format!("shard {shard}: {error}")))?;
     let now_ms = operator.now_ms();
     let next = match copies.next {
         Some(place) => Some(format_position(shard, &place)),
-        None if shard + 1 < operator.cluster().shards() => {
+        None if shard + 1 < operator.cluster().shards().count() => {
             Some(format_position(shard + 1, &SessionPlace::default()))
         }
         None => None,

@@ -49,8 +49,8 @@ async fn subscriptions(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply
     let cluster = operator.cluster();
     // Shards store those of persistent sessions. The others are known only to their nodes.
     let (kept, (connected, silent)) = tokio::join!(
-        cluster.subscriptions(&asked),
-        cluster.connected_subscriptions(&asked)
+        cluster.ops().subscriptions(&asked),
+        cluster.ops().connected_subscriptions(&asked)
     );
     let shown = |one: ClientSubscription, node: Option<u64>| {
         let node_name = node.map(|node| names.get(node));
@@ -91,7 +91,7 @@ async fn route_table(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<P
     let (names, limit) = (MemberNames::of(&operator), limit_of(query.limit));
     let wanted = |filter: &str| filter.contains(&query.filter);
     let cluster = operator.cluster();
-    let table = cluster.route_table(&query.after, limit + 1, wanted).await;
+    let table = cluster.ops().route_table(&query.after, limit + 1, wanted).await;
     let node_view = |node: &cluster::NodeRoute| RouteNode {
         name: names.get(node.node),
         node_id: format_node_id(node.node),
@@ -202,7 +202,7 @@ async fn access_view(operator: &Operator, topic: &str, who: Who<'_>) -> Result<A
 }
 
 fn shard_views(keepers: Vec<Keeper>, operator: &Operator) -> Vec<ExplainedShard> {
-    let status = operator.cluster().status().shards;
+    let status = operator.cluster().ops().status().shards;
     let leader = |shard: u16| status.get(usize::from(shard))?.leader.map(format_node_id);
     let views = keepers.into_iter().map(|keeper| ExplainedShard {
         shard: u32::from(keeper.shard),

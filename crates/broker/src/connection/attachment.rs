@@ -75,7 +75,7 @@ impl Attachment {
         mailbox: Arc<Mailbox>,
         ended: Ending,
     ) -> Self {
-        let shard = node.cluster.shard_of_client(&client);
+        let shard = node.cluster.shards().shard_of_client(&client);
         Self {
             node,
             client,
@@ -170,7 +170,7 @@ impl Attachment {
             let stored = result.ok().filter(|response| !is_rejected(response));
             mailbox.answer(answer(stored));
         });
-        self.node.cluster.propose(self.shard, command, done);
+        self.node.cluster.shards().propose(self.shard, command, done);
     }
 
     /// Removes acknowledged deliveries from the session's replicated queue.
@@ -191,6 +191,7 @@ impl Attachment {
         };
         self.node
             .cluster
+            .shards()
             .propose_soon(self.shard, command, Duration::ZERO);
     }
 }
@@ -206,7 +207,7 @@ impl Drop for Attachment {
         let subscriptions = std::mem::take(&mut self.subscriptions);
         self.withdrawal(leaving).withdraw_all(subscriptions);
         if self.durable {
-            self.node.cluster.detach(&self.client, self.epoch);
+            self.node.cluster.shards().detach(&self.client, self.epoch);
         }
         let command = Command::Disconnect(Disconnect {
             client: self.client.to_string(),
@@ -225,9 +226,13 @@ impl Drop for Attachment {
         match self.committed.take() {
             Some(committed) => {
                 let done = Box::new(move |_| drop(committed));
-                self.node.cluster.propose(self.shard, command, done);
+                self.node.cluster.shards().propose(self.shard, command, done);
             }
-            None => self.node.cluster.propose_soon(self.shard, command, within),
+            None => self
+                .node
+                .cluster
+                .shards()
+                .propose_soon(self.shard, command, within),
         }
         self.node.registry.leave(&self.client, self.epoch);
         self.counted.decrement(1.0);

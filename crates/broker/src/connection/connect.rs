@@ -247,7 +247,7 @@ impl<'a, S: Stream> Arrival<'a, S> {
     fn check_node(&self, version: ProtocolVersion) -> Result<(), Refusal> {
         let node = self.node;
         let (why, reason_code, detail) = if !node.cluster.is_ready() {
-            let detail = match node.cluster.leaving() {
+            let detail = match node.cluster.ops().leaving() {
                 LeaveState::Left => HAS_LEFT,
                 LeaveState::Leaving | LeaveState::Staying => "this node is not ready",
             };
@@ -255,7 +255,7 @@ impl<'a, S: Stream> Arrival<'a, S> {
         } else if node.overload.refuses() {
             (Rejected::Overload, ReasonCode::ServerBusy, SHORT_OF_MEMORY)
         } else if node.drain.is_asking() {
-            let reason_code = match node.cluster.others_serve() {
+            let reason_code = match node.cluster.ops().others_serve() {
                 true => ReasonCode::UseAnotherServer,
                 false => ReasonCode::ServerUnavailable,
             };

@@ -333,6 +333,7 @@ impl<S: Stream> Connection<S> {
             match self
                 .node
                 .cluster
+                .shards()
                 .fetch(client, epoch, self.fetch_from, messages_max, bytes_max)
             {
                 Fetch::Gone => return Err(End::Closed(Close::TakenOver)),
@@ -560,7 +561,10 @@ mod tests {
             let command = ShardCommand {
                 command: Some(command),
             };
-            let stored = node.cluster.request(connection.attachment.shard, command);
+            let stored = node
+                .cluster
+                .shards()
+                .request(connection.attachment.shard, command);
             stored.await.unwrap();
         }
 

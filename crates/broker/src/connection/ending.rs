@@ -305,7 +305,9 @@ impl<S: Stream> Connection<S> {
                 ReasonCode::SessionTakenOver
             }
             End::Closed(Close::Administrative) => ReasonCode::AdministrativeAction,
-            End::Closed(Close::Moving) if self.node.cluster.others_serve() => ReasonCode::UseAnotherServer,
+            End::Closed(Close::Moving) if self.node.cluster.ops().others_serve() => {
+                ReasonCode::UseAnotherServer
+            }
             End::Closed(Close::Moving | Close::ShuttingDown) => ReasonCode::ServerShuttingDown,
             End::Closed(Close::Fenced) => match self.node.server_reference() {
                 Some(_) => ReasonCode::UseAnotherServer,

@@ -195,7 +195,7 @@ impl<S: Stream> Connection<S> {
         let retained: Vec<_> = retained.collect();
         let (dispatcher, shard) = (Arc::clone(&self.node.dispatcher), self.attachment.shard);
         let published = async move {
-            if behind > 0 && !dispatcher.cluster.outbox_passed(shard, behind).await {
+            if behind > 0 && !dispatcher.cluster.shards().outbox_passed(shard, behind).await {
                 debug!(
                     client_id = &*client,
                     "publishing a retained message although earlier messages of the client are not routed yet"
@@ -355,7 +355,7 @@ impl<S: Stream> Connection<S> {
         let began = Instant::now();
         for proposal in proposals {
             self.batches_under_way += 1;
-            self.congested |= self.node.cluster.is_congested(proposal.shard);
+            self.congested |= self.node.cluster.shards().is_congested(proposal.shard);
             let mailbox = Arc::clone(&self.attachment.mailbox);
             let dispatcher = Arc::clone(&self.node.dispatcher);
             let acks = proposal.acks;
@@ -364,6 +364,7 @@ impl<S: Stream> Connection<S> {
             };
             self.node
                 .cluster
+                .shards()
                 .propose_batch(proposal.shard, proposal.commands, Box::new(done));
         }
         for batch in forwards {

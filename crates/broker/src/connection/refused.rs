@@ -117,7 +117,7 @@ impl<S: Stream> Connection<S> {
                 "let the client reconnect to another node",
             ),
             End::Closed(Close::Fenced) | End::Unavailable
-                if self.node.cluster.leaving() == LeaveState::Left =>
+                if self.node.cluster.ops().leaving() == LeaveState::Left =>
             {
                 Cause::node_left()
             }

@@ -44,7 +44,7 @@ impl Retained {
 /// decides.
 fn queue_room(node: &Node, client: &str) -> (usize, u64) {
     let limits = Arc::clone(&node.live().session);
-    let waiting = node.cluster.session_info(client);
+    let waiting = node.cluster.sessions().session_info(client);
     let (messages, bytes) = waiting.map_or((0, 0), |info| (info.queued_messages, info.queued_bytes));
     (
         limits.queue_messages_max.saturating_sub(messages as usize),
@@ -90,7 +90,7 @@ impl Reader {
         }
         let looked_at = match with_wildcards {
             0 => all,
-            _ => all + with_wildcards * cluster.totals().retained_messages,
+            _ => all + with_wildcards * cluster.shards().totals().retained_messages,
         };
         looked_at <= AT_ONCE_MAX
     }
@@ -103,6 +103,7 @@ impl Reader {
         let filter = subscription.filter.filter().as_str();
         self.node
             .cluster
+            .shards()
             .retained_local(filter, RETAINED_MAX, &mut |stored| {
                 if found.len() >= room || !self.add(subscription, stored, &mut found, &mut queue_room) {
                     without_room += 1;
@@ -120,7 +121,7 @@ impl Reader {
         entering: &PendingSubscribe,
     ) -> AnnounceResult {
         let cluster = &self.node.cluster;
-        let announced = cluster.announced(unannounced).await;
+        let announced = cluster.routes().announced(unannounced).await;
         if !cluster.is_alone() {
             self.node.metrics.announced(announced.is_ok());
         }
@@ -130,14 +131,19 @@ impl Reader {
         for (place, subscription) in entering.wanted() {
             let filter = subscription.filter.filter();
             if filter.has_wildcards() {
-                let stored = self.node.cluster.retained(filter.as_str(), RETAINED_MAX).await;
+                let stored = self
+                    .node
+                    .cluster
+                    .shards()
+                    .retained(filter.as_str(), RETAINED_MAX)
+                    .await;
                 read.push((place, self.prepare(subscription, stored).await));
             } else {
                 places.push((place, subscription));
                 topics.push(filter.to_string());
             }
         }
-        let found = self.node.cluster.retained_of_topics(topics).await;
+        let found = self.node.cluster.shards().retained_of_topics(topics).await;
         for ((place, subscription), found) in places.into_iter().zip(found) {
             let stored = found.map(|found| found.into_iter().collect());
             read.push((place, self.prepare(subscription, stored).await));

@@ -96,7 +96,9 @@ impl StoredFilters {
             let command = ShardCommand {
                 command: Some(command),
             };
-            self.cluster.propose_soon(self.shard, command, Duration::ZERO);
+            self.cluster
+                .shards()
+                .propose_soon(self.shard, command, Duration::ZERO);
         }
     }
 
@@ -113,7 +115,7 @@ impl StoredFilters {
         let command = ShardCommand {
             command: Some(command),
         };
-        let answered = self.cluster.request(self.shard, command).await;
+        let answered = self.cluster.shards().request(self.shard, command).await;
         answered.ok()?.response
     }
 }

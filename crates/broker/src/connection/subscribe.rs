@@ -380,6 +380,7 @@ impl<S: Stream> Connection<S> {
         };
         self.node
             .cluster
+            .shards()
             .propose_soon(self.attachment.shard, command, Duration::ZERO);
     }
 
@@ -401,7 +402,7 @@ impl<S: Stream> Connection<S> {
                     // The connection may have ended meanwhile.
                     let _ = done.send(result.is_ok());
                 };
-                cluster.propose_batch(shard, part, Box::new(report));
+                cluster.shards().propose_batch(shard, part, Box::new(report));
                 if !stored.await.unwrap_or(false) {
                     metrics.dropped_queue_full.increment(count);
                 }
@@ -539,7 +540,7 @@ impl Attachment {
         }
         if filter.share().is_some() {
             let shard = self.durable.then_some(self.shard);
-            cluster.join_share(
+            cluster.routes().join_share(
                 name,
                 proto::ShareMember {
                     client: self.client.to_string(),
@@ -565,9 +566,9 @@ impl Attachment {
             durable: self.durable,
         };
         router.subscribe(filter.filter(), subscriber);
-        cluster.want(name, from_shard);
+        cluster.routes().want(name, from_shard);
         if let Some(previous) = previous {
-            cluster.unwant(name, previous.from_shard);
+            cluster.routes().unwant(name, previous.from_shard);
         }
     }
 }

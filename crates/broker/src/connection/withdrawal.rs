@@ -46,12 +46,14 @@ impl Withdrawal {
         }
         if entered.filter.share().is_none() {
             router.unsubscribe(filter, self.mailbox.id);
-            cluster.unwant(name, entered.from_shard);
+            cluster.routes().unwant(name, entered.from_shard);
             return;
         }
         // A newer connection of the client keeps the membership.
         if router.leave(name, filter, &self.mailbox, self.leaving, cluster.node_id()) {
-            cluster.leave_share(name, &self.client, self.leaving == Leaving::Away);
+            cluster
+                .routes()
+                .leave_share(name, &self.client, self.leaving == Leaving::Away);
         }
     }
 

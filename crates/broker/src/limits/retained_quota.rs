@@ -74,13 +74,16 @@ impl RetainedQuota {
             return true;
         }
         let mut replaced = None;
-        cluster.retained_local(publication.topic().as_str(), 1, &mut |known| {
-            replaced = (known.owner == owner.name).then(|| counted_size(known));
-        });
+        cluster
+            .shards()
+            .retained_local(publication.topic().as_str(), 1, &mut |known| {
+                replaced = (known.owner == owner.name).then(|| counted_size(known));
+            });
         let size = (publication.size() - size_of::<Publication>()) as u64;
         let mut owners = self.owners.lock();
         let usage = owners.entry(owner.name.clone());
-        let usage = usage.or_insert_with(|| of_all_shards(cluster, cluster.retained_held(&owner.name)));
+        let usage =
+            usage.or_insert_with(|| of_all_shards(cluster, cluster.shards().retained_held(&owner.name)));
         let after = RetainedUsage {
             messages: usage.messages + u64::from(replaced.is_none()),
             bytes: (usage.bytes + size).saturating_sub(replaced.unwrap_or_default()),
@@ -114,7 +117,7 @@ impl RetainedQuota {
     pub(crate) fn replaces(&self, cluster: &Cluster, publication: &Publication) -> bool {
         let (topic, size) = (publication.topic().as_str(), publication.size() as u64);
         let mut replaces = false;
-        cluster.retained_local(topic, 1, &mut |known| {
+        cluster.shards().retained_local(topic, 1, &mut |known| {
             replaces = counted_size(known) + size_of::<Publication>() as u64 >= size;
         });
         replaces
@@ -128,8 +131,8 @@ fn counted_size(known: &proto::Publication) -> u64 {
 
 fn of_all_shards(cluster: &Cluster, (messages, bytes): (u64, u64)) -> RetainedUsage {
     RetainedUsage {
-        messages: cluster.of_all_shards(messages),
-        bytes: cluster.of_all_shards(bytes),
+        messages: cluster.shards().of_all_shards(messages),
+        bytes: cluster.shards().of_all_shards(bytes),
     }
 }
 
@@ -159,7 +162,7 @@ mod tests {
         let room = RetainedQuota::default();
         let admits = |limits| room.admits_of_all(&node.cluster, limits, &publication);
         assert!(admits(&by_count) && admits(&by_count) && !admits(&by_count));
-        room.look(&node.cluster, &node.cluster.totals_held());
+        room.look(&node.cluster, &node.cluster.shards().totals_held());
         assert!(admits(&by_bytes) && !admits(&by_bytes));
     }
 
@@ -185,7 +188,7 @@ mod tests {
         assert_eq!(admits("c", &bob), Err(Limited::RetainedPerUser));
         assert_eq!(admits("c", &owner("user:carl", 0, 0)), Ok(()));
         // None of the messages was stored, so the next update resets the counts.
-        room.look(&node.cluster, &node.cluster.totals_held());
+        room.look(&node.cluster, &node.cluster.shards().totals_held());
         assert_eq!(admits("c", &anna), Ok(()));
     }
 }

@@ -40,7 +40,7 @@ impl Drop for PendingSession<'_> {
 impl SessionQuota {
     pub(crate) fn look(&self, cluster: &Cluster, totals: &Totals) {
         self.last_total
-            .store(cluster.of_all_shards(totals.sessions), Relaxed);
+            .store(cluster.shards().of_all_shards(totals.sessions), Relaxed);
     }
 
     /// Checks whether one more session may be created; if not, the client can only resume an
@@ -68,11 +68,19 @@ impl SessionQuota {
         let max = u64::from(limits.sessions_max);
         // Far below the limit, the total of the last update is precise enough.
         let is_near_limit = max > 0 && (self.last_total.load(Relaxed) + others + TOTAL_MARGIN) * 2 >= max;
-        if is_near_limit && cluster.of_all_shards(cluster.totals_held().sessions) + others >= max {
+        if is_near_limit
+            && cluster
+                .shards()
+                .of_all_shards(cluster.shards().totals_held().sessions)
+                + others
+                >= max
+        {
             return Err(Rejected::Sessions);
         }
         if let Some(tenant) = tenant.filter(|tenant| tenant.quotas.sessions_max > 0) {
-            let sessions = cluster.of_all_shards(cluster.sessions_held(tenant.name()));
+            let sessions = cluster
+                .shards()
+                .of_all_shards(cluster.shards().sessions_held(tenant.name()));
             if sessions + others_of_tenant >= u64::from(tenant.quotas.sessions_max) {
                 return Err(Rejected::SessionsPerTenant);
             }

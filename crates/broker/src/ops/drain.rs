@@ -41,7 +41,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// Drains the node, or returns it to service. Runs until the request is replaced.
 async fn carry_out(node: &Arc<Node>, request: Option<Request>) {
     let Some(request) = request else {
-        node.cluster.undrain();
+        node.cluster.ops().undrain();
         node.metrics.draining.set(0.0);
         node.metrics.drain_remaining.set(0.0);
         return std::future::pending().await;
@@ -53,7 +53,7 @@ async fn carry_out(node: &Arc<Node>, request: Option<Request>) {
         sleep_until(request.until.map_or(wait_until, |until| until.min(wait_until))).await;
         node.drain.enter(request, DrainPhase::HandingOver);
     }
-    node.cluster.drain().await;
+    node.cluster.ops().drain().await;
     let mut disconnector = Disconnector::new(request);
     loop {
         let left = node.registry.len();

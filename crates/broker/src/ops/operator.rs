@@ -124,15 +124,19 @@ impl Operator {
         let cluster = &self.node.cluster;
         let configured = self.node.live().connections_per_second;
         let per_second = connections_per_second.unwrap_or(configured);
-        let members = cluster.status().members.into_iter();
+        let members = cluster.ops().status().members.into_iter();
         let away = members.filter(|member| member.draining || member.leaving);
         let away: Vec<u64> = away.map(|member| member.node).collect();
-        let numbers = cluster.numbers().await.into_iter();
+        let numbers = cluster.ops().numbers().await.into_iter();
         let serving = numbers.filter(|(node, _)| !away.contains(node));
         let serving = serving.filter_map(|(node, numbers)| Some((node, numbers?.connections)));
         let mut shares = rebalance::shares(&serving.collect::<Vec<_>>());
         for share in shares.iter_mut().filter(|share| share.excess > 0) {
-            if !cluster.ask_to_move(share.node, share.excess, per_second).await {
+            if !cluster
+                .ops()
+                .ask_to_move(share.node, share.excess, per_second)
+                .await
+            {
                 share.excess = 0;
             }
         }
@@ -152,13 +156,13 @@ impl Operator {
     /// deleted.
     pub async fn disconnect(&self, client: &str, end_session: bool) -> Result<Disconnected, ProposeError> {
         let cluster = &self.node.cluster;
-        let session = cluster.session(client, 0).await;
+        let session = cluster.ops().session(client, 0).await;
         let session = session.map_err(|_| ProposeError::NoQuorum)?;
         if end_session {
             if session.is_none() {
                 return Ok(Disconnected::Unknown);
             }
-            cluster.end_session(client).await?;
+            cluster.sessions().end_session(client).await?;
         }
         // The local connection may be newer than the queried replica.
         let here = self.node.registry.fence(client, u64::MAX, Close::Administrative);
@@ -166,7 +170,7 @@ impl Operator {
             _ if here.is_some() => {}
             Some(session) if session.facts.connected => {
                 let owner = session.facts.owner.unwrap_or_default();
-                let previous = cluster.kick(&owner, client, KickedBy::Operator).await;
+                let previous = cluster.sessions().kick(&owner, client, KickedBy::Operator).await;
                 if !matches!(previous, PreviousConnection::Closed(_)) && !end_session {
                     return Ok(Disconnected::Unanswered);
                 }

@@ -76,7 +76,7 @@ async fn send_all(node: &Arc<Node>, shard: ShardId) -> Result<(), ProposeError> 
     // Send all messages in the same lane, so that their numbers increase at every destination.
     let lane: Arc<str> = format!("outbox {shard}").into();
     loop {
-        let messages = node.cluster.outbox(shard, OUTBOX_BATCH_MAX)?;
+        let messages = node.cluster.shards().outbox(shard, OUTBOX_BATCH_MAX)?;
         let Some(last) = messages.last() else {
             return Ok(());
         };
@@ -110,7 +110,7 @@ async fn send_all(node: &Arc<Node>, shard: ShardId) -> Result<(), ProposeError> 
         let done = ShardCommand {
             command: Some(Command::OutboxDone(OutboxDone { up_to })),
         };
-        node.cluster.request(shard, done).await?;
+        node.cluster.shards().request(shard, done).await?;
         node.dispatcher.outbox_dedup.done(shard, up_to);
         if node.stopping.is_cancelled() {
             return Ok(());
@@ -141,7 +141,7 @@ fn is_allowed(node: &Node, message: &Outboxed) -> bool {
         // Without a stored principal, only the session's user name and client id are known. Without
         // a session, the message is recent enough that the rules have not changed.
         None => {
-            let Some(session) = node.cluster.session_info(&stored.publisher) else {
+            let Some(session) = node.cluster.sessions().session_info(&stored.publisher) else {
                 return true;
             };
             // The session's user name may be unverified, so check the anonymous client as well.

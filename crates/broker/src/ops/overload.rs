@@ -41,10 +41,10 @@ pub(crate) async fn run(node: Arc<Node>) {
         };
         node.metrics
             .set_memory(account.kind, account.in_use, account.budget);
-        let reserved = node.cluster.checkpoint_reserve_bytes();
+        let reserved = node.cluster.shards().checkpoint_reserve_bytes();
         keep_room(&node, account.in_use, account.budget);
         let cached_max = cache_limit(held.cached, account.in_use + reserved, account.budget);
-        node.cluster.keep_cached_to(cached_max);
+        node.cluster.shards().keep_cached_to(cached_max);
         node.overload
             .surplus
             .look(account.in_use, held.references, account.budget);
@@ -105,11 +105,11 @@ struct KnownUsage {
 
 /// Measures the known uses of memory, and updates the totals of sessions and retained messages.
 fn known_usage(node: &Node) -> KnownUsage {
-    let totals = node.cluster.totals_held();
+    let totals = node.cluster.shards().totals_held();
     node.quotas.retained.look(&node.cluster, &totals);
     node.quotas.sessions.look(&node.cluster, &totals);
-    let cached = node.cluster.cached_bytes();
-    let references = node.cluster.index_bytes();
+    let cached = node.cluster.shards().cached_bytes();
+    let references = node.cluster.shards().index_bytes();
     KnownUsage {
         cached,
         references,
@@ -131,7 +131,7 @@ pub(crate) async fn shorten_queues(node: Arc<Node>) {
             continue;
         };
         let dropped = tokio::select! {
-            dropped = node.cluster.shorten_queues(thousandths, kept_bytes) => dropped,
+            dropped = node.cluster.shards().shorten_queues(thousandths, kept_bytes) => dropped,
             () = node.stopping.cancelled() => return,
         };
         if dropped > 0 {

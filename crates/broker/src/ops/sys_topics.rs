@@ -77,7 +77,7 @@ fn sums(node: &Node) -> [(&'static str, u64); 9] {
 }
 
 fn values(node: &Node, started: Instant) -> Vec<(&'static str, String)> {
-    let totals = node.cluster.totals();
+    let totals = node.cluster.shards().totals();
     let sums = &node.sys.totals;
     let connected = node.registry.len() as u64;
     let of = |sum: &AtomicU64| sum.load(Relaxed).to_string();
@@ -139,7 +139,7 @@ pub(crate) async fn gauges(node: Arc<Node>) {
             _ = ticks.tick() => {}
             () = node.stopping.cancelled() => return,
         }
-        let totals = node.cluster.totals();
+        let totals = node.cluster.shards().totals();
         let metrics = &node.metrics;
         let disconnected = totals.sessions.saturating_sub(totals.connected);
         metrics.sessions_connected.set(totals.connected as f64);
@@ -153,7 +153,7 @@ pub(crate) async fn gauges(node: Arc<Node>) {
         metrics.queued_messages.set(totals.queued_messages as f64);
         metrics.queued_bytes.set(totals.queued_bytes as f64);
         if update % UPDATES_PER_QUEUE_CHECK == 0 {
-            let near = node.cluster.queues_near_limit();
+            let near = node.cluster.shards().queues_near_limit();
             metrics.queues_near_limit.set(near as f64);
         }
     }

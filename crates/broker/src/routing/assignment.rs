@@ -19,7 +19,7 @@ pub(crate) async fn assign(
     shard: ShardId,
     messages: &[Outboxed],
 ) -> Result<(), ProposeError> {
-    if dispatcher.router.groups() == 0 || !dispatcher.cluster.records_assignments() {
+    if dispatcher.router.groups() == 0 || !dispatcher.cluster.shards().records_assignments() {
         return Ok(());
     }
     let messages = messages.iter().filter(|message| message.publication.qos == 2);
@@ -34,7 +34,13 @@ pub(crate) async fn assign(
             assignments: assignments.clone(),
         })),
     };
-    let Some(Response::Assigned(earlier)) = dispatcher.cluster.request(shard, command).await?.response else {
+    let Some(Response::Assigned(earlier)) = dispatcher
+        .cluster
+        .shards()
+        .request(shard, command)
+        .await?
+        .response
+    else {
         // Another leader has delivered the messages.
         return Err(ProposeError::Busy);
     };

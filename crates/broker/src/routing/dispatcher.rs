@@ -51,7 +51,7 @@ impl Dispatcher {
     ) -> Self {
         Self {
             router,
-            outbox_dedup: OutboxDedup::new(cluster.shards()),
+            outbox_dedup: OutboxDedup::new(cluster.shards().count()),
             cluster,
             metrics,
             overload,

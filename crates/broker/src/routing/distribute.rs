@@ -203,6 +203,7 @@ fn send(
         });
         dispatcher
             .cluster
+            .shards()
             .propose_batch(proposal.shard, proposal.commands, report);
         answers.push(answer);
     }

@@ -116,7 +116,10 @@ impl<T: Send + 'static> NodeBatch<T> {
         let qos_0 = messages.iter().filter(|message| is_qos_0(message));
         let qos_0 = qos_0.map(count_of).sum();
         if tickets.is_empty() {
-            let sent = dispatcher.cluster.forward(node, lane, messages, Box::new(drop));
+            let sent = dispatcher
+                .cluster
+                .routes()
+                .forward(node, lane, messages, Box::new(drop));
             dispatcher
                 .metrics
                 .forwarded(count, sent.is_err().then_some(qos_0));
@@ -135,7 +138,10 @@ impl<T: Send + 'static> NodeBatch<T> {
                 waiting.settle(later, result);
             }
         };
-        let sent = dispatcher.cluster.forward(node, lane, messages, Box::new(done));
+        let sent = dispatcher
+            .cluster
+            .routes()
+            .forward(node, lane, messages, Box::new(done));
         dispatcher
             .metrics
             .forwarded(count, sent.is_err().then_some(qos_0));

@@ -81,7 +81,7 @@ pub(crate) fn choose(
 /// sessions knows. A message that one of them has left should go to another member.
 pub(crate) fn gone(dispatcher: &Dispatcher, group: &ShareGroup, shard: ShardId) -> SmallVec<[ByteString; 1]> {
     let is_connected = |client: &str| {
-        let session = dispatcher.cluster.session_info(client);
+        let session = dispatcher.cluster.sessions().session_info(client);
         session.is_some_and(|session| session.connected)
     };
     match dispatcher.share_policy.prefer_connected {
@@ -158,7 +158,7 @@ async fn give(dispatcher: &Arc<Dispatcher>, handover: &Handover, chosen: &Chosen
             let command = ShardCommand {
                 command: Some(Command::Append(append)),
             };
-            match dispatcher.cluster.request(*shard, command).await {
+            match dispatcher.cluster.shards().request(*shard, command).await {
                 // The member has left meanwhile.
                 Ok(response) if is_rejected(&response) => Given::Refused,
                 Ok(_) => Given::Taken,
@@ -172,7 +172,10 @@ async fn give(dispatcher: &Arc<Dispatcher>, handover: &Handover, chosen: &Chosen
 
 async fn forward(dispatcher: &Arc<Dispatcher>, handover: &Handover, node: u64, client: &str) -> Given {
     if handover.message.qos == QoS::AtMostOnce
-        && dispatcher.cluster.is_forward_congested(node, &handover.publisher)
+        && dispatcher
+            .cluster
+            .routes()
+            .is_forward_congested(node, &handover.publisher)
     {
         return Given::Refused;
     }
@@ -188,6 +191,7 @@ async fn forward(dispatcher: &Arc<Dispatcher>, handover: &Handover, node: u64, c
     let done = Box::new(move |result| drop(sender.send(result)));
     if dispatcher
         .cluster
+        .routes()
         .forward(node, &handover.publisher, vec![message], done)
         .is_err()
     {

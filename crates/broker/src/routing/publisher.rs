@@ -266,7 +266,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         let batch = match forwards.iter().position(|batch| batch.node == node) {
             Some(place) => &mut forwards[place],
             None => {
-                let congested = dispatcher.cluster.is_forward_congested(node, &self.lane);
+                let congested = dispatcher.cluster.routes().is_forward_congested(node, &self.lane);
                 forwards.push(NodeBatch::new(node, congested));
                 forwards.last_mut().expect("one was pushed a line above")
             }
@@ -297,7 +297,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             share_filter: group.name.to_string(),
             source_floor: pending
                 .source
-                .and_then(|source| dispatcher.cluster.source_floor(source.number)),
+                .and_then(|source| dispatcher.cluster.shards().source_floor(source.number)),
             ..self.append(pending)
         };
         self.propose(pending, shard, append);

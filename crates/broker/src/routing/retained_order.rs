@@ -85,7 +85,10 @@ pub(crate) async fn publish(
     let mut results = vec![RoutingResult::failed(ReasonCode::UnspecifiedError); messages.len()];
     let mut by_node: Vec<(Option<u64>, Vec<usize>, Vec<RetainedPublish>)> = Vec::new();
     for (index, message) in messages.into_iter().enumerate() {
-        let node = dispatcher.cluster.leader_elsewhere(&message.stored.topic);
+        let node = dispatcher
+            .cluster
+            .shards()
+            .leader_elsewhere(&message.stored.topic);
         match by_node.iter_mut().find(|(known, ..)| *known == node) {
             Some((_, indexes, messages)) => {
                 indexes.push(index);
@@ -121,7 +124,12 @@ async fn publish_there(
         source_shard: message.published.source.map(|source| u32::from(source.shard)),
         source_number: message.published.source.map_or(0, |source| source.number),
     });
-    match dispatcher.cluster.publish_retained(node, request.collect()).await {
+    match dispatcher
+        .cluster
+        .shards()
+        .publish_retained(node, request.collect())
+        .await
+    {
         ForwardedRetained::Done(answers) => answers.into_iter().map(RoutingResult::from).collect(),
         ForwardedRetained::NotDone => publish_here(dispatcher, messages).await,
         ForwardedRetained::Unknown => publish_again(dispatcher, messages).await,
@@ -195,7 +203,7 @@ fn publish_here(
     let mut commands: Vec<(ShardId, Vec<ShardCommand>)> = Vec::new();
     let mut published = Vec::with_capacity(count);
     for message in messages {
-        let shard = dispatcher.cluster.shard_of_topic(&message.stored.topic);
+        let shard = dispatcher.cluster.shards().shard_of_topic(&message.stored.topic);
         let command = retain(message.stored, message.published.source);
         published.push(message.published);
         match commands.iter_mut().find(|(known, _)| *known == shard) {
@@ -220,6 +228,7 @@ fn publish_here(
         };
         dispatcher
             .cluster
+            .shards()
             .propose_batch(shard, commands, Box::new(stored));
     }
     drop(proposing);
@@ -355,6 +364,7 @@ impl Batch {
             for (message, failed) in messages.iter().zip(&mut failed) {
                 let shard = dispatcher
                     .cluster
+                    .shards()
                     .shard_of_topic(message.message.publication.topic().as_str());
                 let of_shard = self.failed.iter().find(|(failed, _)| *failed == shard);
                 *failed = of_shard.map(|(_, reason_code)| RoutingResult::failed(*reason_code));

@@ -88,7 +88,7 @@ impl Router {
     fn generation(&self, cluster: &Cluster) -> (u64, u64) {
         (
             self.generation.load(Ordering::Acquire),
-            cluster.routes_generation(),
+            cluster.routes().generation(),
         )
     }
 
@@ -110,7 +110,9 @@ impl Router {
         leave_out_unreadable(&mut route.subscribers, topic);
         merge_overlapping(&mut route.subscribers);
         route.is_live = route.subscribers.iter().any(|subscriber| !subscriber.durable);
-        cluster.destinations(topic, &mut route.nodes, &mut route.shards);
+        cluster
+            .routes()
+            .destinations(topic, &mut route.nodes, &mut route.shards);
         route
     }
 

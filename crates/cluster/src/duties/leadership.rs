@@ -7,12 +7,13 @@ use std::time::Duration;
 use foldhash::HashMap;
 use tokio::time::{Instant, sleep};
 
-use crate::ShardId;
-use crate::group::Group;
-use crate::node::Inner;
-use crate::raft::Machine;
-use crate::shard::Shard;
-use crate::slot::Slot;
+use crate::base::ShardId;
+use crate::health::Health;
+use crate::local::LocalNode;
+use crate::membership::Membership;
+use crate::meta::MetaGroup;
+use crate::raft::{Group, Machine};
+use crate::shard::{Shard, Shards, Slot};
 
 /// Pause between two transfers of one shard's leadership.
 const TRANSFER_EVERY: Duration = Duration::from_secs(5);
@@ -25,11 +26,36 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The last transfer of each shard's leadership by this node.
 pub(super) type Transfers = HashMap<ShardId, Instant>;
 
-impl Inner {
+/// Decides which groups this node should lead.
+pub(crate) struct Leadership {
+    local: Arc<LocalNode>,
+    meta: Arc<MetaGroup>,
+    shards: Arc<Shards>,
+    health: Arc<Health>,
+    membership: Arc<Membership>,
+}
+
+impl Leadership {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        meta: &Arc<MetaGroup>,
+        shards: &Arc<Shards>,
+        health: &Arc<Health>,
+        membership: &Arc<Membership>,
+    ) -> Self {
+        Self {
+            local: local.clone(),
+            meta: meta.clone(),
+            shards: shards.clone(),
+            health: health.clone(),
+            membership: membership.clone(),
+        }
+    }
+
     /// Transfers all leaderships that another node can take, within a time limit. Called before the
     /// node stops or is drained.
     pub(crate) async fn hand_over(&self) {
-        if self.is_alone() || self.links.peers.is_none() {
+        if self.local.is_alone() || self.local.links.peers.is_none() {
             return;
         }
         let begun = Instant::now();
@@ -40,20 +66,20 @@ impl Inner {
 
     /// Transfers leaderships while this node should have none. It can still be elected, since a
     /// group may have no other candidate.
-    pub(crate) async fn run_hand_over(self: Arc<Self>) {
+    pub(crate) async fn run_hand_over(&self) {
         let handing_over = async {
             loop {
                 let mut successors = self.successors();
-                if self.is_fit_to_lead(self.node_id) {
+                if self.is_fit_to_lead(self.local.id) {
                     // A node without a lease delivers no outboxes, and others may not reach it.
                     let serving = self.health.serving_peers();
-                    successors.retain(|node| serving.contains(node) && !self.membership.lease.is_held());
+                    successors.retain(|node| serving.contains(node) && !self.local.lease.is_held());
                 }
                 self.give_all_away(&successors).await;
                 sleep(LOOK_EVERY).await;
             }
         };
-        self.lifecycle.stop.run_until_cancelled(handing_over).await;
+        self.local.lifecycle.stop.run_until_cancelled(handing_over).await;
     }
 
     /// Begins to transfer every leadership. False: there is none that a successor can take.
@@ -62,20 +88,20 @@ impl Inner {
             return false;
         }
         let mut is_leading = false;
-        for group in self.groups.led_here() {
+        for group in self.shards.led_here() {
             is_leading |= give_lead_away(&group, successors).await;
         }
-        let meta = &self.groups.meta;
+        let meta = &self.meta.group;
         (meta.leads() && give_lead_away(meta, successors).await) || is_leading
     }
 
     fn is_fit_to_lead(&self, node: u64) -> bool {
-        !self.is_draining(node) && !self.health.is_unfit(node)
+        !self.membership.is_draining(node) && !self.health.is_unfit(node)
     }
 
     /// Other members that can take over leaderships, the ready ones first.
     fn successors(&self) -> Vec<u64> {
-        let mut live = self.groups.live_members();
+        let mut live = self.meta.live_members();
         live.retain(|node| self.is_fit_to_lead(*node));
         live.sort_by_key(|node| self.membership.draining.is_unready(*node));
         live
@@ -85,7 +111,7 @@ impl Inner {
     /// that leaders are spread over the nodes. A node that is not part of the placement prefers any
     /// other replica to itself, if possible a ready one.
     pub(super) fn preferred_leader(&self, shard: ShardId) -> Option<u64> {
-        self.groups.read_meta(|state| {
+        self.meta.read(|state| {
             let replicas = state.replicas(shard);
             let live = |node: u64| state.member(node).is_some_and(|member| !member.down);
             let may_lead = |node: &u64| live(*node) && self.is_fit_to_lead(*node);
@@ -94,7 +120,7 @@ impl Inner {
                 .first()
                 .copied()
                 .filter(|node| may_lead(node) && !is_unready(node));
-            let gives_away = !replicas.contains(&self.node_id);
+            let gives_away = !replicas.contains(&self.local.id);
             let others = replicas
                 .iter()
                 .copied()
@@ -106,10 +132,10 @@ impl Inner {
     /// Transfers a shard's leadership to its preferred leader.
     pub(super) async fn move_leadership(&self, slot: &Slot, group: &Group<Shard>, transfers: &mut Transfers) {
         let preferred = self.preferred_leader(slot.id);
-        let Some(preferred) = preferred.filter(|node| *node != self.node_id) else {
+        let Some(preferred) = preferred.filter(|node| *node != self.local.id) else {
             return;
         };
-        let moves_once = self.config.faults.moves_once();
+        let moves_once = self.local.config.faults.moves_once();
         let last = transfers.get(&slot.id);
         let recently = last.is_some_and(|at| at.elapsed() < TRANSFER_EVERY || moves_once);
         if recently || !group.members().voters.contains(&preferred) || !group.is_caught_up(preferred) {

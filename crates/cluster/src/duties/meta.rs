@@ -2,79 +2,128 @@
 //! and places the shards.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{Found, Member, NodeDown, Place, meta_command::Command};
+use cluster_proto::{Found, Member, NodeDown, Place, RaiseProtocol, meta_command::Command};
 use cluster_state::spread_around;
 use tokio::time::{MissedTickBehavior, interval};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
-use crate::formation::first_voters;
-use crate::health::symptom_name;
-use crate::membership::QUORUM_WITHIN;
-use crate::node::Inner;
+use crate::health::{Health, symptom_name};
+use crate::local::LocalNode;
+use crate::membership::{Membership, QUORUM_WITHIN, wanted_voters};
+use crate::meta::{META_WITHIN, MetaGroup};
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-pub(crate) const WITHIN: Duration = Duration::from_secs(2);
 /// Number of rounds to wait for all founding nodes before shards are placed. Otherwise the shards
 /// would have to move soon.
 const FIRST_PLACEMENT_WAIT: u32 = 40;
 
-/// Carries out the duties while this node leads the meta group.
-pub(crate) async fn run(inner: Arc<Inner>) {
-    let mut look = interval(LOOK_EVERY);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut waited = 0;
-    loop {
-        tokio::select! {
-            biased;
-            () = inner.lifecycle.stop.cancelled() => return,
-            () = inner.groups.meta.machine.changed.notified() => {}
-            _ = look.tick() => {}
-        }
-        inner.refresh_members();
-        let leads = inner.groups.meta.leads();
-        // A leader that is cut off hears nobody. Its verdicts would be committed when it returns.
-        let has_quorum = inner
-            .groups
-            .meta
-            .since_quorum()
-            .is_some_and(|since| since <= QUORUM_WITHIN);
-        let judges = has_quorum || leads && inner.config.faults.judges_without_quorum();
-        inner.membership.heartbeats.leading(judges);
-        if !leads || inner.lifecycle.is_stopping() {
-            continue;
-        }
-        inner.found_state().await;
-        inner.declare_down().await;
-        inner.raise_protocol().await;
-        inner.arrange_voters().await;
-        waited = inner.place_shards(waited).await;
-    }
+/// The task of the meta group's leader.
+pub(crate) struct MetaDuties<'a> {
+    pub(crate) local: &'a LocalNode,
+    pub(crate) meta: &'a MetaGroup,
+    pub(crate) health: &'a Health,
+    pub(crate) membership: &'a Membership,
 }
 
-impl Inner {
+impl MetaDuties<'_> {
+    /// Carries out the duties while this node leads the meta group.
+    pub(crate) async fn run(&self) {
+        let mut look = interval(LOOK_EVERY);
+        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut waited = 0;
+        loop {
+            tokio::select! {
+                biased;
+                () = self.local.lifecycle.stop.cancelled() => return,
+                () = self.meta.group.machine.changed.notified() => {}
+                _ = look.tick() => {}
+            }
+            self.membership.refresh_members();
+            let leads = self.meta.group.leads();
+            // A leader that is cut off hears nobody. Its verdicts would be committed when it returns.
+            let has_quorum = self
+                .meta
+                .group
+                .since_quorum()
+                .is_some_and(|since| since <= QUORUM_WITHIN);
+            let judges = has_quorum || leads && self.local.config.faults.judges_without_quorum();
+            self.membership.heartbeats.leading(judges);
+            if !leads || self.local.lifecycle.is_stopping() {
+                continue;
+            }
+            self.found_state().await;
+            self.declare_down().await;
+            self.raise_protocol().await;
+            self.arrange_voters().await;
+            waited = self.place_shards(waited).await;
+        }
+    }
+
+    /// Starts to use the latest version that all members support. Called on the leader of the meta
+    /// group.
+    async fn raise_protocol(&self) {
+        let used = self.meta.protocol();
+        if used >= self.local.config.protocol {
+            return;
+        }
+        let Some(version) = self.known_to_all().filter(|version| *version > used) else {
+            return;
+        };
+        let raise = Command::RaiseProtocol(RaiseProtocol { version });
+        if let Ok((_, response)) = self.meta.propose(raise, META_WITHIN).await
+            && response.accepted
+        {
+            // A new node without peers has no older version to shut out.
+            if self.local.peer_config().is_none() && self.local.identity.incarnation() == 1 {
+                return debug!(version, "protocol version chosen");
+            }
+            info!(
+                target: "audit",
+                event = "protocol raised",
+                version,
+                "the cluster now uses this protocol version: nodes with older versions are refused from now on"
+            );
+        }
+    }
+
+    /// The latest version that all members support. `None`: a member is not running and may return
+    /// as an older version.
+    fn known_to_all(&self) -> Option<u32> {
+        let voters = self.meta.group.members().voters;
+        let all: Vec<u64> = self.meta.read(|state| {
+            let members = state.members().map(|member| member.node);
+            // Founding nodes may not have joined yet.
+            let voters = voters.into_iter().filter(|node| !state.is_retired(*node));
+            members.chain(voters).collect()
+        });
+        let mut others = all.into_iter().filter(|node| *node != self.local.id);
+        others.try_fold(self.local.config.protocol, |known, node| {
+            Some(known.min(self.membership.heartbeats.protocol_of(node)?))
+        })
+    }
+
     /// Commits the first command of a new cluster.
     async fn found_state(&self) {
-        if self.groups.read_meta(|state| !state.cluster_id().is_empty()) {
+        if self.meta.read(|state| !state.cluster_id().is_empty()) {
             return;
         }
         let found = Found {
-            cluster_id: self.identity.cluster_id(),
-            shards: u32::from(self.config.shards),
+            cluster_id: self.local.identity.cluster_id(),
+            shards: u32::from(self.local.config.shards),
         };
-        let _ = self.meta_propose(Command::Found(found), WITHIN).await;
+        let _ = self.meta.propose(Command::Found(found), META_WITHIN).await;
     }
 
     async fn declare_down(&self) {
         // A new leader may not have applied the members' settings yet.
-        if !self.groups.meta.leads_surely() {
+        if !self.meta.group.leads_surely() {
             return;
         }
-        for node in self.groups.live_members() {
+        for node in self.meta.live_members() {
             let incarnation = self.incarnation_of(node);
-            let Some(incarnation) = incarnation.filter(|last| self.is_overdue(node, *last)) else {
+            let Some(incarnation) = incarnation.filter(|last| self.membership.is_overdue(node, *last)) else {
                 continue;
             };
             warn!(
@@ -89,26 +138,26 @@ impl Inner {
                 incarnation,
                 ..NodeDown::default()
             };
-            let _ = self.meta_propose(Command::NodeDown(down), WITHIN).await;
+            let _ = self.meta.propose(Command::NodeDown(down), META_WITHIN).await;
         }
     }
 
     fn incarnation_of(&self, node: u64) -> Option<u64> {
-        self.groups
-            .read_meta(|state| state.member(node).map(|member| member.incarnation))
+        self.meta
+            .read(|state| state.member(node).map(|member| member.incarnation))
     }
 
     /// Takes one step towards the wanted membership of the meta group: all members have its log,
     /// and an odd number of them votes.
     async fn arrange_voters(&self) {
-        let members: Vec<Member> = self.groups.read_meta(|state| state.members().cloned().collect());
+        let members: Vec<Member> = self.meta.read(|state| state.members().cloned().collect());
         if members.is_empty() {
             return;
         }
-        let raft = self.groups.meta.members();
+        let raft = self.meta.group.members();
         let expected = |node: &u64| {
             let joined = members.iter().any(|member| member.node == *node);
-            !joined && !self.groups.read_meta(|state| state.is_retired(*node))
+            !joined && !self.meta.read(|state| state.is_retired(*node))
         };
         // Founding nodes keep their votes until they have joined.
         if raft.is_joint || raft.voters.iter().any(expected) {
@@ -122,7 +171,7 @@ impl Inner {
                     name = member.name,
                     "adding a member to the meta group"
                 );
-                if let Err(error) = self.groups.meta.add_learner(member.node, &member.address).await {
+                if let Err(error) = self.meta.group.add_learner(member.node, &member.address).await {
                     warn!(error, "adding the member to the meta group failed");
                 }
                 return;
@@ -131,18 +180,18 @@ impl Inner {
         let wanted = wanted_voters(
             &members,
             &raft.voters,
-            self.node_id,
-            self.agreed().meta_voters_max,
+            self.local.id,
+            self.meta.agreed().meta_voters_max,
         );
         if wanted != raft.voters
             && self
-                .groups
                 .meta
-                .may_change_to(&wanted, |node| self.groups.is_live(node))
+                .group
+                .may_change_to(&wanted, |node| self.meta.is_live(node))
         {
             let ids: Vec<String> = wanted.iter().map(|node| format!("{node:016x}")).collect();
             info!(target: "audit", event = "voters", voters = ids.join(","), "the meta group's voters change");
-            if let Err(error) = self.groups.meta.set_voters_retaining(wanted).await {
+            if let Err(error) = self.meta.group.set_voters_retaining(wanted).await {
                 warn!(error, "changing the meta group's voters failed");
             }
             return;
@@ -154,7 +203,7 @@ impl Inner {
             .copied()
             .collect();
         if !strangers.is_empty()
-            && let Err(error) = self.groups.meta.remove_learners(strangers).await
+            && let Err(error) = self.meta.group.remove_learners(strangers).await
         {
             warn!(error, "removing a former member from the meta group failed");
         }
@@ -163,7 +212,7 @@ impl Inner {
     /// Places all shards at first, then moves them one at a time. The shards' leaders carry out the
     /// changes. Returns the number of rounds spent waiting for founding nodes.
     async fn place_shards(&self, waited: u32) -> u32 {
-        let (members, placed, shards) = self.groups.read_meta(|state| {
+        let (members, placed, shards) = self.meta.read(|state| {
             let members: Vec<Member> = state.members().cloned().collect();
             let placed: Vec<Vec<u64>> = (0..state.shards())
                 .map(|shard| state.replicas(shard).to_vec())
@@ -171,14 +220,14 @@ impl Inner {
             (members, placed, state.shards())
         });
         let first = placed.iter().any(Vec::is_empty);
-        let expected = self.peer_config().map_or(1, |config| config.expect.max(1));
+        let expected = self.local.peer_config().map_or(1, |config| config.expect.max(1));
         if members.is_empty() || shards == 0 {
             return waited;
         }
         if first && members.len() < expected && waited < FIRST_PLACEMENT_WAIT {
             return waited + 1;
         }
-        let agreed = self.agreed();
+        let agreed = self.meta.agreed();
         let is_absent = |member: &Member| {
             member.down && self.membership.heartbeats.silent_for(member.node) >= agreed.replace_after
         };
@@ -186,7 +235,7 @@ impl Inner {
         let (absent, usable): (Vec<Member>, Vec<Member>) = staying.partition(is_absent);
         let absent = absent
             .iter()
-            .filter(|_| !self.config.faults.drops_absent_voters());
+            .filter(|_| !self.local.config.faults.drops_absent_voters());
         let absent: Vec<u64> = absent.map(|member| member.node).collect();
         let wanted = spread_around(&placed, &usable, &absent, agreed.replication_factor);
         let mut changed = 0;
@@ -196,7 +245,7 @@ impl Inner {
                 continue;
             }
             let place = Place { shard, nodes };
-            let _ = self.meta_propose(Command::Place(place), WITHIN).await;
+            let _ = self.meta.propose(Command::Place(place), META_WITHIN).await;
             changed += 1;
             // After the first placement, only one shard is moved in a round.
             if !first && changed >= 1 {
@@ -204,25 +253,5 @@ impl Inner {
             }
         }
         0
-    }
-}
-
-/// The voters that the meta group should have: its leader, the present voters that are live and
-/// staying, then other live members. A voter that is down keeps its vote while there is no
-/// replacement. The voters stay as they are if there are too few candidates: a missing one may
-/// return, or be replaced first.
-pub(crate) fn wanted_voters(
-    members: &[Member],
-    voting: &BTreeSet<u64>,
-    leader: u64,
-    voters_max: usize,
-) -> BTreeSet<u64> {
-    let mut staying: Vec<&Member> = members.iter().filter(|member| !member.leaving).collect();
-    let count = first_voters(staying.len(), voters_max);
-    staying.retain(|member| !member.down || voting.contains(&member.node));
-    staying.sort_by_key(|member| (member.node != leader, member.down, !voting.contains(&member.node)));
-    match staying.get(..count) {
-        Some(chosen) => chosen.iter().map(|member| member.node).collect(),
-        None => voting.clone(),
     }
 }

@@ -15,15 +15,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
-use crate::data_dir::storage_failed;
-use crate::group::Group;
-use crate::groups::group_of;
-use crate::node::Inner;
-use crate::raft::{LogStore, Machine};
-use crate::reads::voters_in;
-use crate::shard::{Shard, ShardContext};
-use crate::slot::Slot;
-use crate::{ShardId, StartError, simulation_env};
+use super::shard::ShardDuties;
+use crate::base::{ShardId, StartError, simulation_env};
+use crate::raft::{Group, LogStore, Machine, group_of};
+use crate::shard::{Shard, ShardContext, Slot, voters_in};
 
 /// A new group is initialized by its first replica. The other replicas do it after this time.
 const INITIALIZE_AFTER: Duration = Duration::from_secs(5);
@@ -59,7 +54,7 @@ impl Removals {
     }
 }
 
-impl Inner {
+impl ShardDuties<'_> {
     /// Starts, initializes or removes this node's replica of a shard, as the placement says. True:
     /// a replica remains to be removed. Check again soon: its group does not notify it of the
     /// removal, and until then connections here are not told of new messages.
@@ -69,16 +64,16 @@ impl Inner {
         waiting: &mut Uninitialized,
         removals: &mut Removals,
     ) -> bool {
-        let (placed, initial) = self.groups.read_meta(|state| {
+        let (placed, initial) = self.meta.read(|state| {
             (
                 state.replicas(slot.id).to_vec(),
                 state.initial_replicas(slot.id).to_vec(),
             )
         });
-        let here = placed.contains(&self.node_id);
-        let others = placed.iter().copied().filter(|node| *node != self.node_id);
-        let others = others.filter(|node| self.groups.is_live(*node)).collect();
-        slot.set_others(others, |node| self.groups.is_live(node));
+        let here = placed.contains(&self.local.id);
+        let others = placed.iter().copied().filter(|node| *node != self.local.id);
+        let others = others.filter(|node| self.meta.is_live(*node)).collect();
+        slot.set_others(others, |node| self.meta.is_live(node));
         match slot.replica() {
             // It can start again when its old files are gone.
             None if removals.is_running(slot.id) => {}
@@ -99,8 +94,8 @@ impl Inner {
     /// Whether the disk has files of a replica that was moved away. They must be removed before the
     /// shard is placed here again: they contain an old membership.
     fn was_left_behind(&self, shard: ShardId, placed: &[u64]) -> bool {
-        let log = &self.groups.log;
-        !self.config.faults.founds_again() && !placed.is_empty() && log.is_left_behind(group_of(shard))
+        let log = &self.shards.log;
+        !self.local.config.faults.founds_again() && !placed.is_empty() && log.is_left_behind(group_of(shard))
     }
 
     async fn initialize(
@@ -112,16 +107,17 @@ impl Inner {
     ) {
         // An empty replica that was here before belongs to a group that exists: it waits for that
         // group's leader.
-        let was_here = self.groups.log.was_removed(group_of(shard)) && !self.config.faults.founds_again();
-        if !initial.contains(&self.node_id) || was_here || !group.is_pristine().await.unwrap_or(false) {
+        let was_here =
+            self.shards.log.was_removed(group_of(shard)) && !self.local.config.faults.founds_again();
+        if !initial.contains(&self.local.id) || was_here || !group.is_pristine().await.unwrap_or(false) {
             waiting.remove(&shard);
             return;
         }
         let since = *waiting.entry(shard).or_insert_with(Instant::now);
-        if initial.first() != Some(&self.node_id) && since.elapsed() < INITIALIZE_AFTER {
+        if initial.first() != Some(&self.local.id) && since.elapsed() < INITIALIZE_AFTER {
             return;
         }
-        let addresses = self.groups.addresses();
+        let addresses = self.meta.addresses();
         // Every node that initializes the group must name the same voters. These come from the meta
         // group's log.
         let voters: BTreeMap<u64, String> = initial
@@ -133,75 +129,45 @@ impl Inner {
         }
     }
 
-    /// The empty log of a shard whose earlier replica was removed from this node.
-    pub(crate) fn erased_log(&self, shard: ShardId) -> Result<Option<GroupLog>, StartError> {
-        let (log, id) = (&self.groups.log, group_of(shard));
-        if !log.was_removed(id) || self.config.faults.founds_again() {
-            return Ok(None);
-        }
-        let log = log.group(id).map_err(storage_failed)?;
-        Ok(log.state().last.is_none().then_some(log))
-    }
-
     /// Starts a replica. One that was here before has forgotten its entries and its vote, and the
     /// log that it is sent names it in old memberships. It starts only after the group's leader has
     /// said how much of the log it needs to vote again.
     async fn start_or_refill(&self, slot: &Arc<Slot>) -> Result<(), StartError> {
-        if let Some(log) = self.erased_log(slot.id)? {
+        if let Some(log) = self.shards.erased_log(slot.id)? {
             let Some(answer) = self
+                .shards
                 .ask_membership(slot)
                 .await
                 .filter(|answer| !answer.is_changing)
             else {
                 return Ok(());
             };
-            let noted = note_refill(log, &answer, self.node_id).await;
+            let noted = note_refill(log, &answer, self.local.id).await;
             noted.map_err(|error| StartError::Storage(error.to_string()))?;
         }
-        self.start_replica(slot).await.map(drop)
-    }
-
-    /// Starts this node's replica of a shard from the disk.
-    pub(crate) async fn start_replica(&self, slot: &Arc<Slot>) -> Result<Arc<Group<Shard>>, StartError> {
-        let (id, shard, context) = (group_of(slot.id), slot.id, self.groups.shard_context.clone());
-        let log = self.groups.log.group(id).map_err(storage_failed)?;
-        let bodies_log = log.clone();
-        let machine = simulation_env::blocking(move || Shard::open(shard, id, context, bodies_log)).await;
-        let machine = machine.map_err(|error| StartError::Storage(error.to_string()))?;
-        let machine = machine.inspect_err(|error| log.note_damage(error));
-        let machine = Arc::new(machine.map_err(storage_failed)?);
-        let (peers, faults) = (self.links.peers.clone(), self.config.faults);
-        let group = Arc::new(Group::start(id, log, machine, peers, self.volume.clone(), faults).await?);
-        slot.set_replica(Some(group.clone()));
-        let shards = self.groups.slots.len() as u16;
-        let here = |client: &str| cluster_state::shard_of(client, shards) == slot.id;
-        for (client, epoch, waker) in self.remote_queues.wakers(here) {
-            group.machine.attach(&client, epoch, waker);
-        }
-        group.machine.go_live(self.is_alone());
-        Ok(group)
+        self.shards.start_replica(slot).await.map(drop)
     }
 
     /// Begins to remove a replica once its group can do without it. This is the only place that
     /// deletes a copy.
     async fn end_replica(&self, slot: &Arc<Slot>, group: Arc<Group<Shard>>, removals: &mut Removals) {
         let applied = group.machine.applied_index();
-        let Some(answer) = self.ask_membership(slot).await else {
+        let Some(answer) = self.shards.ask_membership(slot).await else {
             return;
         };
-        let placed = self.groups.read_meta(|state| state.replicas(slot.id).to_vec());
-        if !is_dispensable(self.node_id, applied, &placed, &answer) {
+        let placed = self.meta.read(|state| state.replicas(slot.id).to_vec());
+        if !is_dispensable(self.local.id, applied, &placed, &answer) {
             return;
         }
         info!(shard = slot.id, "the shard's replica has moved to another node");
         slot.set_replica(None);
         // Sessions that are connected here read their queues from the shard's leader now.
         for (client, epoch, waker) in group.machine.take_wakers() {
-            self.remote_queues.attach(&client, epoch, waker.clone());
+            self.shards.remote_queues.attach(&client, epoch, waker.clone());
             waker.queue_grew();
         }
         let (shard, turn) = (slot.id, removals.turn.clone());
-        let (log, context) = (self.groups.log.clone(), self.groups.shard_context.clone());
+        let (log, context) = (self.shards.log.clone(), self.shards.context.clone());
         let removal = async move {
             group.stop().await;
             let _turn = turn.lock().await;

@@ -6,19 +6,22 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{RecordVoters, Retire, ShardCommand, ShardVoters, meta_command, shard_command};
+use cluster_proto::{RecordVoters, Retire, ShardVoters, meta_command};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
 
+use super::leadership::Leadership;
 use super::leadership::Transfers;
 use super::replicas::{Removals, Uninitialized};
-use super::routes::Compared;
-use crate::ShardId;
-use crate::group::Group;
-use crate::node::Inner;
-use crate::protocol::since;
-use crate::shard::Shard;
-use crate::slot::Slot;
+use crate::base::ShardId;
+use crate::base::protocol::since;
+use crate::health::Health;
+use crate::local::LocalNode;
+use crate::meta::MetaGroup;
+use crate::raft::Group;
+use crate::routes::{Compared, Routes};
+use crate::sessions::Sessions;
+use crate::shard::{Shard, Shards, Slot};
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Pause between two rounds while long work is done in pieces.
@@ -42,52 +45,6 @@ struct Memory {
     compared: Compared,
 }
 
-/// Carries out the duties for as long as the node runs.
-pub(crate) async fn run(inner: Arc<Inner>) {
-    let mut look = interval(LOOK_EVERY);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut memory = Memory::default();
-    loop {
-        tokio::select! {
-            biased;
-            () = inner.lifecycle.stop.cancelled() => return memory.removals.finish().await,
-            () = inner.groups.meta.machine.changed.notified() => {}
-            _ = look.tick() => {}
-        }
-        if inner.lifecycle.is_stopping() {
-            continue;
-        }
-        let mut is_behind = false;
-        for slot in inner.groups.slots.iter() {
-            let (uninitialized, removals) = (&mut memory.uninitialized, &mut memory.removals);
-            is_behind |= inner.host(slot, uninitialized, removals).await;
-        }
-        if inner.membership.lease.is_ready() {
-            memory.first_ready.get_or_insert_with(Instant::now);
-        }
-        let is_starting = memory
-            .first_ready
-            .is_none_or(|ready| ready.elapsed() < START_PERIOD);
-        let seen = memory.routes_seen;
-        let routes = seen.is_none_or(|seen| seen.elapsed() >= ROUTES_EVERY);
-        for slot in inner.groups.slots.iter() {
-            if let Some(group) = led_group(slot, &mut memory.led, is_starting) {
-                is_behind |= inner.lead(slot, &group, routes, &mut memory).await;
-            }
-        }
-        if is_behind {
-            look.reset_after(CATCH_UP_EVERY);
-        }
-        if memory.removals.are_complete() {
-            inner.retire_when_empty().await;
-        }
-        if routes {
-            memory.routes_seen = Some(Instant::now());
-            memory.compared.end_round();
-        }
-    }
-}
-
 /// The shard's group if this node leads it. Tells the replica when its leadership begins or ends.
 fn led_group(slot: &Slot, led: &mut BTreeSet<ShardId>, is_starting: bool) -> Option<Arc<Group<Shard>>> {
     let Some(group) = slot.led_here() else {
@@ -109,17 +66,76 @@ fn led_group(slot: &Slot, led: &mut BTreeSet<ShardId>, is_starting: bool) -> Opt
     Some(group)
 }
 
-impl Inner {
+/// The task of a node for its shards.
+pub(crate) struct ShardDuties<'a> {
+    pub(crate) local: &'a LocalNode,
+    pub(crate) meta: &'a MetaGroup,
+    pub(crate) shards: &'a Shards,
+    pub(crate) routes: &'a Routes,
+    pub(crate) health: &'a Health,
+    pub(crate) sessions: &'a Sessions,
+    pub(crate) leadership: &'a Leadership,
+}
+
+impl ShardDuties<'_> {
+    /// Carries out the duties for as long as the node runs.
+    pub(crate) async fn run(&self) {
+        let mut look = interval(LOOK_EVERY);
+        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut memory = Memory::default();
+        loop {
+            tokio::select! {
+                biased;
+                () = self.local.lifecycle.stop.cancelled() => return memory.removals.finish().await,
+                () = self.meta.group.machine.changed.notified() => {}
+                _ = look.tick() => {}
+            }
+            if self.local.lifecycle.is_stopping() {
+                continue;
+            }
+            let mut is_behind = false;
+            for slot in self.shards.slots.iter() {
+                let (uninitialized, removals) = (&mut memory.uninitialized, &mut memory.removals);
+                is_behind |= self.host(slot, uninitialized, removals).await;
+            }
+            if self.local.lease.is_ready() {
+                memory.first_ready.get_or_insert_with(Instant::now);
+            }
+            let is_starting = memory
+                .first_ready
+                .is_none_or(|ready| ready.elapsed() < START_PERIOD);
+            let seen = memory.routes_seen;
+            let routes = seen.is_none_or(|seen| seen.elapsed() >= ROUTES_EVERY);
+            for slot in self.shards.slots.iter() {
+                if let Some(group) = led_group(slot, &mut memory.led, is_starting) {
+                    is_behind |= self.lead(slot, &group, routes, &mut memory).await;
+                }
+            }
+            if is_behind {
+                look.reset_after(CATCH_UP_EVERY);
+            }
+            if memory.removals.are_complete() {
+                self.retire_when_empty().await;
+            }
+            if routes {
+                memory.routes_seen = Some(Instant::now());
+                memory.compared.end_round();
+            }
+        }
+    }
+
     /// Carries out the duties of a shard's leader once. True: some work is unfinished, and the next
     /// round should follow soon.
     async fn lead(&self, slot: &Slot, group: &Group<Shard>, routes: bool, memory: &mut Memory) -> bool {
-        let mut is_behind = self.give_up_dead(slot, group);
+        let mut is_behind = self.sessions.give_up_dead(slot, group);
         is_behind |= self.tick(slot, group).await;
         self.arrange_replicas(slot, group).await;
         self.record_voters(slot.id, group).await;
-        self.move_leadership(slot, group, &mut memory.transfers).await;
-        if routes && !self.is_alone() {
-            self.tend_routes(slot, group, &mut memory.compared).await;
+        self.leadership
+            .move_leadership(slot, group, &mut memory.transfers)
+            .await;
+        if routes && !self.local.is_alone() {
+            self.routes.tend_routes(slot, group, &mut memory.compared).await;
         }
         is_behind
     }
@@ -127,25 +143,24 @@ impl Inner {
     /// Ends this node's membership once it is told to leave and has nothing left: no clients, no
     /// replicas, and no vote in the meta group.
     async fn retire_when_empty(&self) {
-        let groups = &self.groups;
-        let leaving = groups.read_meta(|state| {
-            let me = state.member(self.node_id);
+        let leaving = self.meta.read(|state| {
+            let me = state.member(self.local.id);
             me.is_some_and(|member| member.leaving)
         });
-        let has_some = |slot: &Arc<Slot>| slot.replica().is_some() || groups.is_placed_here(slot.id);
-        let has_clients = leaving && !self.observer.leaving();
+        let has_some = |slot: &Arc<Slot>| slot.replica().is_some() || self.meta.is_placed_here(slot.id);
+        let has_clients = leaving && !self.local.observer.leaving();
         if !leaving
             || has_clients
-            || groups.slots.iter().any(has_some)
-            || groups.meta.members().voters.contains(&self.node_id)
+            || self.shards.slots.iter().any(has_some)
+            || self.meta.group.members().voters.contains(&self.local.id)
         {
             return;
         }
-        let retire = meta_command::Command::Retire(Retire { node: self.node_id });
-        if self.meta_propose(retire, RETIRE_WITHIN).await.is_ok() {
+        let retire = meta_command::Command::Retire(Retire { node: self.local.id });
+        if self.meta.propose(retire, RETIRE_WITHIN).await.is_ok() {
             info!("this node has left the cluster and holds no more data");
-            if self.membership.lease.set_ready(false) {
-                self.observer.fenced();
+            if self.local.lease.set_ready(false) {
+                self.local.observer.fenced();
             }
         }
     }
@@ -156,24 +171,24 @@ impl Inner {
         // After a restart, the meta group's state is that of a checkpoint. An old placement would
         // take the votes of replicas that were added since.
         let committed = self.health.committed_meta();
-        let is_current = committed.is_some_and(|index| self.groups.meta_applied() >= index)
-            || self.config.faults.trusts_old_placement();
+        let is_current = committed.is_some_and(|index| self.meta.applied_index() >= index)
+            || self.local.config.faults.trusts_old_placement();
         let placed: BTreeSet<u64> = self
-            .groups
-            .read_meta(|state| state.replicas(slot.id).iter().copied().collect());
+            .meta
+            .read(|state| state.replicas(slot.id).iter().copied().collect());
         let members = group.members();
         if placed.is_empty() || members.is_joint || !is_current {
             return;
         }
-        let is_live = |node: u64| self.groups.is_live(node);
-        let stays = self.preferred_leader(slot.id).map(|_| self.node_id);
+        let is_live = |node: u64| self.meta.is_live(node);
+        let stays = self.leadership.preferred_leader(slot.id).map(|_| self.local.id);
         let voters = next_voters(&placed, &members.voters, stays, is_live);
         let missing = placed
             .iter()
             .find(|node| !members.voters.contains(node) && !members.learners.contains(node));
         let result = match missing {
             Some(node) => {
-                let addresses = self.groups.addresses();
+                let addresses = self.meta.addresses();
                 let address = addresses.get(node).cloned().unwrap_or_default();
                 group.add_learner(*node, &address).await
             }
@@ -200,12 +215,12 @@ impl Inner {
     /// Records the shard's committed voters in the meta group, for nodes without a replica.
     async fn record_voters(&self, shard: ShardId, group: &Group<Shard>) {
         let members = group.members();
-        let is_news = self.groups.read_meta(|state| {
+        let is_news = self.meta.read(|state| {
             let is_older =
                 |known: &ShardVoters| known.index < members.index && !members.voters.iter().eq(&known.nodes);
             state.protocol() >= since::VOTERS && state.voters(shard).is_none_or(is_older)
         });
-        if !is_news || members.is_joint || !self.membership.lease.is_held() {
+        if !is_news || members.is_joint || !self.local.lease.is_held() {
             return;
         }
         let record = RecordVoters {
@@ -217,7 +232,8 @@ impl Inner {
         };
         // One attempt: the next round repeats it.
         let _ = self
-            .meta_propose(meta_command::Command::RecordVoters(record), Duration::ZERO)
+            .meta
+            .propose(meta_command::Command::RecordVoters(record), Duration::ZERO)
             .await;
     }
 }
@@ -240,12 +256,6 @@ fn next_voters(
     }
     next.extend(stays);
     next
-}
-
-pub(crate) fn command(command: shard_command::Command) -> ShardCommand {
-    ShardCommand {
-        command: Some(command),
-    }
 }
 
 #[cfg(test)]

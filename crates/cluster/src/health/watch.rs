@@ -1,7 +1,6 @@
 //! A node's observations of its own disk and replicas, and its probes of the other members.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -15,9 +14,9 @@ use transport::{Channel, Peers};
 use super::Health;
 use super::diagnosis::is_slower;
 use super::lag::{INTERVAL, Lag};
-use crate::groups::{Groups, META_GROUP};
-use crate::node::Inner;
-use crate::raft::Machine;
+use crate::meta::MetaGroup;
+use crate::raft::{META_GROUP, Machine};
+use crate::shard::Shards;
 
 /// Time limit for one probe. The peer is late until one is answered.
 const PROBE_WITHIN: Duration = Duration::from_secs(2);
@@ -49,28 +48,28 @@ struct Link {
     renewed: u64,
 }
 
-impl Inner {
+impl Health {
     /// Keeps this node's report up to date until the node stops.
-    pub(crate) async fn run_watch(self: Arc<Self>) {
+    pub(crate) async fn run_watch(&self, shards: &Shards) {
         let mut watch = Watch::default();
         let mut ticks = interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
-                () = self.lifecycle.stop.cancelled() => return,
+                () = self.local.lifecycle.stop.cancelled() => return,
                 Some(probed) = watch.probes.next() => watch.hear(probed),
                 _ = ticks.tick() => {
-                    let limit = self.agreed().lease;
-                    watch.observe_own(&self.groups, self.health.committed_meta().unwrap_or(0), limit);
-                    if let Some(peers) = &self.links.peers {
-                        watch.probe(&self.groups, peers, self.node_id, limit);
-                        let measured = watch.round_trips().filter(|_| !self.config.faults.short_deadlines());
+                    let limit = self.meta.agreed().lease;
+                    watch.observe_own(&self.meta, shards, self.committed_meta().unwrap_or(0), limit);
+                    if let Some(peers) = &self.local.links.peers {
+                        watch.probe(&self.meta, peers, self.local.id, limit);
+                        let measured = watch.round_trips().filter(|_| !self.local.config.faults.short_deadlines());
                         measured.for_each(|(node, time)| peers.set_round_trip(node, time));
                     }
-                    watch.observe_renewals(&self.health, self.groups.meta.leads(), limit);
-                    let is_deaf = watch.is_deaf(limit) && !self.config.faults.leads_unheard();
-                    self.health.observed(watch.report(), watch.serving(), is_deaf, limit);
+                    watch.observe_renewals(self, self.meta.group.leads(), limit);
+                    let is_deaf = watch.is_deaf(limit) && !self.local.config.faults.leads_unheard();
+                    self.observed(watch.report(), watch.serving(), is_deaf, limit);
                 }
             }
         }
@@ -78,15 +77,15 @@ impl Inner {
 }
 
 impl Watch {
-    fn observe_own(&mut self, groups: &Groups, committed_meta: u64, limit: Duration) {
-        self.is_damaged = groups.log.damage().is_some();
-        let (queued, written) = groups.log.operations();
+    fn observe_own(&mut self, meta: &MetaGroup, shards: &Shards, committed_meta: u64, limit: Duration) {
+        self.is_damaged = shards.log.damage().is_some();
+        let (queued, written) = shards.log.operations();
         self.disk.observe(queued, written, limit);
-        groups.is_stalled.store(self.disk.is_late(), Ordering::Relaxed);
+        meta.is_stalled.store(self.disk.is_late(), Ordering::Relaxed);
         // A replica without a vote is being filled or removed. One whose leader does not answer gets
         // no entries: the link is at fault, and only one of its ends must be taken out.
         let late = self.peers(|link| link.lag.is_late());
-        let voters = groups.replicas().filter(|replica| {
+        let voters = shards.replicas().filter(|replica| {
             replica.is_voter() && replica.leader().is_none_or(|node| !late.contains(&node))
         });
         let shards = voters.map(|replica| {
@@ -97,7 +96,7 @@ impl Watch {
             )
         });
         let mut before = std::mem::take(&mut self.replicas);
-        for (group, committed, applied) in shards.chain([(META_GROUP, committed_meta, groups.meta_applied())])
+        for (group, committed, applied) in shards.chain([(META_GROUP, committed_meta, meta.applied_index())])
         {
             let mut lag = before.remove(&group).unwrap_or_default();
             lag.observe(committed, applied, limit);
@@ -107,8 +106,8 @@ impl Watch {
 
     /// Asks each member that has answered the last probe. Members that are down are asked, too:
     /// they must not return while their links are broken.
-    fn probe(&mut self, groups: &Groups, peers: &Peers, own: u64, limit: Duration) {
-        let members: Vec<u64> = groups.read_meta(|state| state.members().map(|member| member.node).collect());
+    fn probe(&mut self, meta: &MetaGroup, peers: &Peers, own: u64, limit: Duration) {
+        let members: Vec<u64> = meta.read(|state| state.members().map(|member| member.node).collect());
         self.links.retain(|node, _| members.contains(node));
         for node in members.into_iter().filter(|node| *node != own) {
             let link = self.links.entry(node).or_default();

@@ -3,14 +3,13 @@
 
 use cluster_proto::{ReadSessions, SessionCopies, SessionPlace, call_request, call_response, failed::Reason};
 
-use crate::leader_call::retry;
-use crate::node::Inner;
-use crate::reads::{PAUSE, READ, READ_WITHIN};
-use crate::simulation_env;
-use crate::slot::{Slot, failed};
-use crate::{Clock, Cluster, ProposeError, ShardId};
+use super::Ops;
+use crate::base::{ProposeError, ShardId, simulation_env};
+use crate::local::{failed, retry};
+use crate::shard::{PAUSE, READ, READ_WITHIN, Slot};
+use crate::time::Clock;
 
-impl Cluster {
+impl Ops {
     /// A limited number of parts of a backup, starting at a place in a shard. Together, the parts
     /// contain every message that was acknowledged before the first call and is still pending.
     ///
@@ -21,21 +20,15 @@ impl Cluster {
         shard: ShardId,
         from: SessionPlace,
     ) -> Result<SessionCopies, ProposeError> {
-        self.0.read_sessions(shard, from).await
-    }
-}
-
-impl Inner {
-    async fn read_sessions(&self, shard: ShardId, from: SessionPlace) -> Result<SessionCopies, ProposeError> {
-        let slot = self.groups.slot(shard).ok_or(ProposeError::NoQuorum)?;
+        let slot = self.shards.slot(shard).ok_or(ProposeError::NoQuorum)?;
         let Some(replica) = slot.replica() else {
             return self.read_sessions_there(slot, from).await;
         };
-        let index = self.read_index(shard, READ_WITHIN).await?;
+        let index = self.shards.read_index(shard, READ_WITHIN).await?;
         if !replica.wait_applied(index, READ_WITHIN).await {
             return Err(ProposeError::NoQuorum);
         }
-        let now_ms = self.clock.now_ms();
+        let now_ms = self.local.clock.now_ms();
         let copies = simulation_env::blocking(move || replica.machine.session_copies(from, now_ms));
         let copies = copies.await.map_err(|_| ProposeError::Stopping)?;
         copies.map_err(|error| ProposeError::Storage(error.to_string()))
@@ -55,18 +48,18 @@ impl Inner {
                 call_response::Body::Sessions(copies) => Some(copies),
                 _ => None,
             };
-            self.links.ask_leader(slot, READ, body, accept).await.ok()
+            self.local.links.ask_leader(slot, READ, body, accept).await.ok()
         });
         read.await
     }
 
     /// Answers another node's request for copies of sessions, as the leader of the shard.
     pub(crate) async fn answer_sessions(&self, request: ReadSessions) -> call_response::Body {
-        let group = match self.readable_leader(request.shard).await {
+        let group = match self.shards.readable_leader(request.shard).await {
             Ok(group) => group,
             Err(refusal) => return refusal,
         };
-        let (from, now_ms) = (request.from.unwrap_or_default(), self.clock.now_ms());
+        let (from, now_ms) = (request.from.unwrap_or_default(), self.local.clock.now_ms());
         match simulation_env::blocking(move || group.machine.session_copies(from, now_ms)).await {
             Ok(Ok(copies)) => call_response::Body::Sessions(copies),
             Ok(Err(error)) => {

@@ -10,6 +10,7 @@ mod share_members;
 
 use std::time::Duration;
 
+use cluster_proto::Totals;
 use cluster_proto::inspect::Question;
 use cluster_proto::{
     AskNumbers, AskToMove, ClientSubscription, Inspect, Inspected, Keepers, KeepersOf, NodeNumbers,
@@ -19,11 +20,10 @@ use cluster_proto::{
 use futures_util::future::join_all;
 use transport::Channel;
 
-use crate::view::sum;
-use crate::{Cluster, NodeRoute, ShardId, Totals};
+use super::Ops;
+use crate::base::{NodeRoute, ShardId, sum};
 
-pub use connections::ConnectionSummary;
-pub use refusals::{ClusterRefusals, RefusalPage};
+pub use refusals::ClusterRefusals;
 
 /// Time limit for another node to answer. A node that does not is reported as silent.
 const ASK_WITHIN: Duration = Duration::from_secs(1);
@@ -68,49 +68,10 @@ pub struct ShardUnavailable(
     pub ShardId,
 );
 
-impl Cluster {
-    /// Number of shards with a replica on this node.
-    pub fn shards_held(&self) -> usize {
-        self.0
-            .groups
-            .slots
-            .iter()
-            .filter(|slot| slot.replica().is_some())
-            .count()
-    }
-
-    /// Totals of the shards with a replica on this node.
-    pub fn totals_held(&self) -> Totals {
-        let held = self.0.groups.replicas();
-        sum(held.map(|replica| replica.machine.totals()))
-    }
-
-    /// Extrapolates a count from the shards with a replica on this node to all shards.
-    pub fn of_all_shards(&self, counted: u64) -> u64 {
-        let (held, shards) = (self.shards_held() as u64, u64::from(self.shards()));
-        counted.saturating_mul(shards) / held.max(1)
-    }
-
-    /// Number of a tenant's sessions in the shards with a replica on this node. `tenant` is the
-    /// prefix of its client ids.
-    pub fn sessions_held(&self, tenant: &str) -> u64 {
-        let replicas = self.0.groups.replicas();
-        let sessions = replicas.map(|replica| replica.machine.read(|state| state.sessions_in(tenant)));
-        sessions.sum()
-    }
-
-    /// Number and bytes of an owner's retained messages in the shards with a replica on this node.
-    pub fn retained_held(&self, owner: &str) -> (u64, u64) {
-        let replicas = self.0.groups.replicas();
-        replicas.fold((0, 0), |(messages, bytes), replica| {
-            let (more, larger) = replica.machine.read(|state| state.retained_of(owner));
-            (messages + more, bytes + larger)
-        })
-    }
-
+impl Ops {
     /// Totals of all shards that answer, and the number of these shards.
     pub async fn totals_of_all(&self) -> (Totals, usize) {
-        let asked = self.0.groups.slots.iter();
+        let asked = self.shards.slots.iter();
         let asked = asked.map(|slot| self.ask_shard(slot.id, Question::Totals(TotalsOf {})));
         let answers = join_all(asked).await.into_iter().flatten();
         let known: Vec<Totals> = answers.filter_map(|answer| answer.totals).collect();
@@ -127,7 +88,7 @@ impl Cluster {
         client: &str,
         queue_max: usize,
     ) -> Result<Option<SessionDetails>, ShardUnavailable> {
-        let shard = self.shard_of_client(client);
+        let shard = self.shards.shard_of_client(client);
         let question = Question::Session(SessionOf {
             client: client.to_owned(),
             queue_max: queue_max as u64,
@@ -187,7 +148,7 @@ impl Cluster {
         next: impl Fn(usize, Option<&T>) -> Question,
         items: impl Fn(&mut Inspected) -> &mut Vec<T>,
     ) -> ShardItems<T> {
-        let lists = self.0.groups.slots.iter().map(async |slot| {
+        let lists = self.shards.slots.iter().map(async |slot| {
             let mut found = Vec::new();
             loop {
                 let question = next(limit - found.len(), found.last());
@@ -219,8 +180,8 @@ impl Cluster {
     pub async fn numbers(&self) -> Vec<(u64, Option<NodeNumbers>)> {
         let members = self.members();
         let ask = |(node, down): (u64, bool)| async move {
-            if node == self.0.node_id {
-                return (node, Some(self.0.observer.numbers()));
+            if node == self.local.id {
+                return (node, Some(self.local.observer.numbers()));
             }
             if down {
                 return (node, None);
@@ -239,8 +200,8 @@ impl Cluster {
     /// Makes a member ask some of its clients to reconnect to other nodes. False: such a request is
     /// in progress, or the member did not answer.
     pub async fn ask_to_move(&self, node: u64, count: u64, per_second: u32) -> bool {
-        if node == self.0.node_id {
-            return self.0.observer.move_clients(count, per_second);
+        if node == self.local.id {
+            return self.local.observer.move_clients(count, per_second);
         }
         let body = call_request::Body::AskToMove(AskToMove { count, per_second });
         self.ask(node, body).await.is_some()
@@ -248,10 +209,10 @@ impl Cluster {
 
     /// Asks this node's replica of a shard, then those of other nodes, until one answers.
     async fn ask_shard(&self, shard: ShardId, question: Question) -> Option<Inspected> {
-        if let Some(found) = self.0.inspect(shard, &question).await {
+        if let Some(found) = self.inspect(shard, &question).await {
             return Some(found);
         }
-        for node in self.0.groups.slot(shard)?.others() {
+        for node in self.shards.slot(shard)?.others() {
             let body = call_request::Body::Inspect(Inspect {
                 shard: shard.into(),
                 question: Some(question.clone()),
@@ -267,9 +228,9 @@ impl Cluster {
     async fn ask_nodes(&self, question: &Question) -> (Vec<(u64, Inspected)>, Vec<u64>) {
         // This node is not among the members before it has joined, and after it has left.
         let members = self.members().into_iter();
-        let others = members.filter_map(|(node, down)| (!down && node != self.0.node_id).then_some(node));
+        let others = members.filter_map(|(node, down)| (!down && node != self.local.id).then_some(node));
         let asked = others
-            .chain([self.0.node_id])
+            .chain([self.local.id])
             .map(async |node| (node, self.ask_node(node, question).await));
         let (mut answers, mut silent) = (Vec::new(), Vec::new());
         for (node, answer) in join_all(asked).await {
@@ -283,8 +244,8 @@ impl Cluster {
 
     /// Asks a node for state that only it has.
     async fn ask_node(&self, node: u64, question: &Question) -> Option<Inspected> {
-        if node == self.0.node_id {
-            return self.0.inspect_node(question).await;
+        if node == self.local.id {
+            return self.inspect_node(question).await;
         }
         let body = call_request::Body::Inspect(Inspect {
             shard: 0,
@@ -298,14 +259,14 @@ impl Cluster {
 
     /// The members, and whether they are declared down.
     fn members(&self) -> Vec<(u64, bool)> {
-        self.0.groups.read_meta(|state| {
+        self.meta.read(|state| {
             let members = state.members();
             members.map(|member| (member.node, member.down)).collect()
         })
     }
 
     async fn ask(&self, node: u64, body: call_request::Body) -> Option<call_response::Body> {
-        let peers = self.0.links.peers.as_ref()?;
+        let peers = self.local.links.peers.as_ref()?;
         peers.call(node, Channel::Data, body, ASK_WITHIN).await.ok()
     }
 }

@@ -1,7 +1,8 @@
 //! Permanent removal of one node. `scale_in` removes several, one after the other.
 
+use super::Ops;
 use super::scale_in::too_few_copies;
-use crate::{Cluster, Status};
+use super::status::Status;
 
 /// Risks that the operator has accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,14 +24,14 @@ pub enum LeaveState {
     Left,
 }
 
-impl Cluster {
+impl Ops {
     /// Makes a node leave for good. Its replicas move to other nodes, then it is retired. Its id
     /// can never join again.
     ///
     /// # Errors
     /// The reason why the node must not leave, for the operator.
     pub async fn leave(&self, node: u64, terms: LeaveTerms) -> Result<(), String> {
-        let factor = self.0.agreed().replication_factor;
+        let factor = self.meta.agreed().replication_factor;
         match check_leave(&self.status(), node, factor, terms)? {
             LeaveState::Staying => self.send_away(node).await,
             LeaveState::Leaving | LeaveState::Left => Ok(()),
@@ -40,11 +41,11 @@ impl Cluster {
     /// Progress of this node.
     pub fn leaving(&self) -> LeaveState {
         let status = self.status();
-        let is_retired = || self.0.groups.read_meta(|state| state.is_retired(status.node));
+        let is_retired = || self.meta.read(|state| state.is_retired(status.node));
         match status.members.iter().find(|member| member.node == status.node) {
             Some(member) if member.leaving => LeaveState::Leaving,
             // A node that is still joining is not among the members either.
-            None if is_retired() || self.0.membership.is_retired() => LeaveState::Left,
+            None if is_retired() || self.membership.is_retired() => LeaveState::Left,
             _ => LeaveState::Staying,
         }
     }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::leader_call::retry;
-use crate::reads::voters_in;
-use crate::slot::Slot;
-use crate::{Cluster, ShardStatus, Status};
+use super::Ops;
+use super::status::{ShardStatus, Status};
+use crate::local::retry;
+use crate::shard::{Slot, voters_in};
 
 /// Time for a group to finish an election or a change of its voters.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,7 +24,7 @@ struct Quorum {
     is_confirmed: bool,
 }
 
-impl Cluster {
+impl Ops {
     /// Checks that every group in which a node votes keeps a majority of ready voters without it.
     ///
     /// # Errors
@@ -33,10 +33,18 @@ impl Cluster {
         self.check_stop(node).await.map(drop)
     }
 
+    /// Answers a peer with damaged files. Empty: the cluster can do without them.
+    pub(crate) async fn refill_refusal(&self, node: u64) -> String {
+        if !self.local.is_ready() {
+            return format!("{} is not ready", self.local.config.name);
+        }
+        self.can_refill(node).await.err().unwrap_or_default()
+    }
+
     /// Checks that a node can stop, and that each of its groups has an undamaged copy to refill it.
-    pub(crate) async fn can_refill(&self, node: u64) -> Result<(), String> {
+    async fn can_refill(&self, node: u64) -> Result<(), String> {
         let (quorums, mut ready) = self.check_stop(node).await?;
-        let damaged = self.0.health.damaged();
+        let damaged = self.health.damaged();
         ready.retain(|other| *other != node && !damaged.contains(other));
         check_sources(&quorums, node, &ready)
     }
@@ -60,23 +68,23 @@ impl Cluster {
     }
 
     async fn quorums(&self, status: &Status) -> Vec<Quorum> {
-        let shards = self.0.groups.slots.iter().zip(&status.shards);
+        let shards = self.shards.slots.iter().zip(&status.shards);
         let mut quorums = join_all(shards.map(|(slot, known)| self.quorum_of(slot, known))).await;
         let is_settled = || async {
-            let has_leader = self.0.membership.lease.is_held();
-            (has_leader && !self.0.groups.meta.members().is_joint).then_some(())
+            let has_leader = self.local.lease.is_held();
+            (has_leader && !self.meta.group.members().is_joint).then_some(())
         };
         quorums.push(Quorum {
             group: "the meta group".to_owned(),
             is_confirmed: retry(SETTLE_TIMEOUT, PAUSE, is_settled).await.is_ok(),
-            voters: self.0.groups.meta.members().voters.into_iter().collect(),
+            voters: self.meta.group.members().voters.into_iter().collect(),
         });
         quorums
     }
 
     async fn quorum_of(&self, slot: &Slot, known: &ShardStatus) -> Quorum {
         let ask = || async {
-            self.0
+            self.shards
                 .ask_membership(slot)
                 .await
                 .filter(|answer| !answer.is_changing)

@@ -17,11 +17,10 @@ use storage::{
     DataDir, Files, Flushed, GroupLog, Identity, LogOptions, Note, RaftLog, StateStore, StorageError,
 };
 
-use crate::ShardId;
-use crate::formation::draw_cluster_id;
-use crate::groups::{META_GROUP, group_of};
+use crate::base::{STATE_CACHE_BYTES, ShardId};
+use crate::membership::draw_cluster_id;
 use crate::meta::restore;
-use crate::start::STATE_CACHE_BYTES;
+use crate::raft::{META_GROUP, group_of};
 
 /// Reason why a disk cannot be recovered.
 #[derive(Debug, thiserror::Error)]

@@ -3,7 +3,8 @@
 
 use std::cmp::Reverse;
 
-use crate::{Cluster, MemberStatus, Status};
+use super::Ops;
+use super::status::{MemberStatus, Status};
 
 /// Numbers in names are compared by value up to this length.
 const DIGITS_MAX: usize = 20;
@@ -32,16 +33,16 @@ pub struct ScaleIn {
     pub members: usize,
 }
 
-impl Cluster {
+impl Ops {
     /// The plan for keeping `to` nodes.
     ///
     /// # Errors
     /// The reason why this is not possible, for the operator. With `fewer_copies`, `to` may be less
     /// than `cluster.replication_factor`.
     pub fn scale_in(&self, to: usize, fewer_copies: bool) -> Result<ScaleIn, String> {
-        let factor = self.0.agreed().replication_factor;
+        let factor = self.meta.agreed().replication_factor;
         let copies = if fewer_copies { 0 } else { factor };
-        if self.0.membership.is_retired() {
+        if self.membership.is_retired() {
             return Err("this node has left the cluster: ask one that stays".to_owned());
         }
         let status = self.status();

@@ -7,11 +7,11 @@ use cluster_proto::{Finding, Leave, Retire, meta_command::Command};
 use cluster_state::MetaState;
 use tracing::info;
 
-use crate::node::Inner;
+use super::Ops;
+use crate::base::ProposeError;
+use crate::membership::Hold;
 use crate::raft::Machine;
-use crate::slot::Slot;
-use crate::volume::{CANNOT_CATCH_UP, OLDER_COPY};
-use crate::{Cluster, ProposeError};
+use crate::shard::Slot;
 
 const WITHIN: Duration = Duration::from_secs(10);
 
@@ -36,25 +36,6 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// All shards.
     pub shards: Vec<ShardStatus>,
-}
-
-/// A condition that keeps a node from serving clients, with its explanation for operators.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Hold {
-    /// Another cluster has a member at this node's address or name.
-    OtherCluster(String),
-    /// The data directory was restored from an older copy, and has not caught up.
-    OlderCopy(&'static str),
-}
-
-impl Hold {
-    /// The finding, and its remedy.
-    pub fn reason(&self) -> &str {
-        match self {
-            Self::OtherCluster(reason) => reason,
-            Self::OlderCopy(reason) => reason,
-        }
-    }
 }
 
 /// State of a member.
@@ -125,21 +106,11 @@ impl ShardStatus {
     }
 }
 
-impl Inner {
-    /// The reason why this node is kept from serving, if there is one.
-    pub(crate) fn hold(&self) -> Option<Hold> {
-        let older_copy = || match self.cannot_catch_up() {
-            true => Some(CANNOT_CATCH_UP),
-            false => self.volume.is_older_copy().then_some(OLDER_COPY),
-        };
-        let other_cluster = self.other_cluster.conflict().map(Hold::OtherCluster);
-        other_cluster.or_else(|| older_copy().map(Hold::OlderCopy))
-    }
-
+impl Ops {
     fn shard_status(&self, slot: &Slot) -> ShardStatus {
         let (placed, recorded) = self
-            .groups
-            .read_meta(|state| (state.replicas(slot.id).to_vec(), state.voters(slot.id).cloned()));
+            .meta
+            .read(|state| (state.replicas(slot.id).to_vec(), state.voters(slot.id).cloned()));
         let replica = slot.replica();
         // A replica that is being filled, or was removed from its group, has an old membership.
         let own = replica.as_ref().map(|replica| replica.members());
@@ -159,7 +130,7 @@ impl Inner {
             let is_gone = |state: &MetaState| {
                 state.is_retired(**node) || state.member(**node).is_some_and(|member| member.down)
             };
-            !self.groups.read_meta(is_gone)
+            !self.meta.read(is_gone)
         };
         let has_majority = voters.iter().filter(is_up).count() * 2 > voters.len();
         ShardStatus {
@@ -172,20 +143,21 @@ impl Inner {
         }
     }
 
-    pub(crate) fn status(&self) -> Status {
+    /// State of the cluster as this node sees it.
+    pub fn status(&self) -> Status {
         let shards: Vec<_> = self
-            .groups
+            .shards
             .slots
             .iter()
             .map(|slot| self.shard_status(slot))
             .collect();
-        let (cluster_id, members) = self.groups.read_meta(|state| {
-            let left = |node| node == self.node_id && self.membership.is_retired();
+        let (cluster_id, members) = self.meta.read(|state| {
+            let left = |node| node == self.local.id && self.membership.is_retired();
             let members = state.members().filter(|member| !left(member.node));
             let members: Vec<_> = members.cloned().collect();
             (state.cluster_id().to_owned(), members)
         });
-        let ahead = self.clock.ahead_ms();
+        let ahead = self.local.clock.ahead_ms();
         let members = members.into_iter().map(|member| MemberStatus {
             clock_ahead_ms: ahead.get(&member.node).copied(),
             replicas: shards
@@ -199,25 +171,41 @@ impl Inner {
             incarnation: member.incarnation,
             down: member.down,
             leaving: member.leaving,
-            draining: self.is_draining(member.node),
+            draining: self.membership.is_draining(member.node),
             finding: self.health.finding(member.node),
         });
         let members = members.collect();
         Status {
             cluster_id,
-            node: self.node_id,
-            is_ready: self.is_ready(),
-            hold: self.hold(),
-            meta_leader: self.groups.meta_leader(),
-            meta_voters: self.groups.meta.members().voters.into_iter().collect(),
-            meta_applied: self.groups.meta_applied(),
+            node: self.local.id,
+            is_ready: self.local.is_ready(),
+            hold: self.membership.hold(),
+            meta_leader: self.meta.leader(),
+            meta_voters: self.meta.group.members().voters.into_iter().collect(),
+            meta_applied: self.meta.applied_index(),
             members,
             shards,
         }
     }
-}
 
-impl Cluster {
+    /// The group, last applied index and state digest of each replica on this node, for tests.
+    /// Replicas with the same index have the same digest. Shard n is group n + 1.
+    #[doc(hidden)]
+    pub fn digests(&self) -> Vec<(u64, u64, u64)> {
+        let meta = self.meta.group.machine.digest();
+        let meta = (0, meta.0, meta.1);
+        let shards = self.shards.slots.iter().filter_map(|slot| {
+            let replica = slot.replica()?;
+            let group = u64::from(slot.id) + 1;
+            Some(
+                replica
+                    .machine
+                    .read_applied(|state, index| (group, index, state.digest())),
+            )
+        });
+        std::iter::once(meta).chain(shards).collect()
+    }
+
     /// Removes a member that is down and will never return. Its replicas are created again on other
     /// nodes.
     ///
@@ -232,7 +220,7 @@ impl Cluster {
         if !member.down {
             return Err("the node is not down: make it leave instead".to_owned());
         }
-        if !self.0.config.faults.forgets_unasked() {
+        if !self.local.config.faults.forgets_unasked() {
             self.can_replace(node).await?;
         }
         self.change(Command::Retire(Retire { node })).await?;
@@ -259,10 +247,10 @@ impl Cluster {
     }
 
     pub(crate) async fn change(&self, command: Command) -> Result<(), String> {
-        match self.0.meta_propose(command, WITHIN).await {
+        match self.meta.propose(command, WITHIN).await {
             Ok((index, response)) if response.accepted => {
                 // Wait, so that this node's status includes the change.
-                self.0.groups.wait_meta(index, WITHIN).await;
+                self.meta.wait_applied(index, WITHIN).await;
                 Ok(())
             }
             Ok((_, response)) => Err(response.reason),

@@ -12,7 +12,7 @@ use storage::{Flushed, GroupLog};
 
 use super::convert;
 use super::types::{Entry, LogId, TypeConfig, VoteOf};
-use crate::simulation_env;
+use crate::base::simulation_env;
 
 /// Maximum number of entries sent to a replica at once.
 const SENT_ENTRIES_MAX: u64 = 64;

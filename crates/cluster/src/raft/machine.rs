@@ -15,9 +15,9 @@ use tokio::time::Instant;
 
 use super::convert;
 use super::log_store::LogStore;
+use super::snapshot_metric::{Snapshotting, record_snapshot_step};
 use super::types::{LogId, Payload, Responses, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::measure::{self, Snapshotting};
-use crate::simulation_env;
+use crate::base::simulation_env;
 
 /// The replicated state of a group on this node.
 pub(crate) trait Machine: Send + Sync + 'static {
@@ -202,7 +202,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let began = Instant::now();
         self.blocking(move |machine| machine.install(snapshot.read()?))
             .await?;
-        measure::snapshot(Snapshotting::Install, began.elapsed());
+        record_snapshot_step(Snapshotting::Install, began.elapsed());
         Ok(())
     }
 
@@ -221,7 +221,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
         }
         let began = Instant::now();
         let applied = self.blocking(move |machine| machine.checkpoint()).await?;
-        measure::snapshot(Snapshotting::Write, began.elapsed());
+        record_snapshot_step(Snapshotting::Write, began.elapsed());
         Ok(self.snapshot(&applied))
     }
 }

@@ -21,11 +21,11 @@ use tokio::time::Instant;
 use transport::{Channel, PeerError, Peers};
 
 use super::convert::{self, rpc};
+use super::snapshot_metric::{Snapshotting, record_snapshot_step};
 use super::types::{Snapshot, TypeConfig, VoteOf};
 use super::{HeartbeatAnswers, KeptLog, SnapshotData, VotePause};
-use crate::measure::{self, Snapshotting};
-use crate::volume::Volume;
-use crate::{FaultInjection, simulation_env};
+use crate::base::{FaultInjection, simulation_env};
+use crate::local::Volume;
 
 /// Time limit for heartbeats and votes. Later answers are useless: leases and elections end before.
 const SIGNAL_WITHIN: Duration = Duration::from_millis(800);
@@ -267,7 +267,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
             let sent = peers.snapshot(target, read, SNAPSHOT_WITHIN).await;
             let sent = sent.map_err(|error| error.to_string())?;
             sending.arrived();
-            measure::snapshot(Snapshotting::Send, began.elapsed());
+            record_snapshot_step(Snapshotting::Send, began.elapsed());
             Ok::<_, String>(sent)
         };
         tokio::select! {

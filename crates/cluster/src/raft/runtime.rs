@@ -9,7 +9,7 @@ use openraft::{OptionalSend, TokioRuntime};
 use openraft_rand::SeedableRng;
 use openraft_rand::rngs::SmallRng;
 
-use crate::simulation_env;
+use crate::base::simulation_env;
 
 /// Interval at which groups check whether a heartbeat or an election is due.
 const TICK: Duration = Duration::from_millis(150);

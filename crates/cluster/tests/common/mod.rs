@@ -191,11 +191,17 @@ pub(crate) async fn ready(cluster: &Cluster) {
 }
 
 pub(crate) async fn request(cluster: &Cluster, client: &str, command: Command) -> Response {
-    let shard = cluster.shard_of_client(client);
+    let shard = cluster.shards().shard_of_client(client);
     let command = ShardCommand {
         command: Some(command),
     };
-    cluster.request(shard, command).await.unwrap().response.unwrap()
+    cluster
+        .shards()
+        .request(shard, command)
+        .await
+        .unwrap()
+        .response
+        .unwrap()
 }
 
 /// Connects a durable session through a node.
@@ -234,7 +240,7 @@ pub(crate) async fn subscribe(cluster: &Cluster, client: &str, epoch: u64, filte
 
 pub(crate) fn destinations(cluster: &Cluster, topic: &str) -> (Vec<NodeRoute>, Vec<ShardId>) {
     let (mut nodes, mut shards) = (Vec::new(), Vec::new());
-    cluster.destinations(topic, &mut nodes, &mut shards);
+    cluster.routes().destinations(topic, &mut nodes, &mut shards);
     (nodes, shards)
 }
 

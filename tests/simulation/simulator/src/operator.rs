@@ -277,7 +277,7 @@ impl Operator {
     fn status(&self, node: usize) -> Status {
         self.world
             .cluster(node)
-            .map(|cluster| cluster.status())
+            .map(|cluster| cluster.ops().status())
             .unwrap_or_default()
     }
 
@@ -390,7 +390,7 @@ fn describe(world: &World) -> String {
         .nodes()
         .filter_map(|node| Some((node, world.cluster(node)?)))
     {
-        let status = cluster.status();
+        let status = cluster.ops().status();
         text += &format!(
             "\nnode {node}: ready {}, hold {:?}, meta leader {:?} of {:?}",
             world.is_ready(node),

@@ -159,7 +159,7 @@ impl World {
         wait_until("all nodes are ready and settled", within, || {
             let settled = |node| {
                 self.cluster(node)
-                    .is_some_and(|cluster| cluster.status().is_settled())
+                    .is_some_and(|cluster| cluster.ops().status().is_settled())
             };
             self.installed()
                 .into_iter()
@@ -176,7 +176,7 @@ impl World {
         for node in self.nodes() {
             let digests = self
                 .cluster(node)
-                .map_or_else(Vec::new, |cluster| cluster.digests());
+                .map_or_else(Vec::new, |cluster| cluster.ops().digests());
             for (group, index, digest) in digests {
                 let (other, known) = *seen.entry((group, index)).or_insert((node, digest));
                 ensure!(

@@ -71,7 +71,7 @@ impl<S: Stream> Arrival<'_, S> {
                 .resume(&connected.subscriptions, connected.sent_before, access)
                 .await;
             let mailbox = Arc::clone(&attachment.mailbox);
-            node.cluster.attach(client, connected.epoch, mailbox);
+            node.cluster.shards().attach(client, connected.epoch, mailbox);
         }
         // Users, rules or limits that were reloaded in the meantime are not applied to this
         // connection yet.
@@ -253,13 +253,13 @@ impl<S: Stream> Arrival<'_, S> {
             tenant,
             self.node.keeps_no_more().filter(|_| is_kept),
         );
-        let mut owner = cluster.owner_elsewhere(client);
+        let mut owner = cluster.sessions().owner_elsewhere(client);
         // Epoch of the latest connection whose node has answered.
         let (mut answered, begun) = (0, Instant::now());
         // Only the shard knows for certain who owns the session.
         for tried in 0..=KICKS_MAX {
             if let Some(owner) = &owner {
-                match cluster.kick(owner, client, self.kicks()).await {
+                match cluster.sessions().kick(owner, client, self.kicks()).await {
                     PreviousConnection::Closed(address) => {
                         (answered, takes_over) = (owner.epoch, true);
                         if !address.is_empty() {
@@ -330,7 +330,7 @@ impl<S: Stream> Arrival<'_, S> {
     ) -> Result<Claimed, Refusal> {
         let client = &connect.client;
         let command = self.connect_command(connect, heard_out, refused.is_some());
-        let answer = self.node.cluster.connect(command).await;
+        let answer = self.node.cluster.sessions().connect(command).await;
         let version = connect.handshake.version;
         match answer.map(|answer| answer.response) {
             Ok(Some(Response::Connected(connected))) => Ok(Claimed::Taken(connected)),
@@ -391,7 +391,7 @@ impl<S: Stream> Arrival<'_, S> {
 /// connection, so the attempts end after `NOTIFY_WITHIN`.
 async fn notify(node: Arc<Node>, previous: proto::Owner, client: ByteString, by: KickedBy) {
     let until = Instant::now() + NOTIFY_WITHIN;
-    let attempt = async || node.cluster.kick(&previous, &client, by.clone()).await;
+    let attempt = async || node.cluster.sessions().kick(&previous, &client, by.clone()).await;
     while Instant::now() < until && !matches!(attempt().await, PreviousConnection::Closed(_)) {
         tokio::select! {
             biased;
@@ -513,6 +513,7 @@ impl Attachment {
         // If the command is lost, the next resume removes them.
         self.node
             .cluster
+            .shards()
             .propose_soon(self.shard, command, Duration::ZERO);
     }
 }

@@ -178,8 +178,10 @@ impl Operator {
             let command = ShardCommand {
                 command: Some(retain),
             };
-            cluster.request(
-                cluster.shard_of_topic(message.publication.topic().as_str()),
+            cluster.shards().request(
+                cluster
+                    .shards()
+                    .shard_of_topic(message.publication.topic().as_str()),
                 command,
             )
         };

@@ -88,7 +88,7 @@ impl Operator {
         } = entry;
         let (done, answer) = oneshot::channel();
         // The receiver may have been dropped.
-        cluster.propose_batch(
+        cluster.shards().propose_batch(
             shard,
             commands,
             Box::new(move |responses| drop(done.send(responses))),
@@ -107,7 +107,7 @@ impl Operator {
                 .map(|response| outcome_of(response, shard, &mut unannounced))
                 .collect();
             if let Some(unannounced) = unannounced
-                && let Err(error) = cluster.announced(Some(unannounced)).await
+                && let Err(error) = cluster.routes().announced(Some(unannounced)).await
             {
                 return (indexes, failed(&error));
             }
@@ -119,14 +119,14 @@ impl Operator {
     fn command_of(&self, backup: u64, part: SessionPart) -> Result<(ShardId, ShardCommand, usize), String> {
         let (shard, command, bytes) = match part.part {
             Some(Part::Session(session)) => {
-                let shard = self.node.cluster.shard_of_client(&session.client);
+                let shard = self.node.cluster.shards().shard_of_client(&session.client);
                 let session = self.session(backup, session)?;
                 let filters = session.subscriptions.iter();
                 let bytes = filters.map(|one| one.filter.len() + 16).sum();
                 (shard, Command::RestoreSession(session), bytes)
             }
             Some(Part::Message(message)) => {
-                let shard = self.node.cluster.shard_of_client(&message.client);
+                let shard = self.node.cluster.shards().shard_of_client(&message.client);
                 let message = self.message(backup, message)?;
                 let publication = message.publication.iter();
                 let bytes = publication

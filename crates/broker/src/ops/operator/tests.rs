@@ -52,7 +52,12 @@ async fn retain_stores_messages_without_delivering_them() {
     assert_eq!(operator.retain(sent).await, vec![Outcome::Done(true); 3]);
     assert_eq!(received(&client), []);
     let page = async |behind: &str| {
-        let found = operator.cluster().retained_page("#", behind, 2).await.unwrap();
+        let found = operator
+            .cluster()
+            .shards()
+            .retained_page("#", behind, 2)
+            .await
+            .unwrap();
         found.into_iter().map(|one| one.topic).collect::<Vec<_>>()
     };
     assert_eq!(page("").await, ["a/1", "a/2"]);
@@ -97,7 +102,7 @@ async fn subscriptions_of_connections_are_paged() {
             limit: 3,
             ..SubscriptionQuery::default()
         };
-        let (found, silent) = operator.cluster().connected_subscriptions(&query).await;
+        let (found, silent) = operator.cluster().ops().connected_subscriptions(&query).await;
         assert!(silent.is_empty());
         found
             .into_iter()
@@ -110,6 +115,7 @@ async fn subscriptions_of_connections_are_paged() {
     assert_eq!(
         operator
             .cluster()
+            .ops()
             .route_table("", 10, |_| true)
             .await
             .into_iter()

@@ -123,7 +123,7 @@ impl Operator {
         match who {
             Who::User(user) => bans::find(cluster, None, Some(user), None),
             Who::Client(client) => {
-                let session = cluster.session(client, 0).await.ok().flatten();
+                let session = cluster.ops().session(client, 0).await.ok().flatten();
                 let user = session.map(|session| session.facts.user);
                 bans::find(cluster, None, user.as_deref(), Some(client))
             }
@@ -166,7 +166,7 @@ impl Operator {
                 match here.and_then(|connected| connected.facts.principal.clone()) {
                     Some(principal) => (*principal, true, seen),
                     None => {
-                        let session = node.cluster.session(client, 0).await;
+                        let session = node.cluster.ops().session(client, 0).await;
                         let session = session.map_err(|_| "no replica of the client's shard answered")?;
                         let session = session.ok_or("unknown client")?;
                         let principal = Principal {
@@ -224,7 +224,7 @@ impl Operator {
         let keeper = async |shard: &ShardId| Keeper {
             shard: *shard,
             takes: is_stored,
-            sessions: node.cluster.keepers(*shard, topic, LISTED_MAX).await,
+            sessions: node.cluster.ops().keepers(*shard, topic, LISTED_MAX).await,
         };
         let this_node = node.cluster.node_id();
         let group = |group: &std::sync::Arc<crate::routing::share::ShareGroup>| {
@@ -247,7 +247,7 @@ impl Operator {
             groups: route.groups.iter().map(group).collect(),
             strategy: node.config.mqtt.shared_strategy,
             matched: !route.is_empty(),
-            retained_shard: node.cluster.shard_of_topic(topic),
+            retained_shard: node.cluster.shards().shard_of_topic(topic),
         })
     }
 }

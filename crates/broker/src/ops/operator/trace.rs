@@ -137,5 +137,5 @@ fn place(node: &Node, client: &str) -> Option<u64> {
     if node.registry.get(client).is_some() {
         return Some(node.cluster.node_id());
     }
-    Some(node.cluster.owner(client)?.node)
+    Some(node.cluster.sessions().owner(client)?.node)
 }

@@ -92,7 +92,7 @@ impl Operator {
             durable: false,
         };
         node.dispatcher.router.subscribe(&filter, subscriber);
-        node.cluster.want(filter.as_str(), false);
+        node.cluster.routes().want(filter.as_str(), false);
         let watch = Watch {
             node,
             filter,
@@ -101,7 +101,7 @@ impl Operator {
             pending: VecDeque::new(),
             _permit: permit,
         };
-        watch.node.cluster.announced(None).await?;
+        watch.node.cluster.routes().announced(None).await?;
         Ok(watch)
     }
 }
@@ -145,6 +145,6 @@ impl Drop for Watch {
             .dispatcher
             .router
             .unsubscribe(&self.filter, self.mailbox.id);
-        self.node.cluster.unwant(self.filter.as_str(), false);
+        self.node.cluster.routes().unwant(self.filter.as_str(), false);
     }
 }

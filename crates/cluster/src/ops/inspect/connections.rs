@@ -11,23 +11,15 @@ use cluster_proto::{
 };
 use futures_util::future::join_all;
 
+use super::super::Ops;
 use super::share_members::ShareMembers;
 use super::{by_client_and_filter, filter_of};
-use crate::Cluster;
+use crate::base::ConnectionSummary;
 
 /// Subscriptions that are fetched from a node of an older version to count them.
 const COUNTED_MAX: u64 = 10_000;
 
-/// A connection in a list of clients.
-#[derive(Clone, Debug, Default)]
-pub struct ConnectionSummary {
-    /// The client's address.
-    pub address: String,
-    /// Number of subscriptions that are not stored in a shard.
-    pub subscriptions: u32,
-}
-
-impl Cluster {
+impl Ops {
     /// A page of the subscriptions of clients whose sessions are not kept in a shard, with their
     /// nodes. Also returns the nodes that did not answer.
     pub async fn connected_subscriptions(
@@ -59,8 +51,8 @@ impl Cluster {
     /// Details of a client's connection. None: the node did not answer, or the client is not
     /// connected there.
     pub async fn connection(&self, node: u64, client: &str) -> Option<ConnectionFacts> {
-        let mut facts = if node == self.0.node_id {
-            self.0.observed_connection(client.to_owned()).await
+        let mut facts = if node == self.local.id {
+            self.observed_connection(client.to_owned()).await
         } else {
             let client = client.to_owned();
             let body = call_request::Body::AskConnection(AskConnection { client });

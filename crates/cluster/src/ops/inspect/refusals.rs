@@ -1,4 +1,4 @@
-//! Recent refusals of all nodes, and the search in them.
+//! Recent refusals of all nodes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use cluster_proto::inspect::Question;
 use cluster_proto::{Inspected, Refusal, RefusalKind, RefusalQuery};
 
-use crate::Cluster;
+use super::super::Ops;
+use crate::base::RefusalPage;
 
 /// Classifies a refusal from a node of an older version, which reports no kinds.
 fn infer_kind(refusal: &Refusal) -> RefusalKind {
@@ -24,47 +25,6 @@ fn infer_kind(refusal: &Refusal) -> RefusalKind {
     }
 }
 
-/// The refusals of one node that match a query.
-#[derive(Debug, Default)]
-pub struct RefusalPage {
-    /// The refusals, newest first.
-    pub items: Vec<Refusal>,
-    /// Occurrences by kind, regardless of the query's kind and limit.
-    pub counts: BTreeMap<String, u64>,
-}
-
-impl RefusalPage {
-    /// Adds the matches from a list that has its newest entry first.
-    pub fn search<'a>(&mut self, query: &RefusalQuery, list: impl IntoIterator<Item = &'a Refusal>) {
-        let is = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
-        let matches = list.into_iter().filter(|one| {
-            is(&query.client, &one.client)
-                && is(&query.user, &one.user)
-                && is(&query.address, &one.address)
-                && [&one.client, &one.user, &one.address]
-                    .iter()
-                    .any(|text| text.contains(&query.part))
-        });
-        let (limit, before) = (
-            usize::try_from(query.limit).unwrap_or(usize::MAX),
-            self.items.len(),
-        );
-        for one in matches {
-            *self.counts.entry(one.kind.clone()).or_default() += one.count;
-            if is(&query.kind, &one.kind) && self.items.len() - before < limit {
-                self.items.push(one.clone());
-            }
-        }
-    }
-
-    /// Sorts the matches of several lists, and applies the query's limit.
-    pub fn keep_newest(&mut self, query: &RefusalQuery) {
-        self.items.sort_by_key(|one| Reverse(one.at_ms));
-        self.items
-            .truncate(usize::try_from(query.limit).unwrap_or(usize::MAX));
-    }
-}
-
 /// The refusals of all nodes that match a query.
 #[derive(Debug, Default)]
 pub struct ClusterRefusals {
@@ -76,7 +36,7 @@ pub struct ClusterRefusals {
     pub silent: Vec<u64>,
 }
 
-impl Cluster {
+impl Ops {
     /// Searches the recent refusals of all nodes.
     pub async fn refusals(&self, query: &RefusalQuery) -> ClusterRefusals {
         let (answers, silent) = self.ask_nodes(&Question::Refusals(query.clone())).await;

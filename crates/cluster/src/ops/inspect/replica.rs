@@ -9,9 +9,10 @@ use cluster_proto::{
 };
 use cluster_state::SessionView;
 
-use crate::node::Inner;
-use crate::slot::{Slot, failed};
-use crate::{Observer, ShardId, simulation_env};
+use super::super::Ops;
+use crate::base::{Observer, ShardId, simulation_env};
+use crate::local::failed;
+use crate::shard::Slot;
 
 /// Number of sessions read before the lock is released. Then the shard may apply entries.
 const SLICE: usize = 1000;
@@ -47,7 +48,7 @@ impl Room {
     }
 }
 
-impl Inner {
+impl Ops {
     /// Answers another node's question.
     pub(crate) async fn answer_inspect(&self, request: Inspect) -> call_response::Body {
         let Some(question) = request.question else {
@@ -87,7 +88,7 @@ impl Inner {
                 let found = of
                     .clients
                     .iter()
-                    .map(|client| self.observer.summary(client).unwrap_or_default());
+                    .map(|client| self.local.observer.summary(client).unwrap_or_default());
                 let (addresses, subscription_counts) =
                     found.map(|one| (one.address, one.subscriptions)).unzip();
                 Inspected {
@@ -121,14 +122,14 @@ impl Inner {
         &self,
         look: impl FnOnce(&dyn Observer) -> T + Send + 'static,
     ) -> T {
-        let observer = self.observer.clone();
+        let observer = self.local.observer.clone();
         let looked = simulation_env::blocking(move || look(observer.as_ref())).await;
         looked.unwrap_or_default()
     }
 
     /// Answers from this node's replica of a shard. None: there is no replica here.
     pub(super) async fn inspect(&self, shard: ShardId, question: &Question) -> Option<Inspected> {
-        let slot = self.groups.slot(shard)?;
+        let slot = self.shards.slot(shard)?;
         match question {
             Question::Sessions(query) => sessions(slot, query).await,
             Question::Session(of) => session(slot, of).await,

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use cluster_proto::ShareMember;
 use cluster_state::meta::Destination;
 
+use super::super::Ops;
 use super::RouteView;
 use super::share_members::ShareMembers;
-use crate::{Cluster, NodeRoute, ShardId};
+use crate::base::{NodeRoute, ShardId};
 
 /// Number of routes read before other tasks may run.
 const NAMES_AT_ONCE: usize = 1_000;
@@ -65,7 +66,7 @@ impl RouteView {
     }
 }
 
-impl Cluster {
+impl Ops {
     /// Up to `limit` filters after `behind`, with the destinations of their messages.
     pub async fn route_table(
         &self,
@@ -78,7 +79,7 @@ impl Cluster {
             limit,
             wanted,
         };
-        let alone = self.is_alone();
+        let alone = self.local.is_alone();
         let mut found = match alone {
             true => self.kept_routes(&page).await,
             false => self.announced_routes(&page).await,
@@ -100,12 +101,12 @@ impl Cluster {
         page: &Page<'_, impl Fn(&str) -> bool>,
         routes: &mut BTreeMap<String, RouteView>,
     ) {
-        let announcer = &self.0.announcer;
+        let announcer = &self.routes.announcer;
         let found = page.first_of(|behind| announcer.wanted_after(behind, NAMES_AT_ONCE));
         for (filter, connections) in found.await {
             // A node that is alone has no routes to itself in the routing table.
-            let own = self.is_alone().then(|| NodeRoute {
-                node: self.0.node_id,
+            let own = self.local.is_alone().then(|| NodeRoute {
+                node: self.local.id,
                 qos_0_only: announcer.wants_qos_0_only(&filter),
             });
             let route = routes.entry(filter).or_default();
@@ -116,7 +117,7 @@ impl Cluster {
 
     async fn kept_routes(&self, page: &Page<'_, impl Fn(&str) -> bool>) -> BTreeMap<String, RouteView> {
         let mut found: BTreeMap<String, RouteView> = BTreeMap::new();
-        for slot in self.0.groups.slots.iter() {
+        for slot in self.shards.slots.iter() {
             let Some(replica) = slot.replica() else { continue };
             let shard = &replica.machine;
             let routes = page.first_of(|behind| {
@@ -137,7 +138,7 @@ impl Cluster {
 
     /// The routes of a page in the cluster's routing table, without their destinations.
     async fn announced_routes(&self, page: &Page<'_, impl Fn(&str) -> bool>) -> BTreeMap<String, RouteView> {
-        let meta = &self.0.groups.meta.machine;
+        let meta = &self.meta.group.machine;
         let targets: Vec<_> = meta.read(|state| state.targets().collect());
         let mut found = BTreeMap::new();
         for target in targets {
@@ -156,7 +157,7 @@ impl Cluster {
         page: &Page<'_, impl Fn(&str) -> bool>,
         routes: &mut BTreeMap<String, RouteView>,
     ) {
-        let alone = self.is_alone();
+        let alone = self.local.is_alone();
         let mut members = ShareMembers::after(self, page.behind);
         let (mut filters, mut last) = (0, String::new());
         while let Some((filter, member)) = members.next().await {
@@ -171,13 +172,13 @@ impl Cluster {
             let route = routes.entry(filter).or_default();
             // The shards of a node that is alone have counted their members already.
             route.members += usize::from(!alone || member.shard.is_none());
-            route.connections_here += usize::from(member.node == self.0.node_id);
+            route.connections_here += usize::from(member.node == self.local.id);
             route.add_destinations_of(&member);
         }
     }
 
     fn add_destinations(&self, routes: &mut BTreeMap<String, RouteView>) {
-        self.0.groups.read_meta(|state| {
+        self.meta.read(|state| {
             for (filter, route) in routes {
                 let destinations = state.destinations(filter);
                 for destination in destinations.iter().flat_map(|destinations| destinations.iter()) {

@@ -2,14 +2,14 @@
 
 use cluster_proto::ShareMember;
 
-use crate::Cluster;
+use super::super::Ops;
 
 const MEMBERS_AT_ONCE: usize = 1_000;
 
 /// A cursor over the members of shared subscriptions, sorted by filter and client id. On a node
 /// that is alone, it finds only the connected ones.
 pub(super) struct ShareMembers<'a> {
-    cluster: &'a Cluster,
+    ops: &'a Ops,
     /// Filter and client id of the last member that was read.
     behind: (String, String),
     piece: std::vec::IntoIter<(String, ShareMember)>,
@@ -17,9 +17,9 @@ pub(super) struct ShareMembers<'a> {
 
 impl<'a> ShareMembers<'a> {
     /// Starts after the last member of a filter.
-    pub(super) fn after(cluster: &'a Cluster, filter: &str) -> Self {
+    pub(super) fn after(ops: &'a Ops, filter: &str) -> Self {
         Self {
-            cluster,
+            ops,
             behind: (format!("{filter}\0"), String::new()),
             piece: Vec::new().into_iter(),
         }
@@ -38,11 +38,14 @@ impl<'a> ShareMembers<'a> {
     }
 
     fn read_piece(&self) -> Vec<(String, ShareMember)> {
-        let node = &self.cluster.0;
-        if self.cluster.is_alone() {
-            return node.announcer.members_after(&self.behind, MEMBERS_AT_ONCE);
+        if self.ops.local.is_alone() {
+            return self
+                .ops
+                .routes
+                .announcer
+                .members_after(&self.behind, MEMBERS_AT_ONCE);
         }
-        node.groups.read_meta(|state| {
+        self.ops.meta.read(|state| {
             let names = state.share_members_after(&self.behind.0, &self.behind.1);
             let members = names.filter_map(|(filter, client)| {
                 Some((filter.to_owned(), state.share_member(filter, client)?))

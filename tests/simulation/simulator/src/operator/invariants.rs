@@ -25,7 +25,7 @@ fn check(world: &World) -> Result<()> {
     let ready: Vec<(usize, u64, Status)> = ready
         .filter_map(|node| {
             let cluster = world.cluster(node)?;
-            Some((node, cluster.incarnation(), cluster.status()))
+            Some((node, cluster.incarnation(), cluster.ops().status()))
         })
         .collect();
     for (node, incarnation, own) in &ready {

@@ -106,12 +106,13 @@ impl Operator {
     pub(super) async fn drain(&mut self) -> Result<()> {
         let node = self.pick(1)[0];
         self.world
-            .command(node, async |cluster: Cluster| cluster.drain().await)
+            .command(node, async |cluster: Cluster| cluster.ops().drain().await)
             .await?;
         self.pause(0..3000).await;
         self.world
             .cluster(node)
             .context("the drained node runs")?
+            .ops()
             .undrain();
         Ok(())
     }

@@ -34,7 +34,7 @@ impl Operator {
     pub(super) async fn scale_in(&mut self, to: usize) -> Result<()> {
         let nodes = self.world.installed();
         let step = move |cluster: Cluster| async move {
-            match cluster.scale_in_step(to, true).await?.state {
+            match cluster.ops().scale_in_step(to, true).await?.state {
                 ScaleInState::Done => Ok(()),
                 state => Err(format!("{state:?}")),
             }
@@ -53,14 +53,15 @@ impl Operator {
             fewer_copies: true,
             beside_down: false,
         };
-        let leave = move |cluster: Cluster| async move { cluster.leave(cluster.node_id(), terms).await };
+        let leave =
+            move |cluster: Cluster| async move { cluster.ops().leave(cluster.node_id(), terms).await };
         self.insist("leave", async || self.world.command(node, leave).await)
             .await?;
         self.crash_during().await;
         let has_left = || {
             self.world
                 .cluster(node)
-                .is_some_and(|cluster| cluster.leaving() == LeaveState::Left)
+                .is_some_and(|cluster| cluster.ops().leaving() == LeaveState::Left)
         };
         wait_until("the node has left", PATIENCE, has_left).await?;
         self.remove(&[node]).await
@@ -84,7 +85,7 @@ impl Operator {
         let (mut forgotten, mut needed) = (Vec::new(), Vec::new());
         for node in dead {
             let id = self.world.id(node).context("the node has never run")?;
-            let forget = move |cluster: Cluster| async move { cluster.forget(id).await };
+            let forget = move |cluster: Cluster| async move { cluster.ops().forget(id).await };
             match self.world.command(asked, forget).await? {
                 Ok(()) => forgotten.push(node),
                 Err(reason) => {

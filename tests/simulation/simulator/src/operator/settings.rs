@@ -19,7 +19,7 @@ impl Operator {
     /// than three nodes it never does, and the operator accepts the pause.
     async fn restart_with(&self, node: usize, change: impl FnOnce(&mut Setup)) -> Result<()> {
         if self.world.installed().len() >= 3 {
-            let can_stop = async |cluster: Cluster| cluster.can_stop(cluster.node_id()).await;
+            let can_stop = async |cluster: Cluster| cluster.ops().can_stop(cluster.node_id()).await;
             self.insist("can-stop", async || self.world.command(node, can_stop).await)
                 .await?;
         }

@@ -1,0 +1,24 @@
+//! Types that all layers use: configuration, errors, and the interface to the broker.
+
+mod config;
+mod ending;
+mod errors;
+mod fault_injection;
+mod observer;
+pub(crate) mod protocol;
+mod refusal_page;
+pub(crate) mod simulation_env;
+mod status_log;
+mod view;
+
+pub(crate) use config::STATE_CACHE_BYTES;
+pub use config::{AckLevel, Config, PeerConfig, ShardId};
+pub use ending::{Ended, Ending};
+pub(crate) use errors::storage_failed;
+pub use errors::{ProposeError, StartError};
+pub use fault_injection::FaultInjection;
+pub use observer::{Kicked, KickedBy, Observer, RetainedDone, SessionWaker};
+pub use refusal_page::RefusalPage;
+pub(crate) use status_log::StatusLog;
+pub(crate) use view::sum;
+pub use view::{ConnectionSummary, Fetch, NodeRoute, Outboxed, Queued, SessionInfo};

@@ -1,0 +1,176 @@
+//! Configuration of a node's groups.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use cluster_proto::TenantSettings;
+use storage::{Files, LogOptions, OnFatal, Writing};
+use transport::Net;
+
+use super::fault_injection::FaultInjection;
+use crate::base::protocol;
+
+/// Number of a shard, counted from 0.
+pub type ShardId = u16;
+
+/// The guarantee that a publisher gets with an acknowledgement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AckLevel {
+    /// A quorum has synced the message to disk.
+    #[default]
+    QuorumSynced,
+    /// A quorum has the message in memory. A power failure of a quorum loses it.
+    Quorum,
+    /// This node has the message in memory.
+    Received,
+}
+
+/// Settings of one node.
+#[derive(Clone)]
+pub struct Config {
+    /// Directory of the node's identity, Raft log and state; created if it does not exist.
+    pub data_dir: PathBuf,
+    /// Time that another process has to release the data directory before the start fails.
+    pub data_dir_wait: Duration,
+    /// Number of shards, fixed when the data directory is created.
+    pub shards: u16,
+    /// Memory for message bodies. Older bodies are read from disk when they are fetched.
+    pub queue_memory_bytes: u64,
+    /// Part of `queue_memory_bytes` that the broker uses for other things. Bodies always have a
+    /// quarter of the total.
+    pub queue_memory_elsewhere: Arc<AtomicU64>,
+    /// Maximum time between two checkpoints of a shard that changes.
+    pub checkpoint_interval: Duration,
+    /// A shard is checkpointed earlier if its log has grown by this many bytes.
+    pub checkpoint_log_bytes: u64,
+    /// Time from the start to the first verification of the stored data, and between later ones.
+    pub verify_after: (Duration, Duration),
+    /// Size of a file of the Raft log.
+    pub log_file_bytes: u64,
+    /// If the Raft log is larger than this, groups that keep old files in use are checkpointed
+    /// until the files can be removed.
+    pub log_collect_bytes: u64,
+    /// The guarantee that a complete proposal has.
+    pub ack: AckLevel,
+    /// Bytes of proposals that may wait in a shard before it is congested. At sixteen times this,
+    /// it refuses proposals with `Busy`.
+    pub proposal_queue_bytes: u64,
+    /// Time limit for repeating a proposal whose outcome is unknown.
+    pub propose_timeout: Duration,
+    /// Name shown to operators. A node with an empty disk takes the place of the member with the
+    /// same name. May be empty.
+    pub name: String,
+    /// Zone of the node. The replicas of a shard are spread over zones.
+    pub zone: String,
+    /// The configured way of assigning clients to tenants.
+    /// [`Cluster::tenants`](crate::Cluster::tenants) has the one in use.
+    pub tenants: TenantSettings,
+    /// The file system, real or simulated.
+    pub files: Files,
+    /// Thread that writes the Raft log, or its replacement in a simulation.
+    pub writing: Writing,
+    /// Reaction when the log cannot be written any more. By default the process exits.
+    pub on_fatal: OnFatal,
+    /// Connections to other nodes. Absent: the node stays alone.
+    pub peers: Option<PeerConfig>,
+    /// Latest version of the protocol between nodes that this node claims to know. Only tests
+    /// change it.
+    #[doc(hidden)]
+    pub protocol: u32,
+    /// Safeguards that are disabled. Only tests set any.
+    #[doc(hidden)]
+    pub faults: FaultInjection,
+}
+
+/// Connections to other nodes, and the time limits of membership.
+#[derive(Clone)]
+pub struct PeerConfig {
+    /// The network: TCP, TLS, or a simulated one.
+    pub net: Arc<dyn Net>,
+    /// Address on which this node listens for its peers.
+    pub listen: String,
+    /// Address at which peers reach this node, as `host:port`.
+    pub advertise: String,
+    /// Nodes to contact at the first start, as `host:port`. May include this node. Empty: the node
+    /// founds a cluster alone.
+    pub seeds: Vec<String>,
+    /// Number of nodes that found the cluster together. The nodes wait until so many are there.
+    pub expect: usize,
+    /// Number of replicas of a shard, if there are enough nodes.
+    pub replication_factor: usize,
+    /// Maximum number of voters in the meta group. Odd.
+    pub meta_voters_max: usize,
+    /// How long a node may serve clients without an answer from a meta group leader with a quorum.
+    pub lease: Duration,
+    /// A member that is silent for this long is declared down. At least a second longer than the
+    /// lease.
+    pub down_after: Duration,
+    /// The replicas of a node that is down for this long move to other nodes.
+    pub replace_after: Duration,
+}
+
+impl fmt::Debug for PeerConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PeerConfig")
+            .field("listen", &self.listen)
+            .field("advertise", &self.advertise)
+            .field("seeds", &self.seeds)
+            .field("expect", &self.expect)
+            .finish_non_exhaustive()
+    }
+}
+
+impl PeerConfig {
+    /// Default settings of a node with one address for listening and for its peers.
+    pub fn new(net: Arc<dyn Net>, address: &str) -> Self {
+        Self {
+            net,
+            listen: address.to_owned(),
+            advertise: address.to_owned(),
+            seeds: Vec::new(),
+            expect: 0,
+            replication_factor: 3,
+            meta_voters_max: 5,
+            lease: Duration::from_secs(3),
+            down_after: Duration::from_secs(5),
+            replace_after: Duration::from_secs(600),
+        }
+    }
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            data_dir: PathBuf::from("data"),
+            // The usual termination grace period of a container.
+            data_dir_wait: Duration::from_secs(30),
+            shards: 16,
+            queue_memory_bytes: 256 << 20,
+            queue_memory_elsewhere: Arc::default(),
+            checkpoint_interval: Duration::from_secs(10),
+            checkpoint_log_bytes: 64 << 20,
+            verify_after: (Duration::from_secs(60), Duration::from_secs(6 * 3600)),
+            log_file_bytes: LogOptions::default().file_bytes,
+            log_collect_bytes: LogOptions::default().collect_bytes,
+            ack: AckLevel::QuorumSynced,
+            proposal_queue_bytes: 8 << 20,
+            propose_timeout: Duration::from_secs(10),
+            name: String::new(),
+            zone: String::new(),
+            tenants: TenantSettings::default(),
+            files: Files::default(),
+            writing: Writing::Thread,
+            on_fatal: OnFatal::default(),
+            peers: None,
+            protocol: protocol::LATEST,
+            faults: FaultInjection::default(),
+        }
+    }
+}
+
+/// Page cache of the state store. The store holds checkpoints, which are read at start and for
+/// message bodies that are not in memory.
+pub(crate) const STATE_CACHE_BYTES: u64 = 64 << 20;

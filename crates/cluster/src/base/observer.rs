@@ -1,0 +1,111 @@
+//! Events and questions for the broker on this node, from the replicated state and from other
+//! nodes.
+
+use cluster_proto::{
+    ClientSubscription, ConnectionFacts, ForwardMessage, NodeNumbers, RefusalQuery, RetainedAnswer,
+    RetainedMessage, ShareMember, SubscriptionQuery,
+};
+
+use super::config::ShardId;
+use super::ending::Ended;
+use super::refusal_page::RefusalPage;
+use super::view::ConnectionSummary;
+
+/// The reason for closing a connection.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum KickedBy {
+    /// The client has connected again from this address. `None`: the other node runs an older
+    /// version that does not report it.
+    Connection(Option<String>),
+    /// An operator has requested it.
+    Operator,
+}
+
+/// A connection that is being closed.
+#[derive(Debug)]
+pub struct Kicked {
+    /// Notification that the connection has ended.
+    pub ended: Ended,
+    /// The client's address.
+    pub address: String,
+}
+
+/// Called once, with one answer for each message.
+pub type RetainedDone = Box<dyn FnOnce(Vec<RetainedAnswer>) + Send>;
+
+/// The broker on this node. Methods are called from apply tasks and peers' streams without a lock
+/// held. They must not block.
+pub trait Observer: Send + Sync + 'static {
+    /// This node leads the shard, and its outbox has messages to deliver.
+    fn outbox_ready(&self, shard: ShardId);
+    /// A member of a shared subscription was added, changed or removed. Also called at start for
+    /// each existing member.
+    fn share_member(&self, filter: &str, member: &ShareMember, added: bool);
+    /// The client's session was taken over from the connection with this epoch. Close that
+    /// connection or an older one with 0x8E.
+    fn owner_lost(&self, client: &str, epoch: u64);
+    /// A session was deleted.
+    fn session_ended(&self, client: &str, reason: &'static str);
+    /// Messages were dropped, with the reason "queue_full" or "expired".
+    fn dropped(&self, reason: &'static str, count: u64);
+    /// Messages from another node's publishers for connections on this node, in order. They are
+    /// acknowledged when this returns.
+    fn forwarded(&self, from: u64, messages: Vec<ForwardMessage>);
+    /// Publishes retained messages for another node. This node leads their shards. Call `answer`
+    /// when all destinations have answered; dropping it reports a failure.
+    fn publish_retained(&self, messages: Vec<RetainedMessage>, answer: RetainedDone) {
+        drop((messages, answer));
+    }
+    /// Closes the client's connection if its epoch is at most `epoch`.
+    fn kick(&self, client: &str, epoch: u64, by: KickedBy) -> Option<Kicked>;
+    /// A node is down. Returns the shared subscriptions whose pending messages in this shard can be
+    /// sent to other members: those that have members connected to other nodes.
+    fn shares_left_behind(&self, shard: ShardId, node: u64) -> Vec<String> {
+        let _ = (shard, node);
+        Vec::new()
+    }
+    /// The node has lost its lease. Close all connections.
+    fn fenced(&self);
+    /// The node is leaving the cluster for good. Ask its clients to reconnect to other nodes.
+    /// Called repeatedly until it returns true: no client is left.
+    fn leaving(&self) -> bool {
+        true
+    }
+    /// Counters and readiness of this node, which operators can read from any node.
+    fn numbers(&self) -> NodeNumbers {
+        NodeNumbers::default()
+    }
+    /// Asks `count` clients to reconnect to other nodes, at this rate. False: such a request is
+    /// still in progress.
+    fn move_clients(&self, count: u64, per_second: u32) -> bool {
+        let _ = (count, per_second);
+        false
+    }
+    /// Details of a client that is connected to this node.
+    fn connection(&self, client: &str) -> ConnectionFacts {
+        let _ = client;
+        ConnectionFacts::default()
+    }
+    /// Clients and messages that this node has refused recently.
+    fn refusals(&self, query: &RefusalQuery) -> RefusalPage {
+        let _ = query;
+        RefusalPage::default()
+    }
+    /// Summary of a client's connection. `None`: it is not connected to this node.
+    fn summary(&self, client: &str) -> Option<ConnectionSummary> {
+        let _ = client;
+        None
+    }
+    /// A page of the subscriptions of clients whose sessions are not kept in a shard.
+    fn subscriptions(&self, query: &SubscriptionQuery) -> Vec<ClientSubscription> {
+        let _ = query;
+        Vec::new()
+    }
+}
+
+/// A connection that is notified when its session's queue grows.
+pub trait SessionWaker: Send + Sync {
+    /// The queue has messages that the last `fetch` did not return. Called at most once for each
+    /// applied entry.
+    fn queue_grew(&self);
+}

@@ -1,0 +1,103 @@
+//! Types in which the broker reads the replicated state: queues, sessions and totals.
+
+use std::sync::Arc;
+
+use cluster_proto::{Author, Publication, Totals};
+
+/// One message of a session's queue.
+#[derive(Clone, Debug)]
+pub struct Queued {
+    /// Sequence number in the session. The packet id is 1 + sequence mod 65535.
+    pub sequence: u64,
+    /// The message, shared by all sessions that have it queued.
+    pub publication: Arc<Publication>,
+    /// The lower of the message's and the subscription's QoS.
+    pub qos: u8,
+    /// The RETAIN flag to send.
+    pub retain: bool,
+    /// The identifiers of all matching subscriptions.
+    pub subscription_ids: Vec<u32>,
+    /// The client's PUBREC is committed, so only PUBREL must be sent.
+    pub received: bool,
+    /// The message was sent to this session by a shared subscription.
+    pub from_share: bool,
+}
+
+/// One message of a shard's outbox.
+#[derive(Clone, Debug)]
+pub struct Outboxed {
+    /// Position in the outbox. Numbers are consecutive.
+    pub number: u64,
+    /// The message.
+    pub publication: Publication,
+    /// If set, only a member of this shared subscription receives the message. It was pending for
+    /// another member, which is gone.
+    pub share: Option<Arc<str>>,
+    /// The client whose access rules apply. Set for wills only.
+    pub author: Option<Box<Author>>,
+}
+
+/// The result of `Cluster::fetch`.
+#[derive(Clone, Debug)]
+pub enum Fetch {
+    /// The available messages, possibly none.
+    Ready {
+        /// Oldest first.
+        messages: Vec<Queued>,
+        /// Sequence number to continue from.
+        next_sequence: u64,
+    },
+    /// The messages are being read from disk. `queue_grew` is called when they are available.
+    Loading,
+    /// The session does not exist, or another connection owns it.
+    Gone,
+}
+
+/// State of a session, for operators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionInfo {
+    /// Whether a connection owns the session.
+    pub connected: bool,
+    /// User name of the session's latest CONNECT; empty if there was none.
+    pub user: String,
+    /// Number of the session's latest CONNECT.
+    pub epoch: u64,
+    /// Messages not yet acknowledged.
+    pub queued_messages: u64,
+    /// Bytes of the queued messages.
+    pub queued_bytes: u64,
+    /// Number of durable subscriptions.
+    pub subscriptions: u64,
+}
+
+/// Adds up the totals of several shards.
+pub(crate) fn sum(all: impl IntoIterator<Item = Totals>) -> Totals {
+    all.into_iter().fold(Totals::default(), |sums, more| Totals {
+        sessions: sums.sessions + more.sessions,
+        connected: sums.connected + more.connected,
+        queued_messages: sums.queued_messages + more.queued_messages,
+        queued_bytes: sums.queued_bytes + more.queued_bytes,
+        retained_messages: sums.retained_messages + more.retained_messages,
+        retained_bytes: sums.retained_bytes + more.retained_bytes,
+        subscriptions: sums.subscriptions + more.subscriptions,
+    })
+}
+
+/// A connection in a list of clients.
+#[derive(Clone, Debug, Default)]
+pub struct ConnectionSummary {
+    /// The client's address.
+    pub address: String,
+    /// Number of subscriptions that are not stored in a shard.
+    pub subscriptions: u32,
+}
+
+/// Another node to which a topic's messages are forwarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeRoute {
+    /// The node's id.
+    pub node: u64,
+    /// The node only has subscribers whose sessions are kept in shards. It needs QoS 0 messages
+    /// only: the shards deliver the others.
+    pub qos_0_only: bool,
+}

@@ -1,0 +1,131 @@
+//! Periodic checkpoints of a node's groups, and the removal of log files that they make obsolete.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use storage::{GroupId, RaftLog};
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::damage::may_repair;
+use crate::base::simulation_env;
+use crate::local::{Disk, LocalNode};
+use crate::meta::{Meta, MetaGroup};
+use crate::raft::Group;
+use crate::shard::{Shard, Shards};
+
+/// The task that writes checkpoints.
+pub(crate) struct Checkpointer<'a> {
+    pub(crate) local: &'a LocalNode,
+    pub(crate) meta: &'a MetaGroup,
+    pub(crate) shards: &'a Shards,
+}
+
+impl Checkpointer<'_> {
+    /// Checkpoints the groups one after the other, which spreads their writes and syncs.
+    pub(crate) async fn run(&self) {
+        let config = &self.local.config;
+        let mut taken = Instant::now();
+        // Groups that prevent old log files from being removed.
+        let mut in_the_way: Vec<GroupId> = Vec::new();
+        let mut look = interval(config.checkpoint_interval.min(Duration::from_secs(1)));
+        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                () = self.local.lifecycle.stop.cancelled() => return,
+                _ = look.tick() => {}
+            }
+            // A group that has failed would keep serving its last state. Stop the node instead.
+            if let Some(reason) = self.shards.failure() {
+                // After damage, the node restarts to repair it.
+                if !may_repair(self.local, self.shards) {
+                    self.shards.log.fail(&reason);
+                }
+                return;
+            }
+            let all = taken.elapsed() >= config.checkpoint_interval;
+            let mut purged = false;
+            for replica in self.shards.replicas() {
+                let is_due = all || in_the_way.contains(&replica.id);
+                if is_due || replica.machine.log_bytes() >= config.checkpoint_log_bytes {
+                    purged |= checkpoint_shard(&self.local.disk, self.local.is_alone(), &replica).await;
+                }
+            }
+            if all || in_the_way.contains(&self.meta.group.id) || self.meta.group.machine.has_much_unsaved() {
+                checkpoint_meta(&self.local.disk, self.local.is_alone(), &self.meta.group).await;
+            }
+            if all {
+                taken = Instant::now();
+            }
+            if self.shards.context.kv.may_shrink() {
+                self.shrink_state_store().await;
+            }
+            if purged {
+                in_the_way = collect_garbage(self.shards.log.clone()).await;
+            }
+        }
+    }
+
+    /// Checkpoints every group once, before the node stops.
+    pub(crate) async fn checkpoint_all(&self) {
+        let (disk, is_alone) = (&self.local.disk, self.local.is_alone());
+        for replica in self.shards.replicas() {
+            checkpoint_shard(disk, is_alone, &replica).await;
+        }
+        checkpoint_meta(disk, is_alone, &self.meta.group).await;
+    }
+
+    /// Gives back the disk space of records that were removed from the checkpoints.
+    async fn shrink_state_store(&self) {
+        let Some(_room) = self
+            .local
+            .disk
+            .room_for_checkpoint(self.local.is_alone(), 0)
+            .await
+        else {
+            return;
+        };
+        let kv = self.shards.context.kv.clone();
+        match simulation_env::blocking(move || kv.shrink()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => self.shards.log.fail(&error.to_string()),
+            Err(error) => tracing::error!(%error, "shrinking the state store failed"),
+        }
+    }
+}
+
+/// Checkpoints a shard and purges its log. False: the disk has no room for the checkpoint.
+async fn checkpoint_shard(disk: &Disk, is_alone: bool, group: &Group<Shard>) -> bool {
+    let bytes = group.machine.unwritten_bytes();
+    let Some(_room) = disk.room_for_checkpoint(is_alone, bytes).await else {
+        return false;
+    };
+    match group.checkpoint().await {
+        Ok(true) => group.purge(group.machine.purgeable()).await,
+        // Nothing has changed since the last checkpoint, so the followers have had time to receive
+        // the end of the log.
+        Ok(false) => group.purge(group.machine.purgeable_at_rest()).await,
+        Err(error) => tracing::error!(error, group = group.id, "writing a shard's checkpoint failed"),
+    }
+    true
+}
+
+async fn checkpoint_meta(disk: &Disk, is_alone: bool, meta: &Group<Meta>) {
+    let Some(_room) = disk.room_for_checkpoint(is_alone, 0).await else {
+        return;
+    };
+    match meta.checkpoint().await {
+        Ok(_) => meta.purge(meta.machine.purgeable()).await,
+        Err(error) => tracing::error!(error, "writing the meta group's checkpoint failed"),
+    }
+}
+
+/// Removes obsolete log files. Returns the groups that still need some of the old ones.
+async fn collect_garbage(log: Arc<RaftLog>) -> Vec<GroupId> {
+    match simulation_env::blocking(move || log.collect_garbage()).await {
+        Ok(Ok(in_the_way)) => return in_the_way,
+        Ok(Err(error)) => tracing::error!(%error, "removing old files of the Raft log failed"),
+        Err(error) => tracing::error!(%error, "removing old files of the Raft log panicked"),
+    }
+    Vec::new()
+}

@@ -1,0 +1,279 @@
+//! Repair of a damaged log or state store. All groups share both, so the node sets them aside and
+//! joins as a new node, as after the loss of its disk.
+//!
+//! It does so only at a start, and only after a peer has confirmed that every group has a majority
+//! of ready voters without it. So no last copy is given up, and nodes are repaired one at a time. A
+//! running node that finds damage gets the same confirmation first, and then asks to be restarted.
+
+mod verify;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_proto::{HelloRequest, Introduction};
+use futures_util::future::join_all;
+use metrics::{describe_gauge, gauge};
+use storage::{DataDir, StorageError};
+use tokio::time::{Instant, sleep};
+use tracing::{error, warn};
+use transport::Peers;
+
+use crate::base::{Config, StartError, StatusLog, protocol, simulation_env, storage_failed};
+use crate::health::Health;
+use crate::local::LocalNode;
+use crate::membership::Membership;
+use crate::meta::MetaGroup;
+use crate::shard::Shards;
+
+/// The file with the description of damage that the next start is to repair.
+const REPAIR_FILE: &str = "REPAIR";
+/// The file with the addresses of the other members, one on each line. The meta group has them
+/// too, but may be unreadable.
+const PEERS_FILE: &str = "PEERS";
+/// Time for which a start waits for the confirmation. Then it tries the damaged files again: the
+/// cluster may need their votes.
+const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
+/// Time limit for one peer's answer. It asks the leaders of all groups.
+const ASK_WITHIN: Duration = Duration::from_secs(8);
+const PAUSE: Duration = Duration::from_secs(1);
+/// Time in which all nodes hear of a node's damage.
+const SPREAD_WITHIN: Duration = Duration::from_secs(2);
+
+/// The addresses that the other members had when this node last ran.
+pub(crate) fn recorded_peers(data_dir: &DataDir) -> Result<Vec<String>, StorageError> {
+    let text = data_dir.read_text(PEERS_FILE)?.unwrap_or_default();
+    Ok(text.lines().map(str::to_owned).collect())
+}
+
+/// The nodes to ask for the confirmation. None for a node without a cluster.
+fn addresses(data_dir: &DataDir, config: &Config) -> Result<BTreeSet<String>, StorageError> {
+    let Some(peers) = config.peers.as_ref().filter(|_| !config.faults.ignores_damage()) else {
+        return Ok(BTreeSet::new());
+    };
+    let all = recorded_peers(data_dir)?
+        .into_iter()
+        .chain(peers.seeds.iter().cloned());
+    Ok(all.filter(|address| *address != peers.advertise).collect())
+}
+
+/// Turns the error of a start into a request for a repair, if the node has peers. After a `refusal`
+/// in this start, the node ends with an error, and only its next start asks again.
+pub(crate) fn request_repair(
+    data_dir: &DataDir,
+    config: &Config,
+    damage: String,
+    refusal: Option<String>,
+) -> StartError {
+    let requested = addresses(data_dir, config).and_then(|addresses| {
+        if addresses.is_empty() {
+            return Ok(StartError::Damaged(damage));
+        }
+        data_dir.write_text(REPAIR_FILE, &damage)?;
+        Ok(match refusal {
+            None => StartError::Repairable(damage),
+            Some(refusal) => StartError::Damaged(format!(
+                "{damage}. The next start asks again for a repair from other nodes, which is not possible now: {refusal}"
+            )),
+        })
+    });
+    requested.unwrap_or_else(storage_failed)
+}
+
+/// Sets the files aside if the last run has asked for that and a peer confirms it. Otherwise
+/// returns the reason against it. Nothing else runs yet, so the file operations need no thread of
+/// their own.
+pub(crate) async fn repair_if_requested(
+    data_dir: &DataDir,
+    config: &Config,
+) -> Result<Option<String>, StorageError> {
+    let Some(damage) = data_dir.read_text(REPAIR_FILE)?.filter(|text| !text.is_empty()) else {
+        return Ok(None);
+    };
+    damage_gauge("found").set(1.0);
+    let confirmed = confirm_at_start(data_dir, config).await?;
+    // If a crash comes first, the damage is found again.
+    data_dir.write_text(REPAIR_FILE, "")?;
+    if let Err(reason) = confirmed {
+        warn!(
+            reason,
+            "the damage cannot be repaired yet: trying the damaged files again"
+        );
+        return Ok(Some(reason));
+    }
+    data_dir.set_aside(&damage)?;
+    warn!(
+        target: "audit",
+        event = "damage set aside",
+        damage,
+        "the damaged files were moved to the directory `damaged`: this node joins as a new one, and copies its data from the others"
+    );
+    Ok(None)
+}
+
+async fn confirm_at_start(data_dir: &DataDir, config: &Config) -> Result<Result<(), String>, StorageError> {
+    let (Some(identity), Some(peer_config)) = (data_dir.identity()?, &config.peers) else {
+        return Ok(Err("the node has no cluster".to_owned()));
+    };
+    let me = Introduction {
+        protocol_min: 1,
+        protocol_max: protocol::LATEST,
+        cluster_id: identity.cluster_id.unwrap_or_default(),
+        node: identity.node_id,
+        incarnation: identity.incarnation,
+        name: config.name.clone(),
+        address: peer_config.advertise.clone(),
+        ..Introduction::default()
+    };
+    let peers = Peers::new(peer_config.net.clone(), Arc::new(Introduction::default));
+    let (addresses, begun) = (addresses(data_dir, config)?, Instant::now());
+    loop {
+        let confirmed = confirm(&peers, &addresses, &me).await;
+        if confirmed.is_ok() || config.faults.repairs_unasked() {
+            return Ok(Ok(()));
+        }
+        if begun.elapsed() > CONFIRM_WITHIN {
+            return Ok(confirmed);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Asks whether the cluster can do without this node's files. The error is a reason against it.
+async fn confirm(peers: &Peers, addresses: &BTreeSet<String>, me: &Introduction) -> Result<(), String> {
+    let request = HelloRequest {
+        introduction: Some(me.clone()),
+        asks_to_refill: true,
+    };
+    let ask = async |address: &String| {
+        peers
+            .hello(address, request.clone(), ASK_WITHIN)
+            .await
+            .ok()?
+            .refill_refusal
+    };
+    let refusals = join_all(addresses.iter().map(ask)).await.into_iter().flatten();
+    // The empty text, which confirms, is the smallest.
+    match refusals.min() {
+        Some(refusal) if refusal.is_empty() => Ok(()),
+        Some(refusal) => Err(refusal),
+        None => Err("no other node answers".to_owned()),
+    }
+}
+
+/// The task that looks for damage.
+pub(crate) struct Repair<'a> {
+    pub(crate) local: &'a LocalNode,
+    pub(crate) meta: &'a MetaGroup,
+    pub(crate) shards: &'a Shards,
+    pub(crate) health: &'a Health,
+    pub(crate) membership: &'a Membership,
+}
+
+impl Repair<'_> {
+    /// Looks for damage, and asks for a restart when it can be repaired.
+    pub(crate) async fn run(&self) {
+        let work = async { tokio::join!(self.keep_records(), self.verify_regularly(), self.await_repair()) };
+        self.local.lifecycle.stop.run_until_cancelled(work).await;
+    }
+
+    /// Keeps the gauges and the file of the peers up to date.
+    async fn keep_records(&self) {
+        let (found, set_aside) = (damage_gauge("found"), damage_gauge("set_aside"));
+        let mut recorded = self.membership.recorded_peers.clone();
+        loop {
+            found.set(f64::from(u8::from(self.shards.log.damage().is_some())));
+            let peers = self.local.links.addresses();
+            let is_news = self.local.lease.is_ready() && peers != recorded;
+            let (data_dir, text, is_short) = (
+                self.local.identity.data_dir.clone(),
+                peers.join("\n"),
+                self.local.disk.is_short(),
+            );
+            let kept = simulation_env::blocking(move || {
+                if is_short && data_dir.has_set_aside() {
+                    warn!("the disk is nearly full: removing the damaged files that were set aside");
+                    data_dir.remove_set_aside()?;
+                }
+                if is_news {
+                    data_dir.write_text(PEERS_FILE, &text)?;
+                }
+                Ok::<_, StorageError>(data_dir.has_set_aside())
+            });
+            // After a failure, the next round tries again. The disk's own check reports it.
+            if let Ok(Ok(has_set_aside)) = kept.await {
+                set_aside.set(f64::from(u8::from(has_set_aside)));
+                recorded = if is_news { peers } else { recorded };
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn await_repair(&self) {
+        let damage = loop {
+            match self.shards.log.damage() {
+                Some(damage) => break damage.to_owned(),
+                None => sleep(PAUSE).await,
+            }
+        };
+        error!(damage, "this node's files are damaged");
+        sleep(SPREAD_WITHIN).await;
+        let mut said = StatusLog::default();
+        while let Err(reason) = self.may_restart().await {
+            if said.is_news(&reason) {
+                warn!(
+                    reason,
+                    "the damage cannot be repaired yet: this node goes on with the data that it can read"
+                );
+            }
+            sleep(PAUSE).await;
+        }
+        let data_dir = self.local.identity.data_dir.clone();
+        match simulation_env::blocking(move || data_dir.write_text(REPAIR_FILE, &damage)).await {
+            Ok(Err(error)) => self.shards.log.fail(&error.to_string()),
+            _ => self.local.lifecycle.restart.cancel(),
+        }
+    }
+
+    async fn may_restart(&self) -> Result<(), String> {
+        let Some(peers) = self
+            .local
+            .links
+            .peers
+            .as_ref()
+            .filter(|_| may_repair(self.local, self.shards))
+        else {
+            return Err("no other node has its data: save what can be read, and restore a backup".to_owned());
+        };
+        if self.shards.failure().is_some() || self.local.config.faults.repairs_unasked() {
+            return Ok(());
+        }
+        if self
+            .health
+            .damaged()
+            .first()
+            .is_some_and(|first| *first != self.local.id)
+        {
+            return Err("another damaged node is repaired first".to_owned());
+        }
+        confirm(
+            peers,
+            &self.local.links.addresses().into_iter().collect(),
+            &self.membership.introduction(),
+        )
+        .await
+    }
+}
+
+/// Whether damage was found that other nodes may repair.
+pub(crate) fn may_repair(local: &LocalNode, shards: &Shards) -> bool {
+    shards.log.damage().is_some() && !local.is_alone() && !local.config.faults.ignores_damage()
+}
+
+fn damage_gauge(state: &'static str) -> metrics::Gauge {
+    describe_gauge!(
+        "flotilla_storage_damage",
+        "1 while the node runs on damaged files (found), or has replaced them and still keeps them (set_aside)"
+    );
+    gauge!("flotilla_storage_damage", "state" => state)
+}

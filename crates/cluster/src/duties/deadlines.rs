@@ -1,0 +1,62 @@
+//! Deadlines of a shard, such as the expiry of sessions. A million may be due at once, so the work is
+//! split into short log entries.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use cluster_proto::{ShardEntry, Tick, shard_command::Command};
+use prost::Message;
+
+use super::shard::ShardDuties;
+use crate::raft::Group;
+use crate::sessions::SESSIONS_AT_ONCE;
+use crate::shard::{Shard, Slot, command, propose_here};
+use crate::time::Clock;
+
+/// Every so many entries, their size grows by `SESSIONS_AT_ONCE`, so that the work ends even if
+/// more is added all the time.
+const PIECES_OF_A_SIZE: usize = 20;
+
+impl ShardDuties<'_> {
+    /// Proposes a tick, which advances the shard's time, if a deadline has passed. True: the tick
+    /// covers only a part of the deadlines, and the next one must follow soon.
+    pub(super) async fn tick(&self, slot: &Slot, group: &Group<Shard>) -> bool {
+        if !self.local.clock.is_known() {
+            return false;
+        }
+        let now_ms = self.local.clock.now_ms();
+        let due = group.machine.read(|state| state.next_deadline_ms());
+        if due.is_none_or(|due| due > now_ms) {
+            return false;
+        }
+        let work_max = SESSIONS_AT_ONCE * (1 + slot.pieces.load(Relaxed) / PIECES_OF_A_SIZE);
+        let release_max = self.sessions.release_max(0);
+        let (until_ms, is_part) = group.machine.read(|state| {
+            let until_ms = state.tick_until(now_ms, work_max);
+            // Search for a large session only if few deadlines are left: this looks at all of them.
+            let is_part =
+                until_ms < now_ms || release_max > 0 && state.is_large_due(now_ms, release_max as usize);
+            (until_ms, is_part)
+        });
+        let tick = command(Command::Tick(Tick { release_max }));
+        if !is_part {
+            slot.pieces.store(0, Relaxed);
+            if group.machine.tick_due(now_ms) {
+                // If the tick is refused, the next round proposes it again.
+                slot.proposer.propose(vec![tick], Box::new(|_| ()));
+            }
+            return false;
+        }
+        // A separate entry, because all commands of an entry are applied at the same time.
+        if let Some(piece) = slot.begin_piece() {
+            slot.pieces.fetch_add(1, Relaxed);
+            let entry = ShardEntry {
+                commands: vec![tick],
+                ..ShardEntry::default()
+            };
+            let entry = Bytes::from(entry.encode_to_vec());
+            propose_here(group, &entry, until_ms, move |_| drop(piece)).await;
+        }
+        true
+    }
+}

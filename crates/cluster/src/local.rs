@@ -1,0 +1,59 @@
+//! The node by itself: its identity, disk, lease, links and tasks. None of it needs a Raft group.
+
+mod data_dir;
+mod disk;
+mod identity;
+mod leader_call;
+mod lease;
+mod lifecycle;
+mod links;
+mod volume;
+
+use std::sync::Arc;
+
+use crate::base::{Config, Observer, PeerConfig};
+use crate::time::ClusterClock;
+
+pub(crate) use data_dir::open_data_dir;
+pub(crate) use disk::Disk;
+pub(crate) use identity::{NodeIdentity, first_life};
+pub(crate) use leader_call::{Delivery, KnowsLeader, failed, retry};
+pub(crate) use lease::Lease;
+pub(crate) use lifecycle::Lifecycle;
+pub(crate) use links::Links;
+pub(crate) use volume::{CANNOT_CATCH_UP, OLDER_COPY, Volume};
+
+/// The state of this node that is not replicated.
+pub(crate) struct LocalNode {
+    pub(crate) id: u64,
+    pub(crate) config: Config,
+    pub(crate) identity: Arc<NodeIdentity>,
+    pub(crate) clock: Arc<ClusterClock>,
+    pub(crate) lease: Lease,
+    pub(crate) links: Links,
+    pub(crate) volume: Arc<Volume>,
+    pub(crate) disk: Disk,
+    pub(crate) observer: Arc<dyn Observer>,
+    pub(crate) lifecycle: Lifecycle,
+}
+
+impl LocalNode {
+    pub(crate) fn peer_config(&self) -> Option<&PeerConfig> {
+        self.config.peers.as_ref()
+    }
+
+    /// Whether the node serves clients.
+    pub(crate) fn is_ready(&self) -> bool {
+        !self.lifecycle.is_stopping() && self.lease.serves()
+    }
+
+    /// Whether the node is its cluster's only member.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.lease.is_alone()
+    }
+
+    /// Whether the node refuses new data because its disk is nearly full.
+    pub(crate) fn is_short_of_disk(&self) -> bool {
+        self.is_alone() && self.disk.is_short()
+    }
+}

@@ -1,0 +1,60 @@
+//! Behaviour while the disk is nearly full. A node that is alone refuses new data and goes on with
+//! everything else until there is room. In a cluster, a node stops when its disk is full, and the
+//! other replicas take over.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use storage::DiskReserve;
+use tokio::sync::{Mutex, MutexGuard};
+
+use crate::base::simulation_env;
+
+/// Free space that must remain after a checkpoint.
+const CHECKPOINT_BYTES: u64 = 4 << 20;
+
+/// State of the node's disk.
+pub(crate) struct Disk {
+    pub(crate) reserve: DiskReserve,
+    is_short: AtomicBool,
+    /// Held while a checkpoint is written or the reserve is extended.
+    room: Mutex<()>,
+}
+
+impl Disk {
+    pub(crate) fn new(reserve: DiskReserve) -> Self {
+        Self {
+            reserve,
+            is_short: AtomicBool::new(false),
+            room: Mutex::default(),
+        }
+    }
+
+    /// Whether the disk is nearly full.
+    pub(crate) fn is_short(&self) -> bool {
+        self.is_short.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_short(&self, is_short: bool) {
+        self.is_short.store(is_short, Ordering::Relaxed);
+    }
+
+    /// Permission to extend the reserve. None: a checkpoint is being written.
+    pub(crate) fn try_room(&self) -> Option<MutexGuard<'_, ()>> {
+        self.room.try_lock().ok()
+    }
+
+    /// Permission to write a checkpoint of this size. None: the disk has no room for it. Running
+    /// out of space would make the state store fail. A node that is not alone may take that risk,
+    /// since others have its data.
+    pub(crate) async fn room_for_checkpoint(&self, is_alone: bool, bytes: u64) -> Option<MutexGuard<'_, ()>> {
+        let room = self.room.lock().await;
+        if !is_alone {
+            return Some(room);
+        }
+        let reserve = self.reserve.clone();
+        let space = simulation_env::blocking(move || reserve.space()).await;
+        let is_full =
+            matches!(space, Ok(Ok(space)) if space.free_bytes < CHECKPOINT_BYTES.saturating_add(bytes));
+        (!is_full).then_some(room)
+    }
+}

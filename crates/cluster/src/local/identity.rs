@@ -1,0 +1,75 @@
+//! The node's identity on its disk: its cluster, and its incarnation, which counts its starts.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use storage::{DataDir, Identity, StorageError};
+
+use crate::base::{StartError, storage_failed};
+
+/// The node's cluster and incarnation, and the data directory that records them.
+pub(crate) struct NodeIdentity {
+    incarnation: AtomicU64,
+    /// Empty until the node belongs to a cluster.
+    cluster_id: Mutex<String>,
+    pub(crate) data_dir: Arc<DataDir>,
+}
+
+impl NodeIdentity {
+    pub(crate) fn new(identity: Identity, data_dir: Arc<DataDir>) -> Self {
+        Self {
+            incarnation: AtomicU64::new(identity.incarnation),
+            cluster_id: Mutex::new(identity.cluster_id.unwrap_or_default()),
+            data_dir,
+        }
+    }
+
+    /// Counts the starts of the node, and its returns after it was declared down.
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.incarnation.load(Ordering::Acquire)
+    }
+
+    /// Begins the next incarnation, once it is on the disk.
+    pub(crate) fn begin_incarnation(&self) -> Result<u64, StorageError> {
+        let identity = self.data_dir.bump_incarnation()?;
+        self.incarnation.store(identity.incarnation, Ordering::Release);
+        Ok(identity.incarnation)
+    }
+
+    /// The id of the node's cluster; empty until it belongs to one.
+    pub(crate) fn cluster_id(&self) -> String {
+        self.cluster_id.lock().clone()
+    }
+
+    pub(crate) fn has_cluster(&self) -> bool {
+        !self.cluster_id.lock().is_empty()
+    }
+
+    /// Records the cluster that the node belongs to.
+    pub(crate) fn adopt_cluster(&self, cluster_id: &str) -> Result<(), StartError> {
+        let adopted = self.data_dir.adopt(cluster_id);
+        adopted.map_err(storage_failed)?;
+        *self.cluster_id.lock() = cluster_id.to_owned();
+        Ok(())
+    }
+
+    /// Records a cluster that the node founds alone. It replaces one that the node has no log of.
+    pub(crate) fn found_cluster(&self, cluster_id: &str) -> Result<(), StartError> {
+        let changed = self.data_dir.change_cluster(cluster_id);
+        changed.map_err(storage_failed)?;
+        *self.cluster_id.lock() = cluster_id.to_owned();
+        Ok(())
+    }
+
+    /// Writes a small file in the data directory. Blocks.
+    pub(crate) fn write_text(&self, file: &str, text: &str) -> Result<(), StorageError> {
+        self.data_dir.write_text(file, text)
+    }
+}
+
+/// The first proposer life of an incarnation. Entries are numbered within a life; an incarnation
+/// has room for 2^20 lives.
+pub(crate) fn first_life(incarnation: u64) -> u64 {
+    incarnation << 20
+}

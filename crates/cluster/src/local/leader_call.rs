@@ -1,0 +1,94 @@
+//! Requests to the leader of a group on another node. All callers follow a change of leader in the
+//! same way.
+
+use std::time::Duration;
+
+use cluster_proto::{Failed, call_request, call_response, failed::Reason};
+use tokio::time::{Instant, sleep};
+use transport::{Channel, PeerError};
+
+use super::links::Links;
+use crate::base::ProposeError;
+
+/// A group whose leader can be asked.
+pub(crate) trait KnowsLeader {
+    /// The presumed leader, or another node that may know it.
+    fn leader(&self) -> Option<u64>;
+    /// Records what an answer says about the leader. 0: the node that was asked neither leads nor
+    /// knows the leader.
+    fn learn_leader(&self, leader: u64);
+}
+
+/// Delivery of one request.
+#[derive(Clone, Copy)]
+pub(crate) struct Delivery {
+    pub(crate) channel: Channel,
+    /// Time limit for the answer.
+    pub(crate) within: Duration,
+}
+
+impl Links {
+    /// Sends one request to the presumed leader of a group. Without an answer that `accept` takes,
+    /// the next request goes to the leader that the refusal names, or to another node.
+    ///
+    /// # Errors
+    /// The refusal, if the node sent one.
+    pub(crate) async fn ask_leader<T>(
+        &self,
+        group: &impl KnowsLeader,
+        delivery: Delivery,
+        body: call_request::Body,
+        accept: impl FnOnce(call_response::Body) -> Option<T>,
+    ) -> Result<T, Option<Failed>> {
+        let (Some(leader), Some(peers)) = (group.leader(), &self.peers) else {
+            return Err(None);
+        };
+        if leader == self.node_id {
+            // The hint is out of date: the caller has found that this node does not lead.
+            group.learn_leader(0);
+            return Err(None);
+        }
+        let answer = peers.call(leader, delivery.channel, body, delivery.within).await;
+        let refusal = match answer {
+            Ok(answer) => match accept(answer) {
+                Some(accepted) => return Ok(accepted),
+                None => None,
+            },
+            Err(PeerError::Failed(failed)) => Some(failed),
+            Err(_) => None,
+        };
+        group.learn_leader(refusal.as_ref().map_or(0, |failed| failed.leader));
+        Err(refusal)
+    }
+}
+
+/// Repeats an attempt until it has a result.
+///
+/// # Errors
+/// `NoQuorum`: the time limit is over. The limit is checked between attempts, so there is at least
+/// one.
+pub(crate) async fn retry<T, F: Future<Output = Option<T>>>(
+    within: Duration,
+    pause: Duration,
+    mut attempt: impl FnMut() -> F,
+) -> Result<T, ProposeError> {
+    let begun = Instant::now();
+    loop {
+        if let Some(result) = attempt().await {
+            return Ok(result);
+        }
+        if begun.elapsed() > within {
+            return Err(ProposeError::NoQuorum);
+        }
+        sleep(pause).await;
+    }
+}
+
+/// A refusal that may name the leader.
+pub(crate) fn failed(reason: Reason, leader: Option<u64>) -> call_response::Body {
+    call_response::Body::Failed(Failed {
+        reason: reason.into(),
+        leader: leader.unwrap_or(0),
+        detail: String::new(),
+    })
+}

@@ -1,0 +1,83 @@
+//! The node's links to its peers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cluster_proto::Member;
+use parking_lot::Mutex;
+use transport::{Peers, Received};
+
+use crate::base::StatusLog;
+
+/// Everything that this node sends to its peers or receives from them.
+pub(crate) struct Links {
+    pub(crate) node_id: u64,
+    /// Absent on a node without a cluster configuration.
+    pub(crate) peers: Option<Peers>,
+    /// Progress of the streams on which peers forward published messages.
+    pub(crate) received: Arc<Received>,
+    /// Limits the warnings about peers that present another node's certificate.
+    pub(crate) refused_certificates: Mutex<StatusLog>,
+    /// The latest known incarnation of each peer, and its address.
+    addresses: Mutex<BTreeMap<u64, (u64, String)>>,
+}
+
+impl Links {
+    pub(crate) fn new(node_id: u64, peers: Option<Peers>) -> Self {
+        Self {
+            node_id,
+            peers,
+            received: Received::new(),
+            refused_certificates: Mutex::default(),
+            addresses: Mutex::default(),
+        }
+    }
+
+    /// Records the address that a node has named itself.
+    pub(crate) fn hear_from(&self, node: u64, incarnation: u64, address: &str) {
+        self.set_address(node, address, |known| Some(known.unwrap_or(0).max(incarnation)));
+    }
+
+    /// Records a node's address from the meta group or from another node, unless the known one is
+    /// as recent. The meta group has old addresses until the nodes that moved have joined again.
+    pub(crate) fn hear_of(&self, node: u64, incarnation: u64, address: &str) {
+        self.set_address(node, address, |known| {
+            (known < Some(incarnation)).then_some(incarnation)
+        });
+    }
+
+    /// `decide` gets the known incarnation, and returns the new one if the address is to be used.
+    fn set_address(&self, node: u64, address: &str, decide: impl FnOnce(Option<u64>) -> Option<u64>) {
+        let Some(peers) = self.peers.as_ref().filter(|_| node != self.node_id) else {
+            return;
+        };
+        let mut addresses = self.addresses.lock();
+        if let Some(incarnation) = decide(addresses.get(&node).map(|(known, _)| *known)) {
+            addresses.insert(node, (incarnation, address.to_owned()));
+            peers.set_address(node, address);
+        }
+    }
+
+    /// The addresses of all peers.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        let addresses = self.addresses.lock();
+        addresses.values().map(|(_, address)| address.clone()).collect()
+    }
+
+    /// Replaces a member's address by the latest one that is known here.
+    pub(crate) fn update_address(&self, member: &mut Member) {
+        if let Some((incarnation, address)) = self.addresses.lock().get(&member.node) {
+            (member.incarnation, member.address) = (*incarnation, address.clone());
+        }
+    }
+
+    /// Forgets a node that has left the cluster.
+    pub(crate) fn forget(&self, node: u64) {
+        let mut addresses = self.addresses.lock();
+        addresses.remove(&node);
+        if let Some(peers) = &self.peers {
+            peers.forget(node);
+        }
+        self.received.forget(node);
+    }
+}

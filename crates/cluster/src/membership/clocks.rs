@@ -1,0 +1,51 @@
+//! Comparison of the nodes' clocks, which travel with the leases.
+
+use cluster_proto::Lease as Granted;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::Membership;
+use crate::time::ClockChange;
+
+impl Membership {
+    pub(super) fn compare_clocks(&self, lease: &Granted, asked: Instant) {
+        self.local.clock.follow(lease, asked);
+        self.inject_clock_fault();
+        self.log_wrong_clocks();
+    }
+
+    /// Fault injection: replaces the cluster's time by the node's own.
+    pub(super) fn inject_clock_fault(&self) {
+        if self.local.config.faults.own_clocks() {
+            self.local.clock.follow_wall();
+        }
+    }
+
+    /// Logs clocks that are wrong. Each node logs its own; the leader of the meta group logs all.
+    fn log_wrong_clocks(&self) {
+        let leads = self.meta.group.leads();
+        for (node, news) in self
+            .local
+            .clock
+            .changes_to_log(|node| leads || node == self.local.id)
+        {
+            let name = self
+                .meta
+                .read(|state| state.member(node).map(|member| member.name.clone()));
+            let name = name.unwrap_or_default();
+            match news {
+                ClockChange::IsOff { ahead_ms } => warn!(
+                    node = format!("{node:016x}"),
+                    name,
+                    ahead_s = ahead_ms as f64 / 1000.0,
+                    "the system clock of a node differs from most others; expiry uses the cluster's time instead: set the \
+                     clock and check NTP on that node (chronyc tracking, timedatectl)"
+                ),
+                ClockChange::IsRight => info!(
+                    node = format!("{node:016x}"),
+                    name, "system clock of a node is correct again"
+                ),
+            }
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Nodes that are out of service for a while. They remain members and keep their replicas, but lead
+//! no group that another node can lead. Each node reports its state when it renews its lease, and
+//! learns the others' state from the answer. The replicated log does not contain this state.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use cluster_proto::Lease;
+use parking_lot::Mutex;
+
+use super::Membership;
+
+/// The nodes that are out of service.
+#[derive(Default)]
+pub(crate) struct Draining {
+    /// This node is out of service.
+    on: AtomicBool,
+    /// All nodes that are out of service, as last reported by the leader of the meta group.
+    heard: Mutex<BTreeSet<u64>>,
+    /// The nodes that are not ready, from the same report. They would not deliver the outboxes of
+    /// shards that they lead.
+    unready: Mutex<BTreeSet<u64>>,
+}
+
+impl Draining {
+    /// Whether this node is out of service.
+    pub(crate) fn is_on(&self) -> bool {
+        self.on.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set(&self, is_on: bool) {
+        self.on.store(is_on, Ordering::Release);
+    }
+
+    pub(crate) fn hear(&self, lease: &Lease) {
+        *self.heard.lock() = lease.draining.iter().copied().collect();
+        *self.unready.lock() = lease.unready.iter().copied().collect();
+    }
+
+    /// Whether a node has reported that it is not ready.
+    pub(crate) fn is_unready(&self, node: u64) -> bool {
+        self.unready.lock().contains(&node)
+    }
+}
+
+impl Membership {
+    /// Whether a node is out of service, as far as this node knows.
+    pub(crate) fn is_draining(&self, node: u64) -> bool {
+        match node == self.local.id {
+            true => self.draining.is_on(),
+            false => self.draining.heard.lock().contains(&node),
+        }
+    }
+}

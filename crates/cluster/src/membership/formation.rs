@@ -1,0 +1,277 @@
+//! Formation: a node without a cluster joins the cluster that one of its seeds belongs to, or all
+//! seeds together found one. A cluster is founded exactly once.
+//!
+//! The node with the smallest address founds the cluster. It does so only if every seed has
+//! answered, none has a log, and each has recorded that it belongs to the new cluster. A founder
+//! that loses its disk afterwards finds nodes with a log and joins them, or finds that the cluster
+//! was never founded. A node that would found a cluster alone first waits for calls from one that
+//! misses it (`other_cluster`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cluster_proto::{AdoptRequest, HelloResponse, Introduction, Member};
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::Membership;
+use super::voters::first_voters;
+use crate::base::{StartError, StatusLog, simulation_env};
+use crate::local::KnowsLeader;
+
+const ASK_WITHIN: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Result of asking all seeds.
+enum SeedAnswers {
+    /// The answer of a node that belongs to a cluster.
+    Join(Box<HelloResponse>),
+    /// All seeds including this node, none of which has a cluster.
+    Found(BTreeMap<u64, Introduction>),
+    /// The reason to ask again later.
+    Wait(String),
+}
+
+impl Membership {
+    pub(crate) fn introduction(&self) -> Introduction {
+        let peers = self.local.peer_config();
+        let mut seeds = peers.map(|peers| peers.seeds.clone()).unwrap_or_default();
+        seeds.sort();
+        Introduction {
+            protocol_min: self.meta.protocol(),
+            protocol_max: self.local.config.protocol,
+            cluster_id: self.local.identity.cluster_id(),
+            node: self.local.id,
+            incarnation: self.local.identity.incarnation(),
+            name: self.local.config.name.clone(),
+            address: peers.map(|peers| peers.advertise.clone()).unwrap_or_default(),
+            seeds: seeds.join(","),
+            founded: self.meta.is_founded(),
+            shards: u32::from(self.local.config.shards),
+            marks: self.local.volume.marks(),
+        }
+    }
+
+    /// This node's entry in the list of members.
+    pub(crate) fn myself(&self) -> Member {
+        Member {
+            node: self.local.id,
+            incarnation: self.local.identity.incarnation(),
+            name: self.local.config.name.clone(),
+            address: self
+                .local
+                .peer_config()
+                .map(|peers| peers.advertise.clone())
+                .unwrap_or_default(),
+            down: false,
+            leaving: false,
+            zone: self.local.config.zone.clone(),
+            settings: None,
+        }
+    }
+
+    /// Founds a cluster of this node alone, unless a cluster that misses it calls first.
+    pub(crate) async fn form_without_seeds(&self) -> Result<(), StartError> {
+        if let Some(answer) = self.await_caller().await {
+            return self.join_cluster_of(&answer).map_err(StartError::Storage);
+        }
+        if self.meta.is_founded() {
+            return Ok(());
+        }
+        self.local.identity.found_cluster(&draw_cluster_id())?;
+        let address = self.myself().address;
+        self.meta
+            .group
+            .initialize(BTreeMap::from([(self.local.id, address)]))
+            .await
+    }
+
+    /// Looks for a cluster until this node can join one, or has founded one.
+    pub(crate) async fn run_formation(&self) {
+        let mut said = StatusLog::default();
+        while !self.meta.is_founded() && !self.local.lifecycle.is_stopping() {
+            let formed = match self.ask_seeds().await {
+                SeedAnswers::Join(answer) => self.join_cluster_of(&answer),
+                SeedAnswers::Found(everybody) => self.found_unless_missed(everybody).await,
+                SeedAnswers::Wait(reason) => Err(reason),
+            };
+            let Err(reason) = formed else { return };
+            if said.is_news(&reason) {
+                info!(reason, "waiting to join or found a cluster");
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Adopts the cluster of the node that has answered. The renewals of the lease then join it.
+    fn join_cluster_of(&self, answer: &HelloResponse) -> Result<(), String> {
+        let other = answer.introduction.clone().unwrap_or_default();
+        if other.shards != u32::from(self.local.config.shards) {
+            return Err(format!(
+                "the cluster of {} has {} shards, this node {}: set storage.shards = {1}, and start with an empty data directory",
+                other.address, other.shards, self.local.config.shards
+            ));
+        }
+        let adopted = self.local.identity.adopt_cluster(&other.cluster_id);
+        adopted.map_err(|error| error.to_string())?;
+        self.hear_answer(answer);
+        self.meta.learn_leader(match answer.meta_leader {
+            0 => other.node,
+            leader => leader,
+        });
+        info!(cluster_id = other.cluster_id, "found a cluster: joining it");
+        Ok(())
+    }
+
+    /// Founds the cluster, unless one that misses this node has called. Several seeds have waited
+    /// for each other already; a single one waits for calls here.
+    async fn found_unless_missed(&self, everybody: BTreeMap<u64, Introduction>) -> Result<(), String> {
+        let caller = match everybody.len() {
+            1 => self.await_caller().await,
+            _ => self.ask_caller().await,
+        };
+        match caller {
+            Some(answer) => self.join_cluster_of(&answer),
+            None if self.meta.is_founded() => Ok(()),
+            None => self.found_with(everybody).await,
+        }
+    }
+
+    async fn ask_seeds(&self) -> SeedAnswers {
+        let Some(config) = self.local.peer_config() else {
+            return SeedAnswers::Wait("no cluster peers are configured".to_owned());
+        };
+        let asking = config
+            .seeds
+            .iter()
+            .chain(&self.recorded_peers)
+            .map(async |seed| (seed, self.say_hello(seed).await));
+        let me = self.introduction();
+        let mut everybody = BTreeMap::from([(me.node, me.clone())]);
+        let mut silent = Vec::new();
+        for (seed, answer) in futures_util::future::join_all(asking).await {
+            let answer = answer.unwrap_or_default();
+            let Some(other) = answer.introduction.clone() else {
+                silent.push(seed.as_str());
+                continue;
+            };
+            if other.founded && !other.cluster_id.is_empty() {
+                return SeedAnswers::Join(Box::new(answer));
+            }
+            if !self.recorded_peers.is_empty() {
+                continue;
+            }
+            self.local
+                .links
+                .hear_from(other.node, other.incarnation, &other.address);
+            if other.seeds != me.seeds {
+                return SeedAnswers::Wait(format!(
+                    "{seed} was configured with other seeds ({}) than this node ({}): configure the same cluster.seeds on all nodes",
+                    other.seeds, me.seeds
+                ));
+            }
+            if other.shards != me.shards {
+                return SeedAnswers::Wait(format!(
+                    "{seed} is configured for {} shards, this node for {}: configure the same number on all nodes",
+                    other.shards, me.shards
+                ));
+            }
+            everybody.insert(other.node, other);
+        }
+        if !self.recorded_peers.is_empty() {
+            return SeedAnswers::Wait("no other member of this node's cluster answers".to_owned());
+        }
+        if !silent.is_empty() {
+            return SeedAnswers::Wait(format!("no answer from {}", silent.join(", ")));
+        }
+        if everybody.len() < config.expect {
+            return SeedAnswers::Wait(format!(
+                "{} of {} expected nodes are running",
+                everybody.len(),
+                config.expect
+            ));
+        }
+        SeedAnswers::Found(everybody)
+    }
+
+    /// Founds the cluster, if this node has the smallest address.
+    async fn found_with(&self, everybody: BTreeMap<u64, Introduction>) -> Result<(), String> {
+        let founder = everybody.values().map(|one| (&one.address, one.node)).min();
+        if founder.map(|(_, node)| node) != Some(self.local.id) {
+            return Err("waiting for the node with the smallest address to found the cluster".to_owned());
+        }
+        let Some(peers) = &self.local.links.peers else {
+            return Err("no cluster peers are configured".to_owned());
+        };
+        let cluster_id = match self.local.identity.cluster_id() {
+            known if known.is_empty() => draw_cluster_id(),
+            known => known,
+        };
+        self.local
+            .identity
+            .adopt_cluster(&cluster_id)
+            .map_err(|error| error.to_string())?;
+        let request = AdoptRequest {
+            cluster_id: cluster_id.clone(),
+            shards: u32::from(self.local.config.shards),
+            members: Vec::new(),
+        };
+        for other in everybody.values().filter(|other| other.node != self.local.id) {
+            let answer = peers.adopt(&other.address, request.clone(), ASK_WITHIN).await;
+            match answer {
+                Ok(answer) if answer.accepted => {}
+                Ok(answer) => return Err(format!("{} refused: {}", other.address, answer.reason)),
+                Err(error) => return Err(format!("{}: {error}", other.address)),
+            }
+        }
+        let voters = first_voters(
+            everybody.len(),
+            self.local.peer_config().map_or(5, |peers| peers.meta_voters_max),
+        );
+        // The founder is always a voter.
+        let others = everybody.values().filter(|other| other.node != self.local.id);
+        let voters: BTreeMap<u64, String> = std::iter::once((self.local.id, self.myself().address))
+            .chain(others.map(|other| (other.node, other.address.clone())))
+            .take(voters)
+            .collect();
+        info!(cluster_id, voters = voters.len(), "founding a cluster");
+        self.meta
+            .group
+            .initialize(voters)
+            .await
+            .map_err(|error| error.to_string())
+    }
+
+    /// Answers a founding node: joins its new cluster, unless this node already has a log.
+    pub(crate) fn judge_adoption(&self, request: &AdoptRequest) -> Result<(), String> {
+        if self.meta.is_founded() {
+            return Err("this node already belongs to a cluster".to_owned());
+        }
+        if request.shards != u32::from(self.local.config.shards) {
+            return Err("this node is configured for another number of shards".to_owned());
+        }
+        if self
+            .local
+            .peer_config()
+            .is_none_or(|peers| peers.seeds.is_empty())
+        {
+            return Err("this node has no seeds, so it founds a cluster of its own".to_owned());
+        }
+        self.local
+            .identity
+            .adopt_cluster(&request.cluster_id)
+            .map_err(|error| {
+                warn!(%error, "writing the cluster's id failed");
+                error.to_string()
+            })
+    }
+}
+
+/// A random id for a new cluster.
+pub(crate) fn draw_cluster_id() -> String {
+    format!(
+        "{:016x}{:016x}",
+        simulation_env::number(),
+        simulation_env::number()
+    )
+}

@@ -1,0 +1,119 @@
+//! Leases and admissions, as the meta group's leader grants them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cluster_proto::{
+    JoinAnswer, Lease as Granted, Member, RenewLease, Restriction, VolumeMark, meta_command::Command,
+};
+use tracing::info;
+
+use super::Membership;
+
+/// A leader grants leases only if a quorum has answered it within this time.
+pub(crate) const QUORUM_WITHIN: Duration = Duration::from_secs(1);
+
+impl Membership {
+    /// Grants or refuses a member's lease, as the leader of the meta group. None: this node does
+    /// not lead with a quorum.
+    pub(crate) fn judge_lease(&self, request: &RenewLease) -> Option<Granted> {
+        // A new leader may not have applied the last verdicts of the old one yet.
+        if self.meta.group.since_quorum()? > QUORUM_WITHIN || !self.meta.group.leads_surely() {
+            return None;
+        }
+        let known = self.meta.read(|state| {
+            let member = state.member(request.node)?;
+            Some(!member.down && member.incarnation == request.incarnation)
+        });
+        let (heartbeats, findings) = (&self.heartbeats, self.health.diagnose(request));
+        if request.health.as_ref().is_some_and(|health| health.is_out) {
+            heartbeats.note_out(request.node, request.incarnation);
+        }
+        let mut own = findings.iter().filter(|finding| finding.node == request.node);
+        let granted = known.unwrap_or(false)
+            && own.all(|finding| finding.restriction() != Restriction::Service)
+            && !self.is_overdue(request.node, request.incarnation);
+        if granted {
+            heartbeats.note(request.node, request.draining);
+            heartbeats.note_readiness(request.node, request.unready);
+            self.local.clock.note_clocks(request);
+            let mark = VolumeMark {
+                node: request.node,
+                count: request.volume_count,
+            };
+            self.compare_volumes(self.local.id, &[mark]);
+        }
+        let (mut expired, length) = (self.meta.live_members(), self.meta.agreed().lease);
+        expired.retain(|node| heartbeats.has_expired(*node, length));
+        let mut lease = Granted {
+            granted,
+            expired,
+            meta_index: self.meta.group.committed_index(),
+            draining: heartbeats.draining(),
+            unready: heartbeats.unready(),
+            findings,
+            marks: self.local.volume.marks(),
+            ..Granted::default()
+        };
+        self.local.clock.add_time(&self.nodes_with_clocks(), &mut lease);
+        self.inject_clock_fault();
+        Some(lease)
+    }
+
+    /// Whether a member is to be declared down. A node without peers has no timeouts.
+    pub(crate) fn is_overdue(&self, node: u64, incarnation: u64) -> bool {
+        let heartbeats = &self.heartbeats;
+        self.local.peer_config().is_some() && heartbeats.is_overdue(node, incarnation, &self.meta.agreed())
+    }
+
+    /// Nodes whose clocks count: the live members, and the founding nodes that have not joined yet.
+    fn nodes_with_clocks(&self) -> BTreeSet<u64> {
+        let voters = self.meta.group.members().voters;
+        self.meta.read(|state| {
+            let to_join = |node: &u64| state.member(*node).is_none() && !state.is_retired(*node);
+            let live = state.members().filter(|member| !member.down);
+            let live = live.map(|member| member.node);
+            let voters = voters.into_iter().filter(to_join);
+            live.chain(voters).chain([self.local.id]).collect()
+        })
+    }
+
+    /// Admits a node, as the leader of the meta group. None: the command was not committed.
+    pub(crate) async fn admit_member(&self, member: Member) -> Option<JoinAnswer> {
+        let (node, incarnation) = (member.node, member.incarnation);
+        let (name, address) = (member.name.clone(), member.address.clone());
+        // Counts as a heartbeat: the silence before must not get the node declared down again.
+        self.heartbeats.note(node, false);
+        self.heartbeats.note_readiness(node, true);
+        let join = cluster_proto::Join { member: Some(member) };
+        let (meta_index, response) = self
+            .meta
+            .propose(Command::Join(join), Duration::from_secs(2))
+            .await
+            .ok()?;
+        if response.accepted {
+            self.heartbeats.note(node, false);
+            info!(
+                target: "audit",
+                event = "member joined",
+                node = format!("{node:016x}"),
+                name,
+                address,
+                incarnation,
+                "node joined the cluster"
+            );
+        }
+        let (is_over, is_retired) = self.meta.read(|state| {
+            let known = state.member(node);
+            let is_over = known.is_some_and(|known| known.down || known.incarnation > incarnation);
+            (is_over, state.is_retired(node))
+        });
+        Some(JoinAnswer {
+            accepted: response.accepted,
+            reason: response.reason,
+            meta_index,
+            is_over,
+            is_retired,
+        })
+    }
+}

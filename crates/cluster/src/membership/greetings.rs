@@ -1,0 +1,104 @@
+//! Greetings between the nodes of a cluster. A node without a lease greets its seeds and all
+//! members, so that the nodes find each other even if all have new addresses.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cluster_proto::{HelloRequest, HelloResponse, Introduction};
+use futures_util::future::join_all;
+use tokio::time::sleep;
+use tracing::warn;
+use transport::PeerError;
+
+use super::Membership;
+use crate::base::StatusLog;
+
+const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_millis(500);
+
+impl Membership {
+    /// Greets the other nodes while this node has no lease, and watches for other clusters.
+    pub(crate) async fn run_greetings(&self) {
+        let mut said = StatusLog::default();
+        let greeting = async {
+            loop {
+                if self.meta.is_founded() && !self.is_retired() {
+                    self.check_other_cluster().await;
+                    self.follow_hold(&mut said);
+                    if !self.local.lease.is_held() {
+                        self.greet_all().await;
+                    }
+                }
+                sleep(PAUSE).await;
+            }
+        };
+        self.local.lifecycle.stop.run_until_cancelled(greeting).await;
+    }
+
+    /// Logs why this node is kept from serving, and withholds its lease if it cannot catch up.
+    fn follow_hold(&self, said: &mut StatusLog) {
+        if self.cannot_catch_up() {
+            self.local.lease.set_barred(true);
+        }
+        if let Some(hold) = self.hold().filter(|hold| said.is_news(hold.reason())) {
+            warn!(reason = hold.reason(), "this node serves no clients");
+        }
+    }
+
+    async fn greet_all(&self) {
+        let Some(config) = self.local.peer_config() else {
+            return;
+        };
+        let mut addresses: BTreeSet<String> = self.local.links.addresses().into_iter().collect();
+        if !self.local.config.faults.no_greetings() {
+            addresses.extend(config.seeds.iter().cloned());
+        }
+        addresses.remove(&config.advertise);
+        let greet = async |address: &String| {
+            if let Ok(answer) = self.say_hello(address).await {
+                self.hear_answer(&answer);
+            }
+        };
+        join_all(addresses.iter().map(greet)).await;
+    }
+
+    /// Asks which node is at an address, and which members it knows.
+    pub(crate) async fn say_hello(&self, address: &str) -> Result<HelloResponse, PeerError> {
+        let peers = self.local.links.peers.as_ref().ok_or(PeerError::Gone)?;
+        let request = HelloRequest {
+            introduction: Some(self.introduction()),
+            asks_to_refill: false,
+        };
+        peers.hello(address, request, HELLO_TIMEOUT).await
+    }
+
+    /// Takes in the addresses from an answer, if it comes from this node's cluster.
+    pub(crate) fn hear_answer(&self, answer: &HelloResponse) {
+        let Some(other) = answer.introduction.as_ref().filter(|other| self.is_peer(other)) else {
+            return;
+        };
+        for member in &answer.members {
+            self.local
+                .links
+                .hear_of(member.node, member.incarnation, &member.address);
+        }
+        self.meet(other);
+    }
+
+    /// Whether an introduction is that of another node of this cluster.
+    pub(crate) fn is_peer(&self, other: &Introduction) -> bool {
+        let is_same_cluster =
+            !other.cluster_id.is_empty() && other.cluster_id == self.local.identity.cluster_id();
+        is_same_cluster
+            && other.node != self.local.id
+            && !self.meta.read(|state| state.is_retired(other.node))
+    }
+
+    /// Takes in what a peer says about itself: its address, and the marks of the volumes.
+    pub(crate) fn meet(&self, other: &Introduction) {
+        self.local
+            .links
+            .hear_from(other.node, other.incarnation, &other.address);
+        self.compare_volumes(other.node, &other.marks);
+    }
+}

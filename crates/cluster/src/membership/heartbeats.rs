@@ -1,0 +1,215 @@
+//! The leases of the other members, as the meta group's leader knows them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use foldhash::HashMap;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::meta::Agreed;
+
+/// A member counts as running if it has renewed its lease within this time. It renews it twice a
+/// second.
+const HERE_WITHIN: Duration = Duration::from_millis(1500);
+/// Time after an election in which the old leader may still grant leases, with a margin for a node
+/// to stop serving. Its last quorum is a Raft lease (0.8 s) older than the election, and counts for
+/// a second. A leader that transfers its leadership grants none from then on.
+const OVERLAP: Duration = Duration::from_millis(400);
+
+/// The members without a lease, as the leader of the meta group has last named them.
+#[derive(Default)]
+pub(crate) struct ExpiredLeases(Mutex<Option<(Instant, Vec<u64>)>>);
+
+impl ExpiredLeases {
+    /// Takes in the answer to a renewal that was requested at `asked`.
+    pub(crate) fn hear(&self, asked: Instant, nodes: &[u64]) {
+        *self.0.lock() = Some((asked, nodes.to_vec()));
+    }
+
+    /// Whether a member was without a lease at some time after `begun`.
+    pub(crate) fn since(&self, node: u64, begun: Instant) -> bool {
+        let heard = self.0.lock();
+        heard
+            .as_ref()
+            .is_some_and(|(asked, nodes)| *asked >= begun && nodes.contains(&node))
+    }
+}
+
+/// The other members' heartbeats, as heard by the leader of the meta group.
+#[derive(Default)]
+pub(crate) struct Heartbeats {
+    lives: Mutex<Lives>,
+    /// The last other leader of the meta group, and the time of its last call.
+    former_leader: Mutex<Option<(u64, Instant)>>,
+}
+
+#[derive(Default)]
+struct Lives {
+    leading_since: Option<Instant>,
+    heard: HashMap<u64, Instant>,
+    draining: BTreeSet<u64>,
+    unready: BTreeSet<u64>,
+    /// The incarnations of sick nodes that have stopped serving.
+    out: HashMap<u64, u64>,
+    /// The latest version of the cluster protocol that each node supports.
+    protocols: HashMap<u64, u32>,
+}
+
+impl Heartbeats {
+    /// Records that a member has renewed its lease or joined.
+    pub(crate) fn note(&self, node: u64, draining: bool) {
+        let mut lives = self.lives.lock();
+        lives.heard.insert(node, Instant::now());
+        match draining {
+            true => lives.draining.insert(node),
+            false => lives.draining.remove(&node),
+        };
+    }
+
+    /// Records that a sick member has stopped serving for the rest of an incarnation.
+    pub(crate) fn note_out(&self, node: u64, incarnation: u64) {
+        self.lives.lock().out.insert(node, incarnation);
+    }
+
+    /// Records a call from the meta group's leader.
+    pub(crate) fn note_leader(&self, node: u64) {
+        *self.former_leader.lock() = Some((node, Instant::now()));
+    }
+
+    /// Whether a member is to be declared down. It gets no further lease in this incarnation.
+    pub(crate) fn is_overdue(&self, node: u64, incarnation: u64, agreed: &Agreed) -> bool {
+        let is_out = self.lives.lock().out.get(&node) == Some(&incarnation);
+        is_out || self.is_silent_at(node, (agreed.lease, agreed.down_after), Instant::now())
+    }
+
+    /// Whether every lease that this leader or an earlier one has granted to a member is over.
+    pub(crate) fn has_expired(&self, node: u64, lease: Duration) -> bool {
+        self.silent_for(node) >= lease + OVERLAP
+    }
+
+    /// The silence of the former leader began with its last call, before the election. That counts
+    /// as soon as every lease that it has granted itself is over.
+    fn is_silent_at(&self, node: u64, (lease, down_after): (Duration, Duration), now: Instant) -> bool {
+        let silence = self.silent_at(node, now);
+        let former = self.former_leader.lock().filter(|(leader, _)| *leader == node);
+        let is_new = !self.lives.lock().heard.contains_key(&node);
+        let is_gone = former.is_some_and(|(_, called)| is_new && now >= called + down_after);
+        silence >= down_after || is_gone && silence >= lease + OVERLAP
+    }
+
+    /// Records whether a member serves clients.
+    pub(crate) fn note_readiness(&self, node: u64, unready: bool) {
+        let mut lives = self.lives.lock();
+        match unready {
+            true => lives.unready.insert(node),
+            false => lives.unready.remove(&node),
+        };
+    }
+
+    /// Members that do not serve clients yet.
+    pub(crate) fn unready(&self) -> Vec<u64> {
+        self.lives.lock().unready.iter().copied().collect()
+    }
+
+    /// Records the latest version of the cluster protocol that a member supports.
+    pub(crate) fn note_protocol(&self, node: u64, latest: u32) {
+        self.lives.lock().protocols.insert(node, latest);
+    }
+
+    /// The latest version of the cluster protocol that a member supports. `None`: it is silent or
+    /// stopping, and may return as another version.
+    pub(crate) fn protocol_of(&self, node: u64) -> Option<u32> {
+        self.protocol_at(node, Instant::now())
+    }
+
+    fn protocol_at(&self, node: u64, now: Instant) -> Option<u32> {
+        let lives = self.lives.lock();
+        let silent_for = now.saturating_duration_since(*lives.heard.get(&node)?);
+        let is_here = silent_for < HERE_WITHIN && !lives.draining.contains(&node);
+        lives.protocols.get(&node).copied().filter(|_| is_here)
+    }
+
+    /// Members that are out of service or stopping.
+    pub(crate) fn draining(&self) -> Vec<u64> {
+        self.lives.lock().draining.iter().copied().collect()
+    }
+
+    /// Records whether this node leads the meta group with a quorum. Called often, so that the
+    /// start of a leadership is noticed.
+    pub(crate) fn leading(&self, leads: bool) {
+        self.leading_at(leads, Instant::now());
+    }
+
+    fn leading_at(&self, leads: bool, now: Instant) {
+        let mut lives = self.lives.lock();
+        match (leads, lives.leading_since) {
+            (true, None) => lives.leading_since = Some(now),
+            (false, Some(_)) => *lives = Lives::default(),
+            _ => {}
+        }
+    }
+
+    /// Time since a member's last heartbeat, or since this leadership started if that is later.
+    pub(crate) fn silent_for(&self, node: u64) -> Duration {
+        self.silent_at(node, Instant::now())
+    }
+
+    fn silent_at(&self, node: u64, now: Instant) -> Duration {
+        let lives = self.lives.lock();
+        let Some(since) = lives.leading_since else {
+            return Duration::ZERO;
+        };
+        let last = lives.heard.get(&node).copied().unwrap_or(since).max(since);
+        now.saturating_duration_since(last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn silence_is_counted_anew_under_a_new_leader() {
+        let (heard, begun) = (Heartbeats::default(), Instant::now());
+        heard.leading_at(true, begun);
+        heard.note(7, true);
+        heard.leading_at(false, begun + 9 * SECOND);
+        heard.leading_at(true, begun + 9 * SECOND);
+
+        assert_eq!(heard.silent_at(7, begun + 10 * SECOND), SECOND);
+        assert_eq!(heard.silent_at(8, begun + 10 * SECOND), SECOND);
+    }
+
+    #[test]
+    fn the_former_leader_is_silent_since_its_last_call_but_its_lease_must_be_over() {
+        let is_silent = |node, elected_ms, now_ms| {
+            let (heard, died) = (Heartbeats::default(), Instant::now());
+            *heard.former_leader.lock() = Some((7, died));
+            heard.leading_at(true, died + Duration::from_millis(elected_ms));
+            heard.is_silent_at(
+                node,
+                (3 * SECOND, 5 * SECOND),
+                died + Duration::from_millis(now_ms),
+            )
+        };
+        assert!(!is_silent(7, 1500, 4900) && is_silent(7, 1500, 5000));
+        assert!(!is_silent(7, 4000, 7300) && is_silent(7, 4000, 7400));
+        assert!(!is_silent(8, 1500, 6400) && is_silent(8, 1500, 6500));
+    }
+
+    #[test]
+    fn the_version_of_a_silent_or_stopping_node_is_unknown() {
+        let heard = Heartbeats::default();
+        heard.note_protocol(7, 2);
+        assert_eq!(heard.protocol_of(7), None, "the node has not renewed its lease");
+        heard.note(7, false);
+        let now = Instant::now();
+        assert_eq!(heard.protocol_at(7, now), Some(2));
+        assert_eq!(heard.protocol_at(7, now + 2 * SECOND), None);
+        heard.note(7, true);
+        assert_eq!(heard.protocol_at(7, now), None);
+    }
+}

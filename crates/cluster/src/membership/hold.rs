@@ -1,0 +1,49 @@
+//! Conditions that keep a node from serving until an operator acts, or it has caught up.
+
+use cluster_proto::VolumeMark;
+
+use super::Membership;
+use crate::local::{CANNOT_CATCH_UP, OLDER_COPY};
+
+/// A condition that keeps a node from serving clients, with its explanation for operators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// Another cluster has a member at this node's address or name.
+    OtherCluster(String),
+    /// The data directory was restored from an older copy, and has not caught up.
+    OlderCopy(&'static str),
+}
+
+impl Hold {
+    /// The finding, and its remedy.
+    pub fn reason(&self) -> &str {
+        match self {
+            Self::OtherCluster(reason) => reason,
+            Self::OlderCopy(reason) => reason,
+        }
+    }
+}
+
+impl Membership {
+    /// The reason why this node is kept from serving, if there is one.
+    pub(crate) fn hold(&self) -> Option<Hold> {
+        let older_copy = || match self.cannot_catch_up() {
+            true => Some(CANNOT_CATCH_UP),
+            false => self.local.volume.is_older_copy().then_some(OLDER_COPY),
+        };
+        let other_cluster = self.other_cluster.conflict().map(Hold::OtherCluster);
+        other_cluster.or_else(|| older_copy().map(Hold::OlderCopy))
+    }
+
+    /// Takes in the marks of the volumes that another node knows.
+    pub(crate) fn compare_volumes(&self, from: u64, marks: &[VolumeMark]) {
+        let trusts = self.local.config.faults.trusts_older_volumes();
+        self.local.volume.compare(from, if trusts { &[] } else { marks });
+    }
+
+    /// Whether the volume is an older copy on which this node is the meta group's only voter. It
+    /// has elected itself since its start, so its log contradicts those of the others.
+    pub(crate) fn cannot_catch_up(&self) -> bool {
+        self.meta.started_as_only_voter && self.local.volume.is_older_copy()
+    }
+}

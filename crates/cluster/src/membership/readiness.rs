@@ -1,0 +1,93 @@
+//! Readiness: the conditions under which a node with a lease begins to serve clients. A ready node
+//! has all data that is placed on it, and votes for it, so the next node can be stopped.
+
+use std::time::Duration;
+
+use cluster_proto::{Barrier, call_request, call_response};
+use futures_util::future::join_all;
+use transport::Channel;
+
+use super::Membership;
+use super::voters::wanted_voters;
+use crate::base::protocol::since;
+use crate::shard::Slot;
+
+const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
+
+impl Membership {
+    /// Whether this node is up to date: it has applied the meta group's log up to the granted lease
+    /// and up to the other members' latest announcements of routes, the others know its settings,
+    /// and each replica here has caught up and votes.
+    pub(crate) async fn catch_up(&self, meta_index: u64) -> bool {
+        self.meta.wait_applied(meta_index, CATCH_UP_WITHIN).await
+            && self.meta.declare_settings().await
+            && self.exchange_routes().await
+            && self.replicas_caught_up().await
+            && (self.votes_everywhere() || self.local.config.faults.ready_before_voting())
+    }
+
+    /// Waits until each live member has applied what this node has, and this node their routes.
+    async fn exchange_routes(&self) -> bool {
+        let Some(peers) = &self.local.links.peers else {
+            return true;
+        };
+        let asking = self.meta.live_members().into_iter().map(|node| {
+            let body = call_request::Body::Barrier(Barrier {
+                meta_index: self.meta.applied_index(),
+                announced: true,
+            });
+            peers.call(node, Channel::Data, body, CATCH_UP_WITHIN)
+        });
+        for answer in join_all(asking).await {
+            let Ok(call_response::Body::Barrier(answer)) = answer else {
+                return false;
+            };
+            if !self.meta.wait_applied(answer.meta_index, CATCH_UP_WITHIN).await {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn replicas_caught_up(&self) -> bool {
+        if self.meta.read(|state| state.replicas(0).is_empty()) {
+            // No shard has been placed yet.
+            return false;
+        }
+        let has_caught_up = async |slot: &Slot| {
+            let Some(replica) = slot.replica() else {
+                return false;
+            };
+            let Ok(index) = self.shards.read_index(slot.id, CATCH_UP_WITHIN).await else {
+                return false;
+            };
+            replica.wait_applied(index, CATCH_UP_WITHIN).await
+        };
+        let slots = self.shards.slots.iter();
+        let placed = slots.filter(|slot| self.meta.is_placed_here(slot.id));
+        !join_all(placed.map(|slot| has_caught_up(slot)))
+            .await
+            .contains(&false)
+    }
+
+    /// Whether this node votes in every group that needs it. A shard with fewer replicas than it
+    /// could have is about to be placed here. That is known only if the nodes share their settings.
+    fn votes_everywhere(&self) -> bool {
+        let (agreed, is_shared) = (self.meta.agreed(), self.meta.protocol() >= since::SETTINGS);
+        let members: Vec<_> = self.meta.read(|state| state.members().cloned().collect());
+        let usable = members.iter().filter(|member| !member.leaving && !member.down);
+        let copies = agreed.replication_factor.min(usable.count());
+        let votes_in = |slot: &Slot| match self.meta.is_placed_here(slot.id) {
+            true => slot.replica().is_some_and(|replica| replica.is_voter()),
+            false => !is_shared || self.meta.read(|state| state.replicas(slot.id).len()) >= copies,
+        };
+        let meta = &self.meta.group;
+        let has_final_voters = |leader: u64| {
+            let raft = meta.members();
+            !raft.is_joint
+                && wanted_voters(&members, &raft.voters, leader, agreed.meta_voters_max) == raft.voters
+        };
+        (meta.is_voter() || !is_shared || meta.leader().is_some_and(has_final_voters))
+            && self.shards.slots.iter().all(|slot| votes_in(slot))
+    }
+}

@@ -1,0 +1,308 @@
+//! This node's lease. The node renews its lease twice a second, joins when the cluster does not know
+//! it or has declared it down, and is ready once it has caught up. When the lease expires, it stops
+//! serving clients.
+
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cluster_proto::{
+    Failed, JoinAnswer, JoinCluster, Lease as Granted, Member, RenewLease, Restriction, call_request,
+    call_response, failed::Reason,
+};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tracing::{error, info, warn};
+use transport::Channel;
+
+use super::Membership;
+use crate::base::simulation_env;
+use crate::local::{Delivery, KnowsLeader, first_life};
+
+const RENEW_EVERY: Duration = Duration::from_millis(500);
+/// Pause after a failed renewal. Short, so that a new leader is found before the lease expires.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RENEW_WITHIN: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+const JOIN_WITHIN: Duration = Duration::from_secs(3);
+
+impl Membership {
+    /// Renews the lease for as long as the node runs.
+    pub(crate) async fn run_lease(&self) {
+        let mut renew = interval(RENEW_EVERY);
+        renew.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                () = self.local.lifecycle.stop.cancelled() => return,
+                _ = renew.tick() => {}
+            }
+            if !self.local.identity.has_cluster() || self.is_retired() {
+                continue;
+            }
+            self.refresh_members();
+            if !self.local.is_alone() {
+                let is_retired = |node| self.meta.read(|state| state.is_retired(node));
+                self.local.volume.advance(self.shards.progress(), is_retired);
+            }
+            let asked = Instant::now();
+            let Some(lease) = self.ask_lease().await else {
+                self.look_for_leader();
+                renew.reset_after(ASK_AGAIN_AFTER);
+                continue;
+            };
+            self.compare_clocks(&lease, asked);
+            self.expired.hear(asked, &lease.expired);
+            if self.health.hear(&lease, self.local.lease.is_ready()) == Restriction::Service {
+                if self.step_out() {
+                    // The leader declares this node down when it hears that it has stopped serving.
+                    renew.reset_immediately();
+                }
+            } else if self.health.set_out(false) {
+                self.begin_incarnation().await;
+            } else if lease.granted {
+                self.granted(asked, lease).await;
+            } else {
+                self.join().await;
+            }
+        }
+    }
+
+    /// Stops serving for the rest of this incarnation. False: it has done so before.
+    fn step_out(&self) -> bool {
+        self.local.lease.give_up();
+        if self.local.lease.set_ready(false) {
+            self.fence("this node is sick");
+        }
+        !self.health.set_out(true)
+    }
+
+    async fn granted(&self, asked: Instant, lease: Granted) {
+        if !self.has_joined.load(Ordering::Acquire) {
+            // The volume is an older copy, and an earlier process used this incarnation. Shards
+            // would take this process's entries for repetitions of the earlier ones.
+            warn!("the data directory is an older copy of this node's: starting another incarnation");
+            return self.begin_incarnation().await;
+        }
+        self.draining.hear(&lease);
+        self.compare_volumes(self.local.id, &lease.marks);
+        let length = self
+            .local
+            .peer_config()
+            .map_or(Duration::from_secs(3), |peers| peers.lease);
+        self.local.lease.renew(asked, length);
+        if self.local.lease.is_ready() && !self.local.volume.is_older_copy() {
+            // A node that started alone was ready without catching up.
+            if !self.local.is_alone() {
+                self.local.volume.end_comparison();
+            }
+            // The cluster may have raised its protocol only now. The next renewal tries again.
+            self.meta.declare_settings().await;
+            return;
+        }
+        if self.cannot_catch_up() || !self.catch_up(lease.meta_index).await {
+            return;
+        }
+        self.local.volume.caught_up();
+        if !self.local.lease.is_held() || !self.local.lease.set_ready(true) {
+            return;
+        }
+        // While this node was not ready, others did not wait for it to apply their routes. Apply
+        // them before serving.
+        if self.local.lease.barrier_floor() > self.meta.applied_index() {
+            self.local.lease.set_ready(false);
+            return;
+        }
+        info!(
+            incarnation = self.local.identity.incarnation(),
+            "this node is ready"
+        );
+        self.follow_durability();
+        self.wake_outboxes();
+    }
+
+    /// Resumes delivery from the outboxes of the shards led here. It paused while this node was not
+    /// ready.
+    fn wake_outboxes(&self) {
+        for group in self.shards.led_here() {
+            group.machine.set_leads(true);
+        }
+    }
+
+    /// Stops serving clients when the lease expires. A task of its own, so that nothing can delay
+    /// it.
+    pub(crate) async fn run_fence(&self) {
+        loop {
+            let pause = self.local.lease.left().clamp(LOOK_EVERY, RENEW_EVERY);
+            tokio::select! {
+                biased;
+                () = self.local.lifecycle.stop.cancelled() => return,
+                () = sleep(pause) => {}
+            }
+            if !self.local.lease.is_held() && self.local.lease.set_ready(false) {
+                self.fence(match self.local.lease.is_barred() {
+                    true => "another node contradicts this node's data directory",
+                    false => "lease expired: no answer from a meta group leader with a quorum",
+                });
+            }
+        }
+    }
+
+    fn fence(&self, reason: &'static str) {
+        warn!(
+            reason,
+            "closing all client connections until this node is a member with a lease again"
+        );
+        self.shards.slots.iter().for_each(|slot| slot.proposer.give_up());
+        self.local.observer.fenced();
+    }
+
+    async fn ask_lease(&self) -> Option<Granted> {
+        let mut request = RenewLease {
+            node: self.local.id,
+            incarnation: self.local.identity.incarnation(),
+            meta_index: self.meta.applied_index(),
+            draining: self.local.lifecycle.is_stopping() || self.draining.is_on(),
+            unready: !self.local.lease.is_ready(),
+            volume_count: self.local.volume.count(),
+            health: Some(self.health.report(self.local.lease.is_ready())),
+            ..RenewLease::default()
+        };
+        self.local.clock.add_own_clocks(&mut request);
+        if let Some(lease) = self.judge_lease(&request) {
+            return Some(lease);
+        }
+        let delivery = Delivery {
+            channel: Channel::Raft,
+            within: RENEW_WITHIN,
+        };
+        let body = call_request::Body::RenewLease(request);
+        let accept = |answer| match answer {
+            call_response::Body::Lease(lease) => Some(lease),
+            _ => None,
+        };
+        let answer = self
+            .local
+            .links
+            .ask_leader(&*self.meta, delivery, body, accept)
+            .await;
+        answer
+            .inspect_err(|refusal| self.note_refusal(refusal.as_ref()))
+            .ok()
+    }
+
+    /// Asks any peer next if the leader is unknown: it may know the leader.
+    fn look_for_leader(&self) {
+        if self.meta.leader().is_some() {
+            return;
+        }
+        let Some(peers) = &self.local.links.peers else {
+            return;
+        };
+        let known: Vec<u64> = peers.stats().into_iter().map(|stats| stats.node).collect();
+        if !known.is_empty() {
+            let other = known[simulation_env::place(known.len())];
+            self.meta.learn_leader(other);
+        }
+    }
+
+    /// Joins the cluster, or rejoins it after this node was declared down.
+    async fn join(&self) {
+        let known = self.meta.read(|state| state.member(self.local.id).cloned());
+        let over = known
+            .as_ref()
+            .is_some_and(|member| member.down || member.incarnation > self.local.identity.incarnation());
+        if over {
+            self.begin_incarnation().await;
+        }
+        match self.ask_join(self.myself()).await {
+            Some(answer) if answer.accepted => {
+                self.has_joined.store(true, Ordering::Release);
+                self.meta.wait_applied(answer.meta_index, JOIN_WITHIN).await;
+            }
+            // This node was declared down and has not applied that yet.
+            Some(answer) if answer.is_over => self.begin_incarnation().await,
+            Some(answer) if answer.is_retired => self.retire(),
+            Some(answer) => self.log_rejection(&answer.reason),
+            None => {}
+        }
+    }
+
+    fn log_rejection(&self, reason: &str) {
+        if self.rejections.lock().is_news(reason) {
+            let name = &self.local.config.name;
+            warn!(name, reason, "the cluster rejects this node");
+        }
+    }
+
+    fn note_refusal(&self, refusal: Option<&Failed>) {
+        let Some(failed) = refusal else { return };
+        match failed.reason() {
+            Reason::Retired => self.retire(),
+            Reason::Refused => self.log_rejection(&failed.detail),
+            _ => {}
+        }
+    }
+
+    /// Records that this node has left for good. The others tell it: it does not receive the log
+    /// entry that retires it.
+    fn retire(&self) {
+        if self.retired.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        info!(
+            target: "audit",
+            event = "member left",
+            node = format!("{:016x}", self.local.id),
+            name = self.local.config.name,
+            "this node has left the cluster for good: stop it and delete its data directory"
+        );
+        if self.local.lease.set_ready(false) {
+            self.fence("this node has left the cluster");
+        }
+    }
+
+    /// Begins another incarnation. The cluster has ended the connections of the present one.
+    async fn begin_incarnation(&self) {
+        // If the disk hangs or fails, no lease of the present incarnation may be used meanwhile.
+        self.has_joined.store(false, Ordering::Release);
+        if self.local.lease.set_ready(false) {
+            self.fence("this node was declared down");
+        }
+        let identity = self.local.identity.clone();
+        let begun = simulation_env::blocking(move || identity.begin_incarnation()).await;
+        match begun.map_err(io::Error::other).and_then(|begun| Ok(begun?)) {
+            Ok(incarnation) => {
+                let life = first_life(incarnation);
+                let slots = self.shards.slots.iter();
+                slots.for_each(|slot| slot.proposer.begin_life(life));
+            }
+            Err(error) => {
+                return error!(%error, "writing the node's incarnation failed: it cannot rejoin the cluster");
+            }
+        }
+        self.routes.announcer.announce_all();
+    }
+
+    async fn ask_join(&self, member: Member) -> Option<JoinAnswer> {
+        if self.meta.group.leads() {
+            return self.admit_member(member).await;
+        }
+        let delivery = Delivery {
+            channel: Channel::Data,
+            within: JOIN_WITHIN,
+        };
+        let body = call_request::Body::JoinCluster(JoinCluster { member: Some(member) });
+        let accept = |answer| match answer {
+            call_response::Body::Join(answer) => Some(answer),
+            _ => None,
+        };
+        let answer = self
+            .local
+            .links
+            .ask_leader(&*self.meta, delivery, body, accept)
+            .await;
+        answer
+            .inspect_err(|refusal| self.note_refusal(refusal.as_ref()))
+            .ok()
+    }
+}

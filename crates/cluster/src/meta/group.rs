@@ -1,0 +1,208 @@
+//! This node's access to the meta group: reads of its own copy, and commands through the leader.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster_proto::{
+    Failed, Member, MetaCommand, MetaResponse, NodeSettings, Propose, call_request, call_response,
+    failed::Reason, meta_command::Command,
+};
+use cluster_state::MetaState;
+use foldhash::HashMap;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::ClientWriteError;
+use prost::Message;
+use tokio::time::timeout;
+use transport::Channel;
+
+use super::machine::Meta;
+use super::settings::configured_settings;
+use crate::base::{ProposeError, ShardId, StartError};
+use crate::local::{Delivery, KnowsLeader, LocalNode, retry};
+use crate::raft::{Group, META_GROUP, Machine, Payload};
+
+/// Time limit for one command of the meta group.
+pub(crate) const META_WITHIN: Duration = Duration::from_secs(2);
+
+/// Pause between two attempts to commit a command of the meta group.
+const META_PAUSE: Duration = Duration::from_millis(50);
+
+/// The meta group, as this node sees it.
+pub(crate) struct MetaGroup {
+    pub(super) local: Arc<LocalNode>,
+    /// This node's replica. Every member has one.
+    pub(crate) group: Arc<Group<Meta>>,
+    /// The configured values of the settings that must agree between nodes.
+    pub(crate) settings: NodeSettings,
+    /// The node had a log of the meta group when it started. openraft's metrics may be late to say
+    /// so.
+    was_founded: bool,
+    /// This node was the meta group's only voter when it started.
+    pub(crate) started_as_only_voter: bool,
+    /// The leader as another node reported it; 0: unknown.
+    leader_hint: AtomicU64,
+    /// The log's writes are late. The replicas may wait for them, and miss an election meanwhile.
+    pub(crate) is_stalled: AtomicBool,
+}
+
+impl MetaGroup {
+    pub(crate) async fn new(local: &Arc<LocalNode>, group: Group<Meta>) -> Result<Self, StartError> {
+        Ok(Self {
+            local: local.clone(),
+            settings: configured_settings(&local.config),
+            was_founded: !group.is_pristine().await?,
+            started_as_only_voter: group.is_only_voter().await?,
+            group: Arc::new(group),
+            leader_hint: AtomicU64::new(0),
+            is_stalled: AtomicBool::new(false),
+        })
+    }
+
+    /// The version of the cluster protocol in use.
+    pub(crate) fn protocol(&self) -> u32 {
+        self.read(MetaState::protocol)
+    }
+
+    /// Whether a replica of the shard belongs on this node.
+    pub(crate) fn is_placed_here(&self, shard: ShardId) -> bool {
+        self.read(|state| state.replicas(shard).contains(&self.local.id))
+    }
+
+    /// Whether this node has a log of the meta group, or a vote in it.
+    pub(crate) fn is_founded(&self) -> bool {
+        if self.was_founded {
+            return true;
+        }
+        let metrics = self.group.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.last_log_index.is_some() || metrics.current_term > 0 || metrics.last_applied.is_some()
+    }
+
+    /// Reads the meta group's state. Keep it short: entries cannot be applied meanwhile.
+    pub(crate) fn read<T>(&self, look: impl FnOnce(&MetaState) -> T) -> T {
+        self.group.machine.read(look)
+    }
+
+    /// The presumed leader of the meta group.
+    pub(crate) fn leader(&self) -> Option<u64> {
+        let known = self
+            .group
+            .leader()
+            .filter(|_| !self.is_stalled.load(Ordering::Relaxed));
+        known.or_else(|| Some(self.leader_hint.load(Ordering::Relaxed)).filter(|hint| *hint != 0))
+    }
+
+    /// The index up to which this node has applied the meta group's log.
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.group.machine.applied_index()
+    }
+
+    /// Waits until this node has applied the meta group's log up to an index. False: timed out.
+    pub(crate) async fn wait_applied(&self, index: u64, within: Duration) -> bool {
+        let mut applied = self.group.machine.watch_applied();
+        let reached = applied.wait_for(|applied| *applied >= index);
+        matches!(timeout(within, reached).await, Ok(Ok(_)))
+    }
+
+    /// The other members, without those that are declared down.
+    pub(crate) fn live_members(&self) -> Vec<u64> {
+        let live = |member: &&Member| !member.down && member.node != self.local.id;
+        self.read(|state| state.members().filter(live).map(|member| member.node).collect())
+    }
+
+    /// Whether a node is a member that is not declared down.
+    pub(crate) fn is_live(&self, node: u64) -> bool {
+        self.read(|state| state.member(node).is_some_and(|member| !member.down))
+    }
+
+    /// The addresses of all nodes that may be reached. They include the addresses in the meta
+    /// group's Raft membership: after a crash of all nodes, the members must reach each other to
+    /// elect a leader, and until then none has applied the log entries that name them.
+    pub(crate) fn addresses(&self) -> HashMap<u64, String> {
+        let replicas = self.group.addresses();
+        self.read(|state| {
+            let replicas = replicas.into_iter().filter(|(node, _)| !state.is_retired(*node));
+            let members = state
+                .members()
+                .map(|member| (member.node, member.address.clone()));
+            replicas.chain(members).collect()
+        })
+    }
+
+    /// Commits a command of the meta group. It is proposed again until `within` is over, so it may
+    /// be applied twice.
+    pub(crate) async fn propose(
+        &self,
+        command: Command,
+        within: Duration,
+    ) -> Result<(u64, MetaResponse), ProposeError> {
+        let command = MetaCommand {
+            command: Some(command),
+        };
+        let entry = Bytes::from(command.encode_to_vec());
+        let attempt = || async {
+            let committed = self.propose_once(entry.clone()).await;
+            match committed {
+                None if self.local.lifecycle.is_stopping() => Some(Err(ProposeError::Stopping)),
+                committed => committed.map(Ok),
+            }
+        };
+        retry(within, META_PAUSE, attempt).await?
+    }
+
+    async fn propose_once(&self, entry: Bytes) -> Option<(u64, MetaResponse)> {
+        if self.group.leads() {
+            return self.write(entry).await.ok();
+        }
+        let body = call_request::Body::Propose(Propose {
+            group: META_GROUP,
+            entry,
+        });
+        let delivery = Delivery {
+            channel: Channel::Data,
+            within: META_WITHIN,
+        };
+        let accept = |answer| match answer {
+            call_response::Body::Proposed(proposed) => Some((proposed.index, proposed.meta?)),
+            _ => None,
+        };
+        self.local
+            .links
+            .ask_leader(self, delivery, body, accept)
+            .await
+            .ok()
+    }
+
+    /// Commits an encoded command if this node leads the meta group.
+    pub(crate) async fn write(&self, entry: Bytes) -> Result<(u64, MetaResponse), Failed> {
+        let write = self.group.raft.client_write(Payload(entry));
+        let refused = |reason: Reason, leader: Option<u64>| Failed {
+            reason: reason.into(),
+            leader: leader.unwrap_or(0),
+            detail: String::new(),
+        };
+        match timeout(META_WITHIN, write).await {
+            Ok(Ok(response)) => Ok((response.log_id.index, response.data.meta.unwrap_or_default())),
+            Ok(Err(error)) => match error.api_error() {
+                Some(ClientWriteError::ForwardToLeader(forward)) => {
+                    Err(refused(Reason::NotLeader, forward.leader_id))
+                }
+                _ => Err(refused(Reason::NoQuorum, None)),
+            },
+            Err(_) => Err(refused(Reason::NoQuorum, None)),
+        }
+    }
+}
+
+/// The meta group, for `Links::ask_leader`.
+impl KnowsLeader for MetaGroup {
+    fn leader(&self) -> Option<u64> {
+        self.leader()
+    }
+
+    fn learn_leader(&self, leader: u64) {
+        self.leader_hint.store(leader, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,396 @@
+//! The meta group's state on this node: members, placement of shards, and the routing table. Every
+//! node has a copy and routes by it.
+
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use cluster_proto::raft as proto;
+use cluster_proto::{MetaCommand, ShareMember};
+use cluster_state::meta::Destination;
+use cluster_state::{ApplyContext, Changes, MetaEffect, MetaState};
+use foldhash::HashMap;
+use parking_lot::{Mutex, RwLock};
+use prost::Message;
+use storage::{GroupId, SharedKv, StateStore, StorageError};
+use tokio::sync::{Notify, watch};
+
+use crate::base::{NodeRoute, Observer, ShardId};
+use crate::raft::{Applied, Machine, Responses};
+
+/// Key of the record that says up to which log entry a checkpoint goes.
+pub(crate) const APPLIED: &[u8] = b"a";
+
+/// Number of routes encoded or removed while the state is locked, which takes about a millisecond.
+const ROUTES_AT_ONCE: usize = 1_000;
+/// Number of changed routes that makes a checkpoint due immediately.
+const UNSAVED_MAX: usize = 50_000;
+
+/// State machine of the meta group.
+pub(crate) struct Meta {
+    node: u64,
+    memory: RwLock<Memory>,
+    checkpointed: Mutex<Option<proto::Applied>>,
+    store: Mutex<StateStore>,
+    kv: SharedKv,
+    observer: Arc<dyn Observer>,
+    /// Counts changes that may affect `destinations`. Shared with the shards.
+    routes_generation: Arc<AtomicU64>,
+    /// Index of the last applied entry.
+    applied: watch::Sender<u64>,
+    /// Notified when the members or the placement change.
+    pub(crate) changed: Notify,
+    /// Counts changes of users, rules and bans.
+    pub(crate) access_generation: AtomicU64,
+    /// Notified after `access_generation` has changed. For one waiter.
+    pub(crate) access_changed: Notify,
+    /// Notified when a dead node has routes to remove.
+    has_gone: Notify,
+    /// Held from a change of the state until the observer has been told, so that it hears of
+    /// changes in order.
+    telling: Mutex<()>,
+}
+
+struct Memory {
+    state: MetaState,
+    applied: proto::Applied,
+}
+
+impl Meta {
+    /// Restores the state from the last checkpoint.
+    pub(crate) fn open(
+        kv: SharedKv,
+        group: GroupId,
+        node: u64,
+        observer: Arc<dyn Observer>,
+        routes_generation: Arc<AtomicU64>,
+    ) -> Result<Self, StorageError> {
+        let store = StateStore::open(kv.clone(), group)?;
+        let checkpointed = read_applied(&store)?;
+        let memory = Memory {
+            state: restore(&store)?,
+            applied: checkpointed.clone().unwrap_or_default(),
+        };
+        let applied = index_of(&memory.applied);
+        for (filter, member) in memory.state.share_members() {
+            observer.share_member(filter, &member, true);
+        }
+        Ok(Self {
+            node,
+            memory: RwLock::new(memory),
+            checkpointed: Mutex::new(checkpointed),
+            store: Mutex::new(store),
+            kv,
+            observer,
+            routes_generation,
+            applied: watch::Sender::new(applied),
+            changed: Notify::new(),
+            access_generation: AtomicU64::new(0),
+            access_changed: Notify::new(),
+            has_gone: Notify::new(),
+            telling: Mutex::default(),
+        })
+    }
+
+    /// Whether so much has changed that the next checkpoint must not wait for its interval.
+    pub(crate) fn has_much_unsaved(&self) -> bool {
+        self.read(MetaState::unsaved) >= UNSAVED_MAX
+    }
+
+    /// Removes the routes of dead nodes from the table. They are ignored already. The removal is
+    /// done in pieces, so that routes can be looked up in between.
+    pub(crate) async fn run_removals(&self) {
+        loop {
+            self.has_gone.notified().await;
+            while self.remove_gone() {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    fn remove_gone(&self) -> bool {
+        let _in_order = self.telling.lock();
+        let mut effects = Vec::new();
+        let any_left = self
+            .memory
+            .write()
+            .state
+            .remove_gone(ROUTES_AT_ONCE, &mut effects);
+        self.tell(effects);
+        any_left
+    }
+
+    /// Takes the changes since the last checkpoint, and the log entry up to which they go. They are
+    /// taken in parts, between which entries may be applied; their changes are in a later part.
+    /// Each part may be larger than the one before, so that the last one is reached.
+    fn take_dirty(&self) -> (Changes, proto::Applied) {
+        let mut changes = Changes::new();
+        let mut routes_max = 0;
+        loop {
+            if self.remove_gone() {
+                continue;
+            }
+            routes_max += ROUTES_AT_ONCE;
+            let mut memory = self.memory.write();
+            let part = memory.state.take_dirty_part(routes_max);
+            let applied = part.is_last.then(|| memory.applied.clone());
+            drop(memory);
+            changes.extend(part.changes);
+            if let Some(applied) = applied {
+                return (changes, applied);
+            }
+        }
+    }
+
+    /// The log may be purged up to this index, which the last checkpoint covers.
+    pub(crate) fn purgeable(&self) -> u64 {
+        self.checkpointed().as_ref().map_or(0, index_of)
+    }
+
+    /// Reads the state. Keep it short: entries cannot be applied meanwhile.
+    pub(crate) fn read<T>(&self, look: impl FnOnce(&MetaState) -> T) -> T {
+        look(&self.memory.read().state)
+    }
+
+    /// The last applied index and a digest of the state after it.
+    pub(crate) fn digest(&self) -> (u64, u64) {
+        let memory = self.memory.read();
+        (index_of(&memory.applied), memory.state.digest())
+    }
+
+    /// Adds the other nodes and the shards to which a topic's messages go, each once.
+    pub(crate) fn destinations(&self, topic: &str, nodes: &mut Vec<NodeRoute>, shards: &mut Vec<ShardId>) {
+        self.read(|state| {
+            state.for_each_destination(topic, |destination| match destination {
+                Destination::Node { node, qos_0_only } if node != self.node => {
+                    match nodes.iter_mut().find(|known| known.node == node) {
+                        Some(known) => known.qos_0_only &= qos_0_only,
+                        None => nodes.push(NodeRoute { node, qos_0_only }),
+                    }
+                }
+                Destination::Node { .. } => {}
+                Destination::Shard(shard) if shards.contains(&shard) => {}
+                Destination::Shard(shard) => shards.push(shard),
+            });
+        });
+    }
+
+    /// Follows the index of the last applied entry.
+    pub(crate) fn watch_applied(&self) -> watch::Receiver<u64> {
+        self.applied.subscribe()
+    }
+
+    fn tell(&self, effects: Vec<MetaEffect>) {
+        let mut changed = false;
+        for effect in effects {
+            match effect {
+                MetaEffect::RoutesChanged { .. } => {
+                    self.routes_generation.fetch_add(1, Ordering::AcqRel);
+                }
+                MetaEffect::AccessChanged => self.tell_access_changed(),
+                MetaEffect::ShareMember {
+                    filter,
+                    member,
+                    added,
+                } => self.observer.share_member(&filter, &member, added),
+                MetaEffect::MemberJoined { .. }
+                | MetaEffect::MemberDown { .. }
+                | MetaEffect::MemberLeaving { .. }
+                | MetaEffect::MemberRetired { .. }
+                | MetaEffect::ShardPlaced { .. } => changed = true,
+            }
+        }
+        if changed {
+            self.changed.notify_waiters();
+        }
+    }
+
+    fn tell_access_changed(&self) {
+        self.access_generation.fetch_add(1, Ordering::AcqRel);
+        self.access_changed.notify_one();
+    }
+
+    /// Tells the observer the difference between the members of shared subscriptions before and
+    /// after the state was replaced.
+    fn tell_replaced(&self, before: Vec<(String, ShareMember)>) {
+        let after = self.read(members_of_shares);
+        let kept: HashMap<(&str, &str), ()> = after
+            .iter()
+            .map(|(filter, member)| ((filter.as_str(), member.client.as_str()), ()))
+            .collect();
+        for (filter, member) in &before {
+            if !kept.contains_key(&(filter.as_str(), member.client.as_str())) {
+                self.observer.share_member(filter, member, false);
+            }
+        }
+        for (filter, member) in &after {
+            self.observer.share_member(filter, member, true);
+        }
+        self.routes_generation.fetch_add(1, Ordering::AcqRel);
+        self.tell_access_changed();
+        self.changed.notify_waiters();
+    }
+}
+
+fn members_of_shares(state: &MetaState) -> Vec<(String, ShareMember)> {
+    state
+        .share_members()
+        .map(|(filter, member)| (filter.to_string(), member))
+        .collect()
+}
+
+pub(crate) fn restore(store: &StateStore) -> Result<MetaState, StorageError> {
+    let mut records = Vec::new();
+    store.scan(&[], &mut |key, value| {
+        if key != APPLIED {
+            records.push((key.to_vec(), value));
+        }
+        Ok(())
+    })?;
+    MetaState::restore(records).map_err(|error| StorageError::Damaged {
+        what: "the meta group's checkpoint",
+        detail: error.to_string(),
+    })
+}
+
+pub(crate) fn index_of(applied: &proto::Applied) -> u64 {
+    applied.log_id.as_ref().map_or(0, |id| id.index)
+}
+
+impl Machine for Meta {
+    fn apply(&self, entry: Applied, payload: Option<Bytes>) -> io::Result<Responses> {
+        let index = entry.log_id.index;
+        let mut effects = Vec::new();
+        let in_order = self.telling.lock();
+        let mut memory = self.memory.write();
+        let meta = match payload {
+            None => None,
+            Some(payload) => {
+                let command = MetaCommand::decode(payload).map_err(io::Error::other)?;
+                if command.command.is_none() {
+                    return Err(io::Error::other(
+                        "the meta group's log has a command that this version of flotilla does not know",
+                    ));
+                }
+                let context = ApplyContext {
+                    index,
+                    command: 0,
+                    now_ms: 0,
+                    shard: 0,
+                };
+                Some(memory.state.apply(&context, command, &mut effects))
+            }
+        };
+        entry.note(&mut memory.applied);
+        let has_gone = memory.state.has_gone();
+        drop(memory);
+        if has_gone {
+            self.has_gone.notify_one();
+        }
+        self.tell(effects);
+        drop(in_order);
+        // The index is published last: tasks that wait for it must find the effects of the entry.
+        self.applied.send_replace(index);
+        Ok(Responses {
+            index,
+            meta,
+            ..Responses::default()
+        })
+    }
+
+    fn applied(&self) -> proto::Applied {
+        self.memory.read().applied.clone()
+    }
+
+    fn applied_index(&self) -> u64 {
+        *self.applied.borrow()
+    }
+
+    fn checkpoint(&self) -> Result<proto::Applied, StorageError> {
+        let mut store = self.store.lock();
+        let (changes, applied) = self.take_dirty();
+        let place = (APPLIED.to_vec(), Some(applied.encode_to_vec()));
+        store.apply(changes.into_iter().chain([place]))?;
+        self.kv.checkpoint()?;
+        *self.checkpointed.lock() = Some(applied.clone());
+        Ok(applied)
+    }
+
+    fn checkpointed(&self) -> Option<proto::Applied> {
+        self.checkpointed.lock().clone()
+    }
+
+    fn records(&self) -> Result<proto::Snapshot, StorageError> {
+        read_records(&self.store.lock())
+    }
+
+    fn install(&self, snapshot: proto::Snapshot) -> Result<(), StorageError> {
+        let mut store = self.store.lock();
+        let applied = snapshot.applied.clone().unwrap_or_default();
+        replace_records(&mut store, snapshot)?;
+        self.kv.checkpoint()?;
+        // Finish pending removals first: the observer has not been told of them yet.
+        while self.remove_gone() {}
+        let in_order = self.telling.lock();
+        let before = self.read(members_of_shares);
+        let memory = Memory {
+            state: restore(&store)?,
+            applied: applied.clone(),
+        };
+        // The old state may be large: it is freed at the end, without the lock.
+        let _replaced = std::mem::replace(&mut *self.memory.write(), memory);
+        let index = index_of(&applied);
+        *self.checkpointed.lock() = Some(applied);
+        drop(store);
+        self.tell_replaced(before);
+        drop(in_order);
+        self.applied.send_replace(index);
+        Ok(())
+    }
+}
+
+/// The log entry that a store's records belong to; none if there is no checkpoint.
+pub(crate) fn read_applied(store: &StateStore) -> Result<Option<proto::Applied>, StorageError> {
+    let Some(bytes) = store.get(APPLIED)? else {
+        return Ok(None);
+    };
+    let damaged = |error: prost::DecodeError| StorageError::Damaged {
+        what: "a checkpoint",
+        detail: error.to_string(),
+    };
+    proto::Applied::decode(bytes.as_slice())
+        .map(Some)
+        .map_err(damaged)
+}
+
+/// Reads all records of a store as a snapshot.
+pub(crate) fn read_records(store: &StateStore) -> Result<proto::Snapshot, StorageError> {
+    let mut snapshot = proto::Snapshot {
+        applied: read_applied(store)?,
+        records: Vec::new(),
+    };
+    store.scan(&[], &mut |key, value| {
+        if key != APPLIED {
+            snapshot.records.push(proto::Record {
+                key: Bytes::copy_from_slice(key),
+                value: value.into(),
+            });
+        }
+        Ok(())
+    })?;
+    Ok(snapshot)
+}
+
+/// Replaces the records of a store with those of a snapshot.
+pub(crate) fn replace_records(store: &mut StateStore, snapshot: proto::Snapshot) -> Result<(), StorageError> {
+    let applied = snapshot.applied.unwrap_or_default();
+    let records = snapshot
+        .records
+        .into_iter()
+        .map(|record| (record.key.to_vec(), record.value.to_vec()));
+    store.replace(records.chain([(APPLIED.to_vec(), applied.encode_to_vec())]))
+}

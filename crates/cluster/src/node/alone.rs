@@ -1,0 +1,166 @@
+//! Start of a cluster's only member. It is ready without waiting for other nodes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cluster_proto::{Found, Join, NodeDown, Place, RewindSource, meta_command::Command, shard_command};
+use cluster_state::ShardState;
+use futures_util::future::join_all;
+use tokio::sync::oneshot;
+
+use super::Node;
+use crate::base::StartError;
+use crate::base::protocol::since;
+use crate::raft::META_GROUP;
+use crate::shard::{Slot, command};
+
+/// Time limit for each command of the meta group.
+const COMMAND_WITHIN: Duration = Duration::from_secs(30);
+
+impl Node {
+    /// Founds or resumes the cluster, places all shards here, and ends the connections of the
+    /// node's last run.
+    pub(crate) async fn begin_alone(self: &Arc<Self>) -> Result<(), StartError> {
+        self.meta.group.wait_for_lead().await?;
+        if self.meta.read(|state| state.cluster_id().is_empty()) {
+            let found = Found {
+                cluster_id: self.local.identity.cluster_id(),
+                shards: u32::from(self.local.config.shards),
+            };
+            self.command_alone(Command::Found(found)).await?;
+        }
+        let join = Join {
+            member: Some(self.membership.myself()),
+        };
+        self.command_alone(Command::Join(join)).await?;
+        self.membership.has_joined.store(true, Ordering::Release);
+        if !self.meta.declare_settings().await {
+            return Err(StartError::Group {
+                group: META_GROUP,
+                reason: "the node's settings were not stored".to_owned(),
+            });
+        }
+        for slot in self
+            .shards
+            .slots
+            .iter()
+            .filter(|slot| !self.meta.is_placed_here(slot.id))
+        {
+            let place = Place {
+                shard: u32::from(slot.id),
+                nodes: vec![self.local.id],
+            };
+            self.command_alone(Command::Place(place)).await?;
+        }
+        let members = self.meta.read(|state| state.members().count());
+        self.local.lease.set_alone(members == 1);
+        self.local.clock.go_by_own();
+        let starting = self
+            .shards
+            .slots
+            .iter()
+            .map(|slot| self.begin_replica_alone(slot));
+        for started in join_all(starting).await {
+            started?;
+        }
+        self.rewind_sources().await?;
+        self.end_earlier_connections().await;
+        if members == 1 && !self.membership.cannot_catch_up() {
+            self.local.lease.set_ready(true);
+        }
+        Ok(())
+    }
+
+    async fn command_alone(&self, command: Command) -> Result<(), StartError> {
+        let proposed = self.meta.propose(command, COMMAND_WITHIN).await;
+        proposed.map(drop).map_err(|error| StartError::Group {
+            group: META_GROUP,
+            reason: error.to_string(),
+        })
+    }
+
+    async fn begin_replica_alone(&self, slot: &Arc<Slot>) -> Result<(), StartError> {
+        let group = self.shards.start_replica(slot).await?;
+        if group.is_pristine().await? {
+            let voters = [(self.local.id, String::new())].into_iter().collect();
+            group.initialize(voters).await?;
+        }
+        group.lead_if_alone().await?;
+        match group.is_only_replica().await? {
+            true => group.wait_for_lead().await,
+            // The group still has a replica on a node that has left since.
+            false => Ok(()),
+        }
+    }
+
+    /// Makes the shards agree on the numbers of their outboxes. On a recovered disk, one shard may
+    /// have received messages that the sending shard has lost. It would take the next ones for
+    /// repetitions, and drop them.
+    async fn rewind_sources(&self) -> Result<(), StartError> {
+        let led = self
+            .shards
+            .slots
+            .iter()
+            .filter_map(|slot| Some((slot.id, slot.led_here()?)));
+        let led: Vec<_> = led.filter(|_| self.meta.protocol() >= since::REWIND).collect();
+        for (source, sender) in &led {
+            let rewind = RewindSource {
+                source_shard: u32::from(*source),
+                number: sender.machine.read(ShardState::last_source_number),
+            };
+            for (shard, receiver) in &led {
+                let applied = receiver
+                    .machine
+                    .read(|state| state.last_applied_from(rewind.source_shard));
+                if applied <= rewind.number || self.local.config.faults.keeps_lost_numbers() {
+                    continue;
+                }
+                let rewound = self
+                    .shards
+                    .request(*shard, command(shard_command::Command::RewindSource(rewind)))
+                    .await;
+                rewound.map_err(|error| StartError::Group {
+                    group: receiver.id,
+                    reason: error.to_string(),
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the connections of the node's earlier incarnations in all shards: their wills and
+    /// session expiry start now.
+    async fn end_earlier_connections(&self) {
+        let earlier = NodeDown {
+            node: self.local.id,
+            incarnation: self.local.identity.incarnation() - 1,
+            ..NodeDown::default()
+        };
+        let slots = self.shards.slots.iter();
+        join_all(slots.map(|slot| self.end_connections_in(slot, &earlier))).await;
+    }
+
+    async fn end_connections_in(&self, slot: &Slot, earlier: &NodeDown) {
+        let Some(group) = slot.led_here() else { return };
+        let is_connected = || {
+            let connected = group
+                .machine
+                .read(|state| state.connections_of(earlier.node, earlier.incarnation, 1));
+            !connected.is_empty()
+        };
+        while is_connected() {
+            let (done, proposed) = oneshot::channel();
+            let commands = self.sessions.giving_up(slot, &group, earlier.clone());
+            let answer = Box::new(move |result: Result<_, _>| {
+                // The receiver waits below.
+                let _ = done.send(result.is_ok());
+            });
+            slot.proposer.propose(commands, answer);
+            if !proposed.await.unwrap_or(false) {
+                // The duties for shards repeat it.
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The handle of a running node, through which the broker reaches the layers.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use cluster_proto::TenantSettings;
+use cluster_state::SettingDifference;
+use cluster_state::access::AccessState;
+
+use super::Node;
+use crate::ops::Ops;
+use crate::routes::Routes;
+use crate::sessions::Sessions;
+use crate::shard::Shards;
+use crate::time::ClusterClock;
+
+/// A running node's part in the cluster. Cheap to clone.
+#[derive(Clone)]
+pub struct Cluster(pub(super) Arc<Node>);
+
+impl Cluster {
+    /// This node's id, a random number.
+    pub fn node_id(&self) -> u64 {
+        self.0.local.id
+    }
+
+    /// Number of times that this node was started, or returned after it was declared down. It may
+    /// grow while the node runs.
+    pub fn incarnation(&self) -> u64 {
+        self.0.local.identity.incarnation()
+    }
+
+    /// The id of this node's cluster; empty until the node belongs to one.
+    pub fn cluster_id(&self) -> String {
+        self.0.local.identity.cluster_id()
+    }
+
+    /// Proposals and reads of shards.
+    pub fn shards(&self) -> &Arc<Shards> {
+        &self.0.shards
+    }
+
+    /// The routing table, and forwarding to other nodes.
+    pub fn routes(&self) -> &Routes {
+        &self.0.routes
+    }
+
+    /// The owners of sessions.
+    pub fn sessions(&self) -> &Sessions {
+        &self.0.sessions
+    }
+
+    /// The requests of operators.
+    pub fn ops(&self) -> &Ops {
+        &self.0.ops
+    }
+
+    /// Whether this node may serve clients: it is a member, has caught up, holds its lease and is
+    /// not stopping.
+    pub fn is_ready(&self) -> bool {
+        self.0.local.is_ready()
+    }
+
+    /// Whether this node holds its lease. Without it, messages above QoS 0 must not be
+    /// acknowledged.
+    pub fn may_acknowledge(&self) -> bool {
+        self.0.local.lease.is_held()
+    }
+
+    /// Whether this node is its cluster's only member. Then nothing needs to be announced or
+    /// forwarded.
+    pub fn is_alone(&self) -> bool {
+        self.0.local.is_alone()
+    }
+
+    /// The cluster's clock.
+    pub fn clock(&self) -> Arc<ClusterClock> {
+        self.0.local.clock.clone()
+    }
+
+    /// The version of the cluster protocol in use, which all members support. Features of later
+    /// versions must not be used yet.
+    pub fn protocol(&self) -> u32 {
+        self.0.meta.protocol()
+    }
+
+    /// Whether the node refuses new data because its disk is nearly full. Always false unless the
+    /// node is alone.
+    pub fn is_short_of_disk(&self) -> bool {
+        self.0.local.is_short_of_disk()
+    }
+
+    /// The tenant settings that all nodes use. `None`: the configured ones apply. A change
+    /// increases [`Cluster::access_generation`].
+    pub fn tenants(&self) -> Option<TenantSettings> {
+        self.0.meta.read(|state| state.tenants().cloned())
+    }
+
+    /// The configuration keys that must agree between nodes, but do not.
+    pub fn setting_differences(&self) -> Vec<SettingDifference> {
+        self.0.meta.read(cluster_state::MetaState::setting_differences)
+    }
+
+    /// Reads this node's copy. Keep it short: the meta group cannot apply entries meanwhile.
+    pub fn read_access<T>(&self, look: impl FnOnce(&AccessState) -> T) -> T {
+        self.0.meta.read(|state| look(state.access()))
+    }
+
+    /// A number that grows after each change of this node's copy.
+    pub fn access_generation(&self) -> u64 {
+        self.0
+            .meta
+            .group
+            .machine
+            .access_generation
+            .load(Ordering::Acquire)
+    }
+
+    /// Returns when `access_generation` has changed since the last call. For one task only.
+    pub async fn access_changed(&self) {
+        self.0.meta.group.machine.access_changed.notified().await;
+    }
+
+    /// Completes when the node has to be stopped and started again, to repair its files.
+    pub fn restart_requested(&self) -> impl Future<Output = ()> + use<> {
+        self.0.local.lifecycle.restart.clone().cancelled_owned()
+    }
+}

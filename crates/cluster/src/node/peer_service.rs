@@ -1,0 +1,531 @@
+//! Answers to requests from other nodes.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster_proto::{
+    AdoptRequest, AdoptResponse, AppendEntries, Barrier, BarrierAnswer, Empty, Failed, ForwardMessage,
+    HelloRequest, HelloResponse, Introduction, JoinCluster, Kick, Kicked, Member, Opening, Proposed,
+    RenewLease, SnapshotAnswer, SnapshotHeader, TransferLeader, TransferLeaderAnswer, call_request,
+    call_response, failed::Reason, kick,
+};
+use cluster_state::MetaState;
+use futures_util::future::BoxFuture;
+use metrics::counter;
+use tracing::{debug, warn};
+use transport::{PeerService, Proof, Reply};
+
+use super::Node;
+use crate::base::{KickedBy, simulation_env};
+use crate::local::{CANNOT_CATCH_UP, failed};
+use crate::raft::convert::{self, rpc};
+use crate::raft::{Group, META_GROUP, Machine, received_snapshot};
+
+/// Time limit for a barrier. The node that asks repeats its request.
+const BARRIER_WITHIN: Duration = Duration::from_millis(900);
+/// Interval for checking whether all routes of a node that was alone are announced.
+const GROWN_PAUSE: Duration = Duration::from_millis(10);
+/// Time limit for closing a kicked connection.
+const KICK_WITHIN: Duration = Duration::from_secs(1);
+
+/// The service for peers. It refuses requests once the node stops.
+pub(super) struct Service(pub(super) Weak<Node>);
+
+impl Service {
+    fn node(&self) -> Result<Arc<Node>, Failed> {
+        self.0
+            .upgrade()
+            .filter(|node| !node.local.lifecycle.stop.is_cancelled())
+            .ok_or(Failed {
+                reason: Reason::Stopping.into(),
+                ..Failed::default()
+            })
+    }
+}
+
+fn refused(detail: impl Into<String>) -> Failed {
+    Failed {
+        reason: Reason::Refused.into(),
+        leader: 0,
+        detail: detail.into(),
+    }
+}
+
+fn refusal(detail: &str) -> call_response::Body {
+    call_response::Body::Failed(refused(detail))
+}
+
+/// Whether a node asks to join for itself. The address that it announces is the one that its
+/// certificate was checked for.
+fn is_from(member: Option<&Member>, from: &Introduction) -> bool {
+    member.is_none_or(|member| (member.node, &member.address) == (from.node, &from.address))
+}
+
+impl Node {
+    /// Checks a peer's certificate. It must be valid for the host at which the members know the
+    /// peer, and for the one that it announces. A stolen certificate is thus of use for its own
+    /// node only. The operator can confirm a move to another host by changing the seeds.
+    fn judge_proof(&self, from: &Introduction, proof: &Proof) -> Result<(), Failed> {
+        let known = self.meta.read(|state| {
+            let member = state.member(from.node);
+            member.map(|member| member.address.clone())
+        });
+        let known =
+            known.filter(|address| !address.is_empty() && !self.is_seed_moved(address, &from.address));
+        let mut addresses = known.iter().chain([&from.address]);
+        let Some(address) = addresses.find(|address| !proof.covers(address)) else {
+            return Ok(());
+        };
+        counter!("flotilla_cluster_peers_refused_total").increment(1);
+        // Limit the warnings for all peers together: a refused peer tries again and again.
+        if self
+            .local
+            .links
+            .refused_certificates
+            .lock()
+            .is_news("a certificate of another node")
+        {
+            warn!(
+                target: "audit",
+                event = "peer refused",
+                node = format!("{:016x}", from.node),
+                name = from.name,
+                address,
+                "a peer is refused: its certificate is not valid for its address. Issue each node a certificate for the host in \
+                 its cluster.advertise. If it has one, its key may have been stolen"
+            );
+        }
+        Err(refused(format!(
+            "the certificate is not valid for the host of {address}, this node's known address: check cluster.tls and cluster.advertise"
+        )))
+    }
+
+    /// Whether this node's seeds name a member's new address and no longer its old one. The new one
+    /// must be free, so that no member's certificate can stand in for another member.
+    fn is_seed_moved(&self, old: &str, new: &str) -> bool {
+        let is_seed = |address: &str| {
+            let seeds = self.local.peer_config().map_or(&[][..], |config| &config.seeds);
+            seeds.iter().any(|seed| seed == address)
+        };
+        let is_taken = |state: &MetaState| state.members().any(|member| member.address == new);
+        is_seed(new) && !is_seed(old) && !self.meta.read(is_taken)
+    }
+
+    /// Remembers a caller whose cluster may have a member in this node's place.
+    fn note_stranger(&self, from: &Introduction, proof: &Proof) {
+        let is_foreign = !self.meta.is_founded() || from.cluster_id != self.local.identity.cluster_id();
+        if from.founded
+            && is_foreign
+            && proof.covers(&from.address)
+            && !self.meta.read(|state| state.is_retired(from.node))
+            && !self.local.config.faults.ignores_other_clusters()
+        {
+            self.membership.other_cluster.note_caller(&from.address);
+        }
+    }
+}
+
+impl PeerService for Service {
+    fn hello(&self, request: HelloRequest, proof: Proof) -> BoxFuture<'_, HelloResponse> {
+        Box::pin(async move {
+            let Ok(node) = self.node() else {
+                return HelloResponse::default();
+            };
+            let mut refill_refusal = None;
+            if let Some(other) = request.introduction {
+                debug!(address = other.address, name = other.name, "hello");
+                node.note_stranger(&other, &proof);
+                if node.membership.is_peer(&other) && node.judge_proof(&other, &proof).is_ok() {
+                    node.membership.meet(&other);
+                    if request.asks_to_refill {
+                        refill_refusal = Some(node.ops.refill_refusal(other.node).await);
+                    }
+                }
+            }
+            let mut members: Vec<_> = node.meta.read(|state| state.members().cloned().collect());
+            members
+                .iter_mut()
+                .for_each(|member| node.local.links.update_address(member));
+            HelloResponse {
+                introduction: Some(node.membership.introduction()),
+                meta_leader: node.meta.leader().unwrap_or(0),
+                members,
+                refill_refusal,
+            }
+        })
+    }
+
+    fn adopt(&self, request: AdoptRequest, proof: Proof) -> BoxFuture<'_, AdoptResponse> {
+        Box::pin(async move {
+            let judged = match self.node() {
+                Ok(node) => match request.members.first() {
+                    Some(founder) if !proof.covers(&founder.address) => {
+                        Err("the founding node's certificate is not valid for its host".to_owned())
+                    }
+                    _ => node.membership.judge_adoption(&request),
+                },
+                Err(_) => Err("this node is stopping".to_owned()),
+            };
+            AdoptResponse {
+                accepted: judged.is_ok(),
+                reason: judged.err().unwrap_or_default(),
+            }
+        })
+    }
+
+    fn admit(&self, opening: &Opening, proof: &Proof) -> Result<(), Failed> {
+        let node = self.node()?;
+        let from = opening
+            .from
+            .as_ref()
+            .ok_or_else(|| refused("the request does not name its node"))?;
+        node.note_stranger(from, proof);
+        if opening.to != node.local.id {
+            return Err(refused(format!(
+                "the request is for node {:016x}, but this is node {:016x}",
+                opening.to, node.local.id
+            )));
+        }
+        let (oldest, latest) = (node.meta.protocol(), node.local.config.protocol);
+        if from.protocol_min > latest || from.protocol_max < oldest {
+            return Err(refused(format!(
+                "this node speaks versions {oldest} to {latest} of the peers' protocol, not {} to {}: start the later version of \
+                 flotilla on both",
+                from.protocol_min, from.protocol_max
+            )));
+        }
+        let own = node.local.identity.cluster_id();
+        if own.is_empty() || from.cluster_id != own {
+            return Err(refused(
+                "the node is not of this cluster: their cluster ids differ",
+            ));
+        }
+        if node.meta.read(|state| state.is_retired(from.node)) {
+            return Err(Failed {
+                reason: Reason::Retired.into(),
+                leader: 0,
+                detail: "this node's id was retired: delete its data directory to join as a new node"
+                    .to_owned(),
+            });
+        }
+        node.judge_proof(from, proof)?;
+        node.membership.meet(from);
+        match node.membership.cannot_catch_up() {
+            true => Err(refused(CANNOT_CATCH_UP)),
+            false => Ok(()),
+        }
+    }
+
+    fn seen(&self, node: u64, from: &str) {
+        if let Ok(own) = self.node()
+            && let Some(peers) = &own.local.links.peers
+        {
+            peers.saw(node, from);
+        }
+    }
+
+    fn call(&self, from: &Introduction, body: call_request::Body, reply: Reply) {
+        match self.node() {
+            Ok(node) => node.answer(from, body, reply),
+            Err(stopping) => reply.send(call_response::Body::Failed(stopping)),
+        }
+    }
+
+    fn forward(&self, from: &Introduction, messages: Vec<ForwardMessage>) {
+        if let Ok(node) = self.node() {
+            node.local.observer.forwarded(from.node, messages);
+        }
+    }
+
+    fn snapshot(&self, header: SnapshotHeader, data: Bytes) -> BoxFuture<'_, Result<SnapshotAnswer, Failed>> {
+        Box::pin(async move {
+            let node = self.node()?;
+            if header.group == 0 {
+                return install(&node.meta.group, &header, data).await;
+            }
+            let slot = node.shards.slot((header.group - 1) as u16);
+            let Some(group) = slot.and_then(|slot| slot.replica()) else {
+                return Err(Failed {
+                    reason: Reason::NoReplica.into(),
+                    ..Failed::default()
+                });
+            };
+            install(&group, &header, data).await
+        })
+    }
+}
+
+async fn install<M: Machine>(
+    group: &Group<M>,
+    header: &SnapshotHeader,
+    data: Bytes,
+) -> Result<SnapshotAnswer, Failed> {
+    let vote = convert::vote(&header.vote.unwrap_or_default());
+    let failure = |detail: String| Failed {
+        reason: Reason::Unknown.into(),
+        leader: 0,
+        detail,
+    };
+    // An error during the installation would end the group, so the snapshot is checked first.
+    let (machine, applied) = (group.machine.clone(), header.applied.clone().unwrap_or_default());
+    let checked = simulation_env::blocking(move || received_snapshot(&*machine, &applied, data)).await;
+    let snapshot = checked
+        .map_err(|error| error.to_string())
+        .flatten()
+        .map_err(failure)?;
+    let response = group.raft.install_full_snapshot(vote, snapshot).await;
+    let response = response.map_err(|error| failure(error.to_string()))?;
+    Ok(SnapshotAnswer {
+        vote: Some(convert::vote_to_proto(&response.vote)),
+    })
+}
+
+impl Node {
+    /// Answers a peer's request. Requests whose order matters are handled here; the others get a
+    /// task each.
+    fn answer(self: Arc<Self>, from: &Introduction, body: call_request::Body, reply: Reply) {
+        use call_request::Body;
+        if let Body::AppendEntries(AppendEntries {
+            group: META_GROUP, ..
+        })
+        | Body::TransferLeader(TransferLeader {
+            group: META_GROUP, ..
+        }) = body
+        {
+            self.membership.heartbeats.note_leader(from.node);
+        }
+        match body {
+            Body::AppendEntries(request) => self.raft_call(request.group, RaftCall::Append(request), reply),
+            Body::Vote(request) => self.raft_call(request.group, RaftCall::Vote(request), reply),
+            Body::PreVote(request) => self.raft_call(request.group, RaftCall::PreVote(request), reply),
+            Body::TransferLeader(_) if self.local.lifecycle.is_stopping() => {
+                reply.send(call_response::Body::TransferLeader(TransferLeaderAnswer {
+                    accepted: false,
+                    reason: "this node is stopping".to_owned(),
+                }));
+            }
+            Body::TransferLeader(request) => {
+                self.raft_call(request.group, RaftCall::Transfer(request), reply);
+            }
+            Body::Propose(propose) if propose.group != META_GROUP => {
+                match self.shards.slot((propose.group - 1) as u16) {
+                    Some(slot) => slot.propose_foreign(propose.entry, reply),
+                    None => reply.send(failed(Reason::NoReplica, None)),
+                }
+            }
+            Body::PublishRetained(request) => self.shards.answer_retained_publish(request, reply),
+            Body::QueuesGrew(grew) => {
+                self.shards.queues_grew(&grew);
+                reply.send(call_response::Body::Done(Empty {}));
+            }
+            Body::Kick(kick) => self.answer_kick(kick, reply),
+            Body::AskNumbers(_) => reply.send(call_response::Body::Numbers(self.local.observer.numbers())),
+            Body::AskToMove(asked) => {
+                reply.send(
+                    match self.local.observer.move_clients(asked.count, asked.per_second) {
+                        true => call_response::Body::Done(Empty {}),
+                        false => refusal("this node is already moving clients to other nodes"),
+                    },
+                );
+            }
+            Body::RenewLease(request) => reply.send(self.answer_lease(from, &request)),
+            Body::JoinCluster(join) if !is_from(join.member.as_ref(), from) => {
+                reply.send(refusal(
+                    "a node can only join for itself, with the address it announces",
+                ));
+            }
+            waiting => {
+                tokio::spawn(async move { reply.send(self.answer_later(waiting).await) });
+            }
+        }
+    }
+
+    /// Answers a request that may wait for a group, a disk or another node.
+    async fn answer_later(self: Arc<Self>, body: call_request::Body) -> call_response::Body {
+        use call_request::Body;
+        match body {
+            Body::Propose(propose) => match self.meta.write(propose.entry).await {
+                Ok((index, meta)) => call_response::Body::Proposed(Proposed {
+                    index,
+                    responses: Vec::new(),
+                    meta: Some(meta),
+                }),
+                Err(failed) => call_response::Body::Failed(failed),
+            },
+            Body::ReadIndex(request) => self.shards.answer_read_index(request).await,
+            Body::ReadRetained(request) => self.shards.answer_retained(request).await,
+            Body::ReadSessions(request) => self.ops.answer_sessions(request).await,
+            Body::Inspect(request) => self.ops.answer_inspect(request).await,
+            Body::FetchQueue(request) => self.shards.answer_fetch(request).await,
+            Body::AwaitOutbox(request) => self.shards.answer_outbox(request).await,
+            Body::AskConnection(asked) => {
+                call_response::Body::Connection(self.ops.observed_connection(asked.client).await)
+            }
+            Body::Barrier(barrier) => self.answer_barrier(barrier).await,
+            Body::JoinCluster(join) => self.answer_join(join).await,
+            _ => refusal("this request is not allowed on an open stream"),
+        }
+    }
+
+    /// Closes a client's connection on this node. Answers once it has ended and its last commands
+    /// are committed, or after `KICK_WITHIN`.
+    fn answer_kick(self: Arc<Self>, kick: Kick, reply: Reply) {
+        let is_told = kick.by.is_some();
+        let by = match kick.by {
+            Some(kick::By::Operator(_)) => KickedBy::Operator,
+            Some(kick::By::Address(address)) => KickedBy::Connection(Some(address)),
+            None => KickedBy::Connection(None),
+        };
+        let kicked = self.local.observer.kick(&kick.client, kick.epoch, by);
+        tokio::spawn(async move {
+            let gone = async {
+                if let Some(kicked) = &kicked {
+                    kicked.ended.wait().await;
+                }
+                // A connection that ended earlier may also have acknowledgements that are not
+                // committed yet.
+                if let Some(slot) = self.shards.slot_of_client(&kick.client) {
+                    let _ = slot.proposer.flushed().await;
+                }
+            };
+            // The answer is the same after a timeout: the caller does not wait longer either.
+            let _ = tokio::time::timeout(KICK_WITHIN, gone).await;
+            let address = kicked.map(|kicked| kicked.address).unwrap_or_default();
+            reply.send(match is_told {
+                true => call_response::Body::Kicked(Kicked { address }),
+                // The caller runs an older version, which does not know `Kicked`.
+                false => call_response::Body::Done(Empty {}),
+            });
+        });
+    }
+
+    fn answer_lease(&self, from: &Introduction, request: &RenewLease) -> call_response::Body {
+        if request.node != from.node {
+            return refusal("a node can only renew its own lease");
+        }
+        let heartbeats = &self.membership.heartbeats;
+        heartbeats.note_protocol(from.node, from.protocol_max);
+        self.health.count_renewal(from.node);
+        match self.membership.judge_lease(request) {
+            Some(lease) => call_response::Body::Lease(lease),
+            None => failed(Reason::NotLeader, self.meta.group.leader()),
+        }
+    }
+
+    async fn answer_join(&self, join: JoinCluster) -> call_response::Body {
+        let leads = self.meta.group.leads();
+        let answer = match join.member {
+            Some(member) if leads => self.membership.admit_member(member).await,
+            _ => None,
+        };
+        match answer {
+            Some(answer) => call_response::Body::Join(answer),
+            None => failed(Reason::NotLeader, self.meta.group.leader()),
+        }
+    }
+
+    async fn answer_barrier(&self, barrier: Barrier) -> call_response::Body {
+        let serves = self.local.is_ready();
+        let answer = |meta_index| call_response::Body::Barrier(BarrierAnswer { meta_index, serves });
+        if !barrier.announced && self.local.lease.promise(barrier.meta_index) {
+            return answer(barrier.meta_index);
+        }
+        if !self.meta.wait_applied(barrier.meta_index, BARRIER_WITHIN).await {
+            return failed(Reason::Unknown, None);
+        }
+        if !barrier.announced {
+            return answer(self.meta.applied_index());
+        }
+        // The caller may have just joined, so that this node is no longer alone.
+        self.membership.refresh_members();
+        let announced = async {
+            while self.local.lease.is_growing() {
+                tokio::time::sleep(GROWN_PAUSE).await;
+            }
+            self.routes.announcer.announced().await
+        };
+        match tokio::time::timeout(BARRIER_WITHIN, announced).await {
+            Ok(index) => answer(index.max(barrier.meta_index)),
+            Err(_) => failed(Reason::Unknown, None),
+        }
+    }
+
+    fn raft_call(self: Arc<Self>, group: u64, call: RaftCall, reply: Reply) {
+        if group == 0 {
+            return self.raft_call_of(self.meta.group.clone(), call, reply);
+        }
+        match self
+            .shards
+            .slot((group - 1) as u16)
+            .and_then(|slot| slot.replica())
+        {
+            Some(replica) => self.raft_call_of(replica, call, reply),
+            None => reply.send(failed(Reason::NoReplica, None)),
+        }
+    }
+
+    fn raft_call_of<M: Machine>(&self, replica: Arc<Group<M>>, call: RaftCall, reply: Reply) {
+        let is_refused = match &call {
+            // The leader transfers its leadership, which ends its lease, to a replica that has its
+            // log. No vote pause is needed.
+            RaftCall::Vote(request) if request.leadership_transfer => !replica.may_vote(request),
+            RaftCall::Vote(request) | RaftCall::PreVote(request) => {
+                replica.pauses_votes() || !replica.may_vote(request)
+            }
+            RaftCall::Transfer(request) => request.to == self.local.id && replica.is_filling(),
+            RaftCall::Append(_) => false,
+        };
+        if is_refused {
+            return reply.send(failed(Reason::NoReplica, None));
+        }
+        tokio::spawn(async move { reply.send(call.make(&replica).await) });
+    }
+}
+
+/// A request of the Raft protocol.
+enum RaftCall {
+    Append(AppendEntries),
+    Vote(cluster_proto::RequestVote),
+    PreVote(cluster_proto::RequestVote),
+    Transfer(TransferLeader),
+}
+
+impl RaftCall {
+    async fn make<M: Machine>(self, group: &Group<M>) -> call_response::Body {
+        let raft = &group.raft;
+        let made = match self {
+            RaftCall::Append(request) => {
+                let appended = group.append(request).await;
+                appended.map(call_response::Body::AppendEntries)
+            }
+            RaftCall::Vote(request) => match group.grant_vote(&request).await {
+                Some(answer) => answer.map(call_response::Body::Vote),
+                None => return failed(Reason::NoReplica, None),
+            },
+            RaftCall::PreVote(request) => raft
+                .pre_vote(rpc::vote_request(&request))
+                .await
+                .map(|answer| call_response::Body::Vote(rpc::voted_to_proto(&answer)))
+                .map_err(|error| error.to_string()),
+            RaftCall::Transfer(request) => raft
+                .handle_transfer_leader(rpc::transfer(&request))
+                .await
+                .map(|answer| {
+                    call_response::Body::TransferLeader(TransferLeaderAnswer {
+                        accepted: answer.is_ok(),
+                        reason: answer.err().map(|error| error.to_string()).unwrap_or_default(),
+                    })
+                })
+                .map_err(|error| error.to_string()),
+        };
+        made.unwrap_or_else(|detail| {
+            warn!(detail, "handling a raft request failed");
+            call_response::Body::Failed(Failed {
+                reason: Reason::Unknown.into(),
+                leader: 0,
+                detail,
+            })
+        })
+    }
+}

@@ -1,0 +1,391 @@
+//! Start of a node: opens its files, assembles its parts and starts its groups and tasks.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use cluster_proto::{Introduction, QueuesGrew, call_request};
+use cluster_state::MetaState;
+use futures_util::future::BoxFuture;
+use storage::{DataDir, DiskReserve, Identity, LogOptions, RaftLog, SharedKv};
+use tokio::sync::mpsc;
+use transport::{Channel, Incoming, PeerService, Peers};
+
+use super::Node;
+use super::cluster::Cluster;
+use super::peer_service::Service;
+use crate::base::{
+    AckLevel, Config, Observer, STATE_CACHE_BYTES, ShardId, StartError, protocol, simulation_env,
+    storage_failed,
+};
+use crate::duties::damage;
+use crate::local::{
+    Disk, Lease, Lifecycle, Links, LocalNode, NodeIdentity, Volume, first_life, open_data_dir,
+};
+use crate::membership::{OtherCluster, other_cluster};
+use crate::meta::{Meta, MetaGroup};
+use crate::raft::{Group, META_GROUP, Proposer};
+use crate::shard::{Bodies, FarOwners, Foreign, ShardContext, Shards, Slot, run_foreign};
+use crate::time::{Clock, ClockRecord, ClusterClock, record};
+
+/// Time limit for telling another node that queues of its sessions grew.
+const NOTICE_WITHIN: Duration = Duration::from_secs(1);
+
+/// The opened files of a node.
+struct Files {
+    data_dir: Arc<DataDir>,
+    recorded_peers: Vec<String>,
+    identity: Identity,
+    reserve: DiskReserve,
+    log: RaftLog,
+    kv: SharedKv,
+    clock_record: Option<ClockRecord>,
+    other_cluster: Option<String>,
+}
+
+/// Entries that other nodes send for the shards led here.
+type ForeignEntries = Vec<(Arc<Slot>, mpsc::Receiver<Foreign>)>;
+
+impl Cluster {
+    /// Opens or creates the data directory and starts the node. The node is ready when this returns
+    /// if it is its cluster's only member. Otherwise it becomes ready once it has joined the
+    /// cluster.
+    ///
+    /// # Errors
+    /// The files cannot be opened or contradict the configuration, or the address for peers cannot
+    /// be bound.
+    pub fn start(
+        config: Config,
+        clock: Arc<dyn Clock>,
+        observer: Arc<dyn Observer>,
+    ) -> BoxFuture<'static, Result<Cluster, StartError>> {
+        // Boxed, so that the future is compiled in this crate only, not again in each crate that
+        // starts a node.
+        Box::pin(Self::open_and_start(config, clock, observer))
+    }
+
+    async fn open_and_start(
+        config: Config,
+        clock: Arc<dyn Clock>,
+        observer: Arc<dyn Observer>,
+    ) -> Result<Cluster, StartError> {
+        let data_dir = open_data_dir(&config.files, &config.data_dir, config.data_dir_wait).await?;
+        let repaired = damage::repair_if_requested(&data_dir, &config).await;
+        let refusal = repaired.map_err(storage_failed)?;
+        let data_dir = Arc::new(data_dir);
+        let (opened, opening) = (data_dir.clone(), config.clone());
+        let files = simulation_env::blocking(move || open_files(opened, &opening)).await;
+        let started = match files.map_err(|error| StartError::Storage(error.to_string()))? {
+            Ok(files) => Self::start_on(files, config.clone(), clock, observer).await,
+            Err(error) => Err(error),
+        };
+        started.map_err(|error| match error {
+            StartError::Damaged(damage) => damage::request_repair(&data_dir, &config, damage, refusal),
+            error => error,
+        })
+    }
+
+    async fn start_on(
+        files: Files,
+        config: Config,
+        clock: Arc<dyn Clock>,
+        observer: Arc<dyn Observer>,
+    ) -> Result<Cluster, StartError> {
+        let incoming = listen(&config).await?;
+        let clock = cluster_clock(clock, files.clock_record.as_ref());
+        let (node, foreign) = assemble(files, config, clock, observer).await?;
+        if let Some(incoming) = incoming {
+            node.serve_peers(incoming);
+        }
+        for (slot, received) in foreign {
+            let stop = node.local.lifecycle.stop.clone();
+            let proposing = run_foreign(slot, node.local.clock.clone(), received, stop);
+            node.local.lifecycle.spawn(proposing);
+        }
+        let cluster = Cluster(node.clone());
+        if let Err(error) = node.begin().await {
+            cluster.shutdown().await;
+            return Err(caused_by_damage(&node.shards.log, error));
+        }
+        Ok(cluster)
+    }
+
+    /// Transfers leaderships, finishes pending proposals, writes a last checkpoint and closes the
+    /// files.
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.shut_down())
+    }
+}
+
+fn open_files(data_dir: Arc<DataDir>, config: &Config) -> Result<Files, StartError> {
+    let reserve = DiskReserve::new(&config.files, data_dir.path());
+    reserve.release().map_err(storage_failed)?;
+    let identity = data_dir.start_identity(config.shards).map_err(storage_failed)?;
+    if identity.shards != config.shards {
+        return Err(StartError::ShardsDiffer {
+            found: identity.shards,
+            configured: config.shards,
+        });
+    }
+    let for_disk = LogOptions::for_disk(reserve.space().map_err(storage_failed)?.total_bytes);
+    let options = LogOptions {
+        file_bytes: for_disk.file_bytes.min(config.log_file_bytes),
+        collect_bytes: for_disk.collect_bytes.min(config.log_collect_bytes),
+        reserve: Some(reserve.clone()),
+        sync: config.ack == AckLevel::QuorumSynced,
+        writing: config.writing.clone(),
+        on_fatal: config.on_fatal.clone(),
+        ..for_disk
+    };
+    let log =
+        RaftLog::open_on(&config.files, &data_dir.path().join("log"), options).map_err(storage_failed)?;
+    let kv = config
+        .files
+        .open_kv(&data_dir.path().join("state"), STATE_CACHE_BYTES);
+    let kv = kv.map_err(storage_failed)?;
+    storage::finish_removals(&log, kv.as_ref()).map_err(storage_failed)?;
+    let clock_record = data_dir.read_text(record::FILE).map_err(storage_failed)?;
+    Ok(Files {
+        other_cluster: data_dir.read_text(other_cluster::FILE).map_err(storage_failed)?,
+        recorded_peers: damage::recorded_peers(&data_dir).map_err(storage_failed)?,
+        clock_record: clock_record.as_deref().and_then(ClockRecord::parse),
+        data_dir,
+        identity,
+        reserve,
+        log,
+        kv,
+    })
+}
+
+/// The damage behind a group's failure, if there is any. openraft passes on only its text.
+fn caused_by_damage(log: &RaftLog, error: StartError) -> StartError {
+    log.damage()
+        .map_or(error, |damage| StartError::Damaged(damage.to_owned()))
+}
+
+/// Binds the address for peers, if the node has peers.
+async fn listen(config: &Config) -> Result<Option<Box<dyn Incoming>>, StartError> {
+    let Some(peers) = &config.peers else {
+        return Ok(None);
+    };
+    let listening = peers.net.listen(&peers.listen).await;
+    let incoming = listening.map_err(|error| StartError::Listen {
+        address: peers.listen.clone(),
+        reason: error.to_string(),
+    })?;
+    Ok(Some(incoming))
+}
+
+/// The cluster's clock, resumed from the record of the node's last run.
+fn cluster_clock(clock: Arc<dyn Clock>, record: Option<&ClockRecord>) -> Arc<ClusterClock> {
+    let cluster_clock = clock.clone().of_cluster();
+    let cluster_clock = cluster_clock.unwrap_or_else(|| Arc::new(ClusterClock::new(clock)));
+    if let Some(record) = record {
+        cluster_clock.resume(record);
+    }
+    cluster_clock
+}
+
+/// Makes the parts of the node. Only its meta group runs yet.
+async fn assemble(
+    files: Files,
+    config: Config,
+    clock: Arc<ClusterClock>,
+    observer: Arc<dyn Observer>,
+) -> Result<(Arc<Node>, ForeignEntries), StartError> {
+    let late = Arc::new(LateNode::default());
+    let introducing = late.clone();
+    let peers = config.peers.as_ref().map(|peers| {
+        let introduce = Arc::new(move || introducing.introduction());
+        Peers::new(peers.net.clone(), introduce)
+    });
+    let Identity {
+        node_id, incarnation, ..
+    } = files.identity;
+    let shard_context = ShardContext {
+        node_id,
+        born: incarnation,
+        bodies: Arc::new(Bodies::new(
+            config.queue_memory_bytes,
+            config.queue_memory_elsewhere.clone(),
+        )),
+        observer: observer.clone(),
+        routes_generation: Arc::default(),
+        kv: files.kv,
+        far: late.clone(),
+        runtime: tokio::runtime::Handle::current(),
+        faults: config.faults,
+    };
+    let meta_log = files.log.group(META_GROUP).map_err(storage_failed)?;
+    let volume = Arc::new(Volume::open(node_id, meta_log.clone()).map_err(storage_failed)?);
+    let meta = open_meta(&shard_context, config.protocol)?;
+    let meta = Group::start(
+        META_GROUP,
+        meta_log,
+        meta,
+        peers.clone(),
+        volume.clone(),
+        config.faults,
+    )
+    .await
+    .map_err(|error| caused_by_damage(&files.log, error))?;
+    files.log.force_sync(true);
+    let (slots, foreign) = make_slots(&config, node_id, first_life(incarnation));
+    let local = Arc::new(LocalNode {
+        id: node_id,
+        identity: Arc::new(NodeIdentity::new(files.identity, files.data_dir)),
+        clock,
+        lease: Lease::default(),
+        links: Links::new(node_id, peers),
+        volume,
+        disk: Disk::new(files.reserve),
+        observer,
+        lifecycle: Lifecycle::default(),
+        config,
+    });
+    let meta = Arc::new(MetaGroup::new(&local, meta).await?);
+    let shards = Arc::new(Shards::new(&local, &meta, slots, files.log, shard_context));
+    let other_cluster = OtherCluster::new(files.other_cluster);
+    let node = Arc::new(Node::new(
+        local,
+        meta,
+        shards,
+        other_cluster,
+        files.recorded_peers,
+    ));
+    late.set(&node);
+    Ok((node, foreign))
+}
+
+fn open_meta(context: &ShardContext, protocol: u32) -> Result<Arc<Meta>, StartError> {
+    let machine = Meta::open(
+        context.kv.clone(),
+        META_GROUP,
+        context.node_id,
+        context.observer.clone(),
+        context.routes_generation.clone(),
+    );
+    let machine = Arc::new(machine.map_err(storage_failed)?);
+    protocol::check(machine.read(MetaState::protocol), protocol)?;
+    Ok(machine)
+}
+
+fn make_slots(config: &Config, node_id: u64, life: u64) -> (Vec<Arc<Slot>>, ForeignEntries) {
+    let mut foreign = Vec::new();
+    let slots = (0..config.shards).map(|id| {
+        let bytes_max = config.proposal_queue_bytes as usize;
+        let proposer = Proposer::new(node_id, life, bytes_max, config.propose_timeout, config.faults);
+        let (slot, received) = Slot::new(id, proposer, config.faults);
+        let slot = Arc::new(slot);
+        foreign.push((slot.clone(), received));
+        slot
+    });
+    (slots.collect(), foreign)
+}
+
+impl Node {
+    fn serve_peers(self: &Arc<Self>, incoming: Box<dyn Incoming>) {
+        let service: Arc<dyn PeerService> = Arc::new(Service(Arc::downgrade(self)));
+        let (received, stop) = (
+            self.local.links.received.clone(),
+            self.local.lifecycle.stop.clone(),
+        );
+        let serving = transport::serve(incoming, service, received, stop);
+        self.local.lifecycle.spawn(async move {
+            if let Err(error) = serving.await {
+                tracing::error!(%error, "the listener for cluster peers failed: restart this node");
+            }
+        });
+    }
+
+    /// Starts the groups and the background tasks.
+    async fn begin(self: &Arc<Self>) -> Result<(), StartError> {
+        let has_seeds = self
+            .local
+            .peer_config()
+            .is_some_and(|peers| !peers.seeds.is_empty() || !self.membership.recorded_peers.is_empty());
+        if !self.meta.is_founded() && !has_seeds {
+            self.membership.form_without_seeds().await?;
+        }
+        if self.meta.is_founded() {
+            self.membership.check_other_cluster().await;
+        }
+        self.meta.group.lead_if_alone().await?;
+        let is_alone = self.meta.group.is_only_replica().await?;
+        self.spawn_proposers();
+        if is_alone {
+            self.begin_alone().await?;
+        } else {
+            for slot in self
+                .shards
+                .slots
+                .iter()
+                .filter(|slot| self.meta.is_placed_here(slot.id))
+            {
+                if self.shards.erased_log(slot.id)?.is_none() {
+                    self.shards.start_replica(slot).await?;
+                }
+            }
+        }
+        self.spawn_tasks(has_seeds);
+        Ok(())
+    }
+}
+
+/// The node, for parts that are made before it.
+#[derive(Default)]
+struct LateNode(OnceLock<Weak<Node>>);
+
+impl LateNode {
+    fn set(&self, node: &Arc<Node>) {
+        // `assemble` is the only caller, and calls it once.
+        let _ = self.0.set(Arc::downgrade(node));
+    }
+
+    fn get(&self) -> Option<Arc<Node>> {
+        self.0.get()?.upgrade()
+    }
+
+    fn introduction(&self) -> Introduction {
+        self.get()
+            .map(|node| node.membership.introduction())
+            .unwrap_or_default()
+    }
+}
+
+impl FarOwners for LateNode {
+    fn leads(&self, shard: ShardId) -> bool {
+        let node = self.get();
+        node.is_some_and(|node| {
+            let slot = node.shards.slot(shard);
+            slot.is_some_and(|slot| slot.led_here().is_some())
+        })
+    }
+
+    fn queues_grew(&self, shard: ShardId, sessions: Vec<(u64, Arc<str>)>) {
+        let Some(node) = self.get() else { return };
+        let Some(peers) = &node.local.links.peers else {
+            return;
+        };
+        let placed = node.meta.read(|state| state.replicas(shard).to_vec());
+        let mut by_node: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+        for (owner, client) in sessions {
+            if !placed.contains(&owner) {
+                by_node.entry(owner).or_default().push(client.to_string());
+            }
+        }
+        for (owner, clients) in by_node {
+            let grew = call_request::Body::QueuesGrew(QueuesGrew {
+                shard: u32::from(shard),
+                clients,
+            });
+            let call = peers.call(owner, Channel::Data, grew, NOTICE_WITHIN);
+            // A lost notice is harmless: `run_remote_queues` polls every session.
+            tokio::spawn(async move { drop(call.await) });
+        }
+    }
+
+    fn is_alone(&self) -> bool {
+        self.get().is_none_or(|node| node.local.is_alone())
+    }
+}

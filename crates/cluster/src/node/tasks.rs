@@ -1,0 +1,142 @@
+//! The background tasks of a node, and their end.
+
+use std::sync::Arc;
+
+use tracing::{debug, error};
+
+use super::Node;
+use crate::base::simulation_env;
+use crate::duties::{Checkpointer, DiskWatch, MetaDuties, Repair, ShardDuties, clock_record};
+use crate::local::LocalNode;
+use crate::shard::ShardTarget;
+
+impl Node {
+    pub(super) fn spawn_proposers(&self) {
+        for slot in self.shards.slots.iter() {
+            let target = ShardTarget {
+                slot: slot.clone(),
+                clock: self.local.clock.clone(),
+                node: self.local.id,
+                peers: self.local.links.peers.clone(),
+                reserve: self.local.disk.reserve.clone(),
+            };
+            let proposing = slot.proposer.clone().run(Arc::new(target));
+            self.local.lifecycle.spawn_proposer(proposing);
+        }
+    }
+
+    pub(super) fn spawn_tasks(self: &Arc<Self>, has_seeds: bool) {
+        if has_seeds {
+            self.spawn(async |node| node.membership.run_formation().await);
+        }
+        if !self.local.is_alone() {
+            self.routes.announcer.announce_all();
+        }
+        if self.local.links.peers.is_some() {
+            self.membership.refresh_members();
+            self.spawn(async |node| node.membership.run_greetings().await);
+            self.spawn(async |node| node.leadership.run_hand_over().await);
+        }
+        self.spawn(async |node| node.membership.run_lease().await);
+        self.spawn(async |node| node.membership.run_fence().await);
+        self.spawn(async |node| node.health.run_watch(&node.shards).await);
+        let LocalNode {
+            clock,
+            identity,
+            lifecycle,
+            ..
+        } = &*self.local;
+        lifecycle.spawn(clock_record::run(
+            clock.clone(),
+            identity.clone(),
+            lifecycle.stop.clone(),
+        ));
+        self.spawn(async |node| node.ops.run_measure().await);
+        self.spawn(async |node| node.disk_watch().run().await);
+        self.spawn(async |node| node.repair().run().await);
+        self.spawn(async |node| node.routes.run_announcer().await);
+        self.spawn(async |node| node.routes.run_removals().await);
+        self.spawn(async |node| node.shards.run_remote_queues().await);
+        self.spawn(async |node| node.meta_duties().run().await);
+        self.spawn(async |node| node.shard_duties().run().await);
+        self.spawn(async |node| node.checkpointer().run().await);
+    }
+
+    fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {
+        self.local.lifecycle.spawn(task(self.clone()));
+    }
+
+    fn disk_watch(&self) -> DiskWatch<'_> {
+        DiskWatch {
+            local: &self.local,
+            shards: &self.shards,
+        }
+    }
+
+    fn repair(&self) -> Repair<'_> {
+        Repair {
+            local: &self.local,
+            meta: &self.meta,
+            shards: &self.shards,
+            health: &self.health,
+            membership: &self.membership,
+        }
+    }
+
+    fn meta_duties(&self) -> MetaDuties<'_> {
+        MetaDuties {
+            local: &self.local,
+            meta: &self.meta,
+            health: &self.health,
+            membership: &self.membership,
+        }
+    }
+
+    fn shard_duties(&self) -> ShardDuties<'_> {
+        ShardDuties {
+            local: &self.local,
+            meta: &self.meta,
+            shards: &self.shards,
+            routes: &self.routes,
+            health: &self.health,
+            sessions: &self.sessions,
+            leadership: &self.leadership,
+        }
+    }
+
+    fn checkpointer(&self) -> Checkpointer<'_> {
+        Checkpointer {
+            local: &self.local,
+            meta: &self.meta,
+            shards: &self.shards,
+        }
+    }
+
+    /// Transfers leaderships, finishes pending proposals, writes a last checkpoint and closes the
+    /// log. Only the first call does anything.
+    pub(super) async fn shut_down(&self) {
+        let (lifecycle, shards) = (&self.local.lifecycle, &self.shards);
+        if !lifecycle.begin_shutdown() {
+            return;
+        }
+        self.leadership.hand_over().await;
+        debug!("leaderships transferred");
+        shards.slots.iter().for_each(|slot| slot.proposer.stop());
+        lifecycle.join_proposers().await;
+        shards.log.stop_waiting();
+        debug!("pending proposals finished");
+        lifecycle.stop_tasks().await;
+        debug!("background tasks stopped");
+        self.checkpointer().checkpoint_all().await;
+        debug!("last checkpoint written");
+        for replica in shards.replicas() {
+            replica.stop().await;
+        }
+        self.meta.group.stop().await;
+        debug!("raft groups stopped");
+        let log = Arc::clone(&shards.log);
+        if let Err(error) = simulation_env::blocking(move || log.close()).await {
+            error!(%error, "closing the raft log failed");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Reads and changes the users, rules and bans in the meta group.
+
+use std::time::Duration;
+
+use cluster_proto::{ChangeAccess, meta_command::Command};
+use tokio::time::timeout;
+
+use super::Ops;
+use crate::base::ProposeError;
+use crate::base::protocol::since;
+use crate::time::Clock;
+
+/// Time for a cluster that was just started or upgraded to raise its protocol version.
+const PROTOCOL_WITHIN: Duration = Duration::from_secs(5);
+const COMMIT_WITHIN: Duration = Duration::from_secs(10);
+
+/// The reason why a change is not in force on all nodes.
+#[derive(Debug, thiserror::Error)]
+pub enum ChangeError {
+    /// The state does not permit it. The text is one of [`refusal`](cluster_state::access::refusal).
+    #[error("{0}")]
+    Refused(String),
+    /// A member may not know the command.
+    #[error(
+        "users, rules and bans can be stored once all members have been up with this version of \
+         Flotilla: check `flotilla ctl cluster status`, and upgrade or start the others"
+    )]
+    OlderMembers,
+    /// A single node has no room for more users.
+    #[error("the disk is nearly full: free some space")]
+    DiskFull,
+    /// The outcome is unknown.
+    #[error("the change may or may not be stored ({0}): check `flotilla ctl cluster status`, and repeat it")]
+    Unconfirmed(#[from] ProposeError),
+}
+
+impl Ops {
+    /// Commits a change, and returns when every node that serves clients has applied it. The caller
+    /// sets `request` to a random number.
+    ///
+    /// # Errors
+    /// The change was refused, or not confirmed in time.
+    pub async fn change_access(&self, mut change: ChangeAccess) -> Result<(), ChangeError> {
+        let mut applied = self.meta.group.machine.watch_applied();
+        let raised =
+            async { while self.meta.protocol() < since::ACCESS && applied.changed().await.is_ok() {} };
+        timeout(PROTOCOL_WITHIN, raised)
+            .await
+            .map_err(|_| ChangeError::OlderMembers)?;
+        // Access can still be taken away on a full disk.
+        let adds_users = change.users.iter().any(|user| user.exists != Some(true));
+        if adds_users && self.local.is_short_of_disk() {
+            return Err(ChangeError::DiskFull);
+        }
+        change.now_ms = self.local.clock.now_ms();
+        let (index, response) = self
+            .meta
+            .propose(Command::ChangeAccess(change), COMMIT_WITHIN)
+            .await?;
+        if !response.accepted {
+            return Err(ChangeError::Refused(response.reason));
+        }
+        Ok(self
+            .routes
+            .barrier
+            .wait(&self.meta, &self.local.links, index)
+            .await?)
+    }
+}

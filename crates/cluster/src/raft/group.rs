@@ -1,0 +1,611 @@
+//! A replica of one Raft group on this node: start, election, membership changes, checkpoints and
+//! shutdown.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use cluster_proto::raft::{LeaderId, Vote};
+use cluster_proto::{
+    AppendEntries, AppendEntriesAnswer, RequestVote, VoteAnswer, append_entries_answer::Answer,
+};
+use openraft::async_runtime::WatchReceiver;
+use openraft::error::Fatal;
+use openraft::impls::BasicNode;
+use openraft::raft::{AppendEntriesResponse, ReadPolicy};
+use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState, SnapshotPolicy};
+use storage::{GroupId, GroupLog, Note};
+use tokio::time::timeout;
+use transport::Peers;
+
+use super::heartbeat_answer::{HeartbeatAnswers, end_of};
+use super::kept_log::KeptLog;
+use super::log_store::LogStore;
+use super::machine::{Machine, StateMachine};
+use super::network::Network;
+use super::types::TypeConfig;
+use super::vote_pause::{VotePause, brings_all_committed};
+use crate::base::{FaultInjection, ShardId, StartError, storage_failed};
+use crate::local::Volume;
+use crate::raft::convert::rpc;
+
+/// Time limit for a start or a checkpoint.
+const WAIT_MAX: Duration = Duration::from_secs(300);
+/// Time limit for a change of the membership.
+const CHANGE_MAX: Duration = Duration::from_secs(20);
+/// A replica counts as caught up if it lacks at most this many entries. Only then it may become a
+/// voter or the leader.
+const NEARLY: u64 = 64;
+
+/// Time for which a heartbeat waits for the disk.
+const HEARTBEAT_WAIT: Duration = Duration::from_millis(100);
+/// Slightly less than two ticks, so that every second tick sends a heartbeat.
+const HEARTBEAT_MS: u64 = 280;
+/// A follower waits for the longest election timeout, which is also the leader's lease, then for
+/// its own random one. A new leader is elected 1.3 to 1.6 seconds after the old one has died. For
+/// the meta group this must be shorter than the nodes' leases, or every node would stop serving
+/// when the leader dies.
+const ELECTION_MIN_MS: u64 = 500;
+const ELECTION_MAX_MS: u64 = 800;
+
+/// The reason why a node whose data is newer than its leader's stops.
+const DIVERGED: &str = "this node has applied entries that a majority has lost, as after a restore of older \
+    volumes. To follow that majority, start this node with an empty data directory. To keep this node's data \
+    instead, stop all nodes and run `flotilla recover` here";
+
+/// A running replica of a group.
+pub(crate) struct Group<M: Machine> {
+    pub(crate) id: GroupId,
+    node: u64,
+    pub(crate) raft: Raft<TypeConfig, StateMachine>,
+    pub(crate) machine: Arc<M>,
+    vote_pause: Arc<VotePause>,
+    /// Absent only with fault injection.
+    heartbeats: Option<Arc<HeartbeatAnswers>>,
+    volume: Arc<Volume>,
+    kept_log: Arc<KeptLog>,
+    pub(crate) log: GroupLog,
+    /// This replica is being filled until its log has this index. 0: it is complete.
+    refill_index: AtomicU64,
+    /// Set when a leader's log contradicts what this replica has applied.
+    has_diverged: AtomicBool,
+    /// The last term whose leadership this replica has begun to transfer.
+    transferred_term: AtomicU64,
+    faults: FaultInjection,
+}
+
+/// Members of a group according to the last membership in this replica's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Members {
+    pub(crate) voters: BTreeSet<u64>,
+    pub(crate) learners: BTreeSet<u64>,
+    /// A change is under way.
+    pub(crate) is_joint: bool,
+    /// The index of this membership in the log.
+    pub(crate) index: u64,
+}
+
+impl<M: Machine> Group<M> {
+    /// Starts a replica from the disk.
+    pub(crate) async fn start(
+        id: GroupId,
+        log: GroupLog,
+        machine: Arc<M>,
+        peers: Option<Peers>,
+        volume: Arc<Volume>,
+        faults: FaultInjection,
+    ) -> Result<Self, StartError> {
+        let failed = |reason: String| StartError::Group { group: id, reason };
+        let refill_index = log.note(Note::RefillIndex).map_err(storage_failed)?;
+        let refill_index = refill_index
+            .filter(|index| !has_index(&log, *index) && !faults.votes_while_filling())
+            .unwrap_or(0);
+        let config = openraft::Config {
+            enable_elect: refill_index == 0,
+            ..config(id, faults)
+        };
+        let config = config.validate().map_err(|error| failed(error.to_string()))?;
+        let state_machine = StateMachine {
+            machine: machine.clone(),
+            log: log.clone(),
+        };
+        let vote_pause = Arc::new(match faults.votes_at_once() {
+            true => VotePause::none(),
+            false => VotePause::begin(&log, Duration::from_millis(ELECTION_MAX_MS)),
+        });
+        let kept_log = Arc::new(match faults.keeps_no_log() {
+            true => KeptLog::nothing(id, log.clone()),
+            false => KeptLog::new(id, log.clone()),
+        });
+        let heartbeats = Arc::new(HeartbeatAnswers::new(Duration::from_millis(ELECTION_MAX_MS)));
+        let network = Network::new(
+            id,
+            peers,
+            (vote_pause.clone(), heartbeats.clone()),
+            volume.clone(),
+            kept_log.clone(),
+            faults,
+        );
+        let (node, log_store) = (volume.node, LogStore::new(log.clone()));
+        let raft = Raft::new(node, Arc::new(config), network, log_store, state_machine).await;
+        let raft = raft.map_err(|error| failed(error.to_string()))?;
+        Ok(Self {
+            id,
+            node,
+            raft,
+            machine,
+            vote_pause,
+            heartbeats: (!faults.heartbeats_wait()).then_some(heartbeats),
+            volume,
+            kept_log,
+            log,
+            refill_index: AtomicU64::new(refill_index),
+            has_diverged: AtomicBool::new(false),
+            transferred_term: AtomicU64::new(0),
+            faults,
+        })
+    }
+
+    /// Whether this replica has just been started and must not vote yet.
+    pub(crate) fn pauses_votes(&self) -> bool {
+        self.vote_pause.is_on()
+    }
+
+    /// Whether this replica has forgotten entries that it once acknowledged, and does not have them
+    /// back yet. It must neither vote nor campaign: the part of the log that it has may name it as
+    /// a voter, even as the only one.
+    pub(crate) fn is_filling(&self) -> bool {
+        self.refill_index.load(Ordering::Acquire) != 0 || self.volume.is_older_copy()
+    }
+
+    /// Whether this replica may vote for a candidate. Of two voters, the other has every committed
+    /// entry and cannot be elected without this one, so even an older copy votes for it. Without a
+    /// leader, a restarted replica does not know that its membership is committed.
+    pub(crate) fn may_vote(&self, request: &RequestVote) -> bool {
+        let candidate = request.vote.and_then(|vote| vote.leader).unwrap_or_default();
+        let is_pair = || self.members().voters == BTreeSet::from([self.node, candidate.node]);
+        !self.is_filling() || self.refill_index.load(Ordering::Acquire) == 0 && is_pair()
+    }
+
+    /// Lets this replica campaign once its log is long enough.
+    fn finish_refill(&self) {
+        let index = self.refill_index.load(Ordering::Acquire);
+        if index != 0 && has_index(&self.log, index) {
+            self.refill_index.store(0, Ordering::Release);
+            self.raft.runtime_config().elect(true);
+        }
+    }
+
+    /// Whether a committed membership makes this replica a voter, and no change is under way.
+    pub(crate) fn is_voter(&self) -> bool {
+        let members = self.members();
+        let is_complete = self.refill_index.load(Ordering::Acquire) == 0;
+        is_complete && !members.is_joint && members.voters.contains(&self.node)
+    }
+
+    /// Whether the current leader has replaced entries that this replica has applied. That happens
+    /// only if a majority has lost them.
+    fn is_contradicted_by(&self, request: &AppendEntries) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let Some(applied) = &metrics.last_applied else {
+            return false;
+        };
+        let term = |leader: Option<LeaderId>| leader.unwrap_or_default().term;
+        let entries = request.entries.iter().filter_map(|entry| entry.log_id);
+        let mut ids = request.previous.into_iter().chain(entries);
+        term(request.vote.and_then(|vote| vote.leader)) >= metrics.current_term
+            && ids.any(|id| id.index <= applied.index && term(id.leader) > applied.committed_leader_id().term)
+    }
+
+    /// Handles entries or a heartbeat from the group's leader.
+    pub(crate) async fn append(&self, request: AppendEntries) -> Result<AppendEntriesAnswer, String> {
+        if self.is_contradicted_by(&request) {
+            self.has_diverged.store(true, Ordering::Release);
+        }
+        if self.has_diverged.load(Ordering::Acquire) {
+            return Err(DIVERGED.to_owned());
+        }
+        let has_all_committed = brings_all_committed(&request);
+        let (is_heartbeat, end) = (request.entries.is_empty(), end_of(&request));
+        let heartbeats = self.heartbeats.as_ref().zip(end);
+        let request = rpc::append(request).map_err(|error| error.to_string())?;
+        let mut appending = pin!(self.raft.append_entries(request));
+        let appended = match heartbeats.filter(|_| is_heartbeat) {
+            None => appending.await,
+            Some((heartbeats, end)) => match timeout(HEARTBEAT_WAIT, &mut appending).await {
+                Ok(appended) => appended,
+                Err(_) if heartbeats.promise(end, || self.vote()) => Ok(AppendEntriesResponse::Success),
+                Err(_) => appending.await,
+            },
+        };
+        let answer = rpc::appended_to_proto(&appended.map_err(|error| error.to_string())?);
+        let is_accepted = matches!(answer.answer, Some(Answer::Success(_)));
+        if let Some((heartbeats, end)) = heartbeats.filter(|_| is_accepted) {
+            heartbeats.acknowledged(end);
+        }
+        self.vote_pause.accepted(is_accepted && has_all_committed);
+        self.finish_refill();
+        Ok(answer)
+    }
+
+    /// Handles a candidate's request for this replica's vote. `None`: the vote is promised.
+    pub(crate) async fn grant_vote(&self, request: &RequestVote) -> Option<Result<VoteAnswer, String>> {
+        let _ballot = match &self.heartbeats {
+            Some(heartbeats) => Some(heartbeats.ballot(request.leadership_transfer)?),
+            None => None,
+        };
+        let answer = self.raft.vote(rpc::vote_request(request)).await;
+        Some(
+            answer
+                .map(|answer| rpc::voted_to_proto(&answer))
+                .map_err(|error| error.to_string()),
+        )
+    }
+
+    /// The error that ended the group. `None`: it runs, or was stopped on purpose.
+    pub(crate) fn failure(&self) -> Option<String> {
+        if self.has_diverged.load(Ordering::Acquire) {
+            return Some(DIVERGED.to_owned());
+        }
+        match &self.raft.metrics().borrow_watched().running_state {
+            Ok(()) | Err(Fatal::Stopped) => None,
+            Err(failure) => Some(failure.to_string()),
+        }
+    }
+
+    /// Whether this replica has neither log entries nor a vote.
+    pub(crate) async fn is_pristine(&self) -> Result<bool, StartError> {
+        let initialized = self.raft.is_initialized().await;
+        initialized.map(|is| !is).map_err(|error| self.failed(error))
+    }
+
+    /// Gives a new group its first membership. All nodes that call this must name the same voters.
+    pub(crate) async fn initialize(&self, voters: BTreeMap<u64, String>) -> Result<(), StartError> {
+        let members: BTreeMap<u64, BasicNode> = voters
+            .into_iter()
+            .map(|(id, address)| (id, BasicNode::new(address)))
+            .collect();
+        self.raft
+            .initialize(members)
+            .await
+            .map_err(|error| self.failed(error))
+    }
+
+    /// Makes the only voter the leader at once, without an election timeout.
+    pub(crate) async fn lead_if_alone(&self) -> Result<(), StartError> {
+        if self.is_only_replica().await? && !self.leads() {
+            let elected = self.raft.trigger().elect(false).await;
+            elected.map_err(|error| self.failed(error))?;
+        }
+        Ok(())
+    }
+
+    /// Whether no other node has the group's log. Asks openraft directly, because its metrics may
+    /// lag behind.
+    pub(crate) async fn is_only_replica(&self) -> Result<bool, StartError> {
+        let node = self.node;
+        let asked = self.raft.with_raft_state(move |state| {
+            let membership = state.membership_state.effective().membership();
+            membership.nodes().map(|(id, _)| *id).eq([node])
+        });
+        asked.await.map_err(|error| self.failed(error))
+    }
+
+    /// Whether this replica elects itself without asking another node.
+    pub(crate) async fn is_only_voter(&self) -> Result<bool, StartError> {
+        let node = self.node;
+        let asked = self.raft.with_raft_state(move |state| {
+            let membership = state.membership_state.effective().membership();
+            membership.voter_ids().eq([node])
+        });
+        asked.await.map_err(|error| self.failed(error))
+    }
+
+    /// Waits until this node leads and has applied its log.
+    pub(crate) async fn wait_for_lead(&self) -> Result<(), StartError> {
+        let wait = self.raft.wait(Some(WAIT_MAX));
+        let leads = wait.metrics(
+            |metrics| {
+                metrics.state == ServerState::Leader
+                    && metrics.last_applied.as_ref().map(|id| id.index) >= metrics.last_log_index
+            },
+            "this node leads and has applied its log",
+        );
+        leads.await.map(drop).map_err(|error| self.failed(error))
+    }
+
+    fn failed(&self, error: impl ToString) -> StartError {
+        StartError::Group {
+            group: self.id,
+            reason: error.to_string(),
+        }
+    }
+
+    /// Whether this node leads the group, as far as it knows.
+    pub(crate) fn leads(&self) -> bool {
+        self.raft.is_leader()
+    }
+
+    /// Whether this node leads and has applied an entry of its own term, and thereby everything
+    /// committed before.
+    pub(crate) fn leads_surely(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let applied = metrics.last_applied.as_ref();
+        metrics.state == ServerState::Leader
+            && applied.is_some_and(|id| id.committed_leader_id().term == metrics.current_term)
+    }
+
+    /// The group's leader, as far as this replica knows.
+    pub(crate) fn leader(&self) -> Option<u64> {
+        self.raft.metrics().borrow_watched().current_leader
+    }
+
+    /// Time since a quorum last answered this leader; none if this node does not lead. A transfer
+    /// ends the leadership at once: the successor is elected without a delay, and its calls may
+    /// never arrive here.
+    pub(crate) fn since_quorum(&self) -> Option<Duration> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let is_transferred = self.transferred_term.load(Ordering::Acquire) == metrics.current_term;
+        if metrics.state != ServerState::Leader || is_transferred && !self.faults.grants_after_transfer() {
+            return None;
+        }
+        if metrics.membership_config.membership().voter_ids().count() == 1 {
+            return Some(Duration::ZERO);
+        }
+        metrics
+            .last_quorum_acked
+            .as_ref()
+            .map(|acked| openraft::Instant::elapsed(&**acked))
+    }
+
+    /// Begins to transfer the leadership to a voter. This replica does not lead again in its term.
+    pub(crate) async fn transfer_leadership(&self, successor: u64) {
+        let term = self.raft.metrics().borrow_watched().current_term;
+        self.transferred_term.store(term, Ordering::Release);
+        if let Err(error) = self.raft.trigger().transfer_leader(successor).await {
+            tracing::warn!(%error, group = self.id, "transferring the leadership failed");
+        }
+    }
+
+    /// The membership. It is committed unless a change is under way.
+    pub(crate) fn members(&self) -> Members {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        Members {
+            voters: membership.voter_ids().collect(),
+            learners: membership.learner_ids().collect(),
+            is_joint: membership.get_joint_config().len() > 1
+                || metrics.membership_config.log_id() != metrics.committed_membership_config.log_id(),
+            index: membership_index(&metrics),
+        }
+    }
+
+    /// The replicas' addresses in the group's membership.
+    pub(crate) fn addresses(&self) -> Vec<(u64, String)> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let nodes = metrics.membership_config.membership().nodes();
+        nodes
+            .filter(|(_, node)| !node.addr.is_empty())
+            .map(|(id, node)| (*id, node.addr.clone()))
+            .collect()
+    }
+
+    /// This replica's vote, which names the leader that it follows.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.log.vote()
+    }
+
+    /// Whether this leader may change the voters to these: every new one is complete, and so is a
+    /// majority of all. A voter that is down does not hold up a change that others can carry.
+    pub(crate) fn may_change_to(&self, voters: &BTreeSet<u64>, is_live: impl Fn(u64) -> bool) -> bool {
+        let present = self.members().voters;
+        let is_complete = |node: &u64| *node == self.node || is_live(*node) && self.is_caught_up(*node);
+        voters.difference(&present).all(is_complete)
+            && voters.iter().filter(|node| is_complete(node)).count() * 2 > voters.len()
+    }
+
+    /// Whether a replica has nearly all of this leader's log, and its last membership. A replica
+    /// that was being filled is complete by then.
+    pub(crate) fn is_caught_up(&self, node: u64) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let Some(last) = metrics.last_log_index else {
+            return true;
+        };
+        let matched = metrics
+            .replication
+            .as_ref()
+            .and_then(|replication| replication.get(&node));
+        matched
+            .and_then(Option::as_ref)
+            .is_some_and(|id| id.index + NEARLY >= last && id.index >= membership_index(&metrics))
+    }
+
+    /// The highest index that this replica knows to be committed.
+    pub(crate) fn committed_index(&self) -> u64 {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.cluster_committed.as_ref().map_or(0, |id| id.index)
+    }
+
+    /// Number of entries that the slowest replica lacks; none if this node does not lead.
+    pub(crate) fn lag(&self) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let replication = metrics.replication.as_ref()?;
+        let last = metrics.last_log_index?;
+        let behind = replication
+            .values()
+            .map(|matched| last.saturating_sub(matched.as_ref().map_or(0, |id| id.index)));
+        behind.max()
+    }
+
+    /// Index up to which a replica has this leader's log; none if this node does not lead, or the
+    /// replica does not belong to the group.
+    fn matched(&self, node: u64) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let matched = metrics.replication.as_ref()?.get(&node)?;
+        Some(matched.as_ref().map_or(0, |id| id.index))
+    }
+
+    /// Adds a replica without a vote, which starts to catch up.
+    pub(crate) async fn add_learner(&self, node: u64, address: &str) -> Result<(), String> {
+        let adding = self.raft.add_learner(node, BasicNode::new(address), false);
+        finished(adding).await
+    }
+
+    /// Replaces the voters. They must be voters or learners already; all others leave the group.
+    pub(crate) async fn set_voters(&self, voters: BTreeSet<u64>) -> Result<(), String> {
+        finished(
+            self.raft
+                .change_membership(ChangeMembers::ReplaceAllVoters(voters), false),
+        )
+        .await
+    }
+
+    /// Removes replicas without a vote from the group.
+    pub(crate) async fn remove_learners(&self, nodes: BTreeSet<u64>) -> Result<(), String> {
+        finished(
+            self.raft
+                .change_membership(ChangeMembers::RemoveNodes(nodes), false),
+        )
+        .await
+    }
+
+    /// Replaces the voters and keeps the former ones as learners.
+    pub(crate) async fn set_voters_retaining(&self, voters: BTreeSet<u64>) -> Result<(), String> {
+        finished(
+            self.raft
+                .change_membership(ChangeMembers::ReplaceAllVoters(voters), true),
+        )
+        .await
+    }
+
+    /// The index committed now, once this leader has verified that it still leads. The error names
+    /// the leader, if it is known.
+    pub(crate) async fn read_index(&self) -> Result<u64, Option<u64>> {
+        match self.raft.get_read_log_id(ReadPolicy::LeaseRead).await {
+            Ok((read, _)) => Ok(read.index()),
+            Err(error) => Err(error.forward_to_leader().and_then(|forward| forward.leader_id)),
+        }
+    }
+
+    /// Waits until this replica has applied its log up to an index. False: timed out.
+    pub(crate) async fn wait_applied(&self, index: u64, within: Duration) -> bool {
+        if self.machine.applied_index() >= index {
+            return true;
+        }
+        let wait = self.raft.wait(Some(within));
+        wait.applied_index_at_least(Some(index), "a read index is applied")
+            .await
+            .is_ok()
+    }
+
+    /// Writes a checkpoint, which is durable when this returns. False: nothing has changed since
+    /// the last one.
+    pub(crate) async fn checkpoint(&self) -> Result<bool, String> {
+        let applied = self.machine.applied().log_id;
+        let Some(target) = applied.as_ref().map(|id| id.index) else {
+            return Ok(false);
+        };
+        if self
+            .machine
+            .checkpointed()
+            .and_then(|checkpointed| checkpointed.log_id)
+            == applied
+        {
+            return Ok(false);
+        }
+        self.raft
+            .trigger()
+            .snapshot()
+            .await
+            .map_err(|error| error.to_string())?;
+        let wait = self.raft.wait(Some(WAIT_MAX));
+        let taken = wait.metrics(
+            |metrics| metrics.snapshot.as_ref().is_some_and(|id| id.index >= target),
+            "the checkpoint is durable",
+        );
+        taken.await.map_err(|error| error.to_string())?;
+        Ok(true)
+    }
+
+    /// Purges the log up to an index that a checkpoint covers. Keeps entries that followers need
+    /// after a snapshot.
+    pub(crate) async fn purge(&self, index: u64) {
+        let index = self.kept_log.purgeable(index, |follower| self.matched(follower));
+        if index > 0
+            && let Err(error) = self.raft.trigger().purge_log(index).await
+        {
+            tracing::warn!(%error, group = self.id, "purging the log failed");
+        }
+    }
+
+    pub(crate) async fn stop(&self) {
+        if let Err(error) = self.raft.shutdown().await {
+            tracing::warn!(%error, group = self.id, "stopping the raft group failed");
+        }
+    }
+}
+
+fn has_index(log: &GroupLog, index: u64) -> bool {
+    log.state().last.is_some_and(|last| last.index >= index)
+}
+
+fn membership_index(metrics: &RaftMetrics<TypeConfig>) -> u64 {
+    let id = metrics.membership_config.log_id();
+    id.as_ref().map_or(0, |id| id.index)
+}
+
+async fn finished<T, E: ToString>(change: impl Future<Output = Result<T, E>>) -> Result<(), String> {
+    match timeout(CHANGE_MAX, change).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("the membership change timed out".to_owned()),
+    }
+}
+
+/// The configuration of openraft. It differs from the defaults in two ways that matter for safety.
+///
+/// `enable_leader_restore` is off. A leader sends entries to its followers while it still writes
+/// them itself, so after a restart it may have fewer entries of its own term than its followers
+/// have committed. It must not continue in that term, but be elected again in a new one.
+///
+/// `allow_log_reversion` is on for every `durability.ack`. A follower may have lost entries that it
+/// acknowledged: unsynced ones in a power failure (`quorum`, `received`), or all recent ones if its
+/// volume was replaced by an older copy (also `quorum-synced`). Without the option, its leader
+/// would send the same request again and again, and a debug build would panic. With it, the leader
+/// searches for the last common entry. Entries that a quorum has accepted stay committed;
+/// `VotePause` prevents that a replica without them is elected meanwhile.
+fn config(id: GroupId, faults: FaultInjection) -> openraft::Config {
+    openraft::Config {
+        cluster_name: format!("group-{id}"),
+        heartbeat_interval: HEARTBEAT_MS,
+        election_timeout_min: ELECTION_MIN_MS,
+        election_timeout_max: ELECTION_MAX_MS,
+        install_snapshot_timeout: 300_000,
+        enable_pre_vote: Some(true),
+        enable_leader_restore: Some(faults.leads_on()),
+        allow_log_reversion: Some(!faults.no_reversion()),
+        // The node triggers checkpoints itself, and purges the log one checkpoint later.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        ..openraft::Config::default()
+    }
+}
+
+/// The number of the meta group. Shard n is group n + 1.
+pub(crate) const META_GROUP: u64 = 0;
+
+/// The number of a shard's group.
+pub(crate) fn group_of(shard: ShardId) -> u64 {
+    u64::from(shard) + 1
+}

@@ -1,0 +1,477 @@
+//! Proposes this node's commands for one shard. Commands are collected into one log entry while
+//! earlier entries are written to disk, so the number of entries depends on the speed of the disk
+//! and not on the number of clients. If the outcome of an entry is unknown, it is proposed again
+//! with the same number, and the shard applies it once.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster_proto::{Origin, ShardCommand, ShardEntry, ShardResponse, shard_command::Command};
+use metrics::{Histogram, histogram};
+use parking_lot::{Mutex, MutexGuard};
+use prost::Message;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
+
+use crate::base::{FaultInjection, ProposeError};
+
+/// Maximum number of commands in an entry, unless a single proposal has more.
+const COMMANDS_MAX: usize = 256;
+/// Maximum size of an entry, unless a single proposal is larger.
+const BYTES_MAX: usize = 256 << 10;
+/// Proposals are refused while the queue is larger than this multiple of `bytes_max`. Publishers
+/// pause at `bytes_max` already, so the queue grows further only if many large messages arrive at
+/// the same time. Without the margin, commands behind a single large message would be refused.
+const REFUSED_FROM: usize = 16;
+/// Maximum size of a proposal. An entry must fit into one message to the other replicas, or it
+/// would block its shard.
+const ENTRY_BYTES_MAX: usize = transport::MESSAGE_BYTES_MAX - (4 << 20);
+/// Maximum number of entries that are proposed but not applied.
+const IN_FLIGHT_MAX: usize = 4;
+/// Pause after a failure.
+const RETRY_AFTER: Duration = Duration::from_millis(30);
+/// When the node stops, proposals that are not complete within this time are abandoned.
+const STOP_WITHIN: Duration = Duration::from_secs(2);
+
+/// Called once with the responses of a batch, after it is committed and applied.
+pub type BatchDone = Box<dyn FnOnce(Result<Vec<ShardResponse>, ProposeError>) + Send>;
+
+/// Sends entries to the leader of a shard, in order.
+pub(crate) trait Target: Send + Sync + 'static {
+    /// Proposes an entry. Must call `Proposer::finished` with the outcome in any case.
+    fn send(
+        self: Arc<Self>,
+        proposer: Arc<Proposer>,
+        number: Number,
+        entry: Bytes,
+    ) -> impl Future<Output = ()> + Send;
+}
+
+/// The number of an entry, unique for this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Number {
+    /// Increases with each start of the node, and whenever pending entries are abandoned. The shard
+    /// no longer applies entries of an earlier life.
+    life: u64,
+    /// Starts at 1 in each life, without gaps.
+    sequence: u64,
+    /// A connection reads the effect of this entry from the local replica right after the answer,
+    /// so the replica has to apply the entry first.
+    pub(crate) is_read_back: bool,
+}
+
+struct Proposal {
+    commands: Vec<ShardCommand>,
+    bytes: usize,
+    done: BatchDone,
+}
+
+impl Proposal {
+    fn without_response(command: ShardCommand) -> Self {
+        Self {
+            bytes: command.encoded_len() + 64,
+            commands: vec![command],
+            done: Box::new(drop),
+        }
+    }
+}
+
+/// An entry that is proposed, but not known to be applied yet.
+struct Flight {
+    number: Number,
+    entry: Bytes,
+    bytes: usize,
+    waiting: Vec<(usize, BatchDone)>,
+    made: Instant,
+    give_up: Instant,
+}
+
+#[derive(Default)]
+struct Queue {
+    waiting: VecDeque<Proposal>,
+    /// Time at which the next entry must be made; `None` if no proposal waits.
+    due: Option<Instant>,
+    /// Bytes of all proposals that are not complete.
+    bytes: usize,
+    /// Entries in the order of their numbers.
+    flights: VecDeque<Flight>,
+    /// Number of entries that are sent and not finished.
+    under_way: usize,
+    /// An entry has failed. Once none is under way any more, the remaining ones are sent again one
+    /// by one.
+    failed: bool,
+    retry_at: Option<Instant>,
+    life: u64,
+    sequence: u64,
+    stopping: bool,
+}
+
+impl Queue {
+    /// Waits for a change, or until the oldest entry expires.
+    fn wait(&self) -> Next {
+        let oldest = self.flights.front();
+        oldest.map_or(Next::Wait, |flight| Next::WaitUntil(flight.give_up))
+    }
+
+    /// Abandons all entries and proposals, and starts a new life. A single entry cannot be skipped,
+    /// because the shard accepts no gaps in the numbers. Proposals that are still waiting are
+    /// abandoned, too: they would overtake the lost messages when the publisher repeats these.
+    ///
+    /// The ends of connections are proposed again in the new life, if `keeps_ends` is set. No
+    /// client repeats them, and without them wills are not published and sessions do not expire.
+    /// The shard ignores one that it has applied. Returns the callbacks, in order.
+    fn begin_new_life(&mut self, keeps_ends: bool) -> Vec<BatchDone> {
+        let (mut commands, mut callbacks) = (Vec::new(), Vec::new());
+        for flight in std::mem::take(&mut self.flights) {
+            let entry = ShardEntry::decode(flight.entry).expect("this proposer has encoded the entry");
+            commands.extend(entry.commands.into_iter().filter(is_end));
+            callbacks.extend(flight.waiting.into_iter().map(|(_, done)| done));
+        }
+        for proposal in std::mem::take(&mut self.waiting) {
+            commands.extend(proposal.commands.into_iter().filter(is_end));
+            callbacks.push(proposal.done);
+        }
+        let kept = commands.into_iter().filter(|_| keeps_ends && !self.stopping);
+        let waiting: VecDeque<Proposal> = kept.map(Proposal::without_response).collect();
+        *self = Self {
+            due: waiting.front().map(|_| Instant::now()),
+            bytes: waiting.iter().map(|proposal| proposal.bytes).sum(),
+            waiting,
+            life: self.life + 1,
+            stopping: self.stopping,
+            ..Self::default()
+        };
+        callbacks
+    }
+}
+
+/// Queue of one shard's proposals.
+pub(crate) struct Proposer {
+    node: u64,
+    queue: Mutex<Queue>,
+    changed: Notify,
+    bytes_max: usize,
+    give_up_after: Duration,
+    commits: Histogram,
+    faults: FaultInjection,
+}
+
+impl Proposer {
+    /// `life` is the first one of the node's incarnation, as returned by `identity::first_life`.
+    pub(crate) fn new(
+        node: u64,
+        life: u64,
+        bytes_max: usize,
+        give_up_after: Duration,
+        faults: FaultInjection,
+    ) -> Self {
+        let queue = Queue {
+            life,
+            ..Queue::default()
+        };
+        Self {
+            node,
+            queue: Mutex::new(queue),
+            changed: Notify::new(),
+            bytes_max,
+            give_up_after,
+            commits: histogram!("flotilla_replication_commit_duration_seconds"),
+            faults,
+        }
+    }
+
+    /// Queues commands. `done` is called at once if they are refused.
+    pub(crate) fn propose(&self, commands: Vec<ShardCommand>, done: BatchDone) {
+        if commands.is_empty() {
+            return done(Ok(Vec::new()));
+        }
+        let bytes = commands.iter().map(Message::encoded_len).sum::<usize>() + 64 * commands.len();
+        let mut queue = self.queue.lock();
+        let refused = match () {
+            () if queue.stopping => Some(ProposeError::Stopping),
+            () if queue.bytes > REFUSED_FROM * self.bytes_max || bytes > ENTRY_BYTES_MAX => {
+                Some(ProposeError::Busy)
+            }
+            () => None,
+        };
+        if let Some(refused) = refused {
+            drop(queue);
+            return done(Err(refused));
+        }
+        let due = Instant::now();
+        let proposal = Proposal {
+            commands,
+            bytes,
+            done,
+        };
+        self.enqueue(&mut queue, proposal, due);
+    }
+
+    /// Queues a command whose response is not needed. It is proposed with the next entry, after
+    /// `within` at the latest. The limit on the queue does not apply, so use this for few commands
+    /// only. A node that is stopping drops the command.
+    pub(crate) fn propose_soon(&self, command: ShardCommand, within: Duration) {
+        let proposal = Proposal::without_response(command);
+        let mut queue = self.queue.lock();
+        if queue.stopping {
+            return;
+        }
+        self.enqueue(&mut queue, proposal, Instant::now() + within);
+    }
+
+    fn enqueue(&self, queue: &mut Queue, proposal: Proposal, due: Instant) {
+        queue.bytes += proposal.bytes;
+        queue.waiting.push_back(proposal);
+        if queue.due.is_none_or(|known| due < known) {
+            queue.due = Some(due);
+            self.changed.notify_one();
+        }
+    }
+
+    /// The receiver completes when all earlier proposals are complete or abandoned.
+    pub(crate) fn flushed(&self) -> oneshot::Receiver<()> {
+        let (done, flushed) = oneshot::channel();
+        let done: BatchDone = Box::new(move |_| drop(done));
+        let mut queue = self.queue.lock();
+        if !queue.waiting.is_empty() {
+            let marker = Proposal {
+                commands: Vec::new(),
+                bytes: 0,
+                done,
+            };
+            self.enqueue(&mut queue, marker, Instant::now());
+        } else if let Some(last) = queue.flights.back_mut() {
+            last.waiting.push((0, done));
+        }
+        flushed
+    }
+
+    pub(crate) fn is_congested(&self) -> bool {
+        self.queue.lock().bytes > self.bytes_max
+    }
+
+    /// Refuses new proposals, and shortens the time limit of pending ones.
+    pub(crate) fn stop(&self) {
+        let mut queue = self.queue.lock();
+        queue.stopping = true;
+        let give_up = Instant::now() + STOP_WITHIN;
+        for flight in &mut queue.flights {
+            flight.give_up = flight.give_up.min(give_up);
+        }
+        drop(queue);
+        self.changed.notify_one();
+    }
+
+    /// Sends failed entries again at once, because the leader may be known now.
+    pub(crate) fn retry_now(&self) {
+        let mut queue = self.queue.lock();
+        if queue.retry_at.take().is_some() {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Abandons all pending proposals, because this node is cut off. Its clients connect to other
+    /// nodes, and their old commands must not be applied after new ones.
+    pub(crate) fn give_up(&self) {
+        self.begin_new_life(self.queue.lock());
+        self.changed.notify_one();
+    }
+
+    /// Abandons all pending proposals, and continues with the given life or the one after the
+    /// present life, whichever is higher.
+    pub(crate) fn begin_life(&self, life: u64) {
+        let mut queue = self.queue.lock();
+        queue.life = queue.life.max(life.saturating_sub(1));
+        self.begin_new_life(queue);
+        self.changed.notify_one();
+    }
+
+    /// Sends entries until the proposer is stopped and everything is complete.
+    pub(crate) async fn run<T: Target>(self: Arc<Self>, target: Arc<T>) {
+        loop {
+            match self.next() {
+                Next::Entry(number, entry) => target.clone().send(self.clone(), number, entry).await,
+                Next::Wait => self.changed.notified().await,
+                Next::WaitUntil(due) => {
+                    // The queue is checked again in both cases.
+                    let _ = tokio::time::timeout_at(due, self.changed.notified()).await;
+                }
+                Next::Stop => return,
+            }
+        }
+    }
+
+    fn next(&self) -> Next {
+        let now = Instant::now();
+        let mut queue = self.queue.lock();
+        // Give up even without an answer: a leader without a quorum answers neither yes nor no.
+        if queue.flights.front().is_some_and(|flight| flight.give_up <= now) {
+            if self.faults.waits_for_ever() && queue.under_way > 0 {
+                return Next::Wait;
+            }
+            self.begin_new_life(queue);
+            return self.next();
+        }
+        if queue.failed {
+            return self.next_after_failure(queue, now);
+        }
+        if queue.waiting.is_empty() || queue.flights.len() >= IN_FLIGHT_MAX {
+            let finished = queue.stopping && queue.waiting.is_empty() && queue.flights.is_empty();
+            return if finished { Next::Stop } else { queue.wait() };
+        }
+        let due = queue.due.filter(|due| !queue.stopping && *due > now);
+        if let Some(due) = due {
+            return Next::WaitUntil(due);
+        }
+        let (number, entry) = self.make_entry(&mut queue, now);
+        queue.under_way += 1;
+        Next::Entry(number, entry)
+    }
+
+    fn next_after_failure(&self, mut queue: MutexGuard<'_, Queue>, now: Instant) -> Next {
+        if queue.under_way > 0 {
+            return queue.wait();
+        }
+        if let Some(retry_at) = queue.retry_at.filter(|at| *at > now) {
+            return Next::WaitUntil(retry_at);
+        }
+        queue.retry_at = None;
+        let Some(front) = queue.flights.front() else {
+            queue.failed = false;
+            drop(queue);
+            return self.next();
+        };
+        let (number, entry) = (front.number, front.entry.clone());
+        queue.under_way += 1;
+        Next::Entry(number, entry)
+    }
+
+    fn make_entry(&self, queue: &mut Queue, now: Instant) -> (Number, Bytes) {
+        let (mut count, mut bytes, mut commands, mut waiting) = (0, 0, Vec::new(), Vec::new());
+        if self.faults.newest_first() {
+            queue.waiting.make_contiguous().reverse();
+        }
+        while let Some(proposal) = queue.waiting.front() {
+            let full = count + proposal.commands.len() > COMMANDS_MAX || bytes + proposal.bytes > BYTES_MAX;
+            if count > 0 && full {
+                break;
+            }
+            let Some(proposal) = queue.waiting.pop_front() else {
+                break;
+            };
+            count += proposal.commands.len();
+            bytes += proposal.bytes;
+            waiting.push((proposal.commands.len(), proposal.done));
+            commands.extend(proposal.commands);
+        }
+        if queue.waiting.is_empty() {
+            queue.due = None;
+        }
+        queue.sequence += 1;
+        let number = Number {
+            life: queue.life,
+            sequence: queue.sequence,
+            is_read_back: commands.iter().any(is_read_back),
+        };
+        let origin = Origin {
+            node: self.node,
+            life: number.life,
+            sequence: number.sequence,
+        };
+        let entry = ShardEntry {
+            now_ms: 0,
+            commands,
+            origin: Some(origin),
+        };
+        let entry = Bytes::from(entry.encode_to_vec());
+        let give_up_after = if queue.stopping {
+            STOP_WITHIN
+        } else {
+            self.give_up_after
+        };
+        queue.flights.push_back(Flight {
+            number,
+            entry: entry.clone(),
+            bytes,
+            waiting,
+            made: now,
+            give_up: now + give_up_after,
+        });
+        (number, entry)
+    }
+
+    /// Records the outcome of an entry. It is sent again unless it succeeded.
+    pub(crate) fn finished(&self, number: Number, result: Result<Vec<ShardResponse>, ()>) {
+        let mut queue = self.queue.lock();
+        if number.life != queue.life {
+            // The entry was abandoned earlier, and its callers were notified then.
+            return;
+        }
+        queue.under_way -= 1;
+        let position = queue.flights.iter().position(|flight| flight.number == number);
+        let Ok(responses) = result else {
+            queue.failed = true;
+            queue.retry_at = Some(Instant::now() + RETRY_AFTER);
+            drop(queue);
+            self.changed.notify_one();
+            return;
+        };
+        let flight = position.and_then(|position| queue.flights.remove(position));
+        queue.bytes -= flight.as_ref().map_or(0, |flight| flight.bytes);
+        drop(queue);
+        if let Some(flight) = &flight {
+            self.commits.record(flight.made.elapsed());
+        }
+        self.changed.notify_one();
+        let mut responses = responses.into_iter();
+        for (count, done) in flight.into_iter().flat_map(|flight| flight.waiting) {
+            done(Ok(responses.by_ref().take(count).collect()));
+        }
+    }
+
+    /// Abandons the pending proposals. The callbacks run after the lock is released.
+    fn begin_new_life(&self, mut queue: MutexGuard<'_, Queue>) {
+        let given_up = queue.begin_new_life(!self.faults.drops_ends());
+        drop(queue);
+        given_up
+            .into_iter()
+            .for_each(|done| done(Err(ProposeError::NoQuorum)));
+    }
+}
+
+/// Whether a command ends a connection.
+fn is_end(command: &ShardCommand) -> bool {
+    matches!(command.command, Some(Command::Disconnect(_)))
+}
+
+/// Whether a command's effect is read from this node's replica: a CONNECT, or a retained message
+/// for a new subscription.
+fn is_read_back(command: &ShardCommand) -> bool {
+    match &command.command {
+        Some(Command::Connect(_)) => true,
+        Some(Command::Append(append)) => append.retained && !append.only_client.is_empty(),
+        _ => false,
+    }
+}
+
+enum Next {
+    Entry(Number, Bytes),
+    Wait,
+    WaitUntil(Instant),
+    Stop,
+}
+
+/// Adds the leader's time to an encoded entry by appending the field. If the entry is proposed and
+/// stamped again, the last value counts, as for every repeated field number in protobuf.
+pub(crate) fn stamped(entry: &Bytes, now_ms: u64) -> Bytes {
+    let stamp = ShardEntry {
+        now_ms,
+        ..ShardEntry::default()
+    };
+    let mut stamped = Vec::with_capacity(entry.len() + 12);
+    stamped.extend_from_slice(entry);
+    stamped.extend_from_slice(&stamp.encode_to_vec());
+    stamped.into()
+}

@@ -1,0 +1,96 @@
+//! Route barrier: waits until every live node has applied a change of the routes. A SUBACK is sent
+//! only then, so that the client receives every message published after it. Changes of users, rules
+//! and bans are confirmed in the same way.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_proto::{Barrier, call_request, call_response};
+use foldhash::HashMap;
+use futures_util::future::try_join_all;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use transport::Channel;
+
+use crate::base::ProposeError;
+use crate::local::Links;
+use crate::meta::MetaGroup;
+
+/// Time limit for one request. After it, a node that was declared down meanwhile is not asked
+/// again.
+const ASK_WITHIN: Duration = Duration::from_secs(1);
+/// Time limit for the barrier. Longer than it takes to declare a silent node down.
+const WAIT_MAX: Duration = Duration::from_secs(15);
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// The index up to which each member is known to have applied the meta group's log.
+#[derive(Default)]
+pub(crate) struct RouteBarrier {
+    members: Mutex<HashMap<u64, Arc<tokio::sync::Mutex<u64>>>>,
+}
+
+impl RouteBarrier {
+    fn member(&self, node: u64) -> Arc<tokio::sync::Mutex<u64>> {
+        self.members.lock().entry(node).or_default().clone()
+    }
+
+    /// Forgets a member that has left the cluster.
+    pub(crate) fn forget(&self, node: u64) {
+        self.members.lock().remove(&node);
+    }
+
+    /// Returns when this node and every live member have applied the meta group's log up to an
+    /// index.
+    pub(crate) async fn wait(&self, meta: &MetaGroup, links: &Links, index: u64) -> Result<(), ProposeError> {
+        if !meta.wait_applied(index, WAIT_MAX).await {
+            return Err(ProposeError::NoQuorum);
+        }
+        let members = meta.live_members().into_iter();
+        let waiting = members.map(|node| self.wait_for(meta, links, node, index));
+        try_join_all(waiting).await.map(drop)
+    }
+
+    async fn wait_for(
+        &self,
+        meta: &MetaGroup,
+        links: &Links,
+        node: u64,
+        index: u64,
+    ) -> Result<(), ProposeError> {
+        let member = self.member(node);
+        let begun = Instant::now();
+        loop {
+            // One request at a time for each member: its answer usually covers the callers that
+            // wait for this lock.
+            let mut applied = member.lock().await;
+            if *applied >= index || !meta.is_live(node) {
+                return Ok(());
+            }
+            if let Some(reached) = ask(meta, links, node, index).await {
+                *applied = (*applied).max(reached);
+                continue;
+            }
+            drop(applied);
+            if begun.elapsed() > WAIT_MAX {
+                metrics::counter!("flotilla_route_barrier_timeouts_total").increment(1);
+                return Err(ProposeError::NoQuorum);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+async fn ask(meta: &MetaGroup, links: &Links, node: u64, index: u64) -> Option<u64> {
+    let barrier = Barrier {
+        // Ask for everything that this node has applied by now, so that the answer also covers
+        // later callers.
+        meta_index: index.max(meta.applied_index()),
+        announced: false,
+    };
+    let body = call_request::Body::Barrier(barrier);
+    let peers = links.peers.as_ref()?;
+    match peers.call(node, Channel::Data, body, ASK_WITHIN).await {
+        Ok(call_response::Body::Barrier(answer)) => Some(answer.meta_index),
+        _ => None,
+    }
+}

@@ -1,0 +1,123 @@
+//! Routes to this node: it announces the filters of its connected clients.
+
+use std::time::Duration;
+
+use cluster_proto::{ChangeRoutes, ShareMember, meta_command};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::Routes;
+use super::announcer::Batch;
+use crate::raft::Machine;
+
+/// Time limit for a change of this node's routes.
+const ANNOUNCE_WITHIN: Duration = Duration::from_secs(30);
+/// Pause before a failed announcement is repeated.
+const ANNOUNCE_AGAIN_AFTER: Duration = Duration::from_millis(200);
+/// Shortest and longest pause of the announcer.
+const ANNOUNCER_PAUSE: Duration = Duration::from_millis(50);
+const ANNOUNCER_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+impl Routes {
+    /// Counts another connected subscriber of a filter on this node. `durable`: a shard keeps its
+    /// session.
+    pub fn want(&self, filter: &str, durable: bool) {
+        self.announcer.want(filter, durable);
+    }
+
+    /// Reverts one `want`.
+    pub fn unwant(&self, filter: &str, durable: bool) {
+        self.announcer.unwant(filter, durable);
+    }
+
+    /// Announces a client that is connected here as a member of a shared subscription. `filter` is
+    /// the whole `$share/…`.
+    pub fn join_share(&self, filter: &str, member: ShareMember) {
+        let version = self.applied_of(&member.client);
+        self.announcer.join_share(filter, member, version);
+    }
+
+    /// Removes a member of a shared subscription, or with `stays` keeps it as a member that is not
+    /// connected.
+    pub fn leave_share(&self, filter: &str, client: &str, stays: bool) {
+        let version = self.applied_of(client);
+        self.announcer.leave_share(filter, client, stays, version);
+    }
+
+    fn applied_of(&self, client: &str) -> u64 {
+        let replica = self.shards.slot_of_client(client).and_then(|slot| slot.replica());
+        replica.map_or(0, |replica| replica.machine.applied_index())
+    }
+
+    /// Keeps the table up to date with what this node's clients subscribe to. Does nothing while
+    /// the node is alone.
+    pub(crate) async fn run_announcer(&self) {
+        let lease = &self.local.lease;
+        loop {
+            if lease.is_growing() && self.announce_shards().await {
+                lease.has_grown();
+            }
+            let batch = match self.local.is_alone() || !self.local.identity.has_cluster() {
+                true => None,
+                false => self.announcer.next(),
+            };
+            if let Some(batch) = batch {
+                let is_announced = self.announce(batch).await;
+                let pause = sleep(ANNOUNCE_AGAIN_AFTER);
+                if !is_announced
+                    && self
+                        .local
+                        .lifecycle
+                        .stop
+                        .run_until_cancelled(pause)
+                        .await
+                        .is_none()
+                {
+                    return;
+                }
+                continue;
+            }
+            let pause_until = self.next_announcement();
+            tokio::select! {
+                biased;
+                () = self.local.lifecycle.stop.cancelled() => return,
+                () = self.announcer.changed.notified() => {}
+                () = sleep_until(pause_until) => {}
+            }
+        }
+    }
+
+    fn next_announcement(&self) -> Instant {
+        let soon = Instant::now() + ANNOUNCER_PAUSE;
+        if self.local.lease.is_growing() {
+            return soon;
+        }
+        let latest = Instant::now() + ANNOUNCER_PAUSE_MAX;
+        let due = self.announcer.next_due();
+        due.map_or(latest, |due| due.clamp(soon, latest))
+    }
+
+    /// Commits changes of this node's routes. False: they failed and are announced again.
+    async fn announce(&self, batch: Batch) -> bool {
+        if batch.changes.is_empty() {
+            self.announcer.committed(batch, self.meta.applied_index());
+            tokio::task::yield_now().await;
+            return true;
+        }
+        let change = ChangeRoutes {
+            changes: batch.changes.clone(),
+            node: self.local.id,
+            incarnation: self.local.identity.incarnation(),
+        };
+        let change = meta_command::Command::ChangeRoutes(change);
+        match self.meta.propose(change, ANNOUNCE_WITHIN).await {
+            Ok((index, response)) if response.accepted => {
+                self.announcer.committed(batch, index);
+                true
+            }
+            _ => {
+                self.announcer.failed(batch);
+                false
+            }
+        }
+    }
+}

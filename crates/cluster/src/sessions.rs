@@ -1,0 +1,69 @@
+//! The owners of sessions: claim, takeover and end.
+
+mod connect;
+mod dead_nodes;
+mod takeover;
+
+use std::sync::Arc;
+
+use cluster_proto::Owner;
+
+use crate::base::SessionInfo;
+use crate::local::LocalNode;
+use crate::membership::Membership;
+use crate::meta::MetaGroup;
+use crate::shard::Shards;
+
+pub(crate) use dead_nodes::SESSIONS_AT_ONCE;
+pub use takeover::PreviousConnection;
+
+/// The sessions of all shards.
+pub struct Sessions {
+    local: Arc<LocalNode>,
+    meta: Arc<MetaGroup>,
+    shards: Arc<Shards>,
+    membership: Arc<Membership>,
+}
+
+impl Sessions {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        meta: &Arc<MetaGroup>,
+        shards: &Arc<Shards>,
+        membership: &Arc<Membership>,
+    ) -> Self {
+        Self {
+            local: local.clone(),
+            meta: meta.clone(),
+            shards: shards.clone(),
+            membership: membership.clone(),
+        }
+    }
+
+    /// The connection that owns a client's session, according to this node's replica of its shard.
+    pub fn owner(&self, client: &str) -> Option<Owner> {
+        self.shards
+            .slot_of_client(client)?
+            .replica()?
+            .machine
+            .owner(client)
+    }
+
+    /// The connection that owns a client's session, if it is on another node.
+    pub fn owner_elsewhere(&self, client: &str) -> Option<Owner> {
+        if self.local.is_alone() {
+            return None;
+        }
+        let owner = self.owner(client)?;
+        (owner.node != self.local.id).then_some(owner)
+    }
+
+    /// State of a client's session, according to this node's replica of its shard.
+    pub fn session_info(&self, client: &str) -> Option<SessionInfo> {
+        self.shards
+            .slot_of_client(client)?
+            .replica()?
+            .machine
+            .session_info(client)
+    }
+}

@@ -1,0 +1,93 @@
+//! Ending a large session in parts, so that no log entry takes long to apply.
+
+use cluster_proto::{
+    Connect, EndSession, Owner, ShardResponse, shard_command::Command, shard_response::Response,
+};
+
+use super::Sessions;
+use crate::base::protocol::since;
+use crate::base::{ProposeError, ShardId};
+use crate::shard::command;
+
+/// Number of subscriptions and deliveries that one command releases. Applying it takes one or two
+/// milliseconds.
+const RELEASED_AT_ONCE: u32 = 1_000;
+/// Every so many parts, their size grows by `RELEASED_AT_ONCE`, so that a client does not wait long
+/// for the end of a very large old session.
+const PARTS_OF_A_SIZE: u32 = 20;
+
+impl Sessions {
+    /// Maximum number of subscriptions and deliveries that the next command may release. 0: no
+    /// limit, because a member runs a version that cannot end a session in parts.
+    pub(crate) fn release_max(&self, parts_before: u32) -> u32 {
+        match self.meta.protocol() >= since::RELEASE_MAX {
+            true => RELEASED_AT_ONCE * (1 + parts_before / PARTS_OF_A_SIZE),
+            false => 0,
+        }
+    }
+
+    /// Claims a client id for a connection.
+    ///
+    /// # Errors
+    /// The shard has no leader with a quorum, or this node is stopping.
+    pub async fn connect(&self, mut connect: Connect) -> Result<ShardResponse, ProposeError> {
+        let shard = self.shards.shard_of_client(&connect.client);
+        if self.meta.protocol() < since::WINDOW {
+            connect.window = 0;
+        }
+        let mut first_owner = None;
+        let mut answer = self
+            .request_in_parts(shard, &mut first_owner, |release_max, is_ending| {
+                // `existing_only` rejects clients without a session. This client had one, which the
+                // first part has ended.
+                connect.existing_only &= !is_ending;
+                connect.release_max = release_max;
+                Command::Connect(connect.clone())
+            })
+            .await?;
+        if let Some(Response::Connected(connected)) = &mut answer.response {
+            connected.previous = first_owner.or(connected.previous);
+        }
+        Ok(answer)
+    }
+
+    /// Ends a session and its connection.
+    ///
+    /// # Errors
+    /// The shard has no leader with a quorum, or this node is stopping. The session may still end
+    /// later.
+    pub async fn end_session(&self, client: &str) -> Result<(), ProposeError> {
+        let shard = self.shards.shard_of_client(client);
+        let end = |release_max, _| {
+            Command::EndSession(EndSession {
+                client: client.to_owned(),
+                release_max,
+            })
+        };
+        self.request_in_parts(shard, &mut None, end).await.map(drop)
+    }
+
+    /// Proposes a command repeatedly until the session that it ends has nothing left. Every part
+    /// releases something, so the number of parts is limited by the size of the session.
+    ///
+    /// `next` builds the command from `release_max` and from whether an earlier part has ended the
+    /// session. `first_owner` is set to the connection that owned the session before: only the
+    /// answer to the first part names it.
+    async fn request_in_parts(
+        &self,
+        shard: ShardId,
+        first_owner: &mut Option<Owner>,
+        mut next: impl FnMut(u32, bool) -> Command,
+    ) -> Result<ShardResponse, ProposeError> {
+        let mut parts = 0;
+        loop {
+            let next = next(self.release_max(parts), parts > 0);
+            let answer = self.shards.request(shard, command(next)).await?;
+            let Some(Response::Ending(ending)) = &answer.response else {
+                return Ok(answer);
+            };
+            *first_owner = first_owner.or(ending.previous);
+            parts += 1;
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Ends the connections of nodes that have restarted, failed or left, in short log entries.
+
+use std::collections::BTreeSet;
+
+use cluster_proto::{Disconnect, NodeDown, ShardCommand, shard_command::Command};
+use cluster_state::OwnedSession;
+
+use super::Sessions;
+use crate::raft::Group;
+use crate::shard::{Shard, Slot, command};
+
+/// Number of sessions that expire or lose their connection in one entry. Applying it takes about
+/// two milliseconds.
+pub(crate) const SESSIONS_AT_ONCE: usize = 256;
+
+impl Sessions {
+    /// Proposes to end connections to nodes that have restarted, failed or left. False: there are
+    /// none.
+    pub(crate) fn give_up_dead(&self, slot: &Slot, group: &Group<Shard>) -> bool {
+        let connected: Vec<(u64, u64)> = group.machine.read(|state| state.connected_nodes().collect());
+        let Some(over) = connected.into_iter().find_map(|connected| self.over(connected)) else {
+            return false;
+        };
+        if let Some(piece) = slot.begin_piece() {
+            let commands = self.giving_up(slot, group, over);
+            slot.proposer.propose(commands, Box::new(move |_| drop(piece)));
+        }
+        true
+    }
+
+    /// The ended incarnations of a connection's node, if the connection belongs to one of them.
+    fn over(&self, (node, incarnation): (u64, u64)) -> Option<NodeDown> {
+        let last = self.meta.read(|state| match state.member(node) {
+            Some(member) if member.down => Some(member.incarnation),
+            Some(member) => Some(member.incarnation.saturating_sub(1)),
+            None => state.is_retired(node).then_some(u64::MAX),
+        })?;
+        (incarnation <= last).then_some(NodeDown {
+            node,
+            incarnation: last,
+            ..NodeDown::default()
+        })
+    }
+
+    /// The next commands that end connections of a node's ended incarnations: one command for each
+    /// connection, or a single command for the last few.
+    pub(crate) fn giving_up(&self, slot: &Slot, group: &Group<Shard>, over: NodeDown) -> Vec<ShardCommand> {
+        let (node, incarnation) = (over.node, over.incarnation);
+        let connections = group
+            .machine
+            .read(|state| state.connections_of(node, incarnation, SESSIONS_AT_ONCE));
+        let is_rest = connections.len() < SESSIONS_AT_ONCE;
+        // Looking for these shares goes through all filters on this node, so do it only if
+        // necessary.
+        let hand_over = match is_rest || connections.iter().any(|session| !session.shares.is_empty()) {
+            true => self.local.observer.shares_left_behind(slot.id, node),
+            false => Vec::new(),
+        };
+        if is_rest {
+            let rest = Command::NodeDown(NodeDown { hand_over, ..over });
+            return vec![command(rest)];
+        }
+        let hand_over: BTreeSet<String> = hand_over.into_iter().collect();
+        let lost = |session: OwnedSession| {
+            let shares = session.shares.iter().map(ToString::to_string);
+            command(Command::Disconnect(Disconnect {
+                client: session.client.to_string(),
+                epoch: session.epoch,
+                publish_will: true,
+                hand_over: shares.filter(|share| hand_over.contains(share)).collect(),
+                ..Disconnect::default()
+            }))
+        };
+        connections.into_iter().map(lost).collect()
+    }
+}

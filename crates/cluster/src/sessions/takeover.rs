@@ -1,0 +1,95 @@
+//! Takeover of a client id from another node. Two nodes must never serve the same client.
+
+use std::time::Duration;
+
+use cluster_proto::{Empty, Kick, Owner, call_request, call_response, kick};
+use tokio::time::{Instant, sleep};
+use transport::{Channel, Peers};
+
+use super::Sessions;
+use crate::base::KickedBy;
+use crate::base::protocol::since;
+
+/// Time limit for one request to the previous owner's node.
+const ASK_WITHIN: Duration = Duration::from_secs(1);
+/// Pause between two requests to a node that cannot be reached.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// Margin for a node to stop serving after its lease has expired.
+const FENCED_WITHIN: Duration = Duration::from_millis(200);
+
+/// The state of a client's previous connection after a request to close it.
+#[derive(Debug, PartialEq, Eq)]
+pub enum PreviousConnection {
+    /// The connection has ended, and its last commands are committed. The address is empty if there
+    /// was none or it is not known.
+    Closed(String),
+    /// The node has not answered, and has lost its lease. That closes all its connections.
+    LeaseExpired,
+    /// The node cannot be reached from here, but may still serve the client.
+    MayBeOpen,
+}
+
+impl Sessions {
+    /// Closes the client's previous connection on another node. A node that cannot be reached may
+    /// serve the client for as long as it renews its lease, so wait for the end of that.
+    pub async fn kick(&self, previous: &Owner, client: &str, by: KickedBy) -> PreviousConnection {
+        let is_elsewhere = previous.node != self.local.id && !self.local.config.faults.no_kicks();
+        let Some(peers) = self.local.links.peers.as_ref().filter(|_| is_elsewhere) else {
+            return PreviousConnection::Closed(String::new());
+        };
+        let asked = ask(peers, previous.node, question(previous, client, &by));
+        tokio::select! {
+            biased;
+            ended = self.await_lease_end(previous.node) => ended,
+            address = asked => PreviousConnection::Closed(address),
+        }
+    }
+
+    /// Waits until another node serves none of the connections that it has now. One end of a broken
+    /// link is usually taken out well within the time limit.
+    async fn await_lease_end(&self, node: u64) -> PreviousConnection {
+        let (begun, agreed) = (Instant::now(), self.meta.agreed());
+        loop {
+            let has_expired = match self.meta.protocol() >= since::EXPIRED_LEASES {
+                _ if self.local.config.faults.no_lease_wait() => begun.elapsed() >= ASK_WITHIN,
+                true if !self.local.config.faults.assumes_lease_ends() => {
+                    self.membership.expired.since(node, begun)
+                }
+                _ => begun.elapsed() >= ASK_WITHIN + agreed.lease + FENCED_WITHIN,
+            };
+            if !self.meta.is_live(node) {
+                return PreviousConnection::Closed(String::new());
+            } else if has_expired {
+                return PreviousConnection::LeaseExpired;
+            } else if begun.elapsed() >= 2 * agreed.down_after || !self.local.lease.is_held() {
+                return PreviousConnection::MayBeOpen;
+            }
+            sleep(ASK_AGAIN_AFTER).await;
+        }
+    }
+}
+
+/// Asks a node until it answers. Returns the address of the closed connection.
+async fn ask(peers: &Peers, node: u64, question: Kick) -> String {
+    loop {
+        let body = call_request::Body::Kick(question.clone());
+        match peers.call(node, Channel::Data, body, ASK_WITHIN).await {
+            Ok(call_response::Body::Kicked(kicked)) => return kicked.address,
+            Ok(_) => return String::new(),
+            // The process has exited, and its connections with it.
+            Err(error) if error.says_that_nobody_listens() => return String::new(),
+            Err(_) => sleep(ASK_AGAIN_AFTER).await,
+        }
+    }
+}
+
+fn question(previous: &Owner, client: &str, by: &KickedBy) -> Kick {
+    Kick {
+        client: client.to_owned(),
+        epoch: previous.epoch,
+        by: match by {
+            KickedBy::Connection(address) => address.clone().map(kick::By::Address),
+            KickedBy::Operator => Some(kick::By::Operator(Empty {})),
+        },
+    }
+}

@@ -1,0 +1,116 @@
+//! Memory used by queued messages of disconnected clients. Message bodies can move to disk, but the
+//! index of the queues cannot, so the longest queues are shortened when memory runs out.
+
+use std::sync::Arc;
+
+use cluster_proto::{ShardCommand, shard_command::Command, shard_response::Response};
+use cluster_state::{Slice, Surplus};
+use tokio::sync::oneshot;
+
+use super::Shards;
+use super::machine::Shard;
+use super::slot::Slot;
+use crate::raft::Group;
+
+/// Sessions and deliveries handled at once. The shard may apply other entries between two slices.
+const SLICE: Slice = Slice {
+    sessions: 1000,
+    deliveries: 10_000,
+};
+
+impl Shards {
+    /// Memory that the queues of this node's replicas take, without message bodies.
+    pub fn index_bytes(&self) -> u64 {
+        let replicas = self.replicas();
+        let bytes = replicas.map(|replica| replica.machine.read(|state| state.index_bytes()));
+        bytes.sum()
+    }
+
+    /// Drops messages from the longest queues of disconnected clients, in the shards that this node
+    /// leads. `thousandths` is the share of all queued deliveries to drop. Shards whose index takes
+    /// less than their part of `kept_bytes` are skipped. Returns the number of dropped deliveries.
+    pub async fn shorten_queues(&self, thousandths: u64, kept_bytes: u64) -> u64 {
+        let replicas = self.slots.iter().filter(|slot| slot.replica().is_some()).count();
+        let kept_bytes = kept_bytes / replicas.max(1) as u64;
+        let mut gone = 0;
+        for slot in self.slots.iter() {
+            let group = slot.led_here();
+            if let Some(group) =
+                group.filter(|group| group.machine.read(|state| state.index_bytes()) > kept_bytes)
+            {
+                gone += shorten(slot, &group, thousandths).await;
+            }
+        }
+        gone
+    }
+}
+
+async fn shorten(slot: &Slot, group: &Group<Shard>, thousandths: u64) -> u64 {
+    let mut lengths = Vec::new();
+    let mut behind = Some(Arc::from(""));
+    while let Some(client) = behind {
+        behind = group
+            .machine
+            .read(|state| state.queue_lengths(&client, SLICE, &mut lengths));
+    }
+    let waiting: u64 = lengths.iter().sum();
+    let length = length_without(lengths, waiting.saturating_mul(thousandths).div_ceil(1000));
+    let (mut behind, mut gone) = (Some(Arc::from("")), 0);
+    while let Some(client) = behind {
+        let surplus = group.machine.read(|state| state.surplus(&client, length, SLICE));
+        behind = surplus.behind.clone();
+        match give_up(slot, surplus).await {
+            Some(count) => gone += count,
+            // The shard is busy or has another leader. The next call starts over.
+            None => break,
+        }
+    }
+    gone
+}
+
+/// The queue length to cut to, so that at least `surplus` deliveries go.
+fn length_without(mut lengths: Vec<u64>, surplus: u64) -> u64 {
+    lengths.sort_unstable_by(|one, other| other.cmp(one));
+    let mut longer = 0;
+    for (count, length) in (1..).zip(&lengths) {
+        longer += length;
+        let next = lengths.get(count as usize).copied().unwrap_or(0);
+        if longer - next * count >= surplus {
+            return (longer - surplus) / count;
+        }
+    }
+    0
+}
+
+async fn give_up(slot: &Slot, surplus: Surplus) -> Option<u64> {
+    let commands = surplus.commands.into_iter().map(|command| ShardCommand {
+        command: Some(Command::Acknowledge(command)),
+    });
+    let (answer, answered) = oneshot::channel();
+    let done = Box::new(move |responses| {
+        // The receiver is dropped only when the node stops.
+        let _ = answer.send(responses);
+    });
+    slot.proposer.propose(commands.collect(), done);
+    let responses = answered.await.ok()?.ok()?;
+    let done = responses.iter().zip(surplus.deliveries);
+    let done = done.filter(|(response, _)| matches!(response.response, Some(Response::Done(_))));
+    Some(done.map(|(_, count)| count).sum())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_longest_queues_are_shortened() {
+        let without = |surplus| length_without(vec![5, 100, 0, 40, 100], surplus);
+        assert_eq!(without(0), 100);
+        assert_eq!(without(10), 95);
+        assert_eq!(without(11), 94, "one more rather than one less");
+        assert_eq!(without(120), 40);
+        assert_eq!(without(123), 39);
+        assert_eq!(without(245), 0);
+        assert_eq!(length_without(Vec::new(), 1), 0);
+    }
+}

@@ -1,0 +1,526 @@
+//! The replicated state of one shard on this node. Entries are applied under a lock; their effects
+//! on this node follow after it is released. Checkpoints are in `checkpoint`, reads of queues in
+//! `fetch`.
+
+mod bodies;
+mod checkpoint;
+mod copies;
+mod faults;
+mod fetch;
+mod spilled;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use ::bytes::Bytes;
+use cluster_proto::raft as proto;
+use cluster_proto::{Owner, Publication, ShardCommand, ShardEntry, shard_command};
+use cluster_state::{ApplyContext, Effect, EntryKind, ShardState};
+use foldhash::HashMap;
+use parking_lot::Mutex;
+use prost::Message;
+use storage::{GroupId, GroupLog, SharedKv, StorageError};
+use tokio::sync::watch;
+
+use bodies::BodyReader;
+use checkpoint::Disk;
+use fetch::Loading;
+
+use super::body_cache::{Bodies, compact};
+use crate::base::{FaultInjection, Observer, SessionInfo, SessionWaker, ShardId};
+use crate::raft::{Applied, Machine, Responses};
+use cluster_proto::Totals;
+
+/// The connected clients, each with its connection's epoch and waker.
+type Wakers = HashMap<Arc<str>, (u64, Arc<dyn SessionWaker>)>;
+
+/// Parts of the node that all its shards use.
+#[derive(Clone)]
+pub(crate) struct ShardContext {
+    pub(crate) node_id: u64,
+    /// The incarnation with which this process started. Connections of earlier ones are gone.
+    pub(crate) born: u64,
+    pub(crate) bodies: Arc<Bodies>,
+    pub(crate) observer: Arc<dyn Observer>,
+    /// Counts changes of routes to shards.
+    pub(crate) routes_generation: Arc<AtomicU64>,
+    pub(crate) kv: SharedKv,
+    /// Receives notices for sessions that are connected to nodes without a replica.
+    pub(crate) far: Arc<dyn FarOwners>,
+    pub(crate) runtime: tokio::runtime::Handle,
+    pub(crate) faults: FaultInjection,
+}
+
+/// State machine of a shard.
+pub(crate) struct Shard {
+    id: ShardId,
+    node: ShardContext,
+    memory: Mutex<Memory>,
+    /// Held while a snapshot is read or written. Only threads that may block take it.
+    disk: Mutex<Disk>,
+    /// The log may be purged up to this index.
+    purgeable: AtomicU64,
+    checkpointed: Mutex<Option<proto::Applied>>,
+    log: GroupLog,
+    bodies: BodyReader,
+    wakers: Mutex<Wakers>,
+    loading: Mutex<HashMap<Arc<str>, Loading>>,
+    /// Bytes of entries applied since the last checkpoint.
+    log_bytes: AtomicU64,
+    /// Bytes of entries that the last checkpoint covers for the first time. Their message bodies
+    /// are still only in the log.
+    unspilled_bytes: AtomicU64,
+    /// [`ShardState::pinned_bytes`] as of the last complete checkpoint.
+    saved_pinned_bytes: AtomicU64,
+    /// The log has been replayed. Only from then on, the broker is notified of effects.
+    live: AtomicBool,
+    /// This node leads the group.
+    leads: AtomicBool,
+    /// Time at which the last tick was proposed.
+    ticked_ms: AtomicU64,
+    /// The number up to which the outbox has delivered its messages.
+    outbox_passed: watch::Sender<u64>,
+}
+
+/// Notified by a shard's leader when queues grow whose sessions are connected to nodes without a
+/// replica.
+pub(crate) trait FarOwners: Send + Sync {
+    /// Whether this node leads the shard's group, as the group itself knows it.
+    fn leads(&self, shard: ShardId) -> bool;
+    fn queues_grew(&self, shard: ShardId, sessions: Vec<(u64, Arc<str>)>);
+    /// Whether this node is its cluster's only member.
+    fn is_alone(&self) -> bool;
+}
+
+/// Number of retained topics checked while the state is locked, which takes half a millisecond.
+const TOPICS_AT_ONCE: usize = 1_000;
+/// A refused tick is proposed again after this time.
+const TICK_AGAIN_MS: u64 = 1000;
+
+struct Memory {
+    state: ShardState,
+    applied: proto::Applied,
+}
+
+impl Shard {
+    /// Restores the last checkpoint. openraft applies the rest of the log.
+    pub(crate) fn open(
+        id: ShardId,
+        group: GroupId,
+        node: ShardContext,
+        log: GroupLog,
+    ) -> Result<Self, StorageError> {
+        let (store, spilled) = checkpoint::open_stores(&node.kv, group)?;
+        let bodies = BodyReader::new(spilled.reader(), log.clone());
+        let checkpointed = crate::meta::read_applied(&store)?;
+        let (state, disk) = Disk::restore(store, spilled)?;
+        disk.check_log(&state, &log)?;
+        let memory = Memory {
+            state,
+            applied: checkpointed.clone().unwrap_or_default(),
+        };
+        let outbox_passed = watch::Sender::new(memory.state.outbox_passed());
+        Ok(Self {
+            id,
+            node,
+            saved_pinned_bytes: AtomicU64::new(memory.state.pinned_bytes()),
+            memory: Mutex::new(memory),
+            disk: Mutex::new(disk),
+            purgeable: AtomicU64::new(0),
+            checkpointed: Mutex::new(checkpointed),
+            log,
+            bodies,
+            wakers: Mutex::default(),
+            loading: Mutex::default(),
+            log_bytes: AtomicU64::new(0),
+            unspilled_bytes: AtomicU64::new(0),
+            live: AtomicBool::new(false),
+            leads: AtomicBool::new(false),
+            ticked_ms: AtomicU64::new(0),
+            outbox_passed,
+        })
+    }
+
+    /// Reads the state. Keep it short: entries cannot be applied meanwhile.
+    pub(crate) fn read<T>(&self, look: impl FnOnce(&ShardState) -> T) -> T {
+        look(&self.memory.lock().state)
+    }
+
+    /// Follows the number up to which the outbox has delivered its messages.
+    pub(crate) fn watch_outbox(&self) -> watch::Receiver<u64> {
+        self.outbox_passed.subscribe()
+    }
+
+    fn note_outbox(&self, passed: u64) {
+        self.outbox_passed.send_if_modified(|known| {
+            let is_news = *known != passed;
+            *known = passed;
+            is_news
+        });
+    }
+
+    /// Bytes of entries applied since the last checkpoint.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.log_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Maximum size of the next checkpoint: entries since the last one, and older message bodies
+    /// that are only in the log.
+    pub(crate) fn unwritten_bytes(&self) -> u64 {
+        self.log_bytes() + self.unspilled_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Reads the state together with the index of the last applied entry.
+    pub(crate) fn read_applied<T>(&self, look: impl FnOnce(&ShardState, u64) -> T) -> T {
+        let memory = self.memory.lock();
+        look(&memory.state, crate::meta::index_of(&memory.applied))
+    }
+
+    /// Starts to notify the broker of effects. On a node that is alone, the shard also reports the
+    /// members of shared subscriptions; otherwise the meta group does.
+    pub(crate) fn go_live(&self, alone: bool) {
+        self.live.store(true, Ordering::Release);
+        if alone {
+            let members: Vec<_> = self.read(|state| {
+                let members = state.shared_members(self.id);
+                members.map(|(filter, member)| (filter.clone(), member)).collect()
+            });
+            for (filter, member) in members {
+                self.node.observer.share_member(&filter, &member, true);
+            }
+        }
+        self.node.routes_generation.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Records whether this node leads the group. The leader delivers the outbox.
+    pub(crate) fn set_leads(&self, leads: bool) {
+        self.leads.store(leads, Ordering::Release);
+        if leads && self.read(|state| state.outbox().next().is_some()) {
+            self.node.observer.outbox_ready(self.id);
+        }
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.leads.load(Ordering::Acquire)
+    }
+
+    /// Whether a tick should be proposed now. If so, it counts as proposed.
+    pub(crate) fn tick_due(&self, now_ms: u64) -> bool {
+        let last = self.ticked_ms.load(Ordering::Relaxed);
+        // The clock may go back after it was wrong.
+        let due = now_ms < last || now_ms >= last + TICK_AGAIN_MS;
+        if due {
+            self.ticked_ms.store(now_ms, Ordering::Relaxed);
+        }
+        due
+    }
+
+    pub(crate) fn attach(&self, client: &str, epoch: u64, waker: Arc<dyn SessionWaker>) {
+        self.wakers.lock().insert(client.into(), (epoch, waker));
+    }
+
+    pub(crate) fn detach(&self, client: &str, epoch: u64) {
+        let mut wakers = self.wakers.lock();
+        if wakers.get(client).is_some_and(|(attached, _)| *attached == epoch) {
+            wakers.remove(client);
+            self.loading.lock().remove(client);
+        }
+    }
+
+    /// Removes and returns all wakers, because the replica moves away.
+    pub(crate) fn take_wakers(&self) -> Vec<(Arc<str>, u64, Arc<dyn SessionWaker>)> {
+        let wakers = std::mem::take(&mut *self.wakers.lock());
+        let wakers = wakers.into_iter();
+        let mut wakers: Vec<_> = wakers
+            .map(|(client, (epoch, waker))| (client, epoch, waker))
+            .collect();
+        wakers.sort_unstable_by(|(one, ..), (other, ..)| one.cmp(other));
+        wakers
+    }
+
+    /// Whether this replica knows that the connection owns its session.
+    pub(crate) fn is_owner(&self, client: &str, epoch: u64) -> bool {
+        self.read(|state| {
+            let session = state.session(client);
+            session.is_some_and(|session| session.connected && session.owner.epoch == epoch)
+        })
+    }
+
+    /// Visits matching retained messages, at most `left`, which is counted down.
+    pub(crate) fn retained(
+        &self,
+        filter: &str,
+        now_ms: u64,
+        left: &mut usize,
+        visit: &mut dyn FnMut(&Publication),
+    ) {
+        let memory = self.memory.lock();
+        memory
+            .state
+            .retained_matching(filter, now_ms, &mut |publication| {
+                if *left == 0 {
+                    return ControlFlow::Break(());
+                }
+                *left -= 1;
+                visit(publication);
+                ControlFlow::Continue(())
+            });
+    }
+
+    /// Adds matching retained messages that sort at or after `from`, at most `limit`. Looks at no
+    /// more than `TOPICS_AT_ONCE` topics. Returns the topic to continue from, if there may be more.
+    pub(crate) fn retained_part(
+        &self,
+        filter: &str,
+        from: &str,
+        now_ms: u64,
+        limit: usize,
+        found: &mut Vec<Publication>,
+    ) -> Option<String> {
+        let full = found.len() + limit;
+        let mut visit = |publication: &Publication| {
+            found.push(publication.clone());
+            match found.len() < full {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        };
+        self.read(|state| state.retained_part(filter, from, now_ms, TOPICS_AT_ONCE, &mut visit))
+    }
+
+    pub(crate) fn session_info(&self, client: &str) -> Option<SessionInfo> {
+        let session = self.read(|state| state.session(client))?;
+        Some(SessionInfo {
+            connected: session.connected,
+            user: session.user,
+            epoch: session.owner.epoch,
+            queued_messages: session.queued_messages,
+            queued_bytes: session.queued_bytes,
+            subscriptions: session.subscriptions,
+        })
+    }
+
+    /// The connection that owns a session.
+    pub(crate) fn owner(&self, client: &str) -> Option<Owner> {
+        let session = self.read(|state| state.session(client))?;
+        session.connected.then_some(session.owner)
+    }
+
+    pub(crate) fn totals(&self) -> Totals {
+        self.read(ShardState::totals)
+    }
+
+    fn waker(&self, client: &str) -> Option<Arc<dyn SessionWaker>> {
+        self.wakers.lock().get(client).map(|(_, waker)| waker.clone())
+    }
+
+    fn keep_bodies(&self, effects: &mut [Effect], entry_bytes: usize) {
+        let stored: Vec<_> = effects
+            .iter_mut()
+            .filter_map(|effect| {
+                let Effect::MessageStored { id, publication } = effect else {
+                    return None;
+                };
+                let mut publication = std::mem::take(publication);
+                compact(&mut publication, entry_bytes);
+                Some((*id, Arc::new(publication)))
+            })
+            .collect();
+        if !stored.is_empty() {
+            self.node.bodies.insert(self.id, stored);
+        }
+    }
+
+    /// Carries out the effects of an applied entry on this node. The caller must not hold a lock.
+    fn deliver(&self, effects: Vec<Effect>) {
+        let live = self.live.load(Ordering::Acquire);
+        let mut released = Vec::new();
+        let mut grown: BTreeSet<Arc<str>> = BTreeSet::new();
+        let mut notices = Vec::new();
+        let mut outbox = false;
+        for effect in effects {
+            match effect {
+                Effect::MessageReleased { id } => released.push(id),
+                Effect::QueueGrew { client, .. } => drop(grown.insert(client)),
+                Effect::OutboxReady => outbox = true,
+                Effect::RoutesChanged { .. } => {
+                    self.node.routes_generation.fetch_add(1, Ordering::AcqRel);
+                }
+                Effect::MessageStored { .. } => {}
+                notice => notices.push(notice),
+            }
+        }
+        if !released.is_empty() {
+            self.node.bodies.release(self.id, released);
+        }
+        if !live {
+            return;
+        }
+        for notice in notices {
+            self.notify(notice);
+        }
+        let mut far = Vec::new();
+        for client in grown {
+            match self.waker(&client) {
+                Some(waker) => waker.queue_grew(),
+                None => far.push(client),
+            }
+        }
+        self.tell_far_owners(far);
+        if outbox && self.leads() {
+            self.node.observer.outbox_ready(self.id);
+        }
+    }
+
+    fn tell_far_owners(&self, clients: Vec<Arc<str>>) {
+        // Ask the group itself: `self.leads` is set slightly after the election, and no other node
+        // sends these notices.
+        if clients.is_empty() || !self.node.far.leads(self.id) {
+            return;
+        }
+        let owner = |client: Arc<str>, state: &ShardState| {
+            let session = state.session(&client)?;
+            let far = session.connected && session.owner.node != self.node.node_id;
+            far.then_some((session.owner.node, client))
+        };
+        let sessions = self.read(|state| {
+            let owned = clients.into_iter().filter_map(|client| owner(client, state));
+            owned.collect::<Vec<_>>()
+        });
+        if !sessions.is_empty() {
+            self.node.far.queues_grew(self.id, sessions);
+        }
+    }
+
+    fn notify(&self, notice: Effect) {
+        let observer = &self.node.observer;
+        match notice {
+            Effect::OwnerLost {
+                client,
+                node,
+                incarnation,
+                epoch,
+            } if node == self.node.node_id && incarnation >= self.node.born => {
+                observer.owner_lost(&client, epoch);
+            }
+            Effect::SessionEnded { client, reason } => observer.session_ended(&client, reason.as_str()),
+            Effect::SharedMember {
+                filter,
+                member,
+                added,
+                ..
+            } if self.node.far.is_alone() => {
+                // Otherwise the meta group notifies all nodes.
+                observer.share_member(&filter, &member, added);
+            }
+            Effect::Dropped { reason, count } => observer.dropped(reason.as_str(), count),
+            _ => {}
+        }
+    }
+}
+
+impl Machine for Shard {
+    fn apply(&self, entry: Applied, payload: Option<Bytes>) -> io::Result<Responses> {
+        let Some(payload) = payload else {
+            entry.note(&mut self.memory.lock().applied);
+            return Ok(Responses::default());
+        };
+        let bytes = payload.len();
+        let decoded = ShardEntry::decode(payload).map_err(io::Error::other)?;
+        let index = entry.log_id.index;
+        let mut effects = Vec::new();
+        let mut responses = Vec::with_capacity(decoded.commands.len());
+        let mut memory = self.memory.lock();
+        let decoded = self.inject_faults(&memory.state, decoded);
+        let ShardEntry {
+            now_ms,
+            commands,
+            origin,
+        } = decoded;
+        if memory.state.begin_entry(origin.as_ref()) == EntryKind::Gap {
+            entry.note(&mut memory.applied);
+            return Ok(Responses {
+                index,
+                is_gap: true,
+                ..Responses::default()
+            });
+        }
+        for (position, mut command) in commands.into_iter().enumerate() {
+            detach_from_entry(&mut command, bytes);
+            let context = ApplyContext {
+                index,
+                command: position as u32,
+                now_ms,
+                shard: self.id,
+            };
+            responses.push(memory.state.apply(&context, command, &mut effects));
+        }
+        entry.note(&mut memory.applied);
+        // Store the bodies before the lock is released: readers of the queues need them.
+        self.keep_bodies(&mut effects, bytes);
+        let outbox_passed = memory.state.outbox_passed();
+        drop(memory);
+        self.note_outbox(outbox_passed);
+        self.log_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.deliver(effects);
+        Ok(Responses {
+            index,
+            shard: responses,
+            ..Responses::default()
+        })
+    }
+
+    fn applied(&self) -> proto::Applied {
+        self.memory.lock().applied.clone()
+    }
+
+    fn prepare_checkpoint(&self) -> Result<(), StorageError> {
+        self.prepare()
+    }
+
+    fn log(&self) -> Option<&GroupLog> {
+        (!self.node.faults.early_checkpoints()).then_some(&self.log)
+    }
+
+    fn checkpoint(&self) -> Result<proto::Applied, StorageError> {
+        self.write_checkpoint()
+    }
+
+    fn checkpointed(&self) -> Option<proto::Applied> {
+        self.checkpointed.lock().clone()
+    }
+
+    fn records(&self) -> Result<proto::Snapshot, StorageError> {
+        self.read_snapshot()
+    }
+
+    fn check_complete(&self, snapshot: &proto::Snapshot) -> Result<(), String> {
+        match self.node.faults.skips_missing_bodies() {
+            true => Ok(()),
+            false => checkpoint::check_bodies(snapshot),
+        }
+    }
+
+    fn install(&self, snapshot: proto::Snapshot) -> Result<(), StorageError> {
+        self.install_snapshot(snapshot)
+    }
+}
+
+/// Copies long-lived messages out of the entry, so that they do not keep the whole entry in memory.
+fn detach_from_entry(command: &mut ShardCommand, entry_bytes: usize) {
+    let publication = match &mut command.command {
+        Some(shard_command::Command::Retain(retain)) => retain.publication.as_mut(),
+        Some(shard_command::Command::Connect(connect)) => {
+            connect.will.as_mut().and_then(|will| will.publication.as_mut())
+        }
+        _ => None,
+    };
+    if let Some(publication) = publication {
+        compact(publication, entry_bytes);
+    }
+}

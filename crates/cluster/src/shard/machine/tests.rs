@@ -1,0 +1,129 @@
+//! Tests of a shard's state machine: notices to other nodes, and growth between checkpoints.
+
+use std::sync::Arc;
+
+use cluster_proto::raft::LogId;
+use cluster_proto::{Connect, Publication, ShardCommand, ShardEntry, Will, shard_command::Command};
+use cluster_state::Effect;
+use parking_lot::Mutex;
+use prost::Message;
+use tempfile::TempDir;
+
+use super::{FarOwners, Shard, ShardContext};
+use crate::base::{Config, ShardId};
+use crate::node::Cluster;
+use crate::raft::conformance_tests::Nobody;
+use crate::raft::{Applied, Machine};
+use crate::time::SystemClock;
+
+/// Records the notices of a leader.
+#[derive(Default)]
+struct Told(Mutex<Vec<(u64, Arc<str>)>>);
+
+impl FarOwners for Told {
+    fn leads(&self, _: ShardId) -> bool {
+        true
+    }
+
+    fn queues_grew(&self, _: ShardId, sessions: Vec<(u64, Arc<str>)>) {
+        self.0.lock().extend(sessions);
+    }
+
+    fn is_alone(&self) -> bool {
+        false
+    }
+}
+
+/// Starts a single node with one shard. Keep the directory until the node is dropped.
+pub(super) async fn single_shard() -> (TempDir, Cluster) {
+    let files = tempfile::tempdir().unwrap();
+    let config = Config {
+        data_dir: files.path().to_path_buf(),
+        shards: 1,
+        ..Config::default()
+    };
+    let cluster = Cluster::start(config, Arc::new(SystemClock::new()), Arc::new(Nobody)).await;
+    (files, cluster.unwrap())
+}
+
+fn apply(shard: &Shard, index: u64, command: Command) {
+    let entry = ShardEntry {
+        commands: vec![ShardCommand {
+            command: Some(command),
+        }],
+        ..ShardEntry::default()
+    };
+    let place = Applied {
+        log_id: LogId {
+            index,
+            ..LogId::default()
+        },
+        membership: None,
+    };
+    shard.apply(place, Some(entry.encode_to_vec().into())).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_sends_notices_from_its_first_entry_on() {
+    let (_files, cluster) = single_shard().await;
+    let told = Arc::new(Told::default());
+    let node = ShardContext {
+        far: told.clone(),
+        ..cluster.shards().context.clone()
+    };
+    let group = 9;
+    let shard = Shard::open(0, group, node, cluster.shards().log.group(group).unwrap()).unwrap();
+    shard.go_live(false);
+    let connect = Command::Connect(Connect {
+        client: "far".into(),
+        node: 2,
+        session_expiry_s: 60,
+        ..Connect::default()
+    });
+    apply(&shard, 1, connect);
+
+    let client: Arc<str> = "far".into();
+    shard.deliver(vec![Effect::QueueGrew {
+        client: client.clone(),
+        epoch: 1,
+    }]);
+
+    assert_eq!(*told.0.lock(), [(2, client)]);
+}
+
+/// Applies the entry of a client that connects with a will of this size.
+fn connect_with_will(shard: &Shard, index: u64, bytes: usize) {
+    let publication = Publication {
+        payload: vec![7; bytes].into(),
+        ..Publication::default()
+    };
+    let connect = Connect {
+        client: "sensor".into(),
+        session_expiry_s: 60,
+        will: Some(Will {
+            publication: Some(publication),
+            delay_s: 60,
+            ..Will::default()
+        }),
+        ..Connect::default()
+    };
+    apply(shard, index, Command::Connect(connect));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_growth_since_the_last_checkpoint_is_unsaved() {
+    let (_files, cluster) = single_shard().await;
+    let shards = cluster.shards();
+    let log = shards.log.group(9).unwrap();
+    let open = || Shard::open(0, 9, shards.context.clone(), log.clone()).unwrap();
+    let shard = open();
+    connect_with_will(&shard, 1, 1_000);
+    connect_with_will(&shard, 2, 1_000);
+    assert_eq!(shard.unsaved_growth(), 1_000, "replaced data counts once");
+    shard.prepare_checkpoint().unwrap();
+    connect_with_will(&shard, 3, 1_200);
+    assert_eq!(shard.unsaved_growth(), 1_200, "the checkpoint is not written yet");
+    shard.checkpoint().unwrap();
+    assert_eq!(shard.unsaved_growth(), 200);
+    assert_eq!(open().unsaved_growth(), 0);
+}

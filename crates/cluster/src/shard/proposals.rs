@@ -1,0 +1,77 @@
+//! Commands for shards.
+
+use std::time::Duration;
+
+use cluster_proto::{ShardCommand, ShardResponse, shard_command};
+
+use super::Shards;
+use crate::base::{ProposeError, ShardId};
+use crate::raft::BatchDone;
+
+/// Called once with the response to a command, after the command is committed and applied.
+pub type Done = Box<dyn FnOnce(Result<ShardResponse, ProposeError>) + Send>;
+
+impl Shards {
+    /// Proposes a command without blocking. `done` runs after the command is committed and applied,
+    /// or at once if it is refused. It must not block.
+    pub fn propose(&self, shard: ShardId, command: ShardCommand, done: Done) {
+        self.propose_batch(
+            shard,
+            vec![command],
+            Box::new(move |responses| {
+                done(
+                    responses
+                        .and_then(|responses| responses.into_iter().next().ok_or(ProposeError::NoQuorum)),
+                );
+            }),
+        );
+    }
+
+    /// Proposes a command without a response, after earlier commands. It may wait `within` this
+    /// time to share a log entry with others. It is never refused for lack of room, so use it for
+    /// few commands. A node that is stopping drops it.
+    pub fn propose_soon(&self, shard: ShardId, command: ShardCommand, within: Duration) {
+        if let Some(slot) = self.slot(shard) {
+            slot.proposer.propose_soon(command, within);
+        }
+    }
+
+    /// Proposes commands in one log entry. They are applied in this order.
+    pub fn propose_batch(&self, shard: ShardId, commands: Vec<ShardCommand>, done: BatchDone) {
+        match self.slot(shard) {
+            Some(slot) => slot.proposer.propose(commands, done),
+            None => done(Err(ProposeError::NoQuorum)),
+        }
+    }
+
+    /// Proposes a command to a shard and waits for the response.
+    pub async fn request(
+        &self,
+        shard: ShardId,
+        command: ShardCommand,
+    ) -> Result<ShardResponse, ProposeError> {
+        let Some(slot) = self.slot(shard) else {
+            return Err(ProposeError::NoQuorum);
+        };
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        slot.proposer.propose(
+            vec![command],
+            // The caller may have stopped waiting.
+            Box::new(move |responses| drop(sender.send(responses))),
+        );
+        let responses = receiver.await.unwrap_or(Err(ProposeError::Stopping))?;
+        responses.into_iter().next().ok_or(ProposeError::NoQuorum)
+    }
+
+    /// Whether the shard's queue of proposals is above its limit. Connections then stop reading
+    /// until their own proposals are complete.
+    pub fn is_congested(&self, shard: ShardId) -> bool {
+        self.slot(shard).is_some_and(|slot| slot.proposer.is_congested())
+    }
+}
+
+pub(crate) fn command(command: shard_command::Command) -> ShardCommand {
+    ShardCommand {
+        command: Some(command),
+    }
+}

@@ -1,0 +1,149 @@
+//! Order of published messages: forwards retained messages to the leader of their topic's shard,
+//! and waits until a client's earlier messages, such as its old will, have left the outbox.
+
+use std::time::Duration;
+
+use cluster_proto::{
+    AwaitOutbox, Empty, PublishRetained, RetainedAnswer, RetainedMessage, RetainedPublished, call_request,
+    call_response, failed::Reason,
+};
+use cluster_state::shard_of;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use transport::{Channel, PeerError, Reply};
+
+use super::Shards;
+use super::reads::PAUSE;
+use crate::base::ShardId;
+use crate::local::{Delivery, failed, retry};
+
+/// Time limit for a forwarded message. Longer than the time until a silent node is declared down.
+const PUBLISH_WITHIN: Duration = Duration::from_secs(20);
+/// Waiting ends if an outbox makes no progress for this long. Electing a new leader takes less.
+const OUTBOX_WITHIN: Duration = Duration::from_secs(10);
+
+/// The result of forwarding retained messages.
+#[derive(Debug)]
+pub enum ForwardedRetained {
+    /// One answer for each message.
+    Done(Vec<RetainedAnswer>),
+    /// Nothing was done: the node does not lead their shards, cannot be reached or runs an older
+    /// version.
+    NotDone,
+    /// The answer is missing. The messages may have been published.
+    Unknown,
+}
+
+/// Waits until the outbox has delivered its messages up to this number. False: no progress for too
+/// long.
+async fn reaches(mut passed: watch::Receiver<u64>, number: u64) -> bool {
+    while *passed.borrow_and_update() < number {
+        if !matches!(timeout(OUTBOX_WITHIN, passed.changed()).await, Ok(Ok(()))) {
+            return false;
+        }
+    }
+    true
+}
+
+impl Shards {
+    /// The leader of the shard that keeps a topic's retained message, if it is another node.
+    pub fn leader_elsewhere(&self, topic: &str) -> Option<u64> {
+        if self.local.is_alone() || self.local.config.faults.routes_retained_itself() {
+            return None;
+        }
+        let slot = self.slot(self.shard_of_topic(topic))?;
+        let leader = slot.known_leader()?;
+        (leader != self.local.id && self.meta.is_live(leader)).then_some(leader)
+    }
+
+    /// Forwards retained messages to another node, which stores and routes them.
+    pub async fn publish_retained(&self, node: u64, messages: Vec<RetainedMessage>) -> ForwardedRetained {
+        let count = messages.len();
+        let body = call_request::Body::PublishRetained(PublishRetained { messages });
+        let Some(peers) = &self.local.links.peers else {
+            return ForwardedRetained::NotDone;
+        };
+        match peers.call(node, Channel::Waiting, body, PUBLISH_WITHIN).await {
+            Ok(call_response::Body::RetainedPublished(published)) if published.answers.len() == count => {
+                ForwardedRetained::Done(published.answers)
+            }
+            Err(PeerError::Failed(failed)) if failed.reason() != Reason::Stopping => {
+                ForwardedRetained::NotDone
+            }
+            Err(error) if error.is_harmless() => ForwardedRetained::NotDone,
+            _ => ForwardedRetained::Unknown,
+        }
+    }
+
+    /// Waits until a shard's outbox has delivered its messages up to this number. False: timed out.
+    pub async fn outbox_passed(&self, shard: ShardId, number: u64) -> bool {
+        let Some(slot) = self.slot(shard) else {
+            return false;
+        };
+        if let Some(replica) = slot.replica() {
+            return reaches(replica.machine.watch_outbox(), number).await;
+        }
+        let delivery = Delivery {
+            channel: Channel::Waiting,
+            within: OUTBOX_WITHIN,
+        };
+        let passed = retry(OUTBOX_WITHIN, PAUSE, || async {
+            if slot.leader().is_none() || self.local.links.peers.is_none() {
+                return Some(false);
+            }
+            let body = call_request::Body::AwaitOutbox(AwaitOutbox {
+                shard: u32::from(shard),
+                number,
+            });
+            match self
+                .local
+                .links
+                .ask_leader(slot.as_ref(), delivery, body, Some)
+                .await
+            {
+                Ok(_) => Some(true),
+                // The leader runs an older version.
+                Err(Some(failed)) if failed.reason() == Reason::Unknown => Some(false),
+                Err(_) => None,
+            }
+        });
+        passed.await.unwrap_or(false)
+    }
+
+    pub(crate) async fn answer_outbox(&self, asked: AwaitOutbox) -> call_response::Body {
+        let shard = ShardId::try_from(asked.shard).ok();
+        let Some(slot) = shard.and_then(|shard| self.slot(shard)) else {
+            return failed(Reason::NoReplica, None);
+        };
+        if slot.replica().is_none() {
+            return slot.refusal(Reason::NoReplica);
+        }
+        match self.outbox_passed(slot.id, asked.number).await {
+            true => call_response::Body::Done(Empty {}),
+            false => slot.refusal(Reason::Unknown),
+        }
+    }
+
+    /// Publishes retained messages for another node, if this node leads all their shards.
+    pub(crate) fn answer_retained_publish(&self, asked: PublishRetained, reply: Reply) {
+        let leads = |message: &RetainedMessage| {
+            let topic = message
+                .publication
+                .as_ref()
+                .map_or("", |publication| &publication.topic);
+            let slot = self.slot(shard_of(topic, self.slots.len() as u16));
+            slot.is_some_and(|slot| slot.led_here().is_some())
+        };
+        if !self.local.lease.serves() || !asked.messages.iter().all(leads) {
+            return reply.send(failed(Reason::NotLeader, None));
+        }
+        let answer = |answers| {
+            reply.send(call_response::Body::RetainedPublished(RetainedPublished {
+                answers,
+            }));
+        };
+        self.local
+            .observer
+            .publish_retained(asked.messages, Box::new(answer));
+    }
+}

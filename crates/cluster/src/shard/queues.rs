@@ -1,0 +1,105 @@
+//! Reads of the sessions' queues and of the shards' outboxes.
+
+use std::sync::Arc;
+
+use cluster_proto::FetchQueue;
+use cluster_state::source_number;
+
+use super::Shards;
+use crate::base::protocol::since;
+use crate::base::{Fetch, Outboxed, ProposeError, SessionWaker, ShardId};
+
+/// Most messages of an outbox that are sent before the first of them is marked as done.
+pub const OUTBOX_BATCH_MAX: usize = 256;
+
+impl Shards {
+    /// Registers the waker of a connection. It is called when the queue of the client's session
+    /// grows.
+    pub fn attach(&self, client: &str, epoch: u64, waker: Arc<dyn SessionWaker>) {
+        let replica = self.slot_of_client(client).and_then(|slot| slot.replica());
+        if let Some(replica) = &replica {
+            replica.machine.attach(client, epoch, waker.clone());
+        }
+        // A replica that is behind does not know this connection yet. The shard's leader does.
+        if replica.is_none_or(|replica| !replica.machine.is_owner(client, epoch)) {
+            self.remote_queues.attach(client, epoch, waker);
+        }
+    }
+
+    /// Removes the waker that was registered with this epoch.
+    pub fn detach(&self, client: &str, epoch: u64) {
+        if let Some(replica) = self.slot_of_client(client).and_then(|slot| slot.replica()) {
+            replica.machine.detach(client, epoch);
+        }
+        self.remote_queues.detach(client, epoch);
+    }
+
+    /// The unacknowledged messages of a session from a sequence number on, oldest first.
+    pub fn fetch(
+        self: &Arc<Self>,
+        client: &str,
+        epoch: u64,
+        from_sequence: u64,
+        messages_max: usize,
+        bytes_max: usize,
+    ) -> Fetch {
+        let Some(slot) = self.slot_of_client(client) else {
+            return Fetch::Gone;
+        };
+        if let Some(replica) = slot.replica() {
+            let fetched = replica
+                .machine
+                .fetch(client, epoch, from_sequence, messages_max, bytes_max);
+            if !matches!(fetched, Fetch::Gone)
+                || replica.leads_surely()
+                || !self.remote_queues.has(client, epoch)
+            {
+                return fetched;
+            }
+            // This replica leads but may not have applied the connection's CONNECT yet. It wakes
+            // the session when it has.
+            if replica.leads() {
+                return Fetch::Loading;
+            }
+        }
+        let request = FetchQueue {
+            shard: u32::from(slot.id),
+            client: client.to_owned(),
+            epoch,
+            from_sequence,
+            messages_max: u32::try_from(messages_max).unwrap_or(u32::MAX),
+            bytes_max: bytes_max as u64,
+        };
+        self.fetch_remote(slot, request)
+    }
+
+    /// The lowest `source_number` that an outbox may still repeat while it sends this message.
+    /// `None`: some members do not know `Append.source_floor` yet.
+    pub fn source_floor(&self, outbox_number: u64) -> Option<u64> {
+        let first = outbox_number.saturating_sub(OUTBOX_BATCH_MAX as u64);
+        let is_known =
+            self.meta.protocol() >= since::SOURCE_FLOOR && !self.local.config.faults.shares_in_order();
+        is_known.then(|| source_number(first))
+    }
+
+    /// Whether all members support the assignment of an outbox's messages to members of shared
+    /// subscriptions.
+    pub fn records_assignments(&self) -> bool {
+        self.meta.protocol() >= since::ASSIGNMENTS && !self.local.config.faults.chooses_again()
+    }
+
+    /// The pending messages of a shard's outbox with their numbers, oldest first. Empty unless this
+    /// node leads the shard and is ready: otherwise its routes may be out of date. May read from
+    /// disk.
+    ///
+    /// # Errors
+    /// The oldest message cannot be read.
+    pub fn outbox(&self, shard: ShardId, max: usize) -> Result<Vec<Outboxed>, ProposeError> {
+        if !self.local.lease.serves() {
+            return Ok(Vec::new());
+        }
+        let group = self.slot(shard).and_then(|slot| slot.led_here());
+        let messages = group.map_or_else(|| Ok(Vec::new()), |group| group.machine.outbox(max));
+        messages.map_err(|error| ProposeError::Storage(error.to_string()))
+    }
+}

@@ -1,0 +1,215 @@
+//! Reads of committed data. The shard's leader confirms how far the log is committed; the data
+//! comes from this node's replica, or from the leader if there is none.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_proto::{
+    FetchQueue, Fetched, GroupMembership, QueuedMessage, QueuesGrew, ReadIndex, ReadIndexAnswer, ShardVoters,
+    call_request, call_response, failed::Reason,
+};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::{Instant, sleep};
+use transport::Channel;
+
+use super::Shards;
+use super::machine::Shard;
+use super::slot::Slot;
+use crate::base::{Fetch, ProposeError, Queued, ShardId};
+use crate::local::{Delivery, failed, retry};
+use crate::raft::{Group, group_of};
+
+/// Time limit for a short request to a leader, and for applying the log before a leader answers.
+const ASK_WITHIN: Duration = Duration::from_secs(1);
+const ASK: Delivery = Delivery {
+    channel: Channel::Data,
+    within: ASK_WITHIN,
+};
+/// Time limit for a read, with all its retries.
+pub(crate) const READ_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const READ: Delivery = Delivery {
+    channel: Channel::Data,
+    within: READ_WITHIN,
+};
+/// Pause between two requests to a leader.
+pub(crate) const PAUSE: Duration = Duration::from_millis(30);
+
+impl Shards {
+    /// An index of the shard's log that covers everything acknowledged before this call.
+    pub(crate) async fn read_index(&self, shard: ShardId, within: Duration) -> Result<u64, ProposeError> {
+        let slot = self.slot(shard).ok_or(ProposeError::NoQuorum)?;
+        let answer = retry(within, PAUSE, || self.ask_read_index(slot, false)).await?;
+        Ok(answer.index)
+    }
+
+    async fn ask_read_index(&self, slot: &Slot, with_membership: bool) -> Option<ReadIndexAnswer> {
+        if slot.led_here().is_some() {
+            return read_index_in(answer_for(slot, with_membership).await);
+        }
+        let body = read_index_request(slot, with_membership);
+        self.local
+            .links
+            .ask_leader(slot, ASK, body, read_index_in)
+            .await
+            .ok()
+    }
+
+    /// Answers another node's request for a read index.
+    pub(crate) async fn answer_read_index(&self, request: ReadIndex) -> call_response::Body {
+        let shard = request.group.checked_sub(1);
+        match shard.and_then(|shard| self.slot(shard as u16)) {
+            Some(slot) => answer_for(slot, request.with_membership).await,
+            None => failed(Reason::NoReplica, None),
+        }
+    }
+
+    /// The read index and the membership of a shard's group, from a leader with a quorum. None:
+    /// there is no such leader.
+    pub(crate) async fn ask_membership(&self, slot: &Slot) -> Option<ReadIndexAnswer> {
+        if let Some(answer) = self.ask_read_index(slot, true).await {
+            return Some(answer);
+        }
+        // A node outside the group does not hear who leads it, and the leader may be outside the
+        // placement.
+        let peers = self.local.links.peers.as_ref()?;
+        let ask = |node| peers.call(node, ASK.channel, read_index_request(slot, true), ASK.within);
+        let mut answers: FuturesUnordered<_> = self.meta.live_members().into_iter().map(ask).collect();
+        while let Some(answer) = answers.next().await {
+            if let Some(answer) = answer.ok().and_then(read_index_in) {
+                return Some(answer);
+            }
+        }
+        None
+    }
+
+    /// The group of a shard that this node leads, once it has applied everything committed before
+    /// the call. The error is the answer to the node that asked.
+    pub(crate) async fn readable_leader(&self, shard: u32) -> Result<Arc<Group<Shard>>, call_response::Body> {
+        let shard = u16::try_from(shard).ok();
+        let slot = shard.and_then(|shard| self.slot(shard));
+        let Some(group) = slot.and_then(|slot| slot.led_here()) else {
+            return Err(not_leader(slot));
+        };
+        let index = group.read_index().await;
+        let index = index.map_err(|leader| failed(Reason::NotLeader, leader))?;
+        match group.wait_applied(index, ASK_WITHIN).await {
+            true => Ok(group),
+            false => Err(failed(Reason::NoQuorum, None)),
+        }
+    }
+
+    /// Answers the node that owns a session with a part of the session's queue, as the leader of
+    /// the shard.
+    pub(crate) async fn answer_fetch(self: &Arc<Self>, request: FetchQueue) -> call_response::Body {
+        let slot = u16::try_from(request.shard)
+            .ok()
+            .and_then(|shard| self.slot(shard));
+        let Some(group) = slot.and_then(|slot| slot.led_here()) else {
+            return not_leader(slot);
+        };
+        let begun = Instant::now();
+        let mut is_sure = false;
+        loop {
+            let fetched = group.machine.fetch(
+                &request.client,
+                request.epoch,
+                request.from_sequence,
+                request.messages_max as usize,
+                usize::try_from(request.bytes_max).unwrap_or(usize::MAX),
+            );
+            match fetched {
+                Fetch::Gone if is_sure => return call_response::Body::Fetched(Fetched::default()),
+                // A new leader may not have applied the owner's CONNECT yet.
+                Fetch::Gone => match group.read_index().await {
+                    Ok(index) => is_sure = group.wait_applied(index, ASK_WITHIN).await,
+                    Err(leader) => return failed(Reason::NotLeader, leader),
+                },
+                Fetch::Ready {
+                    messages,
+                    next_sequence,
+                } => {
+                    return call_response::Body::Fetched(Fetched {
+                        owned: true,
+                        messages: messages.into_iter().map(to_proto).collect(),
+                        next_sequence,
+                    });
+                }
+                Fetch::Loading if begun.elapsed() > ASK_WITHIN => return failed(Reason::Busy, None),
+                Fetch::Loading => sleep(Duration::from_millis(5)).await,
+            }
+        }
+    }
+
+    /// Wakes sessions whose queues have grown, as reported by the leader of a shard without a
+    /// replica here.
+    pub(crate) fn queues_grew(&self, grew: &QueuesGrew) {
+        for client in &grew.clients {
+            self.remote_queues.wake(client);
+        }
+    }
+}
+
+fn not_leader(slot: Option<&Arc<Slot>>) -> call_response::Body {
+    slot.map_or_else(
+        || failed(Reason::NotLeader, None),
+        |slot| slot.refusal(Reason::NotLeader),
+    )
+}
+
+fn read_index_request(slot: &Slot, with_membership: bool) -> call_request::Body {
+    call_request::Body::ReadIndex(ReadIndex {
+        group: group_of(slot.id),
+        with_membership,
+    })
+}
+
+fn read_index_in(answer: call_response::Body) -> Option<ReadIndexAnswer> {
+    match answer {
+        call_response::Body::ReadIndex(answer) => Some(answer),
+        _ => None,
+    }
+}
+
+/// The voters that a leader has named. An older version does not tell them from learners.
+pub(crate) fn voters_in(answer: &ReadIndexAnswer) -> &[u64] {
+    let voters = answer
+        .membership
+        .as_ref()
+        .and_then(|membership| membership.voters.as_ref());
+    voters.map_or(&answer.replicas, |voters| &voters.nodes)
+}
+
+/// The read index and the members of a shard's group, if this node leads it.
+async fn answer_for(slot: &Slot, with_membership: bool) -> call_response::Body {
+    let Some(replica) = slot.replica() else {
+        return failed(Reason::NoReplica, None);
+    };
+    let members = replica.members();
+    match replica.read_index().await {
+        Ok(index) => call_response::Body::ReadIndex(ReadIndexAnswer {
+            index,
+            membership: with_membership.then(|| GroupMembership {
+                voters: Some(ShardVoters {
+                    nodes: members.voters.iter().copied().collect(),
+                    index: members.index,
+                }),
+                vote: replica.vote(),
+            }),
+            replicas: members.voters.into_iter().chain(members.learners).collect(),
+            is_changing: members.is_joint,
+        }),
+        Err(leader) => failed(Reason::NotLeader, leader),
+    }
+}
+
+fn to_proto(queued: Queued) -> QueuedMessage {
+    QueuedMessage {
+        sequence: queued.sequence,
+        publication: Some(queued.publication.as_ref().clone()),
+        qos: u32::from(queued.qos),
+        retain: queued.retain,
+        subscription_ids: queued.subscription_ids,
+        received: queued.received,
+        from_share: queued.from_share,
+    }
+}

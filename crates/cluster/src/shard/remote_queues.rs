@@ -1,0 +1,194 @@
+//! Queues of sessions that are connected here while their shard has no replica on this node. They
+//! are read from the shard's leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_proto::{FetchQueue, Fetched, call_request, call_response};
+use parking_lot::Mutex;
+use tokio::time::sleep;
+use transport::Channel;
+
+use super::Shards;
+use super::slot::Slot;
+use crate::base::{Fetch, Queued, SessionWaker};
+use crate::local::Delivery;
+
+const FETCH: Delivery = Delivery {
+    channel: Channel::Data,
+    within: Duration::from_secs(3),
+};
+/// Pause after a request without an answer.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// Each session is woken once in this many seconds, in case a notice from the leader was lost.
+const PARTS: usize = 8;
+const WAKE_EVERY: Duration = Duration::from_secs(1);
+
+/// The connected sessions without a replica here, by client id.
+#[derive(Default)]
+pub(crate) struct RemoteQueues {
+    sessions: Mutex<BTreeMap<String, Session>>,
+}
+
+struct Session {
+    epoch: u64,
+    waker: Arc<dyn SessionWaker>,
+    reading: Reading,
+}
+
+enum Reading {
+    Idle,
+    Asked,
+    /// Messages from this sequence number on.
+    Answered(u64, Fetched),
+}
+
+impl RemoteQueues {
+    pub(crate) fn attach(&self, client: &str, epoch: u64, waker: Arc<dyn SessionWaker>) {
+        let session = Session {
+            epoch,
+            waker,
+            reading: Reading::Idle,
+        };
+        self.sessions.lock().insert(client.to_owned(), session);
+    }
+
+    pub(crate) fn detach(&self, client: &str, epoch: u64) {
+        let mut sessions = self.sessions.lock();
+        if sessions.get(client).is_some_and(|session| session.epoch == epoch) {
+            sessions.remove(client);
+        }
+    }
+
+    /// Whether the connection with this epoch reads its queue from the shard's leader.
+    pub(crate) fn has(&self, client: &str, epoch: u64) -> bool {
+        let sessions = self.sessions.lock();
+        sessions.get(client).is_some_and(|session| session.epoch == epoch)
+    }
+
+    /// The connections of a shard's sessions, for a replica that has just started here.
+    pub(crate) fn wakers(
+        &self,
+        of_shard: impl Fn(&str) -> bool,
+    ) -> Vec<(Arc<str>, u64, Arc<dyn SessionWaker>)> {
+        let sessions = self.sessions.lock();
+        let of_shard = sessions.iter().filter(|(client, _)| of_shard(client));
+        of_shard
+            .map(|(client, session)| (client.as_str().into(), session.epoch, session.waker.clone()))
+            .collect()
+    }
+
+    pub(crate) fn wake(&self, client: &str) {
+        let waker = self
+            .sessions
+            .lock()
+            .get(client)
+            .map(|session| session.waker.clone());
+        if let Some(waker) = waker {
+            waker.queue_grew();
+        }
+    }
+
+    /// Wakes one of `PARTS` parts of the sessions, so that many idle sessions do not ask their
+    /// leaders at the same time.
+    pub(crate) fn wake_part(&self, part: usize) {
+        let wakers: Vec<_> = self
+            .sessions
+            .lock()
+            .values()
+            .skip(part % PARTS)
+            .step_by(PARTS)
+            .map(|session| session.waker.clone())
+            .collect();
+        for waker in wakers {
+            waker.queue_grew();
+        }
+    }
+}
+
+impl Shards {
+    /// Wakes all sessions periodically, a part of them every second.
+    pub(crate) async fn run_remote_queues(&self) {
+        for part in 0.. {
+            tokio::select! {
+                biased;
+                () = self.local.lifecycle.stop.cancelled() => return,
+                () = sleep(WAKE_EVERY) => self.remote_queues.wake_part(part),
+            }
+        }
+    }
+
+    /// The part of a queue that `Cluster::fetch` returns. Asks the shard's leader in the background
+    /// if there is no answer yet.
+    pub(crate) fn fetch_remote(self: &Arc<Self>, slot: &Arc<Slot>, request: FetchQueue) -> Fetch {
+        let mut sessions = self.remote_queues.sessions.lock();
+        let Some(session) = sessions
+            .get_mut(&request.client)
+            .filter(|session| session.epoch == request.epoch)
+        else {
+            return Fetch::Gone;
+        };
+        match std::mem::replace(&mut session.reading, Reading::Asked) {
+            Reading::Asked => Fetch::Loading,
+            Reading::Answered(from, fetched) if from == request.from_sequence => {
+                session.reading = Reading::Idle;
+                drop(sessions);
+                ready(fetched)
+            }
+            Reading::Idle | Reading::Answered(..) => {
+                drop(sessions);
+                tokio::spawn(self.clone().ask_queue(slot.clone(), request));
+                Fetch::Loading
+            }
+        }
+    }
+
+    async fn ask_queue(self: Arc<Self>, slot: Arc<Slot>, request: FetchQueue) {
+        let (client, epoch, from) = (request.client.clone(), request.epoch, request.from_sequence);
+        let accept = |answer| match answer {
+            call_response::Body::Fetched(fetched) => Some(fetched),
+            _ => None,
+        };
+        let body = call_request::Body::FetchQueue(request);
+        let answer = self
+            .local
+            .links
+            .ask_leader(slot.as_ref(), FETCH, body, accept)
+            .await;
+        // An empty answer is kept, too: the next notice asks again.
+        let reading = answer.map_or(Reading::Idle, |fetched| Reading::Answered(from, fetched));
+        let is_answered = matches!(reading, Reading::Answered(..));
+        let waker = {
+            let mut sessions = self.remote_queues.sessions.lock();
+            let Some(session) = sessions.get_mut(&client).filter(|session| session.epoch == epoch) else {
+                return;
+            };
+            session.reading = reading;
+            session.waker.clone()
+        };
+        if !is_answered {
+            sleep(ASK_AGAIN_AFTER).await;
+        }
+        waker.queue_grew();
+    }
+}
+
+fn ready(fetched: Fetched) -> Fetch {
+    if !fetched.owned {
+        return Fetch::Gone;
+    }
+    let messages = fetched.messages.into_iter().map(|message| Queued {
+        sequence: message.sequence,
+        publication: Arc::new(message.publication.unwrap_or_default()),
+        qos: message.qos as u8,
+        retain: message.retain,
+        subscription_ids: message.subscription_ids,
+        received: message.received,
+        from_share: message.from_share,
+    });
+    Fetch::Ready {
+        messages: messages.collect(),
+        next_sequence: fetched.next_sequence,
+    }
+}

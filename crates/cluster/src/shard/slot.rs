@@ -1,0 +1,323 @@
+//! A shard as seen by this node: its proposer, and its replica if it is placed here.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use cluster_proto::{Propose, Proposed, call_request, call_response, failed::Reason};
+use openraft::raft::ClientWriteResult;
+use parking_lot::Mutex;
+use storage::DiskReserve;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use transport::{Channel, PeerError, Peers, Reply};
+
+use super::machine::Shard;
+use crate::base::{FaultInjection, ShardId};
+use crate::local::{KnowsLeader, failed};
+use crate::raft::{
+    Callback, Group, Number, Payload, Proposer, Responses, Target, TypeConfig, group_of, stamped,
+};
+use crate::time::{Clock, ClusterClock};
+
+/// Time limit for the leader to answer an entry. Then the entry is proposed again.
+const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
+/// Time limit for this node's replica to catch up with an entry whose effects a connection reads
+/// back.
+const APPLY_WITHIN: Duration = Duration::from_secs(2);
+/// Maximum number of other nodes' entries that wait to be proposed here.
+const FOREIGN_MAX: usize = 256;
+
+/// A shard.
+pub(crate) struct Slot {
+    pub(crate) id: ShardId,
+    pub(crate) proposer: Arc<Proposer>,
+    /// This node's replica, if it has one.
+    replica: ArcSwapOption<Group<Shard>>,
+    /// The leader as another node reported it; 0: unknown.
+    hint: AtomicU64,
+    /// Other live nodes with a replica. They are asked in turn while the leader is unknown.
+    others: Mutex<Vec<u64>>,
+    turn: AtomicUsize,
+    foreign: mpsc::Sender<Foreign>,
+    /// Whether an entry with a part of long work is proposed but not applied yet.
+    piece: Arc<AtomicBool>,
+    /// Number of ticks proposed so far for the present backlog of deadlines.
+    pub(crate) pieces: AtomicUsize,
+    faults: FaultInjection,
+}
+
+/// Permit to propose an entry with a part of long work. The next one is available when this is
+/// dropped, after the entry was applied.
+pub(crate) struct Piece(Arc<AtomicBool>);
+
+impl Drop for Piece {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Release);
+    }
+}
+
+/// An entry that another node has sent.
+pub(crate) struct Foreign {
+    entry: Bytes,
+    reply: Reply,
+}
+
+impl Slot {
+    pub(crate) fn new(
+        id: ShardId,
+        proposer: Proposer,
+        faults: FaultInjection,
+    ) -> (Self, mpsc::Receiver<Foreign>) {
+        let (foreign, received) = mpsc::channel(FOREIGN_MAX);
+        let slot = Self {
+            id,
+            proposer: Arc::new(proposer),
+            replica: ArcSwapOption::empty(),
+            hint: AtomicU64::new(0),
+            others: Mutex::default(),
+            turn: AtomicUsize::new(0),
+            foreign,
+            piece: Arc::default(),
+            pieces: AtomicUsize::new(0),
+            faults,
+        };
+        (slot, received)
+    }
+
+    /// Takes the permit for the next part of long work, unless one is being applied.
+    pub(crate) fn begin_piece(&self) -> Option<Piece> {
+        let is_under_way = self.piece.swap(true, Ordering::AcqRel);
+        (!is_under_way).then(|| Piece(self.piece.clone()))
+    }
+
+    pub(crate) fn replica(&self) -> Option<Arc<Group<Shard>>> {
+        self.replica.load_full()
+    }
+
+    pub(crate) fn set_replica(&self, replica: Option<Arc<Group<Shard>>>) {
+        self.replica.store(replica);
+    }
+
+    /// This node's replica, if it leads the shard.
+    pub(crate) fn led_here(&self) -> Option<Arc<Group<Shard>>> {
+        self.replica().filter(|group| group.leads())
+    }
+
+    /// The leader according to this node's replica; without a replica, the node to ask.
+    pub(crate) fn known_leader(&self) -> Option<u64> {
+        match self.replica() {
+            Some(group) => group.leader(),
+            None => self.leader(),
+        }
+    }
+
+    /// The presumed leader, or another node that may know it.
+    pub(crate) fn leader(&self) -> Option<u64> {
+        let known = self.replica().and_then(|group| group.leader());
+        known.or_else(|| match self.hint.load(Ordering::Relaxed) {
+            0 => self.somebody(),
+            hint => Some(hint),
+        })
+    }
+
+    /// A refusal for another node. It names a leader only if this node's replica follows one. Nodes
+    /// that passed on hints could send a caller in a circle for ever.
+    pub(crate) fn refusal(&self, reason: Reason) -> call_response::Body {
+        match self.faults.passes_on_hints() {
+            true => failed(reason, self.leader()),
+            false => failed(reason, self.replica().and_then(|group| group.leader())),
+        }
+    }
+
+    fn somebody(&self) -> Option<u64> {
+        let others = self.others.lock();
+        let turn = self.turn.load(Ordering::Relaxed);
+        others.get(turn.checked_rem(others.len())?).copied()
+    }
+
+    /// Records what a node answered about the leader. 0: it neither leads nor knows the leader.
+    pub(crate) fn learn_leader(&self, leader: u64) {
+        self.hint.store(leader, Ordering::Relaxed);
+        if leader == 0 {
+            self.turn.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Sets the other live nodes with a replica, and forgets a reported leader that is no longer
+    /// live.
+    pub(crate) fn set_others(&self, others: Vec<u64>, is_live: impl FnOnce(u64) -> bool) {
+        *self.others.lock() = others;
+        let hint = self.hint.load(Ordering::Relaxed);
+        if hint != 0 && !is_live(hint) {
+            // Keep a leader that was reported meanwhile.
+            let _ = self
+                .hint
+                .compare_exchange(hint, 0, Ordering::Relaxed, Ordering::Relaxed);
+        }
+    }
+
+    /// The other live nodes with a replica.
+    pub(crate) fn others(&self) -> Vec<u64> {
+        self.others.lock().clone()
+    }
+
+    /// Queues another node's entry after the ones that it sent before.
+    pub(crate) fn propose_foreign(&self, entry: Bytes, reply: Reply) {
+        if let Err(refused) = self.foreign.try_send(Foreign { entry, reply }) {
+            refused.into_inner().reply.send(failed(Reason::Busy, None));
+        }
+    }
+}
+
+impl KnowsLeader for Slot {
+    fn leader(&self) -> Option<u64> {
+        self.leader()
+    }
+
+    fn learn_leader(&self, leader: u64) {
+        self.learn_leader(leader);
+    }
+}
+
+/// Proposes other nodes' entries in the order of their arrival.
+pub(crate) async fn run_foreign(
+    slot: Arc<Slot>,
+    clock: Arc<ClusterClock>,
+    mut received: mpsc::Receiver<Foreign>,
+    stop: CancellationToken,
+) {
+    while let Some(Some(Foreign { entry, reply })) = stop.run_until_cancelled(received.recv()).await {
+        let Some(group) = slot.replica() else {
+            reply.send(slot.refusal(Reason::NoReplica));
+            continue;
+        };
+        if !group.leads() {
+            reply.send(failed(Reason::NotLeader, group.leader()));
+            continue;
+        }
+        if !clock.is_known() {
+            // The time is known shortly after the start. The other node tries again.
+            reply.send(slot.refusal(Reason::NoQuorum));
+            continue;
+        }
+        let slot = slot.clone();
+        propose_here(&group, &entry, clock.now_ms(), move |result| {
+            reply.send(match result {
+                Ok(responses) if responses.is_gap => failed(Reason::Unknown, None),
+                Ok(responses) => call_response::Body::Proposed(Proposed {
+                    index: responses.index,
+                    responses: responses.shard,
+                    meta: responses.meta,
+                }),
+                Err(()) => slot.refusal(Reason::NoQuorum),
+            });
+        })
+        .await;
+    }
+}
+
+/// Proposes an entry to this node's replica. `ended` is called exactly once in any case.
+pub(crate) async fn propose_here(
+    group: &Group<Shard>,
+    entry: &Bytes,
+    now_ms: u64,
+    ended: impl FnOnce(Result<Responses, ()>) + Send + 'static,
+) {
+    let ending = Ending(Some(Box::new(ended)));
+    let callback = Callback(Box::new(move |result: ClientWriteResult<TypeConfig>| {
+        ending.end(result.map(|response| response.data).map_err(drop));
+    }));
+    let payload = Payload(stamped(entry, now_ms));
+    if let Err(error) = group.raft.client_write_ff(payload, Some(callback)).await {
+        // openraft has dropped the callback, which has reported the failure.
+        tracing::warn!(%error, group = group.id, "the shard's raft group refuses proposals");
+    }
+}
+
+/// Reports the outcome of an entry, even if openraft drops the callback.
+struct Ending(Option<Ended>);
+
+type Ended = Box<dyn FnOnce(Result<Responses, ()>) + Send>;
+
+impl Ending {
+    fn end(mut self, result: Result<Responses, ()>) {
+        if let Some(ended) = self.0.take() {
+            ended(result);
+        }
+    }
+}
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        if let Some(ended) = self.0.take() {
+            ended(Err(()));
+        }
+    }
+}
+
+/// Sends this node's entries to the leader of the shard.
+pub(crate) struct ShardTarget {
+    pub(crate) node: u64,
+    pub(crate) slot: Arc<Slot>,
+    pub(crate) clock: Arc<ClusterClock>,
+    pub(crate) peers: Option<Peers>,
+    pub(crate) reserve: DiskReserve,
+}
+
+impl Target for ShardTarget {
+    async fn send(self: Arc<Self>, proposer: Arc<Proposer>, number: Number, entry: Bytes) {
+        if let Some(group) = self.slot.led_here() {
+            // Do not propose while the disk is full: entries would pile up in the log's memory.
+            if !self.clock.is_known() || self.reserve.is_waited_for() {
+                return proposer.finished(number, Err(()));
+            }
+            let now_ms = self.clock.now_ms();
+            return propose_here(&group, &entry, now_ms, move |result| {
+                let applied = result.ok().filter(|responses| !responses.is_gap);
+                proposer.finished(number, applied.map(|responses| responses.shard).ok_or(()));
+            })
+            .await;
+        }
+        let leader = self.slot.leader().filter(|leader| *leader != self.node);
+        let (Some(leader), Some(peers)) = (leader, &self.peers) else {
+            // A hint that names this node is out of date.
+            if !self.slot.faults.passes_on_hints() {
+                self.slot.learn_leader(0);
+            }
+            return proposer.finished(number, Err(()));
+        };
+        let propose = Propose {
+            group: group_of(self.slot.id),
+            entry,
+        };
+        let body = call_request::Body::Propose(propose);
+        // `call` has queued the request when it returns, so entries arrive in order.
+        let call = peers.call(leader, Channel::Data, body, PROPOSE_WITHIN);
+        let slot = self.slot.clone();
+        tokio::spawn(async move {
+            let result = match call.await {
+                Ok(call_response::Body::Proposed(proposed)) => {
+                    if number.is_read_back
+                        && let Some(replica) = slot.replica()
+                    {
+                        replica.wait_applied(proposed.index, APPLY_WITHIN).await;
+                    }
+                    Ok(proposed.responses)
+                }
+                Ok(_) => Err(()),
+                Err(PeerError::Failed(failed)) => {
+                    slot.learn_leader(failed.leader);
+                    Err(())
+                }
+                Err(_) => {
+                    slot.learn_leader(0);
+                    Err(())
+                }
+            };
+            proposer.finished(number, result);
+        });
+    }
+}
