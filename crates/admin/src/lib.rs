@@ -37,7 +37,7 @@ pub use access::{Access, TOKEN_BYTES_MIN};
 pub use certificates::expiry_times as certificate_expiry_times;
 pub use health::{Health, Probe};
 use node::NodeCell;
-pub use node::{Node, Process, SharedBroker, format_node_id};
+pub use node::{Node, Process, SharedBroker};
 pub use routes::document as openapi_document;
 
 /// Interval for moving histogram samples into buckets. Limits the memory of samples that are not

@@ -11,7 +11,7 @@ use axum::http::request::Parts;
 use broker::Broker;
 use broker::config::Config;
 use broker::operator::Operator;
-use cluster::{Cluster, LeaveState};
+use cluster::{Cluster, LeaveState, NodeId};
 use futures_util::future::BoxFuture;
 
 use crate::BuildInfo;
@@ -125,12 +125,12 @@ pub(crate) fn not_ready(cluster: &Cluster, reason: &str) -> AdminError {
 }
 
 /// Names of the cluster members by node id, read once per request.
-pub(crate) struct MemberNames(HashMap<u64, String>);
+pub(crate) struct MemberNames(HashMap<NodeId, String>);
 
 impl MemberNames {
     pub(crate) fn of(operator: &Operator) -> Self {
         let members = operator.cluster().ops().status().members;
-        let mut names: HashMap<u64, String> = members
+        let mut names: HashMap<NodeId, String> = members
             .into_iter()
             .map(|member| (member.node, member.name))
             .collect();
@@ -141,21 +141,16 @@ impl MemberNames {
         Self(names)
     }
 
-    pub(crate) fn get(&self, node: u64) -> String {
-        self.0.get(&node).cloned().unwrap_or_else(|| format_node_id(node))
+    pub(crate) fn get(&self, node: NodeId) -> String {
+        self.0.get(&node).cloned().unwrap_or_else(|| node.to_string())
     }
 
     /// Finds a member by its name or its formatted id.
-    pub(crate) fn find(&self, wanted: &str) -> Option<u64> {
+    pub(crate) fn find(&self, wanted: &str) -> Option<NodeId> {
         let mut found = self
             .0
             .iter()
-            .filter(|(node, name)| *name == wanted || format_node_id(**node) == wanted);
+            .filter(|(node, name)| *name == wanted || node.to_string() == wanted);
         found.next().map(|(node, _)| *node)
     }
-}
-
-/// Formats a node id as in the API: 16 hexadecimal digits.
-pub fn format_node_id(node: u64) -> String {
-    format!("{node:016x}")
 }

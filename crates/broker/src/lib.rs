@@ -27,7 +27,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cluster::{Clock, Cluster, ClusterClock, Observer, SystemClock};
+use cluster::{Clock, Cluster, ClusterClock, NodeId, Observer, SystemClock};
 use config::{AckLevel, Config, Problem};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -290,7 +290,7 @@ impl Broker {
     }
 
     /// The node's identifier, for as long as its data directory exists.
-    pub fn node_id(&self) -> u64 {
+    pub fn node_id(&self) -> NodeId {
         self.node.cluster.node_id()
     }
 

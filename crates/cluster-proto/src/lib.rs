@@ -1,6 +1,7 @@
 //! Messages that nodes store and exchange, generated from `/proto`.
 #![allow(missing_docs, reason = "the comments are in the .proto files")]
 
+mod ids;
 mod refusal_kind;
 mod v1 {
     include!("../../../proto/generated/messages.rs");
@@ -16,5 +17,6 @@ pub mod raft {
     }
 }
 
+pub use ids::{Epoch, Incarnation, LogIndex, NodeId, ShardId};
 pub use refusal_kind::RefusalKind;
 pub use v1::*;

@@ -11,19 +11,19 @@ use cluster::proto::{
     Append, Connect, ForwardMessage, Publication, ShardCommand, ShareMember, Subscribe, Subscription,
     shard_command::Command,
 };
-use cluster::{Cluster, Config, Observer, SystemClock};
+use cluster::{Cluster, Config, Epoch, NodeId, Observer, ShardId, SystemClock};
 
 struct Quiet;
 
 impl Observer for Quiet {
-    fn outbox_ready(&self, _: u16) {}
+    fn outbox_ready(&self, _: ShardId) {}
     fn share_member(&self, _: &str, _: &ShareMember, _: bool) {}
-    fn forwarded(&self, _: u64, _: Vec<ForwardMessage>) {}
-    fn kick(&self, _: &str, _: u64, _: cluster::KickedBy) -> Option<cluster::Kicked> {
+    fn forwarded(&self, _: NodeId, _: Vec<ForwardMessage>) {}
+    fn kick(&self, _: &str, _: Epoch, _: cluster::KickedBy) -> Option<cluster::Kicked> {
         None
     }
     fn fenced(&self) {}
-    fn owner_lost(&self, _: &str, _: u64) {}
+    fn owner_lost(&self, _: &str, _: Epoch) {}
     fn session_ended(&self, _: &str, _: &'static str) {}
     fn dropped(&self, _: &'static str, _: u64) {}
 }
@@ -74,8 +74,8 @@ async fn subscribe(cluster: &Cluster, number: u64) -> Result<(), cluster::Propos
     let shard = cluster.shards().shard_of_client(&client);
     let connect = Connect {
         client: client.clone(),
-        node: cluster.node_id(),
-        incarnation: cluster.incarnation(),
+        node: cluster.node_id().0,
+        incarnation: cluster.incarnation().0,
         session_expiry_s: 3600,
         clean_start: true,
         queue_messages_max: 1000,
@@ -137,7 +137,7 @@ async fn publish(cluster: Cluster, publisher: u64, bytes: usize, end: Instant) -
         if cluster
             .shards()
             .request(
-                shard,
+                ShardId(shard),
                 ShardCommand {
                     command: Some(Command::Append(append)),
                 },

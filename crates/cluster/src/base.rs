@@ -12,7 +12,7 @@ mod status_log;
 mod view;
 
 pub(crate) use config::STATE_CACHE_BYTES;
-pub use config::{AckLevel, Config, PeerConfig, ShardId};
+pub use config::{AckLevel, Config, PeerConfig};
 pub use ending::{Ended, Ending};
 pub(crate) use errors::storage_failed;
 pub use errors::{ProposeError, StartError};

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{Finding, HealthReport, Lease, RenewLease, Restriction, Symptom};
+use cluster_proto::{Finding, HealthReport, Lease, LogIndex, NodeId, RenewLease, Restriction, Symptom};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -36,16 +36,16 @@ pub(crate) struct Health {
     meta: Arc<MetaGroup>,
     state: Mutex<State>,
     /// The members' latest reports, while this node leads the meta group.
-    reports: Mutex<BTreeMap<u64, (Instant, HealthReport)>>,
+    reports: Mutex<BTreeMap<NodeId, (Instant, HealthReport)>>,
     /// The renewals that each member has sent to this node since the last observation.
-    renewals: Mutex<BTreeMap<u64, u64>>,
+    renewals: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 #[derive(Default)]
 struct State {
     observed: HealthReport,
     /// The peers that answer promptly and serve clients.
-    serving: Vec<u64>,
+    serving: Vec<NodeId>,
     /// This node leads the meta group, but the renewals of a majority do not reach it.
     is_deaf: bool,
     probation: Probation,
@@ -55,19 +55,19 @@ struct State {
     heard: Option<Instant>,
     findings: Vec<Finding>,
     /// The time at which the leader has last named each of these nodes.
-    named: BTreeMap<u64, Instant>,
-    committed_meta: u64,
+    named: BTreeMap<NodeId, Instant>,
+    committed_meta: LogIndex,
 }
 
 impl State {
     /// Replaces the findings. Those about other nodes stay for a moment after their last mention.
-    fn take_findings(&mut self, latest: &[Finding], own: u64, now: Instant) {
+    fn take_findings(&mut self, latest: &[Finding], own: NodeId, now: Instant) {
         self.named
-            .extend(latest.iter().map(|finding| (finding.node, now)));
+            .extend(latest.iter().map(|finding| (finding.node_id(), now)));
         self.named
             .retain(|node, at| *at == now || *node != own && now < *at + REPORTED_WITHIN);
         let is_kept = |old: &Finding| {
-            self.named.contains_key(&old.node) && latest.iter().all(|new| new.node != old.node)
+            self.named.contains_key(&old.node_id()) && latest.iter().all(|new| new.node != old.node)
         };
         self.findings.retain(is_kept);
         self.findings.extend(latest);
@@ -85,7 +85,7 @@ impl Health {
         }
     }
 
-    fn observed(&self, report: HealthReport, serving: Vec<u64>, is_deaf: bool, lease: Duration) {
+    fn observed(&self, report: HealthReport, serving: Vec<NodeId>, is_deaf: bool, lease: Duration) {
         let (mut state, now) = (self.state.lock(), Instant::now());
         // A node that has lost its lease while others serve is the sick one.
         if is_deaf || state.heard.is_some_and(|heard| now > heard + lease) && !serving.is_empty() {
@@ -96,12 +96,12 @@ impl Health {
     }
 
     /// Records that a member's renewal has reached this node, whatever the answer.
-    pub(crate) fn count_renewal(&self, node: u64) {
+    pub(crate) fn count_renewal(&self, node: NodeId) {
         *self.renewals.lock().entry(node).or_default() += 1;
     }
 
     /// The commit index of the meta group in its leader's last answer. `None`: there was none yet.
-    pub(crate) fn committed_meta(&self) -> Option<u64> {
+    pub(crate) fn committed_meta(&self) -> Option<LogIndex> {
         let state = self.state.lock();
         state.heard.map(|_| state.committed_meta)
     }
@@ -128,10 +128,10 @@ impl Health {
             findings
                 .iter()
                 .copied()
-                .find(|finding| finding.node == self.local.id)
+                .find(|finding| finding.node_id() == self.local.id)
         };
         let (before, own) = (own(&state.findings), own(&lease.findings));
-        (state.heard, state.committed_meta) = (Some(now), lease.meta_index);
+        (state.heard, state.committed_meta) = (Some(now), LogIndex(lease.meta_index));
         state.take_findings(&lease.findings, self.local.id, now);
         let restriction = own.map_or(Restriction::None, |own| own.restriction());
         // A node that has not served yet has harmed nobody. It only waits for the symptom to end.
@@ -152,13 +152,13 @@ impl Health {
     }
 
     /// The leader's last finding about a node.
-    pub(crate) fn finding(&self, node: u64) -> Option<Finding> {
+    pub(crate) fn finding(&self, node: NodeId) -> Option<Finding> {
         let state = self.state.lock();
         let heard = state
             .findings
             .iter()
             .copied()
-            .find(|finding| finding.node == node);
+            .find(|finding| finding.node_id() == node);
         // A node that cannot reach the leader still knows its own symptom.
         let symptom = state.observed.symptom();
         let has_own = node == self.local.id && symptom != Symptom::None && state.heard.is_some();
@@ -166,31 +166,31 @@ impl Health {
     }
 
     /// Whether a node is too sick to lead, or does not answer this one.
-    pub(crate) fn is_unfit(&self, node: u64) -> bool {
+    pub(crate) fn is_unfit(&self, node: NodeId) -> bool {
         let state = self.state.lock();
         // A damaged leader could not send its data to others, even if the cluster needs it to
         // serve.
         let restricts = |finding: &Finding| {
-            finding.node == node
+            finding.node_id() == node
                 && (finding.restriction() != Restriction::None || finding.symptom() == Symptom::Damage)
         };
         state.findings.iter().any(restricts)
-            || state.observed.late_peers.contains(&node)
+            || state.observed.late_peers.contains(&node.0)
             || state.is_deaf && node == self.local.id
     }
 
     /// The nodes with damaged files.
-    pub(crate) fn damaged(&self) -> BTreeSet<u64> {
+    pub(crate) fn damaged(&self) -> BTreeSet<NodeId> {
         let state = self.state.lock();
         let damaged = state
             .findings
             .iter()
             .filter(|finding| finding.symptom() == Symptom::Damage);
-        damaged.map(|finding| finding.node).collect()
+        damaged.map(Finding::node_id).collect()
     }
 
     /// The peers that answer promptly and serve clients.
-    pub(crate) fn serving_peers(&self) -> Vec<u64> {
+    pub(crate) fn serving_peers(&self) -> Vec<NodeId> {
         self.state.lock().serving.clone()
     }
 
@@ -202,12 +202,20 @@ impl Health {
         {
             return Vec::new();
         }
-        let members: Vec<(u64, bool)> = self
-            .meta
-            .read(|state| state.members().map(|member| (member.node, member.down)).collect());
+        let members: Vec<(NodeId, bool)> = self.meta.read(|state| {
+            state
+                .members()
+                .map(|member| (member.node_id(), member.down))
+                .collect()
+        });
         let (now, age_max) = (Instant::now(), self.meta.agreed().lease);
         let mut reports = self.reports.lock();
-        reports.extend(request.health.clone().map(|report| (request.node, (now, report))));
+        reports.extend(
+            request
+                .health
+                .clone()
+                .map(|report| (request.node_id(), (now, report))),
+        );
         reports.retain(|node, (at, _)| now < *at + age_max && members.iter().any(|(id, _)| id == node));
         let reports = reports.iter().map(|(node, (_, report))| (*node, report.clone()));
         let live = members.iter().filter(|(_, down)| !down).map(|(node, _)| *node);

@@ -29,12 +29,12 @@ pub use base::protocol::LATEST as PROTOCOL;
 pub use base::{
     AckLevel, Config, ConnectionSummary, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute, Observer,
     Outboxed, PeerConfig, ProposeError, Queued, RefusalPage, RetainedDone, SessionInfo, SessionWaker,
-    ShardId, StartError,
+    StartError,
 };
 #[doc(hidden)]
 pub use base::{FaultInjection, simulation_env::simulate};
 pub use cluster_proto as proto;
-pub use cluster_proto::{RefusalKind, Totals};
+pub use cluster_proto::{Epoch, Incarnation, LogIndex, NodeId, RefusalKind, ShardId, Totals};
 pub use cluster_state::{REFERENCE_BYTES, SettingDifference, shard_of, source_number};
 pub use health::symptom_name;
 pub use membership::Hold;

@@ -11,6 +11,8 @@ mod volume;
 
 use std::sync::Arc;
 
+use cluster_proto::NodeId;
+
 use crate::base::{Config, Observer, PeerConfig};
 use crate::time::ClusterClock;
 
@@ -25,7 +27,7 @@ pub(crate) use volume::{CANNOT_CATCH_UP, OLDER_COPY, Volume};
 
 /// The state of this node that is not replicated.
 pub(crate) struct LocalNode {
-    pub(crate) id: u64,
+    pub(crate) id: NodeId,
     pub(crate) config: Config,
     pub(crate) identity: Arc<NodeIdentity>,
     pub(crate) clock: Arc<ClusterClock>,

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cluster_proto::{Incarnation, NodeId};
 use cluster_state::MetaState;
 use parking_lot::Mutex;
 use tracing::info;
@@ -54,7 +55,7 @@ pub(crate) struct Membership {
     pub(crate) has_joined: AtomicBool,
     retired: AtomicBool,
     /// Nodes that are down, with their incarnations, whose pending calls have been answered.
-    given_up: Mutex<BTreeSet<(u64, u64)>>,
+    given_up: Mutex<BTreeSet<(NodeId, Incarnation)>>,
     /// Limits the warnings that the cluster rejects this node.
     rejections: Mutex<StatusLog>,
 }
@@ -96,7 +97,7 @@ impl Membership {
     /// whether it syncs its log, and the links to its peers.
     pub(crate) fn refresh_members(&self) {
         let (count, me) = self.meta.read(|state| {
-            let me = state.member(self.local.id).is_some();
+            let me = state.member(self.local.id.0).is_some();
             (state.members().count(), me)
         });
         let raft = self.meta.group.members();
@@ -116,11 +117,11 @@ impl Membership {
         for (node, address) in self.meta.addresses() {
             let member = |state: &MetaState| {
                 state
-                    .member(node)
+                    .member(node.0)
                     .map(|one| (one.incarnation, one.address.clone()))
             };
             let (incarnation, address) = self.meta.read(member).unwrap_or((0, address));
-            self.local.links.hear_of(node, incarnation, &address);
+            self.local.links.hear_of(node, Incarnation(incarnation), &address);
         }
         self.give_up_down(peers);
         let retired = self.meta.read(|state| {
@@ -128,7 +129,7 @@ impl Membership {
                 .stats()
                 .into_iter()
                 .map(|stats| stats.node)
-                .filter(|node| state.is_retired(*node))
+                .filter(|node| state.is_retired(node.0))
                 .collect::<Vec<_>>()
         });
         for node in retired {
@@ -140,9 +141,10 @@ impl Membership {
     /// Answers the calls that wait for nodes that are declared down, once for each of their
     /// incarnations.
     fn give_up_down(&self, peers: &Peers) {
-        let down: Vec<(u64, u64)> = self.meta.read(|state| {
+        let down: Vec<(NodeId, Incarnation)> = self.meta.read(|state| {
             let down = state.members().filter(|member| member.down);
-            down.map(|member| (member.node, member.incarnation)).collect()
+            down.map(|member| (member.node_id(), Incarnation(member.incarnation)))
+                .collect()
         });
         let mut given_up = self.given_up.lock();
         given_up.retain(|one| down.contains(one));

@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cluster_proto::{LogIndex, ShardId};
 use tokio::time::timeout;
 
-use crate::base::{NodeRoute, ProposeError, ShardId};
+use crate::base::{NodeRoute, ProposeError};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::Group;
@@ -34,7 +35,7 @@ pub struct Unannounced {
     /// Topic filters without `$share`.
     pub filters: Vec<String>,
     /// Index of the log entry that made the subscriptions.
-    pub version: u64,
+    pub version: LogIndex,
 }
 
 /// The routes from topics to nodes and shards.

@@ -55,7 +55,7 @@ impl Sessions {
             return None;
         }
         let owner = self.owner(client)?;
-        (owner.node != self.local.id).then_some(owner)
+        (owner.node_id() != self.local.id).then_some(owner)
     }
 
     /// State of a client's session, according to this node's replica of its shard.

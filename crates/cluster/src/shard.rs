@@ -16,10 +16,11 @@ mod slot;
 
 use std::sync::Arc;
 
+use cluster_proto::ShardId;
 use cluster_state::shard_of;
-use storage::{GroupLog, RaftLog};
+use storage::{GroupId, GroupLog, RaftLog};
 
-use crate::base::{ShardId, StartError, simulation_env, storage_failed};
+use crate::base::{StartError, simulation_env, storage_failed};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::{Group, Machine, group_of};
@@ -71,12 +72,12 @@ impl Shards {
 
     /// The shard that keeps a client's session.
     pub fn shard_of_client(&self, client: &str) -> ShardId {
-        shard_of(client, self.count())
+        ShardId(shard_of(client, self.count()))
     }
 
     /// The shard that keeps a topic's retained message.
     pub fn shard_of_topic(&self, topic: &str) -> ShardId {
-        shard_of(topic, self.count())
+        ShardId(shard_of(topic, self.count()))
     }
 
     pub(crate) fn slot(&self, shard: ShardId) -> Option<&Arc<Slot>> {
@@ -85,7 +86,17 @@ impl Shards {
 
     /// The shard that keeps a client's session.
     pub(crate) fn slot_of_client(&self, client: &str) -> Option<&Arc<Slot>> {
-        self.slot(cluster_state::shard_of(client, self.slots.len() as u16))
+        self.slot(self.shard_of_client(client))
+    }
+
+    /// The shard that a peer names by its number.
+    pub(crate) fn slot_of_number(&self, shard: u32) -> Option<&Arc<Slot>> {
+        self.slot(ShardId::decode(shard)?)
+    }
+
+    /// The shard that a peer names by its group.
+    pub(crate) fn slot_of_group(&self, group: GroupId) -> Option<&Arc<Slot>> {
+        self.slots.get(usize::try_from(group.checked_sub(1)?).ok()?)
     }
 
     /// This node's replicas of shards.
@@ -106,8 +117,8 @@ impl Shards {
 
     /// A number that changes whenever a replica on this node applies an entry.
     pub(crate) fn progress(&self) -> u64 {
-        let shards = self.replicas().map(|replica| replica.machine.applied_index());
-        shards.fold(self.meta.applied_index(), u64::wrapping_add)
+        let shards = self.replicas().map(|replica| replica.machine.applied_index().0);
+        shards.fold(self.meta.applied_index().0, u64::wrapping_add)
     }
 
     /// The empty log of a shard whose earlier replica was removed from this node.
@@ -132,8 +143,7 @@ impl Shards {
         let (peers, faults) = (self.local.links.peers.clone(), self.local.config.faults);
         let group = Arc::new(Group::start(id, log, machine, peers, self.local.volume.clone(), faults).await?);
         slot.set_replica(Some(group.clone()));
-        let shards = self.slots.len() as u16;
-        let here = |client: &str| cluster_state::shard_of(client, shards) == slot.id;
+        let here = |client: &str| self.shard_of_client(client) == slot.id;
         for (client, epoch, waker) in self.remote_queues.wakers(here) {
             group.machine.attach(&client, epoch, waker);
         }

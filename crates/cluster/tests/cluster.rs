@@ -13,7 +13,8 @@ use cluster::proto::{
     ShardResponse, ShareMember, Subscribe, Subscription, shard_command::Command, shard_response::Response,
 };
 use cluster::{
-    Cluster, Config, Fetch, Observer, ProposeError, Queued, SessionWaker, StartError, SystemClock,
+    Cluster, Config, Epoch, Fetch, Incarnation, NodeId, Observer, ProposeError, Queued, SessionWaker,
+    ShardId, StartError, SystemClock,
 };
 use common::{connect, request, subscribe, wait_for};
 use storage::{Files, SharedKv, StateStore};
@@ -25,16 +26,16 @@ struct Notes {
 }
 
 impl Observer for Notes {
-    fn outbox_ready(&self, _: u16) {}
+    fn outbox_ready(&self, _: ShardId) {}
     fn share_member(&self, _: &str, _: &ShareMember, _: bool) {
         self.shared_members.fetch_add(1, Ordering::Relaxed);
     }
-    fn forwarded(&self, _: u64, _: Vec<ForwardMessage>) {}
-    fn kick(&self, _: &str, _: u64, _: cluster::KickedBy) -> Option<cluster::Kicked> {
+    fn forwarded(&self, _: NodeId, _: Vec<ForwardMessage>) {}
+    fn kick(&self, _: &str, _: Epoch, _: cluster::KickedBy) -> Option<cluster::Kicked> {
         None
     }
     fn fenced(&self) {}
-    fn owner_lost(&self, _: &str, _: u64) {
+    fn owner_lost(&self, _: &str, _: Epoch) {
         self.owners_lost.fetch_add(1, Ordering::Relaxed);
     }
     fn session_ended(&self, _: &str, _: &'static str) {}
@@ -120,7 +121,7 @@ fn number(queued: &Queued) -> usize {
 }
 
 /// Fetches the whole queue. Also returns how often it had to wait for bodies to be read from disk.
-async fn fetch_all(cluster: &Cluster, client: &str, epoch: u64) -> (Vec<Queued>, usize) {
+async fn fetch_all(cluster: &Cluster, client: &str, epoch: Epoch) -> (Vec<Queued>, usize) {
     let waker = Arc::new(Waker::default());
     cluster.shards().attach(client, epoch, waker.clone());
     let (mut all, mut from, mut loads) = (Vec::new(), 0, 0);
@@ -171,7 +172,7 @@ async fn queued_messages_survive_a_kill_without_a_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start(config(dir.path())).await;
     let epoch = connect(&cluster, "durable").await.epoch;
-    subscribe(&cluster, "durable", epoch, "a/#").await;
+    subscribe(&cluster, "durable", Epoch(epoch), "a/#").await;
     publish(&cluster, "durable", "a/b", 0..40, 100).await;
 
     let image = crash_image(dir.path());
@@ -179,13 +180,13 @@ async fn queued_messages_survive_a_kill_without_a_checkpoint() {
 
     assert_eq!(
         (reopened.node_id(), reopened.incarnation()),
-        (cluster.node_id(), 2)
+        (cluster.node_id(), Incarnation(2))
     );
     let info = reopened.sessions().session_info("durable").unwrap();
     assert!(!info.connected, "the earlier incarnation's connections are gone");
     assert_eq!(info.queued_messages, 40);
     let epoch = connect(&reopened, "durable").await.epoch;
-    let (queued, _) = fetch_all(&reopened, "durable", epoch).await;
+    let (queued, _) = fetch_all(&reopened, "durable", Epoch(epoch)).await;
     assert_eq!(
         queued.iter().map(number).collect::<Vec<_>>(),
         (0..40).collect::<Vec<_>>()
@@ -205,8 +206,8 @@ async fn many_sessions_lose_their_connections_with_a_kill_and_expire_afterwards(
     let connecting = (0..SESSIONS).map(|number| {
         let connect = Connect {
             client: format!("c{number}"),
-            node: cluster.node_id(),
-            incarnation: cluster.incarnation(),
+            node: cluster.node_id().0,
+            incarnation: cluster.incarnation().0,
             session_expiry_s: 1,
             ..Connect::default()
         };
@@ -230,10 +231,10 @@ async fn many_sessions_lose_their_connections_with_a_kill_and_expire_afterwards(
 }
 
 /// Acknowledges messages of the client "durable".
-async fn acknowledge_up_to(cluster: &Cluster, epoch: u64, last: u64) {
+async fn acknowledge_up_to(cluster: &Cluster, epoch: Epoch, last: u64) {
     let acknowledge = Acknowledge {
         client: "durable".into(),
-        epoch,
+        epoch: epoch.0,
         ranges: vec![SequenceRange { first: 0, last }],
     };
     request(cluster, "durable", Command::Acknowledge(acknowledge)).await;
@@ -248,22 +249,22 @@ async fn checkpoints_and_purges_keep_queues_and_bodies_over_a_restart() {
     };
     let cluster = start(often.clone()).await;
     let epoch = connect(&cluster, "durable").await.epoch;
-    subscribe(&cluster, "durable", epoch, "a/#").await;
-    subscribe(&cluster, "durable", epoch, "$share/s/x").await;
+    subscribe(&cluster, "durable", Epoch(epoch), "a/#").await;
+    subscribe(&cluster, "durable", Epoch(epoch), "$share/s/x").await;
     let checkpoints = || std::fs::read(dir.path().join("state/CHECKPOINTS")).unwrap();
     for round in 0..8 {
         let before = checkpoints();
         publish(&cluster, "durable", "a/b", round * 20..(round + 1) * 20, 100_000).await;
         wait_for("a checkpoint is written", || checkpoints() != before).await;
     }
-    acknowledge_up_to(&cluster, epoch, 9).await;
+    acknowledge_up_to(&cluster, Epoch(epoch), 9).await;
     cluster.shutdown().await;
     drop(cluster);
 
     let (reopened, notes) = start_noting(often).await;
 
     let epoch = connect(&reopened, "durable").await.epoch;
-    let (queued, loads) = fetch_all(&reopened, "durable", epoch).await;
+    let (queued, loads) = fetch_all(&reopened, "durable", Epoch(epoch)).await;
     let numbers: Vec<usize> = queued.iter().map(number).collect();
     let first = numbers[0];
     assert!(
@@ -314,14 +315,14 @@ async fn bodies_on_disk(dir: &Path, shard: u16) -> usize {
 async fn spilled(dir: &Path, messages: usize) -> u16 {
     let cluster = start(config(dir)).await;
     let epoch = connect(&cluster, "durable").await.epoch;
-    subscribe(&cluster, "durable", epoch, "t").await;
+    subscribe(&cluster, "durable", Epoch(epoch), "t").await;
     publish(&cluster, "durable", "t", 0..messages, 1000).await;
     let shard = cluster.shards().shard_of_client("durable");
     cluster.shutdown().await;
     drop(cluster);
     // A start with a shutdown writes the second checkpoint.
     start(config(dir)).await.shutdown().await;
-    shard
+    shard.0
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -353,16 +354,16 @@ async fn restarts_do_not_keep_bodies_of_finished_messages_on_disk() {
     let shard = spilled(dir.path(), 300).await;
     let cluster = start(config(dir.path())).await;
     let epoch = connect(&cluster, "durable").await.epoch;
-    let (queued, loads) = fetch_all(&cluster, "durable", epoch).await;
+    let (queued, loads) = fetch_all(&cluster, "durable", Epoch(epoch)).await;
     assert_eq!((queued.len(), loads > 0), (300, true));
-    acknowledge_up_to(&cluster, epoch, 249).await;
+    acknowledge_up_to(&cluster, Epoch(epoch), 249).await;
     cluster.shutdown().await;
     drop(cluster);
 
     assert_eq!(bodies_on_disk(dir.path(), shard).await, 50);
     let cluster = start(config(dir.path())).await;
     let epoch = connect(&cluster, "durable").await.epoch;
-    let (queued, _) = fetch_all(&cluster, "durable", epoch).await;
+    let (queued, _) = fetch_all(&cluster, "durable", Epoch(epoch)).await;
     assert_eq!(
         queued.iter().map(number).collect::<Vec<_>>(),
         (250..300).collect::<Vec<_>>()
@@ -400,9 +401,9 @@ async fn old_log_files_are_removed_even_without_new_entries() {
     };
     let cluster = start(config).await;
     let epoch = connect(&cluster, "durable").await.epoch;
-    subscribe(&cluster, "durable", epoch, "t").await;
+    subscribe(&cluster, "durable", Epoch(epoch), "t").await;
     publish(&cluster, "durable", "t", 0..12, MIB as usize).await;
-    acknowledge_up_to(&cluster, epoch, 11).await;
+    acknowledge_up_to(&cluster, Epoch(epoch), 11).await;
 
     let log = dir.path().join("log");
     wait_for("the log has shrunk", || bytes_in(&log) <= 6 * MIB).await;
@@ -411,7 +412,7 @@ async fn old_log_files_are_removed_even_without_new_entries() {
 /// Leaves a disconnected client with this many messages in its queue.
 async fn leave_queue(cluster: &Cluster, client: &str, messages: usize) {
     let epoch = connect(cluster, client).await.epoch;
-    subscribe(cluster, client, epoch, client).await;
+    subscribe(cluster, client, Epoch(epoch), client).await;
     let disconnect = Disconnect {
         client: client.into(),
         epoch,
@@ -482,7 +483,7 @@ async fn what_a_long_backlog_costs() {
     let cluster = start(measured(dir.path())).await;
     for client in &clients {
         let epoch = connect(&cluster, client).await.epoch;
-        subscribe(&cluster, client, epoch, client).await;
+        subscribe(&cluster, client, Epoch(epoch), client).await;
     }
     println!("empty: {} MiB resident", resident_mib());
     for round in 0..200 {
@@ -520,10 +521,10 @@ async fn bodies_beyond_the_memory_budget_are_read_from_disk_in_order() {
     })
     .await;
     let epoch = connect(&cluster, "slow").await.epoch;
-    subscribe(&cluster, "slow", epoch, "t").await;
+    subscribe(&cluster, "slow", Epoch(epoch), "t").await;
     publish(&cluster, "slow", "t", 0..300, 4000).await;
 
-    let (queued, loads) = fetch_all(&cluster, "slow", epoch).await;
+    let (queued, loads) = fetch_all(&cluster, "slow", Epoch(epoch)).await;
 
     assert_eq!(
         queued.iter().map(number).collect::<Vec<_>>(),
@@ -542,11 +543,11 @@ async fn a_takeover_fences_the_earlier_connection() {
     assert!(second > first);
     assert_eq!(notes.owners_lost.load(Ordering::Relaxed), 1);
     assert!(matches!(
-        cluster.shards().fetch("phone", first, 0, 10, 1000),
+        cluster.shards().fetch("phone", Epoch(first), 0, 10, 1000),
         Fetch::Gone
     ));
     assert!(matches!(
-        cluster.shards().fetch("phone", second, 0, 10, 1000),
+        cluster.shards().fetch("phone", Epoch(second), 0, 10, 1000),
         Fetch::Ready { .. }
     ));
     let stale = Subscribe {
@@ -566,7 +567,7 @@ async fn a_durable_subscription_routes_its_topics_to_its_shard() {
     let cluster = start(config(dir.path())).await;
     let before = cluster.routes().generation();
     let epoch = connect(&cluster, "durable").await.epoch;
-    subscribe(&cluster, "durable", epoch, "a/+").await;
+    subscribe(&cluster, "durable", Epoch(epoch), "a/+").await;
 
     let mut shards = Vec::new();
     cluster.routes().destinations("a/b", &mut Vec::new(), &mut shards);
@@ -628,8 +629,8 @@ async fn a_full_proposal_queue_is_congested_then_busy_and_recovers() {
         let done = move |result: Result<ShardResponse, ProposeError>| sender.try_send(result).unwrap();
         cluster
             .shards()
-            .propose(0, message("t", number, 10_000), Box::new(done));
-        congested |= cluster.shards().is_congested(0);
+            .propose(ShardId(0), message("t", number, 10_000), Box::new(done));
+        congested |= cluster.shards().is_congested(ShardId(0));
     }
     drop(sender);
     let mut results = Vec::new();
@@ -641,7 +642,10 @@ async fn a_full_proposal_queue_is_congested_then_busy_and_recovers() {
     assert_eq!(results.len(), 400, "every proposal has an answer");
     assert!(results.iter().any(Result::is_ok));
     assert!(results.contains(&Err(ProposeError::Busy)));
-    wait_for("the congestion ends", || !cluster.shards().is_congested(0)).await;
+    wait_for("the congestion ends", || {
+        !cluster.shards().is_congested(ShardId(0))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -650,7 +654,7 @@ async fn after_a_shutdown_proposals_are_refused() {
     let cluster = start(config(dir.path())).await;
     cluster.shutdown().await;
 
-    let refused = cluster.shards().request(0, message("t", 0, 10)).await;
+    let refused = cluster.shards().request(ShardId(0), message("t", 0, 10)).await;
 
     assert_eq!(refused, Err(ProposeError::Stopping));
     assert!(!cluster.is_ready());

@@ -6,7 +6,7 @@ mod common;
 use std::sync::Arc;
 
 use cluster::proto::{Append, Retain, ShardCommand, shard_command::Command, shard_response::Response};
-use cluster::{Cluster, Fetch, LeaveTerms, RecoverError, SurvivingDisk, shard_of};
+use cluster::{Cluster, Epoch, Fetch, LeaveTerms, RecoverError, SurvivingDisk, shard_of};
 use common::{Fleet, Node, Waker, connect, publication, ready, request, subscribe, wait_for};
 
 /// A client id whose session is kept in this shard.
@@ -75,14 +75,14 @@ async fn a_shard_serves_nodes_without_a_replica_when_its_first_replica_is_dead()
         let found = node.cluster.shards().retained(topic, 10).await.unwrap();
         assert_eq!(&found[0].payload[..], b"before");
         let session = connect(&node.cluster, &client).await;
-        subscribe(&node.cluster, &client, session.epoch, topic).await;
+        subscribe(&node.cluster, &client, Epoch(session.epoch), topic).await;
         retain(&node.cluster, "before").await.unwrap();
     }
 }
 
 struct Reader {
     client: String,
-    epoch: u64,
+    epoch: Epoch,
     waker: Arc<Waker>,
     read: usize,
 }
@@ -90,12 +90,12 @@ struct Reader {
 impl Reader {
     async fn attach(node: &Node, client: String) -> Self {
         let epoch = connect(&node.cluster, &client).await.epoch;
-        subscribe(&node.cluster, &client, epoch, &client).await;
+        subscribe(&node.cluster, &client, Epoch(epoch), &client).await;
         let waker = Arc::new(Waker::default());
-        node.cluster.shards().attach(&client, epoch, waker.clone());
+        node.cluster.shards().attach(&client, Epoch(epoch), waker.clone());
         Self {
             client,
-            epoch,
+            epoch: Epoch(epoch),
             waker,
             read: 0,
         }

@@ -10,7 +10,9 @@ use cluster::proto::{
     Append, Barrier, ForwardMessage, HelloRequest, Introduction, Retain, ShardCommand, call_request,
     call_response, failed::Reason, shard_command::Command, shard_response::Response,
 };
-use cluster::{Cluster, Fetch, LeaveTerms, PeerConfig, ProposeError, StartError, Unannounced};
+use cluster::{
+    Cluster, Epoch, Fetch, LeaveTerms, LogIndex, PeerConfig, ProposeError, ShardId, StartError, Unannounced,
+};
 use common::{
     Fleet, WITHIN, address, connect, destinations,
     names::{StaleNames, first_address},
@@ -42,12 +44,12 @@ async fn a_session_moves_between_nodes_with_its_queue() {
         let (here, there) = (&nodes[number % 3].cluster, &nodes[(number + 1) % 3].cluster);
         let (shard, topic) = (here.shards().shard_of_client(&client), format!("to/{client}"));
         let first = connect(here, &client).await;
-        let subscribed = subscribe(here, &client, first.epoch, &topic).await;
+        let subscribed = subscribe(here, &client, Epoch(first.epoch), &topic).await;
         assert_eq!(subscribed.unannounced, [topic.as_str()]);
         let unannounced = Unannounced {
             shard,
             filters: subscribed.unannounced,
-            version: subscribed.index,
+            version: LogIndex(subscribed.index),
         };
         here.routes().announced(Some(unannounced)).await.unwrap();
         for node in &nodes {
@@ -67,10 +69,10 @@ async fn a_session_moves_between_nodes_with_its_queue() {
         let second = connect(there, &client).await;
 
         assert!(second.session_present && second.epoch > first.epoch);
-        assert_eq!(second.previous.unwrap().node, here.node_id());
+        assert_eq!(second.previous.unwrap().node_id(), here.node_id());
         assert_eq!(second.subscriptions.len(), 1);
         let mut fetched = Vec::new();
-        let mut fetch = || match there.shards().fetch(&client, second.epoch, 0, 10, 1 << 20) {
+        let mut fetch = || match there.shards().fetch(&client, Epoch(second.epoch), 0, 10, 1 << 20) {
             Fetch::Ready { messages, .. } => {
                 fetched = messages;
                 !fetched.is_empty()
@@ -245,7 +247,7 @@ async fn proposals_fail_without_a_quorum_and_work_again_afterwards() {
             ..Append::default()
         })),
     };
-    let refused = nodes[0].cluster.shards().request(0, append).await;
+    let refused = nodes[0].cluster.shards().request(ShardId(0), append).await;
     assert_eq!(refused.unwrap_err(), ProposeError::NoQuorum);
 
     fleet.heal(1, &[2, 3]);
@@ -312,7 +314,7 @@ async fn growing_from_one_node_to_three_keeps_all_data() {
     let first = fleet.start(1).await;
     assert!(first.cluster.is_ready() && first.cluster.is_alone());
     let session = connect(&first.cluster, "early-bird").await;
-    subscribe(&first.cluster, "early-bird", session.epoch, "news").await;
+    subscribe(&first.cluster, "early-bird", Epoch(session.epoch), "news").await;
     first.cluster.routes().want("live/#", false);
 
     let joining = Fleet {
@@ -346,7 +348,7 @@ async fn adding_and_removing_a_fourth_node_loses_nothing() {
     for number in 0..20 {
         let client = format!("client-{number}");
         let session = connect(&nodes[number % 3].cluster, &client).await;
-        subscribe(&nodes[number % 3].cluster, &client, session.epoch, &client).await;
+        subscribe(&nodes[number % 3].cluster, &client, Epoch(session.epoch), &client).await;
         epochs.push(session.epoch);
     }
 
@@ -375,12 +377,12 @@ async fn adding_and_removing_a_fourth_node_loses_nothing() {
         fourth
             .cluster
             .shards()
-            .attach(&client, session.epoch, waker.clone());
+            .attach(&client, Epoch(session.epoch), waker.clone());
         let mut found = Vec::new();
         let mut fetch = || match fourth
             .cluster
             .shards()
-            .fetch(&client, session.epoch, 0, 10, 1 << 20)
+            .fetch(&client, Epoch(session.epoch), 0, 10, 1 << 20)
         {
             Fetch::Ready { messages, .. } => {
                 found = messages;

@@ -8,7 +8,6 @@ use cluster::SurvivingDisk;
 
 use crate::arguments::RecoverArguments;
 use crate::config;
-use admin::format_node_id;
 use terminal::EXIT_PROBLEM_FOUND;
 
 pub(crate) fn run(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
@@ -31,7 +30,7 @@ pub(crate) fn run(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
             true => "this node: becomes the only member",
             false => "will be removed; it can never rejoin with its old data",
         };
-        println!("  {} ({}): {fate}", member.name, format_node_id(member.node));
+        println!("  {} ({}): {fate}", member.name, member.node_id());
     }
     if !arguments.others_are_gone {
         println!(

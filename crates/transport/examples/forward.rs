@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cluster_proto::{
     AdoptRequest, AdoptResponse, Empty, Failed, ForwardMessage, HelloRequest, HelloResponse, Introduction,
-    Opening, Publication, SnapshotAnswer, SnapshotHeader, call_request, call_response,
+    NodeId, Opening, Publication, SnapshotAnswer, SnapshotHeader, call_request, call_response,
 };
 use tokio_util::sync::CancellationToken;
 use transport::{BoxFuture, Net, PeerService, Peers, Proof, Received, Reply, TcpNet, serve};
@@ -31,7 +31,7 @@ async fn main() -> std::io::Result<()> {
         CancellationToken::new(),
     ));
     let peers = Peers::new(Arc::new(net), Arc::new(Introduction::default));
-    peers.set_address(NODE, &address);
+    peers.set_address(NodeId(NODE), &address);
     println!("{PAYLOAD_BYTES} bytes per message");
     for batch in [1, 16, 256] {
         measure(&peers, batch).await;
@@ -48,14 +48,14 @@ async fn measure(peers: &Peers, batch: usize) {
         let done = Arc::clone(&acknowledged);
         let count = batch as u64;
         let sent = peers.forward(
-            NODE,
+            NodeId(NODE),
             0,
             messages,
             Box::new(move |_| {
                 done.fetch_add(count, Ordering::Relaxed);
             }),
         );
-        if sent.is_err() || peers.is_congested(NODE, 0) {
+        if sent.is_err() || peers.is_congested(NodeId(NODE), 0) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use cluster_proto::{
-    AdoptRequest, AdoptResponse, CallRequest, Failed, ForwardRequest, HelloRequest, HelloResponse, Opening,
-    SnapshotAnswer, SnapshotPart, call_request, forward_request,
+    AdoptRequest, AdoptResponse, CallRequest, Failed, ForwardRequest, HelloRequest, HelloResponse, NodeId,
+    Opening, SnapshotAnswer, SnapshotPart, call_request, forward_request,
 };
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -44,7 +44,7 @@ impl Endpoint {
     fn admit(&self, opening: &Opening, caller: &Caller) -> Result<(), Failed> {
         self.service.admit(opening, &caller.proof)?;
         if let Some(node) = &opening.from {
-            self.service.seen(node.node, &caller.from);
+            self.service.seen(NodeId(node.node), &caller.from);
         }
         Ok(())
     }

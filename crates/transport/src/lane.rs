@@ -179,7 +179,7 @@ impl Lane {
                 reported = false;
             }
             if !std::mem::replace(&mut reported, true) {
-                tracing::info!(node = peer.id, lane = self.number, %error, "cannot deliver messages to peer, retrying");
+                tracing::info!(node = peer.id.0, lane = self.number, %error, "cannot deliver messages to peer, retrying");
             }
             tokio::select! {
                 biased;

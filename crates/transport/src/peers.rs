@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_proto::{
-    AdoptRequest, AdoptResponse, ForwardMessage, HelloRequest, HelloResponse, Introduction, Opening,
+    AdoptRequest, AdoptResponse, ForwardMessage, HelloRequest, HelloResponse, Introduction, NodeId, Opening,
     SnapshotAnswer, SnapshotHeader, call_request, call_response,
 };
 use parking_lot::{Mutex, RwLock};
@@ -42,7 +42,7 @@ pub enum Channel {
 #[derive(Debug, Clone)]
 pub struct PeerStats {
     /// The node id.
-    pub node: u64,
+    pub node: NodeId,
     /// The node's address.
     pub address: String,
     /// Calls of [`Channel::Raft`].
@@ -92,7 +92,7 @@ struct Inner {
     net: Arc<dyn Net>,
     introduction: Introduce,
     runtime: Handle,
-    nodes: RwLock<foldhash::HashMap<u64, Arc<Node>>>,
+    nodes: RwLock<foldhash::HashMap<NodeId, Arc<Node>>>,
 }
 
 /// One other node.
@@ -111,7 +111,7 @@ struct Node {
 
 /// The data of a node that its streams share.
 pub(crate) struct Peer {
-    pub(crate) id: u64,
+    pub(crate) id: NodeId,
     pub(crate) net: Arc<dyn Net>,
     pub(crate) runtime: Handle,
     /// Cancelled to end all streams to the node.
@@ -140,7 +140,7 @@ impl Peers {
     }
 
     /// Sets a node's address. Existing connections stay open; attempts to connect start again.
-    pub fn set_address(&self, node: u64, address: &str) {
+    pub fn set_address(&self, node: NodeId, address: &str) {
         let mut nodes = self.inner.nodes.write();
         match nodes.get(&node) {
             Some(known) => {
@@ -157,7 +157,7 @@ impl Peers {
 
     /// Records that a node connected from `ip:port`. It is tried there if its address does not lead
     /// to it.
-    pub fn saw(&self, node: u64, from: &str) {
+    pub fn saw(&self, node: NodeId, from: &str) {
         if let Some(known) = self.node(node)
             && known.peer.location.lock().saw(from)
         {
@@ -166,7 +166,7 @@ impl Peers {
     }
 
     /// Ends all requests to a node like `forget`, but keeps its address.
-    pub fn give_up(&self, node: u64) {
+    pub fn give_up(&self, node: NodeId) {
         let mut nodes = self.inner.nodes.write();
         let Some(known) = nodes.get_mut(&node) else { return };
         let location = known.peer.location.lock().clone();
@@ -176,7 +176,7 @@ impl Peers {
     }
 
     /// Removes a node. All waiting requests to it fail with `Gone`.
-    pub fn forget(&self, node: u64) {
+    pub fn forget(&self, node: NodeId) {
         let known = self.inner.nodes.write().remove(&node);
         if let Some(known) = known {
             known.close();
@@ -228,7 +228,7 @@ impl Peers {
     /// cancels the call if it is not sent yet. The deadline is `within` plus two round trips.
     pub fn call(
         &self,
-        node: u64,
+        node: NodeId,
         channel: Channel,
         body: call_request::Body,
         within: Duration,
@@ -250,7 +250,7 @@ impl Peers {
     }
 
     /// Records the round trip of the link to a node, which extends the deadlines of calls.
-    pub fn set_round_trip(&self, node: u64, round_trip: Duration) {
+    pub fn set_round_trip(&self, node: NodeId, round_trip: Duration) {
         if let Some(node) = self.node(node) {
             let micros = round_trip.min(ROUND_TRIP_MAX).as_micros() as u64;
             node.round_trip_us.store(micros, Ordering::Relaxed);
@@ -258,7 +258,7 @@ impl Peers {
     }
 
     /// The size of a bulk request that the link to a node carries in a fraction of a second.
-    pub fn bulk_bytes(&self, node: u64) -> usize {
+    pub fn bulk_bytes(&self, node: NodeId) -> usize {
         self.node(node).map_or(0, |node| node.window.limit() / 4)
     }
 
@@ -270,7 +270,7 @@ impl Peers {
     /// As for [`Self::call`].
     pub async fn call_bulk(
         &self,
-        node: u64,
+        node: NodeId,
         body: call_request::Body,
         bytes: usize,
         within: Duration,
@@ -295,7 +295,7 @@ impl Peers {
     /// `read` failed, or the peer did not install the snapshot in time.
     pub async fn snapshot(
         &self,
-        node: u64,
+        node: NodeId,
         read: impl Future<Output = Result<(SnapshotHeader, Bytes), PeerError>>,
         within: Duration,
     ) -> Result<SnapshotAnswer, PeerError> {
@@ -323,7 +323,7 @@ impl Peers {
     /// The lane does not exist.
     pub fn forward(
         &self,
-        node: u64,
+        node: NodeId,
         lane: u32,
         messages: Vec<ForwardMessage>,
         done: ForwardDone,
@@ -339,7 +339,7 @@ impl Peers {
     ///
     /// # Panics
     /// The lane does not exist.
-    pub fn is_congested(&self, node: u64, lane: u32) -> bool {
+    pub fn is_congested(&self, node: NodeId, lane: u32) -> bool {
         self.node(node)
             .is_some_and(|node| node.lanes[lane as usize].is_congested())
     }
@@ -352,7 +352,7 @@ impl Peers {
         stats
     }
 
-    fn node(&self, node: u64) -> Option<Arc<Node>> {
+    fn node(&self, node: NodeId) -> Option<Arc<Node>> {
         self.inner.nodes.read().get(&node).cloned()
     }
 }
@@ -366,7 +366,7 @@ async fn with_deadline<T>(
 }
 
 impl Inner {
-    fn new_node(&self, id: u64, location: PeerLocation) -> Arc<Node> {
+    fn new_node(&self, id: NodeId, location: PeerLocation) -> Arc<Node> {
         Arc::new(Node::new(Peer {
             id,
             net: Arc::clone(&self.net),
@@ -437,7 +437,7 @@ impl Peer {
     pub(crate) fn opening(&self) -> Opening {
         Opening {
             from: Some((self.introduction)()),
-            to: self.id,
+            to: self.id.0,
         }
     }
 }

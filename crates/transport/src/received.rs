@@ -6,7 +6,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use cluster_proto::{Failed, ForwardBatch, ForwardRequest, ForwardResponse, Introduction, LaneOpening};
+use cluster_proto::{
+    Failed, ForwardBatch, ForwardRequest, ForwardResponse, Introduction, LaneOpening, NodeId,
+};
 use cluster_proto::{failed, forward_request};
 use futures_util::Stream;
 use parking_lot::Mutex;
@@ -21,7 +23,7 @@ use crate::server::PeerService;
 /// the server.
 #[derive(Default)]
 pub struct Received {
-    lanes: Mutex<HashMap<(u64, u32), SharedPosition>>,
+    lanes: Mutex<HashMap<(NodeId, u32), SharedPosition>>,
 }
 
 type SharedPosition = Arc<Mutex<Position>>;
@@ -44,7 +46,7 @@ impl Received {
     }
 
     /// Removes the lanes of a node that will not return. Its streams pass on no more messages.
-    pub fn forget(&self, node: u64) {
+    pub fn forget(&self, node: NodeId) {
         let mut forgotten = Vec::new();
         self.lanes.lock().retain(|(sender, _), lane| {
             if *sender == node {
@@ -58,7 +60,7 @@ impl Received {
     }
 
     /// Opens a new stream of a lane.
-    fn open(&self, node: u64, opening: &LaneOpening) -> Result<LaneStream, Failed> {
+    fn open(&self, node: NodeId, opening: &LaneOpening) -> Result<LaneStream, Failed> {
         if opening.lane >= LANES || opening.first_sequence == 0 {
             return Err(failed(failed::Reason::Refused, "invalid lane"));
         }
@@ -160,7 +162,7 @@ impl Acknowledging {
             .clone()
             .and_then(|opening| opening.from)
             .unwrap_or_default();
-        let stream = match received.open(from.node, &opening) {
+        let stream = match received.open(from.node_id(), &opening) {
             Ok(stream) => stream,
             Err(failed) => return Self::refused(failed),
         };
@@ -233,7 +235,7 @@ mod tests {
     #[test]
     fn repeated_messages_are_skipped_and_a_gap_ends_the_stream() {
         let (received, sink) = (Received::new(), Sink::default());
-        let stream = received.open(1, &opening(7, 1)).unwrap();
+        let stream = received.open(NodeId(1), &opening(7, 1)).unwrap();
         assert_eq!(take(&stream, 1..=3, &sink), Some(4));
         assert_eq!(take(&stream, 2..=5, &sink), Some(6));
         assert_eq!(take(&stream, 1..=2, &sink), Some(6));
@@ -244,9 +246,9 @@ mod tests {
     #[test]
     fn only_the_latest_stream_of_a_lane_is_accepted() {
         let (received, sink) = (Received::new(), Sink::default());
-        let old = received.open(1, &opening(7, 1)).unwrap();
+        let old = received.open(NodeId(1), &opening(7, 1)).unwrap();
         assert_eq!(take(&old, 1..=3, &sink), Some(4));
-        let new = received.open(1, &opening(7, 2)).unwrap();
+        let new = received.open(NodeId(1), &opening(7, 2)).unwrap();
         assert_eq!(new.next, 4, "it continues after the old stream");
         assert_eq!(take(&old, 4..=5, &sink), None);
         drop(old);
@@ -257,11 +259,11 @@ mod tests {
     #[test]
     fn a_new_life_starts_at_the_first_sequence_of_its_sender() {
         let (received, sink) = (Received::new(), Sink::default());
-        let old = received.open(1, &opening(7, 1)).unwrap();
+        let old = received.open(NodeId(1), &opening(7, 1)).unwrap();
         assert_eq!(take(&old, 1..=9, &sink), Some(10));
-        assert_eq!(received.open(1, &opening(8, 5)).unwrap().next, 5);
-        let last = received.open(1, &opening(8, 5)).unwrap();
-        received.forget(1);
+        assert_eq!(received.open(NodeId(1), &opening(8, 5)).unwrap().next, 5);
+        let last = received.open(NodeId(1), &opening(8, 5)).unwrap();
+        received.forget(NodeId(1));
         assert!(received.lanes.lock().is_empty());
         assert_eq!(take(&last, 5..=5, &sink), None, "the node was removed");
     }
@@ -271,20 +273,20 @@ mod tests {
         let received = Received::new();
         let mut lane = opening(7, 1);
         lane.lane = LANES;
-        assert!(received.open(1, &lane).is_err());
-        assert!(received.open(1, &opening(7, 0)).is_err());
+        assert!(received.open(NodeId(1), &lane).is_err());
+        assert!(received.open(NodeId(1), &opening(7, 0)).is_err());
     }
 
     #[test]
     fn lanes_without_a_stream_are_removed_at_the_limit() {
         let received = Received::new();
-        let kept = received.open(0, &opening(7, 1)).unwrap();
+        let kept = received.open(NodeId(0), &opening(7, 1)).unwrap();
         for node in 1..2 * RECEIVED_MAX as u64 {
-            assert!(received.open(node, &opening(7, 1)).is_ok());
+            assert!(received.open(NodeId(node), &opening(7, 1)).is_ok());
         }
         assert!(received.lanes.lock().len() <= RECEIVED_MAX);
         assert!(
-            received.lanes.lock().contains_key(&(0, 0)),
+            received.lanes.lock().contains_key(&(NodeId(0), 0)),
             "a lane with an open stream was removed"
         );
         drop(kept);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cluster_proto::{
-    AdoptRequest, AdoptResponse, Failed, ForwardMessage, HelloRequest, HelloResponse, Introduction, Opening,
-    SnapshotAnswer, SnapshotHeader, call_request,
+    AdoptRequest, AdoptResponse, Failed, ForwardMessage, HelloRequest, HelloResponse, Introduction, NodeId,
+    Opening, SnapshotAnswer, SnapshotHeader, call_request,
 };
 use futures_util::Stream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -43,7 +43,7 @@ pub trait PeerService: Send + Sync + 'static {
     fn admit(&self, opening: &Opening, proof: &Proof) -> Result<(), Failed>;
 
     /// An admitted node connected from this address (`ip:port`).
-    fn seen(&self, node: u64, from: &str) {
+    fn seen(&self, node: NodeId, from: &str) {
         let _ = (node, from);
     }
 

@@ -16,7 +16,7 @@ async fn formed(world: Arc<World>) -> Result<()> {
     for node in world.nodes() {
         if let Some(cluster) = world.cluster(node) {
             let (id, leads) = (cluster.node_id(), cluster.shards().leads_count());
-            world.note(format_args!("node {node} is {id:016x} and leads {leads} shards"));
+            world.note(format_args!("node {node} is {id} and leads {leads} shards"));
         }
     }
     world.fault(Fault::Crash(1));

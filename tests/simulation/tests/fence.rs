@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cluster::{Incarnation, NodeId};
 use harness::{ConnectOptions, Message};
 use simulator::{Fault, Options, World, connect, for_seeds, is_caught, run, wait_until};
 use tokio::time::{Instant, sleep, timeout};
@@ -68,7 +69,7 @@ async fn cut_off(world: &World) -> Result<()> {
     world.settled(START).await
 }
 
-fn is_down(world: &World, witness: usize, id: Option<u64>) -> bool {
+fn is_down(world: &World, witness: usize, id: Option<NodeId>) -> bool {
     let status = world
         .cluster(witness)
         .map(|cluster| cluster.ops().status())
@@ -100,7 +101,7 @@ fn a_lease_that_never_ends_is_caught() {
 /// quorum.
 async fn leader_returns(world: &World) -> Result<()> {
     world.settled(START).await?;
-    let incarnations = || -> Vec<Option<u64>> {
+    let incarnations = || -> Vec<Option<Incarnation>> {
         let incarnation = |node| world.cluster(node).map(|cluster| cluster.incarnation());
         world.nodes().map(incarnation).collect()
     };

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use cluster::{NodeId, ShardId};
 use harness::{Client, ConnectOptions, Message};
 use mqtt_codec::ReasonCode;
 use simulator::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, open, run};
@@ -34,9 +35,9 @@ struct Scene {
 fn scene(world: &World) -> Result<Scene> {
     let cluster = world.cluster(1).context("node 1 runs")?;
     let status = cluster.ops().status();
-    let number = |id: u64| world.nodes().find(|node| world.id(*node) == Some(id));
+    let number = |id: NodeId| world.nodes().find(|node| world.id(*node) == Some(id));
     for shard in status.shards {
-        let followers: Vec<u64> = shard
+        let followers: Vec<NodeId> = shard
             .placed
             .iter()
             .copied()
@@ -62,7 +63,7 @@ fn scene(world: &World) -> Result<Scene> {
 fn client_of(world: &World, shard: u16, from: usize) -> Result<String> {
     let cluster = world.cluster(1).context("node 1 runs")?;
     let mut names = (from..).map(|number| format!("client-{number}"));
-    let found = names.find(|name| cluster.shards().shard_of_client(name) == shard);
+    let found = names.find(|name| cluster.shards().shard_of_client(name) == ShardId(shard));
     found.context("no client id belongs to this shard")
 }
 
@@ -134,7 +135,7 @@ async fn abandoned(world: &World) -> Result<()> {
         .cluster(scene.leader)
         .map(|cluster| cluster.ops().status())
         .unwrap_or_default();
-    let lost: Vec<u64> = scene
+    let lost: Vec<NodeId> = scene
         .followers
         .iter()
         .filter_map(|node| world.id(*node))

@@ -6,13 +6,13 @@ use axum::extract::Path;
 use axum::response::NoContent;
 use broker::operator::{Disconnected, Operator};
 use cluster::proto::{QueuedFacts, SessionFacts, SessionQuery, Subscription};
-use cluster::{ConnectionSummary, ShardUnavailable};
+use cluster::{ConnectionSummary, NodeId, ShardUnavailable};
 use utoipa_axum::routes;
 
 use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply};
-use crate::node::{MemberNames, ThisNode, format_node_id};
+use crate::node::{MemberNames, ThisNode};
 
 /// Queued messages shown in the details of a client.
 const QUEUE_SHOWN: usize = 50;
@@ -48,7 +48,7 @@ async fn clients(this: ThisNode, Query(query): Query<ClientQuery>) -> Reply<Page
         client_part: query.filter,
         user: query.user,
         connected: query.connected,
-        node,
+        node: node.map(|node| node.0),
     };
     let found = operator.cluster().ops().sessions(&session_query).await;
     let (covers, mut items) = (this.covers(&operator, found.shards), found.items);
@@ -174,8 +174,11 @@ fn unknown_client(client: &str) -> AdminError {
 }
 
 /// The node that the client is connected to.
-fn connected_to(facts: &SessionFacts) -> Option<u64> {
-    facts.owner.filter(|_| facts.connected).map(|owner| owner.node)
+fn connected_to(facts: &SessionFacts) -> Option<NodeId> {
+    facts
+        .owner
+        .filter(|_| facts.connected)
+        .map(|owner| owner.node_id())
 }
 
 fn client_view(
@@ -193,7 +196,7 @@ fn client_view(
         client_id: facts.client,
         connected: facts.connected,
         node: node.map(|node| names.get(node)),
-        node_id: node.map(format_node_id),
+        node_id: node.map(|node| node.to_string()),
         epoch: facts.owner.unwrap_or_default().epoch.to_string(),
         user: facts.user,
         persistent: facts.expiry_s > 0,

@@ -12,7 +12,7 @@ use utoipa_axum::routes;
 use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply};
-use crate::node::{Node, ThisNode, format_node_id};
+use crate::node::{Node, ThisNode};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -69,7 +69,7 @@ fn leave_status(this: &Node) -> Result<Leave, AdminError> {
     let own = members.find(|member| member.node == status.node);
     Ok(Leave {
         node: this.name(),
-        node_id: format_node_id(status.node),
+        node_id: status.node.to_string(),
         state: leave_state(cluster.ops().leaving()),
         replicas: own.map_or(0, |member| member.replicas as u32),
         connections: operator.drain_progress().1 as u64,
@@ -173,7 +173,7 @@ async fn scale_in_step(this: ThisNode, Query(target): Query<TargetSize>) -> Repl
 /// The member with this name or id.
 fn find_member(status: cluster::Status, wanted: &str) -> Result<cluster::MemberStatus, AdminError> {
     let members = status.members.into_iter();
-    let mut named = members.filter(|member| member.name == wanted || format_node_id(member.node) == wanted);
+    let mut named = members.filter(|member| member.name == wanted || member.node.to_string() == wanted);
     match (named.next(), named.next()) {
         (Some(member), None) => Ok(member),
         (Some(_), Some(_)) => Err(AdminError::Conflict(format!(
@@ -200,7 +200,7 @@ fn member_view(member: &cluster::MemberStatus, status: &cluster::Status) -> Memb
     let led = status.shards.iter().filter(is_led_there).count();
     MemberStatus {
         name: member.name.clone(),
-        node_id: format_node_id(member.node),
+        node_id: member.node.to_string(),
         address: member.address.clone(),
         zone: member.zone.clone(),
         state: match member {

@@ -8,14 +8,14 @@ use axum::http::StatusCode;
 use axum::response::NoContent;
 use broker::Broker;
 use broker::operator::{DrainPhase, Operator};
-use cluster::LeaveState;
+use cluster::{LeaveState, NodeId};
 use utoipa_axum::routes;
 
 use super::Routes;
 use super::cluster::leave_state;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply};
-use crate::node::{MemberNames, Node, ThisNode, format_node_id};
+use crate::node::{MemberNames, Node, ThisNode};
 
 /// Maximum rate of a drain, in connections per second.
 const RATE_MAX: u32 = 1_000_000;
@@ -43,7 +43,7 @@ async fn node(this: ThisNode) -> Json<NodeView> {
 
 pub(super) fn view(this: &Node) -> NodeView {
     let broker = this.broker();
-    let node = broker.as_ref().map_or(0, Broker::node_id);
+    let node = broker.as_ref().map_or(NodeId(0), Broker::node_id);
     let drain = broker.as_ref().and_then(|broker| drain_view(&broker.operator()));
     let leave = broker.as_ref().map(|broker| broker.cluster().ops().leaving());
     let state = match (broker.as_ref(), &drain) {
@@ -55,7 +55,7 @@ pub(super) fn view(this: &Node) -> NodeView {
     };
     NodeView {
         name: this.name(),
-        node_id: format_node_id(node),
+        node_id: node.to_string(),
         version: this.build.version.to_owned(),
         commit: this.build.commit.to_owned(),
         uptime_s: this.started.elapsed().as_secs(),
@@ -136,7 +136,7 @@ async fn rebalance(this: ThisNode, Query(query): Query<RateQuery>) -> Reply<Item
     let shares = operator.rebalance(rate).await.into_iter();
     let shown = shares.map(|share| ShareView {
         name: names.get(share.node),
-        node_id: format_node_id(share.node),
+        node_id: share.node.to_string(),
         connections: share.connections,
         moving: share.excess,
     });

@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 
 use api::{NodeNumbers, Overview, ShardView, Totals};
+use cluster::NodeId;
 use utoipa_axum::routes;
 
 use super::Routes;
 use crate::alarms;
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
-use crate::node::{MemberNames, Node, ThisNode, format_node_id};
+use crate::node::{MemberNames, Node, ThisNode};
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(overview))
@@ -26,7 +27,7 @@ pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let members = operator.cluster().ops().status().members;
-    let peer_address = |node: u64| {
+    let peer_address = |node: NodeId| {
         let member = members.iter().find(|member| member.node == node);
         member.map_or("", |member| &member.address)
     };
@@ -42,7 +43,7 @@ pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
             let numbers = numbers.unwrap_or_default();
             NodeNumbers {
                 name: names.get(node),
-                node_id: format_node_id(node),
+                node_id: node.to_string(),
                 answered,
                 connections: numbers.connections,
                 messages_received: numbers.messages_received,
@@ -108,9 +109,14 @@ fn totals_view(totals: cluster::Totals, nodes: &[NodeNumbers]) -> Totals {
 fn shards(status: &cluster::Status) -> Vec<ShardView> {
     let shown = status.shards.iter().map(|shard| ShardView {
         shard: u32::from(shard.shard),
-        leader: shard.leader.map(format_node_id),
+        leader: shard.leader.map(|node| node.to_string()),
         complete: status.is_complete(shard),
-        replicas: shard.placed.iter().copied().map(format_node_id).collect(),
+        replicas: shard
+            .placed
+            .iter()
+            .copied()
+            .map(|node| node.to_string())
+            .collect(),
     });
     shown.collect()
 }

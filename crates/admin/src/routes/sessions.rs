@@ -42,7 +42,11 @@ async fn save_sessions(this: ThisNode, Query(query): Query<SessionsQuery>) -> Re
             })?
         }
     };
-    let copies = operator.cluster().ops().session_copies(shard, place).await;
+    let copies = operator
+        .cluster()
+        .ops()
+        .session_copies(ShardId(shard), place)
+        .await;
     let copies = copies.map_err(|error| AdminError::Unavailable(format!("shard {shard}: {error}")))?;
     let now_ms = operator.now_ms();
     let next = match copies.next {
@@ -121,7 +125,7 @@ async fn restore_lines(this: &Node, restore: Restore) -> Result<Vec<RestoreOutco
 
 /// Formats a position within a backup for the parameter `after`. The client id comes last, since it
 /// may contain any character.
-fn format_position(shard: ShardId, place: &SessionPlace) -> String {
+fn format_position(shard: u16, place: &SessionPlace) -> String {
     let SessionPlace {
         client,
         from_sequence,
@@ -130,7 +134,7 @@ fn format_position(shard: ShardId, place: &SessionPlace) -> String {
     format!("{shard}.{from_sequence}.{end_sequence}.{client}")
 }
 
-fn parse_position(after: &str) -> Option<(ShardId, SessionPlace)> {
+fn parse_position(after: &str) -> Option<(u16, SessionPlace)> {
     let mut parts = after.splitn(4, '.');
     let shard = parts.next()?.parse().ok()?;
     let place = SessionPlace {

@@ -7,6 +7,7 @@ use api::{
 };
 use api::{ExplainQuery, TopicQuery, limit_of};
 use broker::operator::{Group, Keeper, Member, Operator, Who};
+use cluster::NodeId;
 use cluster::proto::{ClientSubscription, Subscription, SubscriptionQuery};
 use mqtt_topic::SubscriptionFilter;
 use utoipa_axum::routes;
@@ -14,7 +15,7 @@ use utoipa_axum::routes;
 use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
-use crate::node::{MemberNames, Node, ThisNode, format_node_id};
+use crate::node::{MemberNames, Node, ThisNode};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -52,7 +53,7 @@ async fn subscriptions(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply
         cluster.ops().subscriptions(&asked),
         cluster.ops().connected_subscriptions(&asked)
     );
-    let shown = |one: ClientSubscription, node: Option<u64>| {
+    let shown = |one: ClientSubscription, node: Option<NodeId>| {
         let node_name = node.map(|node| names.get(node));
         let described = one.subscription.unwrap_or_default();
         subscription(one.client, &described, node.is_none(), node_name)
@@ -94,7 +95,7 @@ async fn route_table(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<P
     let table = cluster.ops().route_table(&query.after, limit + 1, wanted).await;
     let node_view = |node: &cluster::NodeRoute| RouteNode {
         name: names.get(node.node),
-        node_id: format_node_id(node.node),
+        node_id: node.node.to_string(),
         qos_0_only: node.qos_0_only,
     };
     let more = table.len() > limit;
@@ -168,7 +169,7 @@ async fn explanation(this: &Node, query: ExplainQuery) -> Result<Explanation, Ad
     });
     let nodes = explained.nodes.into_iter().map(|node| ExplainedNode {
         name: names.get(node.node),
-        node_id: format_node_id(node.node),
+        node_id: node.node.to_string(),
         qos_0_only: node.qos_0_only,
         skipped: qos > 0 && node.qos_0_only,
     });
@@ -203,10 +204,15 @@ async fn access_view(operator: &Operator, topic: &str, who: Who<'_>) -> Result<A
 
 fn shard_views(keepers: Vec<Keeper>, operator: &Operator) -> Vec<ExplainedShard> {
     let status = operator.cluster().ops().status().shards;
-    let leader = |shard: u16| status.get(usize::from(shard))?.leader.map(format_node_id);
+    let leader = |shard: u16| {
+        status
+            .get(usize::from(shard))?
+            .leader
+            .map(|node| node.to_string())
+    };
     let views = keepers.into_iter().map(|keeper| ExplainedShard {
         shard: u32::from(keeper.shard),
-        leader: leader(keeper.shard),
+        leader: leader(keeper.shard.0),
         sessions: keeper.sessions.as_ref().map(|sessions| sessions.count),
         items: keeper.sessions.map(|sessions| sessions.first).unwrap_or_default(),
         skipped: !keeper.takes,

@@ -8,7 +8,7 @@ use bytestring::ByteString;
 use cluster::proto::{
     Acknowledge, Disconnect, SequenceRange, ShardCommand, ShardResponse, shard_command::Command,
 };
-use cluster::{Ending, ShardId};
+use cluster::{Ending, Epoch, ShardId};
 use foldhash::HashMap;
 use metrics::Gauge;
 use mqtt_codec::ReasonCode;
@@ -39,7 +39,7 @@ pub(super) struct Entered {
 pub(crate) struct Attachment {
     pub(super) node: Arc<Node>,
     pub(super) client: ByteString,
-    pub(super) epoch: u64,
+    pub(super) epoch: Epoch,
     pub(super) shard: ShardId,
     pub(super) durable: bool,
     pub(super) session_expiry_interval: u32,
@@ -69,7 +69,7 @@ impl Attachment {
     pub(super) fn new(
         node: Arc<Node>,
         client: ByteString,
-        epoch: u64,
+        epoch: Epoch,
         durable: bool,
         session_expiry_interval: u32,
         mailbox: Arc<Mailbox>,
@@ -181,7 +181,7 @@ impl Attachment {
             .collect();
         let command = Command::Acknowledge(Acknowledge {
             client: self.client.to_string(),
-            epoch: self.epoch,
+            epoch: self.epoch.0,
             ranges,
         });
         // Lost acknowledgements mean repeated deliveries with DUP, which QoS 1 allows and QoS 2
@@ -211,7 +211,7 @@ impl Drop for Attachment {
         }
         let command = Command::Disconnect(Disconnect {
             client: self.client.to_string(),
-            epoch: self.epoch,
+            epoch: self.epoch.0,
             publish_will: self.publish_will,
             session_expiry_s: self.new_expiry,
             sent_before: self.sent_before,

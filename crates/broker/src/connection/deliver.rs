@@ -526,7 +526,7 @@ mod tests {
         );
         let subscribe = Command::Subscribe(proto::Subscribe {
             client: client.clone(),
-            epoch,
+            epoch: epoch.0,
             subscriptions: vec![proto::Subscription {
                 filter: "t/#".into(),
                 qos: 1,

@@ -546,7 +546,7 @@ impl<S: Stream> Connection<S> {
         let sequences = std::mem::take(&mut self.received);
         let command = Command::Receive(proto::Receive {
             client: self.attachment.client.to_string(),
-            epoch: self.attachment.epoch,
+            epoch: self.attachment.epoch.0,
             sequences: sequences.to_vec(),
         });
         self.attachment.propose(command, move |stored| match stored {
@@ -564,7 +564,7 @@ impl<S: Stream> Connection<S> {
         self.flush_publishes();
         let command = Command::Release(proto::Release {
             client: self.attachment.client.to_string(),
-            epoch: self.attachment.epoch,
+            epoch: self.attachment.epoch.0,
             packet_id: u32::from(packet_id.get()),
         });
         self.releases_under_way += 1;

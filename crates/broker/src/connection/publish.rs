@@ -284,7 +284,7 @@ impl<S: Stream> Connection<S> {
     fn keep(&mut self, publication: proto::Publication, packet_id: PacketId) {
         let command = Command::Inbound(proto::Inbound {
             client: self.attachment.client.to_string(),
-            epoch: self.attachment.epoch,
+            epoch: self.attachment.epoch.0,
             packet_id: u32::from(packet_id.get()),
             publication: Some(publication),
         });

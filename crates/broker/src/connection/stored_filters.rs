@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cluster::proto::{self, ShardCommand, shard_command::Command, shard_response::Response};
-use cluster::{Cluster, ShardId};
+use cluster::{Cluster, Epoch, ShardId};
 use foldhash::HashSet;
 
 use super::attachment::Attachment;
@@ -17,7 +17,7 @@ pub(super) struct StoredFilters {
     cluster: Cluster,
     shard: ShardId,
     client: String,
-    epoch: u64,
+    epoch: Epoch,
 }
 
 impl Attachment {
@@ -41,7 +41,7 @@ impl StoredFilters {
         for part in parts(&subscriptions) {
             let command = Command::Subscribe(proto::Subscribe {
                 client: self.client.clone(),
-                epoch: self.epoch,
+                epoch: self.epoch.0,
                 subscriptions: part.to_vec(),
             });
             let Some(Response::Subscribed(subscribed)) = self.ask(command).await else {
@@ -71,7 +71,7 @@ impl StoredFilters {
             let to_others = part.iter().filter(|filter| hand_over.contains(*filter));
             let command = Command::Unsubscribe(proto::Unsubscribe {
                 client: self.client.clone(),
-                epoch: self.epoch,
+                epoch: self.epoch.0,
                 filters: part.to_vec(),
                 hand_over: to_others.cloned().collect(),
                 sent_before,
@@ -89,7 +89,7 @@ impl StoredFilters {
         for part in filters.chunks(FILTERS_MAX) {
             let command = Command::Unsubscribe(proto::Unsubscribe {
                 client: self.client.clone(),
-                epoch: self.epoch,
+                epoch: self.epoch.0,
                 filters: part.to_vec(),
                 ..proto::Unsubscribe::default()
             });

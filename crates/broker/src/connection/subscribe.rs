@@ -8,7 +8,7 @@ use std::time::Duration;
 use access::rules::Coverage;
 use bytestring::ByteString;
 use cluster::proto::{self, ShardCommand, shard_command::Command};
-use cluster::{ProposeError, Unannounced};
+use cluster::{LogIndex, ProposeError, Unannounced};
 use config::Limits;
 use foldhash::HashSet;
 use mqtt_codec::{Limit, PacketId, ProtocolVersion, QoS, ReasonCode, RetainHandling, Unsubscribe};
@@ -234,7 +234,7 @@ impl<S: Stream> Connection<S> {
         let unannounced = (!stored.unannounced.is_empty()).then_some(Unannounced {
             shard: self.attachment.shard,
             filters: stored.unannounced,
-            version: stored.index,
+            version: LogIndex(stored.index),
         });
         let stored = Stored {
             requested: request.entries.into_iter(),
@@ -371,7 +371,7 @@ impl<S: Stream> Connection<S> {
         }
         let command = Command::Unsubscribe(proto::Unsubscribe {
             client: self.attachment.client.to_string(),
-            epoch: self.attachment.epoch,
+            epoch: self.attachment.epoch.0,
             filters: vec![subscription.name.to_string()],
             ..proto::Unsubscribe::default()
         });
@@ -546,9 +546,9 @@ impl Attachment {
                     client: self.client.to_string(),
                     qos: u32::from(options.qos as u8),
                     shard: shard.map(u32::from),
-                    node: cluster.node_id(),
+                    node: cluster.node_id().0,
                     no_local: options.no_local,
-                    epoch: self.epoch,
+                    epoch: self.epoch.0,
                 },
             );
             let here = LocalMember {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use bytestring::ByteString;
+use cluster::NodeId;
 use metrics::Counter;
 use mqtt_codec::{Packet, PacketType, QoS, ReasonCode};
 use mqtt_topic::{SubscriptionFilter, TopicFilter, TopicName};
@@ -71,7 +72,7 @@ pub enum Event {
     Refused(Box<Refused>),
     /// Node that the client is connected to, as far as this node knows; `None` if it is not
     /// connected. Sent at the start of a trace and whenever it changes.
-    Place(Option<u64>),
+    Place(Option<NodeId>),
 }
 
 /// Traced properties of a packet.

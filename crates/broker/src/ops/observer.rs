@@ -3,7 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use cluster::{ConnectionSummary, Kicked, KickedBy, Observer, RefusalPage, RetainedDone, ShardId, proto};
+use cluster::{
+    ConnectionSummary, Epoch, Kicked, KickedBy, NodeId, Observer, RefusalPage, RetainedDone, ShardId, proto,
+};
 use mqtt_topic::SubscriptionFilter;
 use tokio::sync::{Notify, Semaphore};
 use tracing::warn;
@@ -46,7 +48,7 @@ impl OutboxSignal {
         let taken = |(shard, ready): (ShardId, &AtomicBool)| {
             (idle(shard) && ready.swap(false, Ordering::AcqRel)).then_some(shard)
         };
-        (0..).zip(&self.ready).filter_map(taken).collect()
+        (0..).map(ShardId).zip(&self.ready).filter_map(taken).collect()
     }
 }
 
@@ -80,7 +82,7 @@ impl Observer for NodeObserver {
         }
     }
 
-    fn owner_lost(&self, client: &str, epoch: u64) {
+    fn owner_lost(&self, client: &str, epoch: Epoch) {
         // No need to wait until the connection is closed.
         let _ = self.registry.take_over(client, epoch, None);
     }
@@ -88,7 +90,7 @@ impl Observer for NodeObserver {
     fn session_ended(&self, client: &str, reason: &'static str) {
         match reason {
             "expired" => self.metrics.sessions_expired.increment(1),
-            "administrative" => drop(self.registry.fence(client, u64::MAX, Close::Administrative)),
+            "administrative" => drop(self.registry.fence(client, Epoch::MAX, Close::Administrative)),
             _ => {}
         }
     }
@@ -102,7 +104,7 @@ impl Observer for NodeObserver {
         counter.increment(count);
     }
 
-    fn forwarded(&self, _from: u64, messages: Vec<proto::ForwardMessage>) {
+    fn forwarded(&self, _from: NodeId, messages: Vec<proto::ForwardMessage>) {
         match self.node.get().and_then(Weak::upgrade) {
             Some(node) => incoming::receive(&node.dispatcher, messages),
             None => self.metrics.no_subscribers.increment(messages.len() as u64),
@@ -115,7 +117,7 @@ impl Observer for NodeObserver {
         }
     }
 
-    fn kick(&self, client: &str, epoch: u64, by: KickedBy) -> Option<Kicked> {
+    fn kick(&self, client: &str, epoch: Epoch, by: KickedBy) -> Option<Kicked> {
         let closed = match by {
             KickedBy::Operator => self.registry.fence(client, epoch, Close::Administrative)?,
             KickedBy::Connection(address) => {
@@ -131,7 +133,7 @@ impl Observer for NodeObserver {
         })
     }
 
-    fn shares_left_behind(&self, shard: ShardId, down: u64) -> Vec<String> {
+    fn shares_left_behind(&self, shard: ShardId, down: NodeId) -> Vec<String> {
         let node = self.node.get().and_then(Weak::upgrade);
         let prefers_connected = |node: &Arc<Node>| node.config.mqtt.shared_prefer_connected;
         match node.filter(prefers_connected) {

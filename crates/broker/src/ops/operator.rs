@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cluster::proto::{ClientSubscription, ConnectionFacts, NodeNumbers, Subscription, SubscriptionQuery};
-use cluster::{Cluster, KickedBy, PreviousConnection, ProposeError};
+use cluster::{Cluster, Epoch, KickedBy, NodeId, PreviousConnection, ProposeError};
 use mqtt_codec::ProtocolVersion;
 use tokio::sync::Semaphore;
 
@@ -126,7 +126,7 @@ impl Operator {
         let per_second = connections_per_second.unwrap_or(configured);
         let members = cluster.ops().status().members.into_iter();
         let away = members.filter(|member| member.draining || member.leaving);
-        let away: Vec<u64> = away.map(|member| member.node).collect();
+        let away: Vec<NodeId> = away.map(|member| member.node).collect();
         let numbers = cluster.ops().numbers().await.into_iter();
         let serving = numbers.filter(|(node, _)| !away.contains(node));
         let serving = serving.filter_map(|(node, numbers)| Some((node, numbers?.connections)));
@@ -165,7 +165,10 @@ impl Operator {
             cluster.sessions().end_session(client).await?;
         }
         // The local connection may be newer than the queried replica.
-        let here = self.node.registry.fence(client, u64::MAX, Close::Administrative);
+        let here = self
+            .node
+            .registry
+            .fence(client, Epoch::MAX, Close::Administrative);
         match session {
             _ if here.is_some() => {}
             Some(session) if session.facts.connected => {

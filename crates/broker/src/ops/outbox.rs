@@ -61,7 +61,7 @@ pub(crate) async fn run(node: Arc<Node>, signal: Arc<OutboxSignal>) {
 
 async fn send_with_retry(node: &Arc<Node>, signal: &OutboxSignal, shard: ShardId) -> ShardId {
     if let Err(error) = send_all(node, shard).await {
-        warn!(shard, %error, "cannot read or store the messages of an outbox yet: retrying");
+        warn!(shard = shard.0, %error, "cannot read or store the messages of an outbox yet: retrying");
         tokio::select! {
             biased;
             () = tokio::time::sleep(RETRY_AFTER) => {}

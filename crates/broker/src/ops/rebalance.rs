@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cluster::NodeId;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use tracing::info;
@@ -14,7 +15,7 @@ use crate::ops::drain::{Disconnector, TICK};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Share {
     /// Node identifier.
-    pub node: u64,
+    pub node: NodeId,
     /// Number of connections.
     pub connections: u64,
     /// Number of connections that should move to other nodes.
@@ -22,10 +23,10 @@ pub struct Share {
 }
 
 /// The excess of each node over an equal share. Up to 5 % above the share is tolerated.
-pub(crate) fn shares(connections: &[(u64, u64)]) -> Vec<Share> {
+pub(crate) fn shares(connections: &[(NodeId, u64)]) -> Vec<Share> {
     let total: u64 = connections.iter().map(|(_, connections)| connections).sum();
     let share = total.div_ceil(connections.len().max(1) as u64);
-    let of = |&(node, connections): &(u64, u64)| Share {
+    let of = |&(node, connections): &(NodeId, u64)| Share {
         node,
         connections,
         excess: match connections > share + share / 20 {
@@ -63,7 +64,7 @@ mod tests {
     use super::*;
 
     fn excess(connections: &[u64]) -> Vec<u64> {
-        let nodes: Vec<_> = (0..).zip(connections.iter().copied()).collect();
+        let nodes: Vec<_> = (0..).map(NodeId).zip(connections.iter().copied()).collect();
         shares(&nodes).into_iter().map(|share| share.excess).collect()
     }
 

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use cluster::ProposeError;
 use cluster::proto::ForwardMessage;
+use cluster::{NodeId, ProposeError};
 use mqtt_codec::ReasonCode;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -25,7 +25,7 @@ const RUN_BYTES_MAX: usize = 32 << 10;
 /// Messages of one publisher for one node, in order.
 #[derive(Debug)]
 pub(crate) struct NodeBatch<T> {
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     /// The lane to the node is congested: QoS 0 messages are dropped.
     pub(crate) congested: bool,
     pub(crate) messages: Vec<ForwardMessage>,
@@ -59,7 +59,7 @@ impl<T> NodeBatch<T> {
 }
 
 impl<T: Send + 'static> NodeBatch<T> {
-    pub(crate) fn new(node: u64, congested: bool) -> Self {
+    pub(crate) fn new(node: NodeId, congested: bool) -> Self {
         Self {
             node,
             congested,
@@ -251,7 +251,7 @@ mod tests {
         let dead = ClusterMember {
             qos: QoS::AtLeastOnce,
             shard: None,
-            node: u64::MAX,
+            node: NodeId(u64::MAX),
         };
         node.dispatcher
             .router

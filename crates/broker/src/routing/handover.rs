@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use cluster::proto::{self, ShardCommand, shard_command::Command};
-use cluster::{ProposeError, ShardId};
+use cluster::{NodeId, ProposeError, ShardId};
 use mqtt_codec::{QoS, ReasonCode};
 use mqtt_session::Delivery;
 use smallvec::SmallVec;
@@ -170,7 +170,7 @@ async fn give(dispatcher: &Arc<Dispatcher>, handover: &Handover, chosen: &Chosen
     }
 }
 
-async fn forward(dispatcher: &Arc<Dispatcher>, handover: &Handover, node: u64, client: &str) -> Given {
+async fn forward(dispatcher: &Arc<Dispatcher>, handover: &Handover, node: NodeId, client: &str) -> Given {
     if handover.message.qos == QoS::AtMostOnce
         && dispatcher
             .cluster

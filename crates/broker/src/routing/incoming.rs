@@ -162,7 +162,7 @@ impl Lane {
 
 fn source_of(message: &ForwardMessage) -> Option<OutboxId> {
     Some(OutboxId {
-        shard: ShardId::try_from(message.source_shard?).ok()?,
+        shard: ShardId::decode(message.source_shard?)?,
         number: message.source_number,
     })
 }
@@ -179,6 +179,8 @@ pub(crate) fn outgoing(publication: Publication, source: Option<OutboxId>) -> Fo
 
 #[cfg(test)]
 mod tests {
+    use cluster::NodeId;
+
     use mqtt_codec::QoS;
 
     use super::*;
@@ -222,7 +224,7 @@ mod tests {
     async fn messages_that_travelled_as_one_arrive_as_many_in_order() {
         let (_files, node) = node().await;
         let all = subscribe(&node, "all", "#", grant(QoS::AtLeastOnce), false);
-        let mut sent = NodeBatch::<()>::new(2, false);
+        let mut sent = NodeBatch::<()>::new(NodeId(2), false);
         let (a, b) = (Arc::new(Route::default()), Arc::new(Route::default()));
         for (topic, payload) in [
             ("a", "1"),
@@ -236,7 +238,10 @@ mod tests {
             let route = if topic == "a" { &a } else { &b };
             sent.push(&from_stored(&stored).unwrap(), "p", None, route);
         }
-        let numbered = OutboxId { shard: 1, number: 7 };
+        let numbered = OutboxId {
+            shard: ShardId(1),
+            number: 7,
+        };
         for source in [Some(numbered), None] {
             let stored = message("p", "a", "7", 1).publication.unwrap();
             sent.push(&from_stored(&stored).unwrap(), "p", source, &a);

@@ -91,22 +91,25 @@ mod tests {
     fn a_batch_that_comes_again_brings_only_what_is_behind_it() {
         let sources = OutboxDedup::new(2);
         let new = |shard, number| sources.is_new(OutboxId { shard, number });
-        assert!((0..3).all(|number| new(0, number)));
-        assert!((0..3).all(|number| !new(0, number)));
-        assert!(new(0, 5), "numbers that go elsewhere are left out");
-        assert!(new(1, 0), "each shard counts for itself");
+        assert!((0..3).all(|number| new(ShardId(0), number)));
+        assert!((0..3).all(|number| !new(ShardId(0), number)));
+        assert!(new(ShardId(0), 5), "numbers that go elsewhere are left out");
+        assert!(new(ShardId(1), 0), "each shard counts for itself");
     }
 
     #[test]
     fn shares_are_remembered_until_the_outbox_has_done_with_them() {
         let sources = OutboxDedup::new(1);
         let group: Arc<str> = "$share/g/t".into();
-        let source = OutboxId { shard: 0, number: 7 };
+        let source = OutboxId {
+            shard: ShardId(0),
+            number: 7,
+        };
         sources.share_taken(source, &group);
         assert!(sources.is_share_taken(source, &group));
-        sources.done(0, 6);
+        sources.done(ShardId(0), 6);
         assert!(sources.is_share_taken(source, &group));
-        sources.done(0, 7);
+        sources.done(ShardId(0), 7);
         assert!(!sources.is_share_taken(source, &group));
     }
 }

@@ -182,11 +182,11 @@ mod tests {
 
     #[test]
     fn appended_proposals_keep_each_answer_with_its_message() {
-        let mut first = Proposal::new(0);
+        let mut first = Proposal::new(ShardId(0));
         first.begin('a');
         first.push(ShardCommand::default());
         first.push(ShardCommand::default());
-        let mut second = Proposal::new(0);
+        let mut second = Proposal::new(ShardId(0));
         second.begin('b');
         second.push(ShardCommand::default());
         first.append(second);
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn only_messages_without_room_in_any_queue_are_refused() {
-        let mut proposal = Proposal::new(0);
+        let mut proposal = Proposal::new(ShardId(0));
         for ticket in 0..5 {
             proposal.begin(ticket);
             proposal.push(ShardCommand::default());

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytestring::ByteString;
-use cluster::ShardId;
 use cluster::proto::{self, ShardCommand, shard_command::Command};
+use cluster::{NodeId, ShardId};
 use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
 use smallvec::SmallVec;
@@ -76,7 +76,7 @@ struct PendingRoute<T> {
     ticket: T,
     source: Option<OutboxId>,
     shards: SmallVec<[ShardId; 4]>,
-    nodes: SmallVec<[u64; 4]>,
+    nodes: SmallVec<[NodeId; 4]>,
     /// A member of a shared subscription on this node has it.
     is_taken: bool,
 }
@@ -246,7 +246,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         &mut self,
         dispatcher: &Dispatcher,
         pending: &mut PendingRoute<T>,
-        node: u64,
+        node: NodeId,
         route: &Arc<Route>,
     ) {
         let publisher = Arc::clone(&self.client);
@@ -260,7 +260,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         &mut self,
         dispatcher: &Dispatcher,
         pending: &mut PendingRoute<T>,
-        node: u64,
+        node: NodeId,
     ) -> Option<&mut NodeBatch<T>> {
         let forwards = &mut self.outgoing.forwards;
         let batch = match forwards.iter().position(|batch| batch.node == node) {
@@ -380,7 +380,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         &mut self,
         dispatcher: &Dispatcher,
         pending: &mut PendingRoute<T>,
-        node: u64,
+        node: NodeId,
         client: ByteString,
         group: &ShareGroup,
     ) {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use access::Principal;
 use bytestring::ByteString;
-use cluster::Ended;
+use cluster::{Ended, Epoch};
 use config::Protocol;
 use foldhash::HashMap;
 use mqtt_codec::ProtocolVersion;
@@ -17,7 +17,7 @@ use crate::routing::mailbox::{Close, Mailbox};
 /// A connection that has its client id.
 #[derive(Clone, Debug)]
 pub(crate) struct Connected {
-    pub(crate) epoch: u64,
+    pub(crate) epoch: Epoch,
     pub(crate) address: SocketAddr,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) ended: Ended,
@@ -123,7 +123,7 @@ impl Registry {
         let mut clients = self.clients.lock();
         let client = claim.client.clone();
         let fenced = clients.claims.get(&client).and_then(|claims| claims.fenced);
-        if fenced.is_some_and(|fenced| fenced >= connected.epoch) {
+        if fenced.is_some_and(|fenced| fenced >= connected.epoch.0) {
             return false;
         }
         if let Some(known) = clients.connected.get(&client) {
@@ -136,7 +136,7 @@ impl Registry {
         true
     }
 
-    pub(crate) fn leave(&self, client: &str, epoch: u64) {
+    pub(crate) fn leave(&self, client: &str, epoch: Epoch) {
         let clients = &mut self.clients.lock().connected;
         if clients.get(client).is_some_and(|known| known.epoch == epoch) {
             clients.remove(client);
@@ -144,22 +144,22 @@ impl Registry {
     }
 
     /// Closes the client's connection unless it is newer than `epoch`.
-    pub(crate) fn fence(&self, client: &str, epoch: u64, reason: Close) -> Option<Connected> {
+    pub(crate) fn fence(&self, client: &str, epoch: Epoch, reason: Close) -> Option<Connected> {
         self.fence_with(client, epoch, |mailbox| mailbox.close(reason))
     }
 
     /// Like `fence`, because another node has the client's connection now.
-    pub(crate) fn take_over(&self, client: &str, epoch: u64, by: Option<SocketAddr>) -> Option<Connected> {
+    pub(crate) fn take_over(&self, client: &str, epoch: Epoch, by: Option<SocketAddr>) -> Option<Connected> {
         self.fence_with(client, epoch, |mailbox| mailbox.take_over(by))
     }
 
-    fn fence_with(&self, client: &str, epoch: u64, close: impl FnOnce(&Mailbox)) -> Option<Connected> {
+    fn fence_with(&self, client: &str, epoch: Epoch, close: impl FnOnce(&Mailbox)) -> Option<Connected> {
         let mut clients = self.clients.lock();
         // Ending a session does not affect a connection that is opening the next one.
         if let Some(claims) = clients.claims.get_mut(client)
-            && epoch != u64::MAX
+            && epoch != Epoch::MAX
         {
-            claims.fenced = claims.fenced.max(Some(epoch));
+            claims.fenced = claims.fenced.max(Some(epoch.0));
         }
         let known = clients.connected.get(client)?;
         if known.epoch > epoch {
@@ -219,11 +219,11 @@ mod tests {
     use super::*;
     use crate::limits::queue_memory::QueueMemory;
 
-    fn connected(epoch: u64) -> Connected {
+    fn connected(epoch: Epoch) -> Connected {
         Connected {
             epoch,
             address: SocketAddr::from(([127, 0, 0, 1], 1)),
-            mailbox: Mailbox::new(epoch, "c".into(), 100, 100, &QueueMemory::unlimited()),
+            mailbox: Mailbox::new(epoch.0, "c".into(), 100, 100, &QueueMemory::unlimited()),
             ended: Ending::new().1,
             facts: Arc::new(Facts {
                 peer: ([127, 0, 0, 1], 1).into(),
@@ -244,11 +244,11 @@ mod tests {
     fn a_fence_that_comes_before_its_connection_is_not_forgotten() {
         let registry = Registry::default();
         let claim = registry.claim("c".into());
-        assert!(registry.fence("c", 3, Close::TakenOver).is_none());
-        assert!(!registry.enter(claim, connected(3)));
+        assert!(registry.fence("c", Epoch(3), Close::TakenOver).is_none());
+        assert!(!registry.enter(claim, connected(Epoch(3))));
         let claim = registry.claim("c".into());
         assert!(
-            registry.enter(claim, connected(3)),
+            registry.enter(claim, connected(Epoch(3))),
             "only what is being claimed remembers"
         );
     }
@@ -261,15 +261,15 @@ mod tests {
         assert!(!first.is_overtaken());
         let second = registry.claim("c".into());
         assert!(!second.is_overtaken());
-        assert!(registry.enter(second, connected(1)));
+        assert!(registry.enter(second, connected(Epoch(1))));
         assert!(first.is_overtaken());
     }
 
     #[test]
     fn a_fence_leaves_a_newer_connection_alone() {
         let registry = Registry::default();
-        assert!(registry.enter(registry.claim("c".into()), connected(4)));
-        assert!(registry.fence("c", 3, Close::TakenOver).is_none());
-        assert!(registry.fence("c", 4, Close::TakenOver).is_some());
+        assert!(registry.enter(registry.claim("c".into()), connected(Epoch(4))));
+        assert!(registry.fence("c", Epoch(3), Close::TakenOver).is_none());
+        assert!(registry.fence("c", Epoch(4), Close::TakenOver).is_some());
     }
 }

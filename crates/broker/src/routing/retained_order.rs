@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::proto::{self, RetainedMessage, ShardCommand, ShardResponse, shard_command::Command};
-use cluster::{ForwardedRetained, ProposeError, RetainedDone, ShardId};
+use cluster::{ForwardedRetained, NodeId, ProposeError, RetainedDone, ShardId};
 use foldhash::HashMap;
 use futures_util::future::join_all;
 use mqtt_codec::{QoS, ReasonCode};
@@ -83,7 +83,7 @@ pub(crate) async fn publish(
     messages: Vec<RetainedPublish>,
 ) -> Vec<RoutingResult> {
     let mut results = vec![RoutingResult::failed(ReasonCode::UnspecifiedError); messages.len()];
-    let mut by_node: Vec<(Option<u64>, Vec<usize>, Vec<RetainedPublish>)> = Vec::new();
+    let mut by_node: Vec<(Option<NodeId>, Vec<usize>, Vec<RetainedPublish>)> = Vec::new();
     for (index, message) in messages.into_iter().enumerate() {
         let node = dispatcher
             .cluster
@@ -116,7 +116,7 @@ pub(crate) async fn publish(
 /// take them.
 async fn publish_there(
     dispatcher: &Arc<Dispatcher>,
-    node: u64,
+    node: NodeId,
     messages: Vec<RetainedPublish>,
 ) -> Vec<RoutingResult> {
     let request = messages.iter().map(|message| RetainedMessage {
@@ -176,9 +176,7 @@ pub(crate) fn publish_for_peer(
 
 fn from_peer(message: RetainedMessage) -> Option<RetainedPublish> {
     let stored = message.publication?;
-    let shard = message
-        .source_shard
-        .and_then(|shard| ShardId::try_from(shard).ok());
+    let shard = message.source_shard.and_then(ShardId::decode);
     Some(RetainedPublish {
         published: PublishedMessage {
             publisher: stored.publisher.as_str().into(),
@@ -431,24 +429,24 @@ mod tests {
     }
 
     /// The first shards of the batches that are ready.
-    fn ready(order: &RetainedOrder) -> Vec<ShardId> {
+    fn ready(order: &RetainedOrder) -> Vec<u16> {
         let ready = order.take_stored().into_iter();
-        ready.map(|batch| batch.shards[0]).collect()
+        ready.map(|batch| batch.shards[0].0).collect()
     }
 
     #[test]
     fn batches_of_a_shard_are_routed_in_the_order_in_which_it_stores_them() {
         let order = RetainedOrder::default();
-        let first = enter(&order, &[1, 2]);
-        let second = enter(&order, &[2, 3]);
-        let third = enter(&order, &[3]);
-        let other = enter(&order, &[4]);
+        let first = enter(&order, &[ShardId(1), ShardId(2)]);
+        let second = enter(&order, &[ShardId(2), ShardId(3)]);
+        let third = enter(&order, &[ShardId(3)]);
+        let other = enter(&order, &[ShardId(4)]);
         for (batch, shard) in [(third, 3), (second, 2), (second, 3), (other, 4), (first, 2)] {
-            order.note_stored(batch, shard, ReasonCode::Success);
+            order.note_stored(batch, ShardId(shard), ReasonCode::Success);
         }
         assert_eq!(ready(&order), [4], "all others are behind the first batch");
 
-        order.note_stored(first, 1, ReasonCode::UnspecifiedError);
+        order.note_stored(first, ShardId(1), ReasonCode::UnspecifiedError);
 
         assert_eq!(ready(&order), [1, 2, 3]);
         assert!(order.is_empty());

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use cluster::{Cluster, NodeRoute, ShardId};
+use cluster::{Cluster, NodeId, NodeRoute, ShardId};
 use foldhash::{HashMap, HashMapExt};
 use mqtt_topic::{FilterTree, SubscriptionFilter, TopicFilter, TopicName};
 use parking_lot::RwLock;
@@ -185,7 +185,7 @@ impl Router {
         filter: &TopicFilter,
         mailbox: &Mailbox,
         leaving: Leaving,
-        this_node: u64,
+        this_node: NodeId,
     ) -> bool {
         let mut left = false;
         self.take_from_group(name, filter, |group| {
@@ -251,7 +251,7 @@ impl Router {
 
     /// Shared subscriptions that have messages left behind by a dead node: the shard keeps the
     /// session of a disconnected member, and another member is connected.
-    pub(crate) fn shares_left_behind(&self, shard: ShardId, down: u64, this_node: u64) -> Vec<String> {
+    pub(crate) fn shares_left_behind(&self, shard: ShardId, down: NodeId, this_node: NodeId) -> Vec<String> {
         let mut left = Vec::new();
         if self.groups() > 0 {
             self.for_each_entry(|_, entry| {

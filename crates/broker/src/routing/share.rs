@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use cluster::{ShardId, proto};
+use cluster::{NodeId, ShardId, proto};
 use config::SharedStrategy;
 use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
@@ -31,15 +31,15 @@ pub(crate) struct ClusterMember {
     pub(crate) qos: QoS,
     pub(crate) shard: Option<ShardId>,
     /// The node it is connected to; 0: none.
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
 }
 
 impl From<&proto::ShareMember> for ClusterMember {
     fn from(member: &proto::ShareMember) -> Self {
         Self {
             qos: qos_of(member.qos),
-            shard: member.shard.and_then(|shard| ShardId::try_from(shard).ok()),
-            node: member.node,
+            shard: member.shard.and_then(ShardId::decode),
+            node: member.node_id(),
         }
     }
 }
@@ -63,7 +63,7 @@ pub(crate) enum MemberRoute {
     /// Through the queue of its session in this shard.
     Shard(ShardId),
     /// Through its connection to this node.
-    Node(u64),
+    Node(NodeId),
 }
 
 /// The member that was chosen for a message.
@@ -75,7 +75,7 @@ pub(crate) struct Chosen {
 
 impl Member {
     /// How a message of this QoS can reach the member.
-    fn place(&self, qos: QoS, this_node: u64) -> Option<MemberRoute> {
+    fn place(&self, qos: QoS, this_node: NodeId) -> Option<MemberRoute> {
         let (granted, shard) = match (&self.here, &self.known) {
             (Some(here), _) => (here.grant.qos, here.shard),
             (None, Some(known)) => (known.qos, known.shard),
@@ -95,12 +95,12 @@ impl Member {
 
     /// The other node it is connected to. Announcements come late: a member without a connection
     /// here is not connected here.
-    fn elsewhere(&self, this_node: u64) -> Option<u64> {
+    fn elsewhere(&self, this_node: NodeId) -> Option<NodeId> {
         let node = self.known.as_ref()?.node;
-        (node != 0 && node != this_node).then_some(node)
+        NodeId::known(node.0).filter(|node| *node != this_node)
     }
 
-    fn takes(&self, qos: QoS, this_node: u64) -> bool {
+    fn takes(&self, qos: QoS, this_node: NodeId) -> bool {
         let above_0 = |granted: QoS| qos.min(granted) > QoS::AtMostOnce;
         self.here.is_some()
             || self.elsewhere(this_node).is_some()
@@ -116,7 +116,7 @@ impl Member {
         here.is_none_or(|here| here.mailbox.receive_filter.admits(topic))
     }
 
-    fn is_connected(&self, this_node: u64) -> bool {
+    fn is_connected(&self, this_node: NodeId) -> bool {
         self.here.is_some() || self.elsewhere(this_node).is_some()
     }
 }
@@ -171,7 +171,7 @@ pub(crate) struct Choice<'a> {
     pub(crate) strategy: SharedStrategy,
     pub(crate) prefer_connected: bool,
     pub(crate) prefer_local: bool,
-    pub(crate) this_node: u64,
+    pub(crate) this_node: NodeId,
     pub(crate) publisher: &'a str,
     pub(crate) topic: &'a TopicName,
     pub(crate) qos: QoS,
@@ -205,7 +205,7 @@ impl ShareGroup {
     }
 
     /// Removes a connection of this node. True: it was a member.
-    pub(crate) fn leave(&self, mailbox: &Mailbox, leaving: Leaving, this_node: u64) -> bool {
+    pub(crate) fn leave(&self, mailbox: &Mailbox, leaving: Leaving, this_node: NodeId) -> bool {
         let mut left = false;
         self.members.lock().change(&mailbox.client, |member| {
             let Some(here) = member.here.take_if(|here| here.mailbox.id == mailbox.id) else {
@@ -222,7 +222,7 @@ impl ShareGroup {
                     member.known = Some(ClusterMember {
                         qos: here.grant.qos,
                         shard: here.shard,
-                        node: 0,
+                        node: NodeId(0),
                     });
                 }
             }
@@ -259,7 +259,7 @@ impl ShareGroup {
     pub(crate) fn gone(
         &self,
         shard: ShardId,
-        this_node: u64,
+        this_node: NodeId,
         is_connected: impl Fn(&str) -> bool,
     ) -> SmallVec<[ByteString; 1]> {
         let members = self.members.lock();
@@ -284,7 +284,7 @@ impl ShareGroup {
 
     /// Whether a disconnected member's session in this shard may have messages that a connected
     /// member could take. `down`: a node that is dead.
-    pub(crate) fn is_left_behind(&self, shard: ShardId, down: u64, this_node: u64) -> bool {
+    pub(crate) fn is_left_behind(&self, shard: ShardId, down: NodeId, this_node: NodeId) -> bool {
         let members = self.members.lock();
         let (mut kept, mut connected) = (false, false);
         for member in &members.list {
@@ -298,14 +298,14 @@ impl ShareGroup {
     }
 
     /// Whether there is another member, or another connected one.
-    pub(crate) fn has_other(&self, client: &str, connected: bool, this_node: u64) -> bool {
+    pub(crate) fn has_other(&self, client: &str, connected: bool, this_node: NodeId) -> bool {
         let members = self.members.lock();
         let mut others = members.list.iter().filter(|member| *member.client != *client);
         others.any(|member| !connected || member.is_connected(this_node))
     }
 
     /// All members: client id, node, and whether a shard keeps the session.
-    pub(crate) fn list(&self, this_node: u64) -> Vec<(ByteString, Option<u64>, bool)> {
+    pub(crate) fn list(&self, this_node: NodeId) -> Vec<(ByteString, Option<NodeId>, bool)> {
         let members = self.members.lock();
         let member = |member: &Member| {
             let node = match member.here.is_some() {
@@ -326,9 +326,14 @@ impl ShareGroup {
     /// The route to an assigned member. A persistent session is tried even if it has left the
     /// group, since its shard knows whether it has the message. `None`: another member has to be
     /// chosen.
-    pub(crate) fn assigned(&self, assignment: proto::Assignment, qos: QoS, this_node: u64) -> Option<Chosen> {
+    pub(crate) fn assigned(
+        &self,
+        assignment: proto::Assignment,
+        qos: QoS,
+        this_node: NodeId,
+    ) -> Option<Chosen> {
         let place = match assignment.shard {
-            Some(shard) => MemberRoute::Shard(ShardId::try_from(shard).ok()?),
+            Some(shard) => MemberRoute::Shard(ShardId::decode(shard)?),
             None => {
                 let members = self.members.lock();
                 let member = members
@@ -423,7 +428,7 @@ mod tests {
         }
     }
 
-    fn known(node: u64, shard: Option<ShardId>) -> ClusterMember {
+    fn known(node: NodeId, shard: Option<ShardId>) -> ClusterMember {
         ClusterMember {
             qos: QoS::AtLeastOnce,
             shard,
@@ -442,12 +447,12 @@ mod tests {
     #[test]
     fn a_member_that_its_shard_knows_to_have_gone_is_passed_over_while_another_is_connected() {
         let group = group(&[]);
-        group.learn("gone", known(OTHER, Some(3)));
-        group.learn("elsewhere", known(OTHER, Some(4)));
-        let gone = |is_connected: bool| group.gone(3, THIS, |_| is_connected).to_vec();
+        group.learn("gone", known(NodeId(OTHER), Some(ShardId(3))));
+        group.learn("elsewhere", known(NodeId(OTHER), Some(ShardId(4))));
+        let gone = |is_connected: bool| group.gone(ShardId(3), NodeId(THIS), |_| is_connected).to_vec();
         assert_eq!(gone(false), ["gone"], "of the other one the shard knows nothing");
         assert!(gone(true).is_empty());
-        group.learn("elsewhere", known(0, Some(4)));
+        group.learn("elsewhere", known(NodeId(0), Some(ShardId(4))));
         assert!(gone(false).is_empty(), "nobody else is connected");
     }
 
@@ -456,7 +461,7 @@ mod tests {
             strategy,
             prefer_connected: true,
             prefer_local: false,
-            this_node: THIS,
+            this_node: NodeId(THIS),
             publisher,
             topic: &TOPIC,
             qos: QoS::AtLeastOnce,
@@ -488,7 +493,7 @@ mod tests {
             choices(&group, SharedStrategy::Sticky, &["p"; 3]),
             ["a", "a", "a"]
         );
-        group.leave(&leaver.mailbox, Leaving::Unsubscribed, THIS);
+        group.leave(&leaver.mailbox, Leaving::Unsubscribed, NodeId(THIS));
         assert_eq!(choices(&group, SharedStrategy::Sticky, &["p"; 2]), ["b", "b"]);
     }
 
@@ -541,13 +546,13 @@ mod tests {
     #[test]
     fn two_nodes_hash_to_the_same_member_whoever_it_is_connected_to() {
         let (first, second) = (group(&["a", "c"]), group(&["b"]));
-        first.learn("b", known(OTHER, None));
-        second.learn("c", known(THIS, None));
-        second.learn("a", known(THIS, None));
+        first.learn("b", known(NodeId(OTHER), None));
+        second.learn("c", known(NodeId(THIS), None));
+        second.learn("a", known(NodeId(THIS), None));
         for publisher in (0..64).map(|n| format!("publisher-{n}")) {
             let here = choice(SharedStrategy::HashClient, &publisher);
             let there = Choice {
-                this_node: OTHER,
+                this_node: NodeId(OTHER),
                 ..choice(SharedStrategy::HashClient, &publisher)
             };
             assert_eq!(
@@ -562,19 +567,19 @@ mod tests {
         let group = ShareGroup::new("$share/g/t");
         let connected = here("b", 1, None);
         group.join(connected.clone());
-        group.learn("a", known(0, Some(1)));
+        group.learn("a", known(NodeId(0), Some(ShardId(1))));
         assert_eq!(
             choices(&group, SharedStrategy::RoundRobin, &["p"; 3]),
             ["b", "b", "b"]
         );
-        group.leave(&connected.mailbox, Leaving::Ended, THIS);
+        group.leave(&connected.mailbox, Leaving::Ended, NodeId(THIS));
         assert_eq!(choices(&group, SharedStrategy::RoundRobin, &["p"]), ["a"]);
     }
 
     #[test]
     fn members_of_this_node_come_first_where_that_is_wished() {
         let group = group(&["b"]);
-        group.learn("a", known(OTHER, None));
+        group.learn("a", known(NodeId(OTHER), None));
         let local = Choice {
             prefer_local: true,
             ..choice(SharedStrategy::RoundRobin, "p")
@@ -589,7 +594,7 @@ mod tests {
     #[test]
     fn what_the_cluster_knows_does_not_replace_a_connection_of_this_node() {
         let group = group(&["a"]);
-        group.learn("a", known(OTHER, None));
+        group.learn("a", known(NodeId(OTHER), None));
         let chosen = group.choose(&choice(SharedStrategy::RoundRobin, "p")).unwrap();
         assert!(matches!(chosen.place, MemberRoute::Local { .. }));
     }
@@ -597,11 +602,11 @@ mod tests {
     #[test]
     fn a_member_of_another_node_is_reached_there_and_a_kept_one_in_its_shard() {
         let group = ShareGroup::new("$share/g/t");
-        group.learn("a", known(OTHER, Some(3)));
+        group.learn("a", known(NodeId(OTHER), Some(ShardId(3))));
         let above_0 = choice(SharedStrategy::RoundRobin, "p");
         assert!(matches!(
             group.choose(&above_0).unwrap().place,
-            MemberRoute::Shard(3)
+            MemberRoute::Shard(ShardId(3))
         ));
         let qos_0 = Choice {
             qos: QoS::AtMostOnce,
@@ -609,7 +614,7 @@ mod tests {
         };
         assert!(matches!(
             group.choose(&qos_0).unwrap().place,
-            MemberRoute::Node(OTHER)
+            MemberRoute::Node(NodeId(OTHER))
         ));
     }
 
@@ -618,10 +623,10 @@ mod tests {
         let group = group(&["b"]);
         let gone = here("a", 9, None);
         group.join(gone.clone());
-        group.learn("a", known(THIS, None));
-        group.leave(&gone.mailbox, Leaving::Ended, THIS);
+        group.learn("a", known(NodeId(THIS), None));
+        group.leave(&gone.mailbox, Leaving::Ended, NodeId(THIS));
         // Told late, of the time when it was connected.
-        group.learn("a", known(THIS, None));
+        group.learn("a", known(NodeId(THIS), None));
         assert_eq!(choices(&group, SharedStrategy::RoundRobin, &["p"; 2]), ["b", "b"]);
         group.forget("a");
     }
@@ -629,17 +634,17 @@ mod tests {
     #[test]
     fn a_session_that_moved_to_another_node_stays_where_it_is_when_its_old_connection_ends() {
         let group = ShareGroup::new("$share/g/t");
-        let old = here("a", 1, Some(3));
+        let old = here("a", 1, Some(ShardId(3)));
         group.join(old.clone());
-        group.learn("a", known(OTHER, Some(3)));
-        group.leave(&old.mailbox, Leaving::Away, THIS);
+        group.learn("a", known(NodeId(OTHER), Some(ShardId(3))));
+        group.leave(&old.mailbox, Leaving::Away, NodeId(THIS));
         let qos_0 = Choice {
             qos: QoS::AtMostOnce,
             ..choice(SharedStrategy::RoundRobin, "p")
         };
         assert!(matches!(
             group.choose(&qos_0).unwrap().place,
-            MemberRoute::Node(OTHER)
+            MemberRoute::Node(NodeId(OTHER))
         ));
     }
 

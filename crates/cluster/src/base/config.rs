@@ -13,9 +13,6 @@ use transport::Net;
 use super::fault_injection::FaultInjection;
 use crate::base::protocol;
 
-/// Number of a shard, counted from 0.
-pub type ShardId = u16;
-
 /// The guarantee that a publisher gets with an acknowledgement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AckLevel {

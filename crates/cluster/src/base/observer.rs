@@ -2,11 +2,10 @@
 //! nodes.
 
 use cluster_proto::{
-    ClientSubscription, ConnectionFacts, ForwardMessage, NodeNumbers, RefusalQuery, RetainedAnswer,
-    RetainedMessage, ShareMember, SubscriptionQuery,
+    ClientSubscription, ConnectionFacts, Epoch, ForwardMessage, NodeId, NodeNumbers, RefusalQuery,
+    RetainedAnswer, RetainedMessage, ShardId, ShareMember, SubscriptionQuery,
 };
 
-use super::config::ShardId;
 use super::ending::Ended;
 use super::refusal_page::RefusalPage;
 use super::view::ConnectionSummary;
@@ -43,24 +42,24 @@ pub trait Observer: Send + Sync + 'static {
     fn share_member(&self, filter: &str, member: &ShareMember, added: bool);
     /// The client's session was taken over from the connection with this epoch. Close that
     /// connection or an older one with 0x8E.
-    fn owner_lost(&self, client: &str, epoch: u64);
+    fn owner_lost(&self, client: &str, epoch: Epoch);
     /// A session was deleted.
     fn session_ended(&self, client: &str, reason: &'static str);
     /// Messages were dropped, with the reason "queue_full" or "expired".
     fn dropped(&self, reason: &'static str, count: u64);
     /// Messages from another node's publishers for connections on this node, in order. They are
     /// acknowledged when this returns.
-    fn forwarded(&self, from: u64, messages: Vec<ForwardMessage>);
+    fn forwarded(&self, from: NodeId, messages: Vec<ForwardMessage>);
     /// Publishes retained messages for another node. This node leads their shards. Call `answer`
     /// when all destinations have answered; dropping it reports a failure.
     fn publish_retained(&self, messages: Vec<RetainedMessage>, answer: RetainedDone) {
         drop((messages, answer));
     }
     /// Closes the client's connection if its epoch is at most `epoch`.
-    fn kick(&self, client: &str, epoch: u64, by: KickedBy) -> Option<Kicked>;
+    fn kick(&self, client: &str, epoch: Epoch, by: KickedBy) -> Option<Kicked>;
     /// A node is down. Returns the shared subscriptions whose pending messages in this shard can be
     /// sent to other members: those that have members connected to other nodes.
-    fn shares_left_behind(&self, shard: ShardId, node: u64) -> Vec<String> {
+    fn shares_left_behind(&self, shard: ShardId, node: NodeId) -> Vec<String> {
         let _ = (shard, node);
         Vec::new()
     }

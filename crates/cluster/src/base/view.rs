@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster_proto::{Author, Publication, Totals};
+use cluster_proto::{Author, Epoch, NodeId, Publication, Totals};
 
 /// One message of a session's queue.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ pub struct SessionInfo {
     /// User name of the session's latest CONNECT; empty if there was none.
     pub user: String,
     /// Number of the session's latest CONNECT.
-    pub epoch: u64,
+    pub epoch: Epoch,
     /// Messages not yet acknowledged.
     pub queued_messages: u64,
     /// Bytes of the queued messages.
@@ -96,7 +96,7 @@ pub struct ConnectionSummary {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeRoute {
     /// The node's id.
-    pub node: u64,
+    pub node: NodeId,
     /// The node only has subscribers whose sessions are kept in shards. It needs QoS 0 messages
     /// only: the shards deliver the others.
     pub qos_0_only: bool,

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_proto::{NodeId, ShardId};
 use foldhash::HashMap;
 use tokio::time::{Instant, sleep};
 
-use crate::base::ShardId;
 use crate::health::Health;
 use crate::local::LocalNode;
 use crate::membership::Membership;
@@ -83,7 +83,7 @@ impl Leadership {
     }
 
     /// Begins to transfer every leadership. False: there is none that a successor can take.
-    async fn give_all_away(&self, successors: &[u64]) -> bool {
+    async fn give_all_away(&self, successors: &[NodeId]) -> bool {
         if successors.is_empty() {
             return false;
         }
@@ -95,12 +95,12 @@ impl Leadership {
         (meta.leads() && give_lead_away(meta, successors).await) || is_leading
     }
 
-    fn is_fit_to_lead(&self, node: u64) -> bool {
+    fn is_fit_to_lead(&self, node: NodeId) -> bool {
         !self.membership.is_draining(node) && !self.health.is_unfit(node)
     }
 
     /// Other members that can take over leaderships, the ready ones first.
-    fn successors(&self) -> Vec<u64> {
+    fn successors(&self) -> Vec<NodeId> {
         let mut live = self.meta.live_members();
         live.retain(|node| self.is_fit_to_lead(*node));
         live.sort_by_key(|node| self.membership.draining.is_unready(*node));
@@ -110,23 +110,17 @@ impl Leadership {
     /// The preferred leader of a shard that this node leads: the first replica of its placement, so
     /// that leaders are spread over the nodes. A node that is not part of the placement prefers any
     /// other replica to itself, if possible a ready one.
-    pub(super) fn preferred_leader(&self, shard: ShardId) -> Option<u64> {
-        self.meta.read(|state| {
-            let replicas = state.replicas(shard);
-            let live = |node: u64| state.member(node).is_some_and(|member| !member.down);
-            let may_lead = |node: &u64| live(*node) && self.is_fit_to_lead(*node);
-            let is_unready = |node: &u64| self.membership.draining.is_unready(*node);
-            let first = replicas
-                .first()
-                .copied()
-                .filter(|node| may_lead(node) && !is_unready(node));
-            let gives_away = !replicas.contains(&self.local.id);
-            let others = replicas
-                .iter()
-                .copied()
-                .filter(|node| gives_away && may_lead(node));
-            first.or_else(|| others.min_by_key(is_unready))
-        })
+    pub(super) fn preferred_leader(&self, shard: ShardId) -> Option<NodeId> {
+        let replicas = self.meta.placement(shard);
+        let may_lead = |node: &NodeId| self.meta.is_live(*node) && self.is_fit_to_lead(*node);
+        let is_unready = |node: &NodeId| self.membership.draining.is_unready(*node);
+        let first = replicas
+            .first()
+            .copied()
+            .filter(|node| may_lead(node) && !is_unready(node));
+        let gives_away = !replicas.contains(&self.local.id);
+        let others = replicas.into_iter().filter(|node| gives_away && may_lead(node));
+        first.or_else(|| others.min_by_key(is_unready))
     }
 
     /// Transfers a shard's leadership to its preferred leader.
@@ -148,7 +142,7 @@ impl Leadership {
 
 /// Transfers a group's leadership to one of `successors`. False: none of them is a voter that has
 /// caught up.
-async fn give_lead_away<M: Machine>(group: &Group<M>, successors: &[u64]) -> bool {
+async fn give_lead_away<M: Machine>(group: &Group<M>, successors: &[NodeId]) -> bool {
     let members = group.members();
     let successor = successors
         .iter()

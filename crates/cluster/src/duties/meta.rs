@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_proto::{Found, Member, NodeDown, Place, RaiseProtocol, meta_command::Command};
+use cluster_proto::{
+    Found, Incarnation, Member, NodeDown, NodeId, Place, RaiseProtocol, meta_command::Command,
+};
 use cluster_state::spread_around;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
@@ -76,7 +78,7 @@ impl MetaDuties<'_> {
             && response.accepted
         {
             // A new node without peers has no older version to shut out.
-            if self.local.peer_config().is_none() && self.local.identity.incarnation() == 1 {
+            if self.local.peer_config().is_none() && self.local.identity.incarnation() == Incarnation(1) {
                 return debug!(version, "protocol version chosen");
             }
             info!(
@@ -92,10 +94,10 @@ impl MetaDuties<'_> {
     /// as an older version.
     fn known_to_all(&self) -> Option<u32> {
         let voters = self.meta.group.members().voters;
-        let all: Vec<u64> = self.meta.read(|state| {
-            let members = state.members().map(|member| member.node);
+        let all: Vec<NodeId> = self.meta.read(|state| {
+            let members = state.members().map(|member| member.node_id());
             // Founding nodes may not have joined yet.
-            let voters = voters.into_iter().filter(|node| !state.is_retired(*node));
+            let voters = voters.into_iter().filter(|node| !state.is_retired(node.0));
             members.chain(voters).collect()
         });
         let mut others = all.into_iter().filter(|node| *node != self.local.id);
@@ -129,49 +131,54 @@ impl MetaDuties<'_> {
             warn!(
                 target: "audit",
                 event = "member down",
-                node = format!("{node:016x}"),
+                node = node.to_string(),
                 symptom = self.health.finding(node).map(|finding| symptom_name(finding.symptom())),
                 "a node is silent or sick: declared down"
             );
             let down = NodeDown {
-                node,
-                incarnation,
+                node: node.0,
+                incarnation: incarnation.0,
                 ..NodeDown::default()
             };
             let _ = self.meta.propose(Command::NodeDown(down), META_WITHIN).await;
         }
     }
 
-    fn incarnation_of(&self, node: u64) -> Option<u64> {
+    fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
         self.meta
-            .read(|state| state.member(node).map(|member| member.incarnation))
+            .read(|state| state.member(node.0).map(|member| Incarnation(member.incarnation)))
     }
 
     /// Takes one step towards the wanted membership of the meta group: all members have its log,
     /// and an odd number of them votes.
     async fn arrange_voters(&self) {
-        let members: Vec<Member> = self.meta.read(|state| state.members().cloned().collect());
+        let members = self.meta.members();
         if members.is_empty() {
             return;
         }
         let raft = self.meta.group.members();
-        let expected = |node: &u64| {
-            let joined = members.iter().any(|member| member.node == *node);
-            !joined && !self.meta.read(|state| state.is_retired(*node))
+        let expected = |node: &NodeId| {
+            let joined = members.iter().any(|member| member.node_id() == *node);
+            !joined && !self.meta.is_retired(*node)
         };
         // Founding nodes keep their votes until they have joined.
         if raft.is_joint || raft.voters.iter().any(expected) {
             return;
         }
         for member in &members {
-            let known = raft.voters.contains(&member.node) || raft.learners.contains(&member.node);
+            let known = raft.voters.contains(&member.node_id()) || raft.learners.contains(&member.node_id());
             if !known && !member.down {
                 info!(
                     node = format!("{:016x}", member.node),
                     name = member.name,
                     "adding a member to the meta group"
                 );
-                if let Err(error) = self.meta.group.add_learner(member.node, &member.address).await {
+                if let Err(error) = self
+                    .meta
+                    .group
+                    .add_learner(member.node_id(), &member.address)
+                    .await
+                {
                     warn!(error, "adding the member to the meta group failed");
                 }
                 return;
@@ -189,17 +196,17 @@ impl MetaDuties<'_> {
                 .group
                 .may_change_to(&wanted, |node| self.meta.is_live(node))
         {
-            let ids: Vec<String> = wanted.iter().map(|node| format!("{node:016x}")).collect();
+            let ids: Vec<String> = wanted.iter().map(|node| node.to_string()).collect();
             info!(target: "audit", event = "voters", voters = ids.join(","), "the meta group's voters change");
             if let Err(error) = self.meta.group.set_voters_retaining(wanted).await {
                 warn!(error, "changing the meta group's voters failed");
             }
             return;
         }
-        let strangers: BTreeSet<u64> = raft
+        let strangers: BTreeSet<NodeId> = raft
             .learners
             .iter()
-            .filter(|node| members.iter().all(|member| member.node != **node))
+            .filter(|node| members.iter().all(|member| member.node_id() != **node))
             .copied()
             .collect();
         if !strangers.is_empty()
@@ -229,7 +236,7 @@ impl MetaDuties<'_> {
         }
         let agreed = self.meta.agreed();
         let is_absent = |member: &Member| {
-            member.down && self.membership.heartbeats.silent_for(member.node) >= agreed.replace_after
+            member.down && self.membership.heartbeats.silent_for(member.node_id()) >= agreed.replace_after
         };
         let staying = members.into_iter().filter(|member| !member.leaving);
         let (absent, usable): (Vec<Member>, Vec<Member>) = staying.partition(is_absent);

@@ -6,8 +6,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::ReadIndexAnswer;
 use cluster_proto::raft::Vote;
+use cluster_proto::{LogIndex, NodeId, ReadIndexAnswer, ShardId};
 use foldhash::HashMap;
 use storage::{GroupLog, Note, RaftLog};
 use tokio::sync::{Mutex, oneshot};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tracing::{error, info, warn};
 
 use super::shard::ShardDuties;
-use crate::base::{ShardId, StartError, simulation_env};
+use crate::base::{StartError, simulation_env};
 use crate::raft::{Group, LogStore, Machine, group_of};
 use crate::shard::{Shard, ShardContext, Slot, voters_in};
 
@@ -48,7 +48,7 @@ impl Removals {
     pub(super) async fn finish(&mut self) {
         for (shard, task) in self.tasks.drain() {
             if let Err(error) = task.await {
-                error!(%error, shard, "the removal of a replica panicked");
+                error!(%error, shard = shard.0, "the removal of a replica panicked");
             }
         }
     }
@@ -64,12 +64,10 @@ impl ShardDuties<'_> {
         waiting: &mut Uninitialized,
         removals: &mut Removals,
     ) -> bool {
-        let (placed, initial) = self.meta.read(|state| {
-            (
-                state.replicas(slot.id).to_vec(),
-                state.initial_replicas(slot.id).to_vec(),
-            )
-        });
+        let placed = self.meta.placement(slot.id);
+        let initial: Vec<NodeId> = self
+            .meta
+            .read(|state| NodeId::decode_all(state.initial_replicas(slot.id.0)));
         let here = placed.contains(&self.local.id);
         let others = placed.iter().copied().filter(|node| *node != self.local.id);
         let others = others.filter(|node| self.meta.is_live(*node)).collect();
@@ -81,7 +79,7 @@ impl ShardDuties<'_> {
             // removed like any other.
             None if here || self.was_left_behind(slot.id, &placed) => {
                 if let Err(error) = self.start_or_refill(slot).await {
-                    warn!(%error, shard = slot.id, "starting the shard's replica failed");
+                    warn!(%error, shard = slot.id.0, "starting the shard's replica failed");
                 }
             }
             None => {}
@@ -93,7 +91,7 @@ impl ShardDuties<'_> {
 
     /// Whether the disk has files of a replica that was moved away. They must be removed before the
     /// shard is placed here again: they contain an old membership.
-    fn was_left_behind(&self, shard: ShardId, placed: &[u64]) -> bool {
+    fn was_left_behind(&self, shard: ShardId, placed: &[NodeId]) -> bool {
         let log = &self.shards.log;
         !self.local.config.faults.founds_again() && !placed.is_empty() && log.is_left_behind(group_of(shard))
     }
@@ -102,7 +100,7 @@ impl ShardDuties<'_> {
         &self,
         shard: ShardId,
         group: &Group<Shard>,
-        initial: &[u64],
+        initial: &[NodeId],
         waiting: &mut Uninitialized,
     ) {
         // An empty replica that was here before belongs to a group that exists: it waits for that
@@ -120,12 +118,12 @@ impl ShardDuties<'_> {
         let addresses = self.meta.addresses();
         // Every node that initializes the group must name the same voters. These come from the meta
         // group's log.
-        let voters: BTreeMap<u64, String> = initial
+        let voters: BTreeMap<NodeId, String> = initial
             .iter()
             .map(|node| (*node, addresses.get(node).cloned().unwrap_or_default()))
             .collect();
         if let Err(error) = group.initialize(voters).await {
-            warn!(%error, shard, "initializing the shard's group failed");
+            warn!(%error, shard = shard.0, "initializing the shard's group failed");
         }
     }
 
@@ -155,11 +153,11 @@ impl ShardDuties<'_> {
         let Some(answer) = self.shards.ask_membership(slot).await else {
             return;
         };
-        let placed = self.meta.read(|state| state.replicas(slot.id).to_vec());
+        let placed = self.meta.placement(slot.id);
         if !is_dispensable(self.local.id, applied, &placed, &answer) {
             return;
         }
-        info!(shard = slot.id, "the shard's replica has moved to another node");
+        info!(shard = slot.id.0, "the shard's replica has moved to another node");
         slot.set_replica(None);
         // Sessions that are connected here read their queues from the shard's leader now.
         for (client, epoch, waker) in group.machine.take_wakers() {
@@ -179,11 +177,11 @@ impl ShardDuties<'_> {
 
 /// Whether a node may delete its copy: a leader that has all of it confirms a committed membership
 /// without the node, in which every placed replica votes. Only complete replicas get a vote.
-fn is_dispensable(node: u64, applied: u64, placed: &[u64], leader: &ReadIndexAnswer) -> bool {
+fn is_dispensable(node: NodeId, applied: LogIndex, placed: &[NodeId], leader: &ReadIndexAnswer) -> bool {
     let voters = voters_in(leader);
     !leader.is_changing
-        && leader.index >= applied
-        && !leader.replicas.contains(&node)
+        && leader.index >= applied.0
+        && !leader.replicas.contains(&node.0)
         && !placed.contains(&node)
         && placed.iter().all(|node| voters.contains(node))
 }
@@ -191,9 +189,9 @@ fn is_dispensable(node: u64, applied: u64, placed: &[u64], leader: &ReadIndexAns
 /// Stores up to which index an empty replica needs the log before it votes: the leader's last
 /// membership, which follows the replica's removal. A leader makes it a voter only beyond that.
 /// It also takes the leader's vote, so that it accepts no entries from an earlier leader.
-async fn note_refill(log: GroupLog, leader: &ReadIndexAnswer, node: u64) -> io::Result<()> {
+async fn note_refill(log: GroupLog, leader: &ReadIndexAnswer, node: NodeId) -> io::Result<()> {
     let membership = leader.membership.clone().unwrap_or_default();
-    let voters = membership.voters.filter(|voters| !voters.nodes.contains(&node));
+    let voters = membership.voters.filter(|voters| !voters.nodes.contains(&node.0));
     let index = voters.map_or(leader.index, |voters| voters.index);
     let term = |vote: Option<Vote>| vote.and_then(|vote| vote.leader).map(|leader| leader.term);
     let vote = membership
@@ -213,14 +211,19 @@ async fn remove_files(log: Arc<RaftLog>, context: ShardContext, shard: ShardId) 
     let (sender, removed) = oneshot::channel();
     log.remove_group(group_of(shard), Box::new(move |result| drop(sender.send(result))));
     if !matches!(removed.await, Ok(Ok(()))) {
-        return error!(shard, "removing the log of a replica that has moved away failed");
+        return error!(
+            shard = shard.0,
+            "removing the log of a replica that has moved away failed"
+        );
     }
     let kv = context.kv.clone();
     let finished = simulation_env::blocking(move || storage::finish_removals(&log, kv.as_ref()));
     match finished.await {
         Ok(Ok(_)) => context.bodies.clear(shard),
-        Ok(Err(error)) => error!(%error, shard, "removing the state of a replica that has moved away failed"),
-        Err(error) => error!(%error, shard, "the removal of a replica panicked"),
+        Ok(Err(error)) => {
+            error!(%error, shard = shard.0, "removing the state of a replica that has moved away failed")
+        }
+        Err(error) => error!(%error, shard = shard.0, "the removal of a replica panicked"),
     }
 }
 
@@ -246,7 +249,12 @@ mod tests {
     #[test]
     fn a_copy_is_deleted_only_when_all_placed_replicas_vote_without_it() {
         let placed = [2, 3, 4];
-        assert!(is_dispensable(1, 95, &placed, &leader(&placed, &[])));
+        assert!(is_dispensable(
+            NodeId(1),
+            LogIndex(95),
+            &placed.map(NodeId),
+            &leader(&placed, &[])
+        ));
         let changing = ReadIndexAnswer {
             is_changing: true,
             ..leader(&placed, &[])
@@ -258,7 +266,10 @@ mod tests {
             ("the leader has elected itself", 95, leader(&[2], &[])),
             ("the leader lacks a part of the copy", 101, leader(&placed, &[])),
         ] {
-            assert!(!is_dispensable(1, applied, &placed, &answer), "{why}");
+            assert!(
+                !is_dispensable(NodeId(1), LogIndex(applied), &placed.map(NodeId), &answer),
+                "{why}"
+            );
         }
     }
 }

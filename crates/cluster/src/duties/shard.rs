@@ -6,14 +6,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{RecordVoters, Retire, ShardVoters, meta_command};
+use cluster_proto::{NodeId, RecordVoters, Retire, ShardId, ShardVoters, meta_command};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
 
 use super::leadership::Leadership;
 use super::leadership::Transfers;
 use super::replicas::{Removals, Uninitialized};
-use crate::base::ShardId;
 use crate::base::protocol::since;
 use crate::health::Health;
 use crate::local::LocalNode;
@@ -57,8 +56,8 @@ fn led_group(slot: &Slot, led: &mut BTreeSet<ShardId>, is_starting: bool) -> Opt
     };
     if led.insert(slot.id) {
         match is_starting {
-            true => debug!(shard = slot.id, "this node leads the shard"),
-            false => info!(shard = slot.id, "this node leads the shard"),
+            true => debug!(shard = slot.id.0, "this node leads the shard"),
+            false => info!(shard = slot.id.0, "this node leads the shard"),
         }
         group.machine.set_leads(true);
         slot.proposer.retry_now();
@@ -144,7 +143,7 @@ impl ShardDuties<'_> {
     /// replicas, and no vote in the meta group.
     async fn retire_when_empty(&self) {
         let leaving = self.meta.read(|state| {
-            let me = state.member(self.local.id);
+            let me = state.member(self.local.id.0);
             me.is_some_and(|member| member.leaving)
         });
         let has_some = |slot: &Arc<Slot>| slot.replica().is_some() || self.meta.is_placed_here(slot.id);
@@ -156,7 +155,9 @@ impl ShardDuties<'_> {
         {
             return;
         }
-        let retire = meta_command::Command::Retire(Retire { node: self.local.id });
+        let retire = meta_command::Command::Retire(Retire {
+            node: self.local.id.0,
+        });
         if self.meta.propose(retire, RETIRE_WITHIN).await.is_ok() {
             info!("this node has left the cluster and holds no more data");
             if self.local.lease.set_ready(false) {
@@ -173,14 +174,12 @@ impl ShardDuties<'_> {
         let committed = self.health.committed_meta();
         let is_current = committed.is_some_and(|index| self.meta.applied_index() >= index)
             || self.local.config.faults.trusts_old_placement();
-        let placed: BTreeSet<u64> = self
-            .meta
-            .read(|state| state.replicas(slot.id).iter().copied().collect());
+        let placed: BTreeSet<NodeId> = self.meta.placement(slot.id).into_iter().collect();
         let members = group.members();
         if placed.is_empty() || members.is_joint || !is_current {
             return;
         }
-        let is_live = |node: u64| self.meta.is_live(node);
+        let is_live = |node: NodeId| self.meta.is_live(node);
         let stays = self.leadership.preferred_leader(slot.id).map(|_| self.local.id);
         let voters = next_voters(&placed, &members.voters, stays, is_live);
         let missing = placed
@@ -196,11 +195,11 @@ impl ShardDuties<'_> {
                 if !group.may_change_to(&voters, is_live) {
                     return;
                 }
-                info!(shard = slot.id, "changing the shard's voters");
+                info!(shard = slot.id.0, "changing the shard's voters");
                 group.set_voters(voters).await
             }
             None => {
-                let extra: BTreeSet<u64> = members.learners.difference(&placed).copied().collect();
+                let extra: BTreeSet<NodeId> = members.learners.difference(&placed).copied().collect();
                 match extra.is_empty() {
                     true => Ok(()),
                     false => group.remove_learners(extra).await,
@@ -208,7 +207,7 @@ impl ShardDuties<'_> {
             }
         };
         if let Err(error) = result {
-            warn!(error, shard = slot.id, "changing the shard's replicas failed");
+            warn!(error, shard = slot.id.0, "changing the shard's replicas failed");
         }
     }
 
@@ -216,9 +215,10 @@ impl ShardDuties<'_> {
     async fn record_voters(&self, shard: ShardId, group: &Group<Shard>) {
         let members = group.members();
         let is_news = self.meta.read(|state| {
-            let is_older =
-                |known: &ShardVoters| known.index < members.index && !members.voters.iter().eq(&known.nodes);
-            state.protocol() >= since::VOTERS && state.voters(shard).is_none_or(is_older)
+            let is_older = |known: &ShardVoters| {
+                known.index < members.index && NodeId::encode_all(&members.voters) != known.nodes
+            };
+            state.protocol() >= since::VOTERS && state.voters(shard.0).is_none_or(is_older)
         });
         if !is_news || members.is_joint || !self.local.lease.is_held() {
             return;
@@ -226,7 +226,7 @@ impl ShardDuties<'_> {
         let record = RecordVoters {
             shard: u32::from(shard),
             voters: Some(ShardVoters {
-                nodes: members.voters.into_iter().collect(),
+                nodes: NodeId::encode_all(&members.voters),
                 index: members.index,
             }),
         };
@@ -244,11 +244,11 @@ impl ShardDuties<'_> {
 /// `stays` is the leader if it has a successor. It keeps its vote until it has transferred its
 /// leadership. If it removed itself, it would not learn who leads next, and its clients would wait.
 fn next_voters(
-    placed: &BTreeSet<u64>,
-    voters: &BTreeSet<u64>,
-    stays: Option<u64>,
-    is_live: impl Fn(u64) -> bool,
-) -> BTreeSet<u64> {
+    placed: &BTreeSet<NodeId>,
+    voters: &BTreeSet<NodeId>,
+    stays: Option<NodeId>,
+    is_live: impl Fn(NodeId) -> bool,
+) -> BTreeSet<NodeId> {
     let mut next = placed.clone();
     next.retain(|node| voters.contains(node) || is_live(*node));
     if next.len() < placed.len() {
@@ -264,18 +264,24 @@ mod tests {
 
     #[test]
     fn a_leader_outside_the_placement_is_removed_by_its_successor() {
-        let (placed, voters) = (BTreeSet::from([2, 3, 4]), BTreeSet::from([1, 2, 3]));
+        let (placed, voters) = (
+            BTreeSet::from([2, 3, 4].map(NodeId)),
+            BTreeSet::from([1, 2, 3].map(NodeId)),
+        );
         let next = |stays| next_voters(&placed, &voters, stays, |_| true);
-        assert_eq!(next(Some(1)), BTreeSet::from([1, 2, 3, 4]));
-        assert_eq!(next(Some(4)), placed);
+        assert_eq!(next(Some(NodeId(1))), BTreeSet::from([1, 2, 3, 4].map(NodeId)));
+        assert_eq!(next(Some(NodeId(4))), placed);
         assert_eq!(next(None), placed, "no successor");
     }
 
     #[test]
     fn no_voter_is_removed_while_its_replacement_is_down() {
-        let (placed, voters) = (BTreeSet::from([3, 4, 5]), BTreeSet::from([1, 2, 3]));
+        let (placed, voters) = (
+            BTreeSet::from([3, 4, 5].map(NodeId)),
+            BTreeSet::from([1, 2, 3].map(NodeId)),
+        );
         let next = |down| next_voters(&placed, &voters, None, |node| node != down);
-        assert_eq!(next(5), BTreeSet::from([1, 2, 3, 4]));
-        assert_eq!(next(3), placed, "a voter that is down keeps its vote");
+        assert_eq!(next(NodeId(5)), BTreeSet::from([1, 2, 3, 4].map(NodeId)));
+        assert_eq!(next(NodeId(3)), placed, "a voter that is down keeps its vote");
     }
 }

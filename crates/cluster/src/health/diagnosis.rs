@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_proto::{Finding, HealthReport, Restriction, Symptom};
+use cluster_proto::{Finding, HealthReport, NodeId, Restriction, Symptom};
 
 /// Shorter round trips are never slow.
 const SLOW_ROUND_TRIP_MS: u32 = 100;
@@ -14,12 +14,12 @@ const SLOW_FACTOR: u32 = 4;
 /// The state of the cluster as the leader knows it.
 pub(super) struct Observations<'a> {
     /// The recent reports. A silent node has none, and is declared down without a diagnosis.
-    pub(super) reports: &'a BTreeMap<u64, HealthReport>,
+    pub(super) reports: &'a BTreeMap<NodeId, HealthReport>,
     /// The members that are not declared down.
-    pub(super) live: &'a [u64],
+    pub(super) live: &'a [NodeId],
     /// The number of all members.
     pub(super) members: usize,
-    pub(super) leader: u64,
+    pub(super) leader: NodeId,
 }
 
 impl Observations<'_> {
@@ -27,10 +27,10 @@ impl Observations<'_> {
     pub(super) fn findings(&self) -> Vec<Finding> {
         let mut findings = self.suspects();
         let is_out = |finding: &&Finding| finding.restriction() == Restriction::Service;
-        let out: BTreeSet<u64> = findings
+        let out: BTreeSet<NodeId> = findings
             .iter()
             .filter(is_out)
-            .map(|finding| finding.node)
+            .map(|finding| finding.node_id())
             .collect();
         for finding in &mut findings {
             if !self.can_do_without(finding, &out) {
@@ -56,7 +56,7 @@ impl Observations<'_> {
             // A damaged node stops by itself, and only if the others can repair it.
             let damaged = finding(*node, Symptom::Damage, Restriction::Leadership);
             let recovering = report.recovering.map(|last| Finding {
-                node: *node,
+                node: node.0,
                 is_recovering: true,
                 ..last
             });
@@ -74,16 +74,17 @@ impl Observations<'_> {
     /// One end of a broken link between nodes without a finding. It is the end with more late
     /// links, else one that is restricted already, else a follower, else the one that is not
     /// reached.
-    fn worst_connected(&self, found: &BTreeMap<u64, Finding>) -> Option<u64> {
+    fn worst_connected(&self, found: &BTreeMap<NodeId, Finding>) -> Option<NodeId> {
         let nodes = || self.reports.iter().filter(|(node, _)| !found.contains_key(node));
-        let is_end = |(node, report): &(&u64, &HealthReport)| {
+        let is_end = |(node, report): &(&NodeId, &HealthReport)| {
             nodes().any(|(other, theirs)| {
-                report.unreachable_peers.contains(other) || theirs.unreachable_peers.contains(node)
+                report.unreachable_peers.contains(&other.0) || theirs.unreachable_peers.contains(&node.0)
             })
         };
-        let blame = |(node, report): &(&u64, &HealthReport)| {
-            let accuses = |theirs: &HealthReport| theirs.late_peers.contains(node);
-            let late = nodes().filter(|(other, theirs)| report.late_peers.contains(other) || accuses(theirs));
+        let blame = |(node, report): &(&NodeId, &HealthReport)| {
+            let accuses = |theirs: &HealthReport| theirs.late_peers.contains(&node.0);
+            let late =
+                nodes().filter(|(other, theirs)| report.late_peers.contains(&other.0) || accuses(theirs));
             let accusers = nodes().filter(|(_, theirs)| accuses(theirs));
             (
                 late.count(),
@@ -104,19 +105,22 @@ impl Observations<'_> {
 
     /// Whether the other nodes are a healthy majority. For a new restriction, none of them may be
     /// late. One that is in force outlasts their short delays, and a change of the leader.
-    fn can_do_without(&self, finding: &Finding, out: &BTreeSet<u64>) -> bool {
-        let own = &self.reports[&finding.node];
+    fn can_do_without(&self, finding: &Finding, out: &BTreeSet<NodeId>) -> bool {
+        let own = &self.reports[&finding.node_id()];
         let is_in_force = own.is_out
             || own
                 .recovering
                 .is_some_and(|last| last.restriction >= finding.restriction);
-        let is_gone =
-            |peer: &u64| out.contains(peer) || *peer == finding.node || !self.reports.contains_key(peer);
-        let is_prompt = |report: &HealthReport| !report.is_late && report.late_peers.iter().all(is_gone);
+        let is_gone = |peer: &NodeId| {
+            out.contains(peer) || *peer == finding.node_id() || !self.reports.contains_key(peer)
+        };
+        let is_prompt = |report: &HealthReport| {
+            !report.is_late && report.late_peers.iter().all(|peer| is_gone(&NodeId(*peer)))
+        };
         let others = self
             .live
             .iter()
-            .filter(|node| !out.contains(node) && **node != finding.node);
+            .filter(|node| !out.contains(node) && **node != finding.node_id());
         let healthy = others.filter(|node| is_in_force || self.reports.get(node).is_some_and(is_prompt));
         healthy.count() * 2 > self.members
     }
@@ -132,9 +136,9 @@ fn is_out(report: &HealthReport) -> bool {
     report.is_out || restriction == Some(Restriction::Service)
 }
 
-pub(super) fn finding(node: u64, symptom: Symptom, restriction: Restriction) -> Finding {
+pub(super) fn finding(node: NodeId, symptom: Symptom, restriction: Restriction) -> Finding {
     Finding {
-        node,
+        node: node.0,
         symptom: symptom.into(),
         restriction: restriction.into(),
         is_recovering: false,
@@ -178,7 +182,7 @@ mod tests {
 
     fn recovering() -> HealthReport {
         HealthReport {
-            recovering: Some(finding(0, Symptom::Disk, Service)),
+            recovering: Some(finding(NodeId(0), Symptom::Disk, Service)),
             is_out: true,
             ..healthy()
         }
@@ -186,13 +190,14 @@ mod tests {
 
     /// The restricted nodes. The reports are those of nodes 1, 2, …, of which 1 leads.
     fn restricted(members: usize, reports: &[HealthReport]) -> Vec<(u64, Restriction)> {
-        let reports: BTreeMap<u64, HealthReport> = (1..).zip(reports.iter().cloned()).collect();
-        let live: Vec<u64> = reports.keys().copied().collect();
+        let reports: BTreeMap<NodeId, HealthReport> =
+            (1..).map(NodeId).zip(reports.iter().cloned()).collect();
+        let live: Vec<NodeId> = reports.keys().copied().collect();
         let observations = Observations {
             reports: &reports,
             live: &live,
             members,
-            leader: 1,
+            leader: NodeId(1),
         };
         let findings = observations.findings().into_iter();
         let restrictions = findings.map(|finding| (finding.node, finding.restriction()));
@@ -258,7 +263,7 @@ mod tests {
     #[test]
     fn a_node_that_returns_from_a_partition_gets_nobody_else_taken_out() {
         let returning = HealthReport {
-            recovering: Some(finding(0, Symptom::Unreachable, Leadership)),
+            recovering: Some(finding(NodeId(0), Symptom::Unreachable, Leadership)),
             ..cut_from(&[3])
         };
         assert_eq!(restricted(3, &[healthy(), returning, healthy()]), [(2, Service)]);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_proto::{Barrier, HealthReport, Symptom, call_request, call_response};
+use cluster_proto::{Barrier, HealthReport, LogIndex, Member, NodeId, Symptom, call_request, call_response};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -24,7 +24,7 @@ const PROBE_WITHIN: Duration = Duration::from_secs(2);
 const ROUND_TRIPS: usize = 4;
 
 /// A probe's node, and if it was answered, its round trip and whether the node serves clients.
-type Probed = (u64, Option<(Duration, bool)>);
+type Probed = (NodeId, Option<(Duration, bool)>);
 
 #[derive(Default)]
 struct Watch {
@@ -32,7 +32,7 @@ struct Watch {
     disk: Lag,
     /// The delay of each group's replica.
     replicas: BTreeMap<u64, Lag>,
-    links: BTreeMap<u64, Link>,
+    links: BTreeMap<NodeId, Link>,
     probes: FuturesUnordered<BoxFuture<'static, Probed>>,
 }
 
@@ -61,7 +61,7 @@ impl Health {
                 Some(probed) = watch.probes.next() => watch.hear(probed),
                 _ = ticks.tick() => {
                     let limit = self.meta.agreed().lease;
-                    watch.observe_own(&self.meta, shards, self.committed_meta().unwrap_or(0), limit);
+                    watch.observe_own(&self.meta, shards, self.committed_meta().unwrap_or_default(), limit);
                     if let Some(peers) = &self.local.links.peers {
                         watch.probe(&self.meta, peers, self.local.id, limit);
                         let measured = watch.round_trips().filter(|_| !self.local.config.faults.short_deadlines());
@@ -77,7 +77,7 @@ impl Health {
 }
 
 impl Watch {
-    fn observe_own(&mut self, meta: &MetaGroup, shards: &Shards, committed_meta: u64, limit: Duration) {
+    fn observe_own(&mut self, meta: &MetaGroup, shards: &Shards, committed_meta: LogIndex, limit: Duration) {
         self.is_damaged = shards.log.damage().is_some();
         let (queued, written) = shards.log.operations();
         self.disk.observe(queued, written, limit);
@@ -99,15 +99,15 @@ impl Watch {
         for (group, committed, applied) in shards.chain([(META_GROUP, committed_meta, meta.applied_index())])
         {
             let mut lag = before.remove(&group).unwrap_or_default();
-            lag.observe(committed, applied, limit);
+            lag.observe(committed.0, applied.0, limit);
             self.replicas.insert(group, lag);
         }
     }
 
     /// Asks each member that has answered the last probe. Members that are down are asked, too:
     /// they must not return while their links are broken.
-    fn probe(&mut self, meta: &MetaGroup, peers: &Peers, own: u64, limit: Duration) {
-        let members: Vec<u64> = meta.read(|state| state.members().map(|member| member.node).collect());
+    fn probe(&mut self, meta: &MetaGroup, peers: &Peers, own: NodeId, limit: Duration) {
+        let members: Vec<NodeId> = meta.read(|state| state.members().map(Member::node_id).collect());
         self.links.retain(|node, _| members.contains(node));
         for node in members.into_iter().filter(|node| *node != own) {
             let link = self.links.entry(node).or_default();
@@ -154,17 +154,17 @@ impl Watch {
         }
     }
 
-    fn round_trips(&self) -> impl Iterator<Item = (u64, Duration)> {
+    fn round_trips(&self) -> impl Iterator<Item = (NodeId, Duration)> {
         let links = self.links.iter().filter(|(_, link)| !link.lag.is_late());
         links.filter_map(|(node, link)| Some((*node, *link.round_trips.iter().min()?)))
     }
 
-    fn peers(&self, is_chosen: impl Fn(&Link) -> bool) -> Vec<u64> {
+    fn peers(&self, is_chosen: impl Fn(&Link) -> bool) -> Vec<NodeId> {
         let links = self.links.iter().filter(|(_, link)| is_chosen(link));
         links.map(|(node, _)| *node).collect()
     }
 
-    fn serving(&self) -> Vec<u64> {
+    fn serving(&self) -> Vec<NodeId> {
         self.peers(|link| link.serves && !link.lag.is_late())
     }
 
@@ -192,8 +192,8 @@ impl Watch {
         HealthReport {
             symptom: symptom.into(),
             is_late: self.disk.was_recently_late() || self.replicas.values().any(Lag::was_recently_late),
-            late_peers: self.peers(|link| link.lag.is_late()),
-            unreachable_peers: self.peers(|link| link.lag.is_lasting()),
+            late_peers: NodeId::encode_all(&self.peers(|link| link.lag.is_late())),
+            unreachable_peers: NodeId::encode_all(&self.peers(|link| link.lag.is_lasting())),
             round_trip_ms: self
                 .steady_round_trip()
                 .map_or(0, |time| (time.as_millis() as u32).max(1)),
@@ -204,7 +204,7 @@ impl Watch {
 
 /// An empty barrier, which every version answers at once. It takes the stream of real barriers and
 /// proposals.
-fn probe(peers: &Peers, node: u64) -> BoxFuture<'static, Probed> {
+fn probe(peers: &Peers, node: NodeId) -> BoxFuture<'static, Probed> {
     let body = call_request::Body::Barrier(Barrier::default());
     let (begun, call) = (
         Instant::now(),

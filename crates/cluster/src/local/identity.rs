@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use cluster_proto::Incarnation;
 use parking_lot::Mutex;
 use storage::{DataDir, Identity, StorageError};
 
@@ -26,15 +27,15 @@ impl NodeIdentity {
     }
 
     /// Counts the starts of the node, and its returns after it was declared down.
-    pub(crate) fn incarnation(&self) -> u64 {
-        self.incarnation.load(Ordering::Acquire)
+    pub(crate) fn incarnation(&self) -> Incarnation {
+        Incarnation(self.incarnation.load(Ordering::Acquire))
     }
 
     /// Begins the next incarnation, once it is on the disk.
-    pub(crate) fn begin_incarnation(&self) -> Result<u64, StorageError> {
+    pub(crate) fn begin_incarnation(&self) -> Result<Incarnation, StorageError> {
         let identity = self.data_dir.bump_incarnation()?;
         self.incarnation.store(identity.incarnation, Ordering::Release);
-        Ok(identity.incarnation)
+        Ok(Incarnation(identity.incarnation))
     }
 
     /// The id of the node's cluster; empty until it belongs to one.
@@ -70,6 +71,6 @@ impl NodeIdentity {
 
 /// The first proposer life of an incarnation. Entries are numbered within a life; an incarnation
 /// has room for 2^20 lives.
-pub(crate) fn first_life(incarnation: u64) -> u64 {
-    incarnation << 20
+pub(crate) fn first_life(incarnation: Incarnation) -> u64 {
+    incarnation.0 << 20
 }

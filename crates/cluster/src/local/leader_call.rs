@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cluster_proto::{Failed, call_request, call_response, failed::Reason};
+use cluster_proto::{Failed, NodeId, call_request, call_response, failed::Reason};
 use tokio::time::{Instant, sleep};
 use transport::{Channel, PeerError};
 
@@ -13,10 +13,10 @@ use crate::base::ProposeError;
 /// A group whose leader can be asked.
 pub(crate) trait KnowsLeader {
     /// The presumed leader, or another node that may know it.
-    fn leader(&self) -> Option<u64>;
-    /// Records what an answer says about the leader. 0: the node that was asked neither leads nor
+    fn leader(&self) -> Option<NodeId>;
+    /// Records what an answer says about the leader. `None`: the node that was asked neither leads nor
     /// knows the leader.
-    fn learn_leader(&self, leader: u64);
+    fn learn_leader(&self, leader: Option<NodeId>);
 }
 
 /// Delivery of one request.
@@ -45,7 +45,7 @@ impl Links {
         };
         if leader == self.node_id {
             // The hint is out of date: the caller has found that this node does not lead.
-            group.learn_leader(0);
+            group.learn_leader(None);
             return Err(None);
         }
         let answer = peers.call(leader, delivery.channel, body, delivery.within).await;
@@ -57,7 +57,7 @@ impl Links {
             Err(PeerError::Failed(failed)) => Some(failed),
             Err(_) => None,
         };
-        group.learn_leader(refusal.as_ref().map_or(0, |failed| failed.leader));
+        group.learn_leader(refusal.as_ref().and_then(|failed| NodeId::known(failed.leader)));
         Err(refusal)
     }
 }
@@ -85,10 +85,10 @@ pub(crate) async fn retry<T, F: Future<Output = Option<T>>>(
 }
 
 /// A refusal that may name the leader.
-pub(crate) fn failed(reason: Reason, leader: Option<u64>) -> call_response::Body {
+pub(crate) fn failed(reason: Reason, leader: Option<NodeId>) -> call_response::Body {
     call_response::Body::Failed(Failed {
         reason: reason.into(),
-        leader: leader.unwrap_or(0),
+        leader: leader.map_or(0, |leader| leader.0),
         detail: String::new(),
     })
 }

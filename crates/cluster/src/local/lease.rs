@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use cluster_proto::LogIndex;
 use tokio::time::Instant;
 
 /// This node's own lease.
@@ -96,13 +97,13 @@ impl Lease {
 
     /// Promises to apply the meta group's log up to `index` before this node serves clients. False:
     /// it serves them already, so the caller has to wait until the log is applied.
-    pub(crate) fn promise(&self, index: u64) -> bool {
-        self.barrier_floor.fetch_max(index, Ordering::SeqCst);
+    pub(crate) fn promise(&self, index: LogIndex) -> bool {
+        self.barrier_floor.fetch_max(index.0, Ordering::SeqCst);
         !self.ready.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn barrier_floor(&self) -> u64 {
-        self.barrier_floor.load(Ordering::SeqCst)
+    pub(crate) fn barrier_floor(&self) -> LogIndex {
+        LogIndex(self.barrier_floor.load(Ordering::SeqCst))
     }
 
     /// Extends the lease by `length`, counted from when it was requested.

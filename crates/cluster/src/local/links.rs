@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_proto::Member;
+use cluster_proto::{Incarnation, Member, NodeId};
 use parking_lot::Mutex;
 use transport::{Peers, Received};
 
@@ -11,7 +11,7 @@ use crate::base::StatusLog;
 
 /// Everything that this node sends to its peers or receives from them.
 pub(crate) struct Links {
-    pub(crate) node_id: u64,
+    pub(crate) node_id: NodeId,
     /// Absent on a node without a cluster configuration.
     pub(crate) peers: Option<Peers>,
     /// Progress of the streams on which peers forward published messages.
@@ -19,11 +19,11 @@ pub(crate) struct Links {
     /// Limits the warnings about peers that present another node's certificate.
     pub(crate) refused_certificates: Mutex<StatusLog>,
     /// The latest known incarnation of each peer, and its address.
-    addresses: Mutex<BTreeMap<u64, (u64, String)>>,
+    addresses: Mutex<BTreeMap<NodeId, (Incarnation, String)>>,
 }
 
 impl Links {
-    pub(crate) fn new(node_id: u64, peers: Option<Peers>) -> Self {
+    pub(crate) fn new(node_id: NodeId, peers: Option<Peers>) -> Self {
         Self {
             node_id,
             peers,
@@ -34,20 +34,27 @@ impl Links {
     }
 
     /// Records the address that a node has named itself.
-    pub(crate) fn hear_from(&self, node: u64, incarnation: u64, address: &str) {
-        self.set_address(node, address, |known| Some(known.unwrap_or(0).max(incarnation)));
+    pub(crate) fn hear_from(&self, node: NodeId, incarnation: Incarnation, address: &str) {
+        self.set_address(node, address, |known| {
+            Some(known.unwrap_or_default().max(incarnation))
+        });
     }
 
     /// Records a node's address from the meta group or from another node, unless the known one is
     /// as recent. The meta group has old addresses until the nodes that moved have joined again.
-    pub(crate) fn hear_of(&self, node: u64, incarnation: u64, address: &str) {
+    pub(crate) fn hear_of(&self, node: NodeId, incarnation: Incarnation, address: &str) {
         self.set_address(node, address, |known| {
             (known < Some(incarnation)).then_some(incarnation)
         });
     }
 
     /// `decide` gets the known incarnation, and returns the new one if the address is to be used.
-    fn set_address(&self, node: u64, address: &str, decide: impl FnOnce(Option<u64>) -> Option<u64>) {
+    fn set_address(
+        &self,
+        node: NodeId,
+        address: &str,
+        decide: impl FnOnce(Option<Incarnation>) -> Option<Incarnation>,
+    ) {
         let Some(peers) = self.peers.as_ref().filter(|_| node != self.node_id) else {
             return;
         };
@@ -66,13 +73,13 @@ impl Links {
 
     /// Replaces a member's address by the latest one that is known here.
     pub(crate) fn update_address(&self, member: &mut Member) {
-        if let Some((incarnation, address)) = self.addresses.lock().get(&member.node) {
-            (member.incarnation, member.address) = (*incarnation, address.clone());
+        if let Some((incarnation, address)) = self.addresses.lock().get(&member.node_id()) {
+            (member.incarnation, member.address) = (incarnation.0, address.clone());
         }
     }
 
     /// Forgets a node that has left the cluster.
-    pub(crate) fn forget(&self, node: u64) {
+    pub(crate) fn forget(&self, node: NodeId) {
         let mut addresses = self.addresses.lock();
         addresses.remove(&node);
         if let Some(peers) = &self.peers {

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_proto::{VolumeMark, VolumeRecord};
+use cluster_proto::{NodeId, VolumeMark, VolumeRecord};
 use parking_lot::Mutex;
 use storage::{GroupLog, Note, StorageError};
 
@@ -28,7 +28,7 @@ pub(crate) const CANNOT_CATCH_UP: &str = "the data directory is an older copy fr
 /// The marks of all volumes, as this node knows them.
 pub(crate) struct Volume {
     /// This node's id.
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     /// The meta group's log, which keeps the record.
     log: GroupLog,
     state: Mutex<State>,
@@ -36,7 +36,7 @@ pub(crate) struct Volume {
 
 #[derive(Default)]
 struct State {
-    marks: BTreeMap<u64, u64>,
+    marks: BTreeMap<NodeId, u64>,
     is_older_copy: bool,
     /// This node's mark on its disk. Only this one is told to others.
     durable: u64,
@@ -46,14 +46,18 @@ struct State {
     is_saving: bool,
     /// The nodes whose marks were compared with this volume since the start. `None`: no comparison
     /// is needed any more.
-    compared: Option<BTreeSet<u64>>,
+    compared: Option<BTreeSet<NodeId>>,
 }
 
 impl Volume {
     /// Reads the record from the meta group's log.
-    pub(crate) fn open(node: u64, log: GroupLog) -> Result<Self, StorageError> {
+    pub(crate) fn open(node: NodeId, log: GroupLog) -> Result<Self, StorageError> {
         let record: VolumeRecord = log.note(Note::VolumeMarks)?.unwrap_or_default();
-        let marks: BTreeMap<u64, u64> = record.marks.iter().map(|mark| (mark.node, mark.count)).collect();
+        let marks: BTreeMap<NodeId, u64> = record
+            .marks
+            .iter()
+            .map(|mark| (mark.node_id(), mark.count))
+            .collect();
         let state = State {
             durable: marks.get(&node).copied().unwrap_or(0),
             marks,
@@ -75,7 +79,7 @@ impl Volume {
 
     /// Whether this node may ask another one for its vote, or send it entries. That node may know
     /// that this volume is an older copy, so it has to be heard first.
-    pub(crate) fn may_lead(&self, node: u64) -> bool {
+    pub(crate) fn may_lead(&self, node: NodeId) -> bool {
         let state = self.state.lock();
         !state.is_older_copy && state.compared.as_ref().is_none_or(|nodes| nodes.contains(&node))
     }
@@ -89,20 +93,20 @@ impl Volume {
     pub(crate) fn marks(&self) -> Vec<VolumeMark> {
         let state = self.state.lock();
         let mut marks = encode(&state.marks);
-        let own = marks.iter_mut().filter(|mark| mark.node == self.node);
+        let own = marks.iter_mut().filter(|mark| mark.node_id() == self.node);
         own.for_each(|mark| mark.count = state.durable);
         marks
     }
 
     /// Takes in the marks that another node knows.
-    pub(crate) fn compare(self: &Arc<Self>, from: u64, marks: &[VolumeMark]) {
+    pub(crate) fn compare(self: &Arc<Self>, from: NodeId, marks: &[VolumeMark]) {
         let mut state = self.state.lock();
         let mut is_found_older = false;
         for mark in marks {
-            if mark.count > state.marks.get(&mark.node).copied().unwrap_or(0) {
-                state.marks.insert(mark.node, mark.count);
+            if mark.count > state.marks.get(&mark.node_id()).copied().unwrap_or(0) {
+                state.marks.insert(mark.node_id(), mark.count);
                 state.is_dirty = true;
-                is_found_older |= mark.node == self.node;
+                is_found_older |= mark.node_id() == self.node;
             }
         }
         state.is_older_copy |= is_found_older;
@@ -131,9 +135,9 @@ impl Volume {
 
     /// Raises this volume's mark if `progress`, a number that changes with the log, has changed.
     /// Forgets retired nodes, and saves all changes. An idle cluster writes nothing.
-    pub(crate) fn advance(self: &Arc<Self>, progress: u64, is_retired: impl Fn(u64) -> bool) {
-        let nodes: Vec<u64> = self.state.lock().marks.keys().copied().collect();
-        let retired: Vec<u64> = nodes.into_iter().filter(|node| is_retired(*node)).collect();
+    pub(crate) fn advance(self: &Arc<Self>, progress: u64, is_retired: impl Fn(NodeId) -> bool) {
+        let nodes: Vec<NodeId> = self.state.lock().marks.keys().copied().collect();
+        let retired: Vec<NodeId> = nodes.into_iter().filter(|node| is_retired(*node)).collect();
         let mut state = self.state.lock();
         state.marks.retain(|node, _| !retired.contains(node));
         // A mark that grew before the node has caught up could hide that the volume is older.
@@ -170,9 +174,9 @@ impl Volume {
     }
 }
 
-fn encode(marks: &BTreeMap<u64, u64>) -> Vec<VolumeMark> {
-    let mark = |(node, count): (&u64, &u64)| VolumeMark {
-        node: *node,
+fn encode(marks: &BTreeMap<NodeId, u64>) -> Vec<VolumeMark> {
+    let mark = |(node, count): (&NodeId, &u64)| VolumeMark {
+        node: node.0,
         count: *count,
     };
     marks.iter().map(mark).collect()
@@ -190,12 +194,12 @@ mod tests {
             ..LogOptions::default()
         };
         let log = RaftLog::open(files.path(), options).unwrap();
-        let volume = Volume::open(1, log.group(0).unwrap()).unwrap();
+        let volume = Volume::open(NodeId(1), log.group(0).unwrap()).unwrap();
         (log, Arc::new(volume))
     }
 
-    fn mark(node: u64, count: u64) -> VolumeMark {
-        VolumeMark { node, count }
+    fn mark(node: NodeId, count: u64) -> VolumeMark {
+        VolumeMark { node: node.0, count }
     }
 
     #[test]
@@ -213,16 +217,16 @@ mod tests {
         let files = tempfile::tempdir().unwrap();
         let (log, volume) = open(&files);
         volume.advance(10, |_| false);
-        volume.compare(2, &[mark(1, 1), mark(2, 9)]);
-        assert!(volume.may_lead(2));
-        volume.compare(2, &[mark(1, 5)]);
+        volume.compare(NodeId(2), &[mark(NodeId(1), 1), mark(NodeId(2), 9)]);
+        assert!(volume.may_lead(NodeId(2)));
+        volume.compare(NodeId(2), &[mark(NodeId(1), 5)]);
         drop((volume, log));
 
         let (_log, volume) = open(&files);
-        assert!(volume.is_older_copy() && !volume.may_lead(2));
+        assert!(volume.is_older_copy() && !volume.may_lead(NodeId(2)));
         volume.caught_up();
-        volume.compare(2, &[mark(1, 5)]);
-        assert!(volume.may_lead(2), "the same mark counts only once");
-        assert_eq!(volume.marks(), [mark(1, 5), mark(2, 9)]);
+        volume.compare(NodeId(2), &[mark(NodeId(1), 5)]);
+        assert!(volume.may_lead(NodeId(2)), "the same mark counts only once");
+        assert_eq!(volume.marks(), [mark(NodeId(1), 5), mark(NodeId(2), 9)]);
     }
 }

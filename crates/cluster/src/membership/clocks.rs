@@ -31,18 +31,18 @@ impl Membership {
         {
             let name = self
                 .meta
-                .read(|state| state.member(node).map(|member| member.name.clone()));
+                .read(|state| state.member(node.0).map(|member| member.name.clone()));
             let name = name.unwrap_or_default();
             match news {
                 ClockChange::IsOff { ahead_ms } => warn!(
-                    node = format!("{node:016x}"),
+                    node = node.to_string(),
                     name,
                     ahead_s = ahead_ms as f64 / 1000.0,
                     "the system clock of a node differs from most others; expiry uses the cluster's time instead: set the \
                      clock and check NTP on that node (chronyc tracking, timedatectl)"
                 ),
                 ClockChange::IsRight => info!(
-                    node = format!("{node:016x}"),
+                    node = node.to_string(),
                     name, "system clock of a node is correct again"
                 ),
             }

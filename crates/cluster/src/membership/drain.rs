@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cluster_proto::Lease;
+use cluster_proto::{Lease, NodeId};
 use parking_lot::Mutex;
 
 use super::Membership;
@@ -16,10 +16,10 @@ pub(crate) struct Draining {
     /// This node is out of service.
     on: AtomicBool,
     /// All nodes that are out of service, as last reported by the leader of the meta group.
-    heard: Mutex<BTreeSet<u64>>,
+    heard: Mutex<BTreeSet<NodeId>>,
     /// The nodes that are not ready, from the same report. They would not deliver the outboxes of
     /// shards that they lead.
-    unready: Mutex<BTreeSet<u64>>,
+    unready: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Draining {
@@ -33,19 +33,19 @@ impl Draining {
     }
 
     pub(crate) fn hear(&self, lease: &Lease) {
-        *self.heard.lock() = lease.draining.iter().copied().collect();
-        *self.unready.lock() = lease.unready.iter().copied().collect();
+        *self.heard.lock() = NodeId::decode_all(&lease.draining);
+        *self.unready.lock() = NodeId::decode_all(&lease.unready);
     }
 
     /// Whether a node has reported that it is not ready.
-    pub(crate) fn is_unready(&self, node: u64) -> bool {
+    pub(crate) fn is_unready(&self, node: NodeId) -> bool {
         self.unready.lock().contains(&node)
     }
 }
 
 impl Membership {
     /// Whether a node is out of service, as far as this node knows.
-    pub(crate) fn is_draining(&self, node: u64) -> bool {
+    pub(crate) fn is_draining(&self, node: NodeId) -> bool {
         match node == self.local.id {
             true => self.draining.is_on(),
             false => self.draining.heard.lock().contains(&node),

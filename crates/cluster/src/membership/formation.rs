@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_proto::{AdoptRequest, HelloResponse, Introduction, Member};
+use cluster_proto::{AdoptRequest, HelloResponse, Incarnation, Introduction, Member, NodeId};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -27,7 +27,7 @@ enum SeedAnswers {
     /// The answer of a node that belongs to a cluster.
     Join(Box<HelloResponse>),
     /// All seeds including this node, none of which has a cluster.
-    Found(BTreeMap<u64, Introduction>),
+    Found(BTreeMap<NodeId, Introduction>),
     /// The reason to ask again later.
     Wait(String),
 }
@@ -41,8 +41,8 @@ impl Membership {
             protocol_min: self.meta.protocol(),
             protocol_max: self.local.config.protocol,
             cluster_id: self.local.identity.cluster_id(),
-            node: self.local.id,
-            incarnation: self.local.identity.incarnation(),
+            node: self.local.id.0,
+            incarnation: self.local.identity.incarnation().0,
             name: self.local.config.name.clone(),
             address: peers.map(|peers| peers.advertise.clone()).unwrap_or_default(),
             seeds: seeds.join(","),
@@ -55,8 +55,8 @@ impl Membership {
     /// This node's entry in the list of members.
     pub(crate) fn myself(&self) -> Member {
         Member {
-            node: self.local.id,
-            incarnation: self.local.identity.incarnation(),
+            node: self.local.id.0,
+            incarnation: self.local.identity.incarnation().0,
             name: self.local.config.name.clone(),
             address: self
                 .local
@@ -115,17 +115,15 @@ impl Membership {
         let adopted = self.local.identity.adopt_cluster(&other.cluster_id);
         adopted.map_err(|error| error.to_string())?;
         self.hear_answer(answer);
-        self.meta.learn_leader(match answer.meta_leader {
-            0 => other.node,
-            leader => leader,
-        });
+        let leader = NodeId::known(answer.meta_leader).unwrap_or(other.node_id());
+        self.meta.learn_leader(Some(leader));
         info!(cluster_id = other.cluster_id, "found a cluster: joining it");
         Ok(())
     }
 
     /// Founds the cluster, unless one that misses this node has called. Several seeds have waited
     /// for each other already; a single one waits for calls here.
-    async fn found_unless_missed(&self, everybody: BTreeMap<u64, Introduction>) -> Result<(), String> {
+    async fn found_unless_missed(&self, everybody: BTreeMap<NodeId, Introduction>) -> Result<(), String> {
         let caller = match everybody.len() {
             1 => self.await_caller().await,
             _ => self.ask_caller().await,
@@ -147,7 +145,7 @@ impl Membership {
             .chain(&self.recorded_peers)
             .map(async |seed| (seed, self.say_hello(seed).await));
         let me = self.introduction();
-        let mut everybody = BTreeMap::from([(me.node, me.clone())]);
+        let mut everybody = BTreeMap::from([(me.node_id(), me.clone())]);
         let mut silent = Vec::new();
         for (seed, answer) in futures_util::future::join_all(asking).await {
             let answer = answer.unwrap_or_default();
@@ -163,7 +161,7 @@ impl Membership {
             }
             self.local
                 .links
-                .hear_from(other.node, other.incarnation, &other.address);
+                .hear_from(other.node_id(), Incarnation(other.incarnation), &other.address);
             if other.seeds != me.seeds {
                 return SeedAnswers::Wait(format!(
                     "{seed} was configured with other seeds ({}) than this node ({}): configure the same cluster.seeds on all nodes",
@@ -176,7 +174,7 @@ impl Membership {
                     other.shards, me.shards
                 ));
             }
-            everybody.insert(other.node, other);
+            everybody.insert(other.node_id(), other);
         }
         if !self.recorded_peers.is_empty() {
             return SeedAnswers::Wait("no other member of this node's cluster answers".to_owned());
@@ -195,9 +193,9 @@ impl Membership {
     }
 
     /// Founds the cluster, if this node has the smallest address.
-    async fn found_with(&self, everybody: BTreeMap<u64, Introduction>) -> Result<(), String> {
+    async fn found_with(&self, everybody: BTreeMap<NodeId, Introduction>) -> Result<(), String> {
         let founder = everybody.values().map(|one| (&one.address, one.node)).min();
-        if founder.map(|(_, node)| node) != Some(self.local.id) {
+        if founder.map(|(_, node)| node) != Some(self.local.id.0) {
             return Err("waiting for the node with the smallest address to found the cluster".to_owned());
         }
         let Some(peers) = &self.local.links.peers else {
@@ -216,7 +214,10 @@ impl Membership {
             shards: u32::from(self.local.config.shards),
             members: Vec::new(),
         };
-        for other in everybody.values().filter(|other| other.node != self.local.id) {
+        for other in everybody
+            .values()
+            .filter(|other| other.node_id() != self.local.id)
+        {
             let answer = peers.adopt(&other.address, request.clone(), ASK_WITHIN).await;
             match answer {
                 Ok(answer) if answer.accepted => {}
@@ -229,9 +230,11 @@ impl Membership {
             self.local.peer_config().map_or(5, |peers| peers.meta_voters_max),
         );
         // The founder is always a voter.
-        let others = everybody.values().filter(|other| other.node != self.local.id);
-        let voters: BTreeMap<u64, String> = std::iter::once((self.local.id, self.myself().address))
-            .chain(others.map(|other| (other.node, other.address.clone())))
+        let others = everybody
+            .values()
+            .filter(|other| other.node_id() != self.local.id);
+        let voters: BTreeMap<NodeId, String> = std::iter::once((self.local.id, self.myself().address))
+            .chain(others.map(|other| (other.node_id(), other.address.clone())))
             .take(voters)
             .collect();
         info!(cluster_id, voters = voters.len(), "founding a cluster");

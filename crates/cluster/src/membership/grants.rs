@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_proto::{
-    JoinAnswer, Lease as Granted, Member, RenewLease, Restriction, VolumeMark, meta_command::Command,
+    Incarnation, JoinAnswer, Lease as Granted, Member, NodeId, RenewLease, Restriction, VolumeMark,
+    meta_command::Command,
 };
 use tracing::info;
 
@@ -27,15 +28,15 @@ impl Membership {
         });
         let (heartbeats, findings) = (&self.heartbeats, self.health.diagnose(request));
         if request.health.as_ref().is_some_and(|health| health.is_out) {
-            heartbeats.note_out(request.node, request.incarnation);
+            heartbeats.note_out(request.node_id(), Incarnation(request.incarnation));
         }
         let mut own = findings.iter().filter(|finding| finding.node == request.node);
         let granted = known.unwrap_or(false)
             && own.all(|finding| finding.restriction() != Restriction::Service)
-            && !self.is_overdue(request.node, request.incarnation);
+            && !self.is_overdue(request.node_id(), Incarnation(request.incarnation));
         if granted {
-            heartbeats.note(request.node, request.draining);
-            heartbeats.note_readiness(request.node, request.unready);
+            heartbeats.note(request.node_id(), request.draining);
+            heartbeats.note_readiness(request.node_id(), request.unready);
             self.local.clock.note_clocks(request);
             let mark = VolumeMark {
                 node: request.node,
@@ -47,10 +48,10 @@ impl Membership {
         expired.retain(|node| heartbeats.has_expired(*node, length));
         let mut lease = Granted {
             granted,
-            expired,
-            meta_index: self.meta.group.committed_index(),
-            draining: heartbeats.draining(),
-            unready: heartbeats.unready(),
+            expired: NodeId::encode_all(&expired),
+            meta_index: self.meta.group.committed_index().0,
+            draining: NodeId::encode_all(&heartbeats.draining()),
+            unready: NodeId::encode_all(&heartbeats.unready()),
             findings,
             marks: self.local.volume.marks(),
             ..Granted::default()
@@ -61,18 +62,18 @@ impl Membership {
     }
 
     /// Whether a member is to be declared down. A node without peers has no timeouts.
-    pub(crate) fn is_overdue(&self, node: u64, incarnation: u64) -> bool {
+    pub(crate) fn is_overdue(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let heartbeats = &self.heartbeats;
         self.local.peer_config().is_some() && heartbeats.is_overdue(node, incarnation, &self.meta.agreed())
     }
 
     /// Nodes whose clocks count: the live members, and the founding nodes that have not joined yet.
-    fn nodes_with_clocks(&self) -> BTreeSet<u64> {
+    fn nodes_with_clocks(&self) -> BTreeSet<NodeId> {
         let voters = self.meta.group.members().voters;
         self.meta.read(|state| {
-            let to_join = |node: &u64| state.member(*node).is_none() && !state.is_retired(*node);
+            let to_join = |node: &NodeId| state.member(node.0).is_none() && !state.is_retired(node.0);
             let live = state.members().filter(|member| !member.down);
-            let live = live.map(|member| member.node);
+            let live = live.map(Member::node_id);
             let voters = voters.into_iter().filter(to_join);
             live.chain(voters).chain([self.local.id]).collect()
         })
@@ -80,7 +81,7 @@ impl Membership {
 
     /// Admits a node, as the leader of the meta group. None: the command was not committed.
     pub(crate) async fn admit_member(&self, member: Member) -> Option<JoinAnswer> {
-        let (node, incarnation) = (member.node, member.incarnation);
+        let (node, incarnation) = (member.node_id(), member.incarnation);
         let (name, address) = (member.name.clone(), member.address.clone());
         // Counts as a heartbeat: the silence before must not get the node declared down again.
         self.heartbeats.note(node, false);
@@ -96,7 +97,7 @@ impl Membership {
             info!(
                 target: "audit",
                 event = "member joined",
-                node = format!("{node:016x}"),
+                node = node.to_string(),
                 name,
                 address,
                 incarnation,
@@ -104,14 +105,14 @@ impl Membership {
             );
         }
         let (is_over, is_retired) = self.meta.read(|state| {
-            let known = state.member(node);
+            let known = state.member(node.0);
             let is_over = known.is_some_and(|known| known.down || known.incarnation > incarnation);
-            (is_over, state.is_retired(node))
+            (is_over, state.is_retired(node.0))
         });
         Some(JoinAnswer {
             accepted: response.accepted,
             reason: response.reason,
-            meta_index,
+            meta_index: meta_index.0,
             is_over,
             is_retired,
         })

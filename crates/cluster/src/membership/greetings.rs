@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_proto::{HelloRequest, HelloResponse, Introduction};
+use cluster_proto::{HelloRequest, HelloResponse, Incarnation, Introduction};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 use tracing::warn;
@@ -80,7 +80,7 @@ impl Membership {
         for member in &answer.members {
             self.local
                 .links
-                .hear_of(member.node, member.incarnation, &member.address);
+                .hear_of(member.node_id(), Incarnation(member.incarnation), &member.address);
         }
         self.meet(other);
     }
@@ -89,16 +89,14 @@ impl Membership {
     pub(crate) fn is_peer(&self, other: &Introduction) -> bool {
         let is_same_cluster =
             !other.cluster_id.is_empty() && other.cluster_id == self.local.identity.cluster_id();
-        is_same_cluster
-            && other.node != self.local.id
-            && !self.meta.read(|state| state.is_retired(other.node))
+        is_same_cluster && other.node_id() != self.local.id && !self.meta.is_retired(other.node_id())
     }
 
     /// Takes in what a peer says about itself: its address, and the marks of the volumes.
     pub(crate) fn meet(&self, other: &Introduction) {
         self.local
             .links
-            .hear_from(other.node, other.incarnation, &other.address);
-        self.compare_volumes(other.node, &other.marks);
+            .hear_from(other.node_id(), Incarnation(other.incarnation), &other.address);
+        self.compare_volumes(other.node_id(), &other.marks);
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cluster_proto::{Incarnation, NodeId};
 use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -19,16 +20,16 @@ const OVERLAP: Duration = Duration::from_millis(400);
 
 /// The members without a lease, as the leader of the meta group has last named them.
 #[derive(Default)]
-pub(crate) struct ExpiredLeases(Mutex<Option<(Instant, Vec<u64>)>>);
+pub(crate) struct ExpiredLeases(Mutex<Option<(Instant, Vec<NodeId>)>>);
 
 impl ExpiredLeases {
     /// Takes in the answer to a renewal that was requested at `asked`.
-    pub(crate) fn hear(&self, asked: Instant, nodes: &[u64]) {
-        *self.0.lock() = Some((asked, nodes.to_vec()));
+    pub(crate) fn hear(&self, asked: Instant, nodes: Vec<NodeId>) {
+        *self.0.lock() = Some((asked, nodes));
     }
 
     /// Whether a member was without a lease at some time after `begun`.
-    pub(crate) fn since(&self, node: u64, begun: Instant) -> bool {
+    pub(crate) fn since(&self, node: NodeId, begun: Instant) -> bool {
         let heard = self.0.lock();
         heard
             .as_ref()
@@ -41,24 +42,24 @@ impl ExpiredLeases {
 pub(crate) struct Heartbeats {
     lives: Mutex<Lives>,
     /// The last other leader of the meta group, and the time of its last call.
-    former_leader: Mutex<Option<(u64, Instant)>>,
+    former_leader: Mutex<Option<(NodeId, Instant)>>,
 }
 
 #[derive(Default)]
 struct Lives {
     leading_since: Option<Instant>,
-    heard: HashMap<u64, Instant>,
-    draining: BTreeSet<u64>,
-    unready: BTreeSet<u64>,
+    heard: HashMap<NodeId, Instant>,
+    draining: BTreeSet<NodeId>,
+    unready: BTreeSet<NodeId>,
     /// The incarnations of sick nodes that have stopped serving.
-    out: HashMap<u64, u64>,
+    out: HashMap<NodeId, Incarnation>,
     /// The latest version of the cluster protocol that each node supports.
-    protocols: HashMap<u64, u32>,
+    protocols: HashMap<NodeId, u32>,
 }
 
 impl Heartbeats {
     /// Records that a member has renewed its lease or joined.
-    pub(crate) fn note(&self, node: u64, draining: bool) {
+    pub(crate) fn note(&self, node: NodeId, draining: bool) {
         let mut lives = self.lives.lock();
         lives.heard.insert(node, Instant::now());
         match draining {
@@ -68,29 +69,29 @@ impl Heartbeats {
     }
 
     /// Records that a sick member has stopped serving for the rest of an incarnation.
-    pub(crate) fn note_out(&self, node: u64, incarnation: u64) {
+    pub(crate) fn note_out(&self, node: NodeId, incarnation: Incarnation) {
         self.lives.lock().out.insert(node, incarnation);
     }
 
     /// Records a call from the meta group's leader.
-    pub(crate) fn note_leader(&self, node: u64) {
+    pub(crate) fn note_leader(&self, node: NodeId) {
         *self.former_leader.lock() = Some((node, Instant::now()));
     }
 
     /// Whether a member is to be declared down. It gets no further lease in this incarnation.
-    pub(crate) fn is_overdue(&self, node: u64, incarnation: u64, agreed: &Agreed) -> bool {
+    pub(crate) fn is_overdue(&self, node: NodeId, incarnation: Incarnation, agreed: &Agreed) -> bool {
         let is_out = self.lives.lock().out.get(&node) == Some(&incarnation);
         is_out || self.is_silent_at(node, (agreed.lease, agreed.down_after), Instant::now())
     }
 
     /// Whether every lease that this leader or an earlier one has granted to a member is over.
-    pub(crate) fn has_expired(&self, node: u64, lease: Duration) -> bool {
+    pub(crate) fn has_expired(&self, node: NodeId, lease: Duration) -> bool {
         self.silent_for(node) >= lease + OVERLAP
     }
 
     /// The silence of the former leader began with its last call, before the election. That counts
     /// as soon as every lease that it has granted itself is over.
-    fn is_silent_at(&self, node: u64, (lease, down_after): (Duration, Duration), now: Instant) -> bool {
+    fn is_silent_at(&self, node: NodeId, (lease, down_after): (Duration, Duration), now: Instant) -> bool {
         let silence = self.silent_at(node, now);
         let former = self.former_leader.lock().filter(|(leader, _)| *leader == node);
         let is_new = !self.lives.lock().heard.contains_key(&node);
@@ -99,7 +100,7 @@ impl Heartbeats {
     }
 
     /// Records whether a member serves clients.
-    pub(crate) fn note_readiness(&self, node: u64, unready: bool) {
+    pub(crate) fn note_readiness(&self, node: NodeId, unready: bool) {
         let mut lives = self.lives.lock();
         match unready {
             true => lives.unready.insert(node),
@@ -108,22 +109,22 @@ impl Heartbeats {
     }
 
     /// Members that do not serve clients yet.
-    pub(crate) fn unready(&self) -> Vec<u64> {
+    pub(crate) fn unready(&self) -> Vec<NodeId> {
         self.lives.lock().unready.iter().copied().collect()
     }
 
     /// Records the latest version of the cluster protocol that a member supports.
-    pub(crate) fn note_protocol(&self, node: u64, latest: u32) {
+    pub(crate) fn note_protocol(&self, node: NodeId, latest: u32) {
         self.lives.lock().protocols.insert(node, latest);
     }
 
     /// The latest version of the cluster protocol that a member supports. `None`: it is silent or
     /// stopping, and may return as another version.
-    pub(crate) fn protocol_of(&self, node: u64) -> Option<u32> {
+    pub(crate) fn protocol_of(&self, node: NodeId) -> Option<u32> {
         self.protocol_at(node, Instant::now())
     }
 
-    fn protocol_at(&self, node: u64, now: Instant) -> Option<u32> {
+    fn protocol_at(&self, node: NodeId, now: Instant) -> Option<u32> {
         let lives = self.lives.lock();
         let silent_for = now.saturating_duration_since(*lives.heard.get(&node)?);
         let is_here = silent_for < HERE_WITHIN && !lives.draining.contains(&node);
@@ -131,7 +132,7 @@ impl Heartbeats {
     }
 
     /// Members that are out of service or stopping.
-    pub(crate) fn draining(&self) -> Vec<u64> {
+    pub(crate) fn draining(&self) -> Vec<NodeId> {
         self.lives.lock().draining.iter().copied().collect()
     }
 
@@ -151,11 +152,11 @@ impl Heartbeats {
     }
 
     /// Time since a member's last heartbeat, or since this leadership started if that is later.
-    pub(crate) fn silent_for(&self, node: u64) -> Duration {
+    pub(crate) fn silent_for(&self, node: NodeId) -> Duration {
         self.silent_at(node, Instant::now())
     }
 
-    fn silent_at(&self, node: u64, now: Instant) -> Duration {
+    fn silent_at(&self, node: NodeId, now: Instant) -> Duration {
         let lives = self.lives.lock();
         let Some(since) = lives.leading_since else {
             return Duration::ZERO;
@@ -175,19 +176,19 @@ mod tests {
     fn silence_is_counted_anew_under_a_new_leader() {
         let (heard, begun) = (Heartbeats::default(), Instant::now());
         heard.leading_at(true, begun);
-        heard.note(7, true);
+        heard.note(NodeId(7), true);
         heard.leading_at(false, begun + 9 * SECOND);
         heard.leading_at(true, begun + 9 * SECOND);
 
-        assert_eq!(heard.silent_at(7, begun + 10 * SECOND), SECOND);
-        assert_eq!(heard.silent_at(8, begun + 10 * SECOND), SECOND);
+        assert_eq!(heard.silent_at(NodeId(7), begun + 10 * SECOND), SECOND);
+        assert_eq!(heard.silent_at(NodeId(8), begun + 10 * SECOND), SECOND);
     }
 
     #[test]
     fn the_former_leader_is_silent_since_its_last_call_but_its_lease_must_be_over() {
         let is_silent = |node, elected_ms, now_ms| {
             let (heard, died) = (Heartbeats::default(), Instant::now());
-            *heard.former_leader.lock() = Some((7, died));
+            *heard.former_leader.lock() = Some((NodeId(7), died));
             heard.leading_at(true, died + Duration::from_millis(elected_ms));
             heard.is_silent_at(
                 node,
@@ -195,21 +196,25 @@ mod tests {
                 died + Duration::from_millis(now_ms),
             )
         };
-        assert!(!is_silent(7, 1500, 4900) && is_silent(7, 1500, 5000));
-        assert!(!is_silent(7, 4000, 7300) && is_silent(7, 4000, 7400));
-        assert!(!is_silent(8, 1500, 6400) && is_silent(8, 1500, 6500));
+        assert!(!is_silent(NodeId(7), 1500, 4900) && is_silent(NodeId(7), 1500, 5000));
+        assert!(!is_silent(NodeId(7), 4000, 7300) && is_silent(NodeId(7), 4000, 7400));
+        assert!(!is_silent(NodeId(8), 1500, 6400) && is_silent(NodeId(8), 1500, 6500));
     }
 
     #[test]
     fn the_version_of_a_silent_or_stopping_node_is_unknown() {
         let heard = Heartbeats::default();
-        heard.note_protocol(7, 2);
-        assert_eq!(heard.protocol_of(7), None, "the node has not renewed its lease");
-        heard.note(7, false);
+        heard.note_protocol(NodeId(7), 2);
+        assert_eq!(
+            heard.protocol_of(NodeId(7)),
+            None,
+            "the node has not renewed its lease"
+        );
+        heard.note(NodeId(7), false);
         let now = Instant::now();
-        assert_eq!(heard.protocol_at(7, now), Some(2));
-        assert_eq!(heard.protocol_at(7, now + 2 * SECOND), None);
-        heard.note(7, true);
-        assert_eq!(heard.protocol_at(7, now), None);
+        assert_eq!(heard.protocol_at(NodeId(7), now), Some(2));
+        assert_eq!(heard.protocol_at(NodeId(7), now + 2 * SECOND), None);
+        heard.note(NodeId(7), true);
+        assert_eq!(heard.protocol_at(NodeId(7), now), None);
     }
 }

@@ -1,6 +1,6 @@
 //! Conditions that keep a node from serving until an operator acts, or it has caught up.
 
-use cluster_proto::VolumeMark;
+use cluster_proto::{NodeId, VolumeMark};
 
 use super::Membership;
 use crate::local::{CANNOT_CATCH_UP, OLDER_COPY};
@@ -36,7 +36,7 @@ impl Membership {
     }
 
     /// Takes in the marks of the volumes that another node knows.
-    pub(crate) fn compare_volumes(&self, from: u64, marks: &[VolumeMark]) {
+    pub(crate) fn compare_volumes(&self, from: NodeId, marks: &[VolumeMark]) {
         let trusts = self.local.config.faults.trusts_older_volumes();
         self.local.volume.compare(from, if trusts { &[] } else { marks });
     }

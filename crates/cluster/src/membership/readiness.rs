@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cluster_proto::{Barrier, call_request, call_response};
+use cluster_proto::{Barrier, LogIndex, NodeId, call_request, call_response};
 use futures_util::future::join_all;
 use transport::Channel;
 
@@ -18,7 +18,7 @@ impl Membership {
     /// Whether this node is up to date: it has applied the meta group's log up to the granted lease
     /// and up to the other members' latest announcements of routes, the others know its settings,
     /// and each replica here has caught up and votes.
-    pub(crate) async fn catch_up(&self, meta_index: u64) -> bool {
+    pub(crate) async fn catch_up(&self, meta_index: LogIndex) -> bool {
         self.meta.wait_applied(meta_index, CATCH_UP_WITHIN).await
             && self.meta.declare_settings().await
             && self.exchange_routes().await
@@ -33,7 +33,7 @@ impl Membership {
         };
         let asking = self.meta.live_members().into_iter().map(|node| {
             let body = call_request::Body::Barrier(Barrier {
-                meta_index: self.meta.applied_index(),
+                meta_index: self.meta.applied_index().0,
                 announced: true,
             });
             peers.call(node, Channel::Data, body, CATCH_UP_WITHIN)
@@ -42,7 +42,11 @@ impl Membership {
             let Ok(call_response::Body::Barrier(answer)) = answer else {
                 return false;
             };
-            if !self.meta.wait_applied(answer.meta_index, CATCH_UP_WITHIN).await {
+            if !self
+                .meta
+                .wait_applied(LogIndex(answer.meta_index), CATCH_UP_WITHIN)
+                .await
+            {
                 return false;
             }
         }
@@ -74,15 +78,15 @@ impl Membership {
     /// could have is about to be placed here. That is known only if the nodes share their settings.
     fn votes_everywhere(&self) -> bool {
         let (agreed, is_shared) = (self.meta.agreed(), self.meta.protocol() >= since::SETTINGS);
-        let members: Vec<_> = self.meta.read(|state| state.members().cloned().collect());
+        let members = self.meta.members();
         let usable = members.iter().filter(|member| !member.leaving && !member.down);
         let copies = agreed.replication_factor.min(usable.count());
         let votes_in = |slot: &Slot| match self.meta.is_placed_here(slot.id) {
             true => slot.replica().is_some_and(|replica| replica.is_voter()),
-            false => !is_shared || self.meta.read(|state| state.replicas(slot.id).len()) >= copies,
+            false => !is_shared || self.meta.read(|state| state.replicas(slot.id.0).len()) >= copies,
         };
         let meta = &self.meta.group;
-        let has_final_voters = |leader: u64| {
+        let has_final_voters = |leader: NodeId| {
             let raft = meta.members();
             !raft.is_joint
                 && wanted_voters(&members, &raft.voters, leader, agreed.meta_voters_max) == raft.voters

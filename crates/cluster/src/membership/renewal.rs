@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_proto::{
-    Failed, JoinAnswer, JoinCluster, Lease as Granted, Member, RenewLease, Restriction, call_request,
-    call_response, failed::Reason,
+    Failed, JoinAnswer, JoinCluster, Lease as Granted, LogIndex, Member, NodeId, RenewLease, Restriction,
+    call_request, call_response, failed::Reason,
 };
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::{error, info, warn};
@@ -41,7 +41,7 @@ impl Membership {
             }
             self.refresh_members();
             if !self.local.is_alone() {
-                let is_retired = |node| self.meta.read(|state| state.is_retired(node));
+                let is_retired = |node| self.meta.is_retired(node);
                 self.local.volume.advance(self.shards.progress(), is_retired);
             }
             let asked = Instant::now();
@@ -51,7 +51,7 @@ impl Membership {
                 continue;
             };
             self.compare_clocks(&lease, asked);
-            self.expired.hear(asked, &lease.expired);
+            self.expired.hear(asked, NodeId::decode_all(&lease.expired));
             if self.health.hear(&lease, self.local.lease.is_ready()) == Restriction::Service {
                 if self.step_out() {
                     // The leader declares this node down when it hears that it has stopped serving.
@@ -99,7 +99,7 @@ impl Membership {
             self.meta.declare_settings().await;
             return;
         }
-        if self.cannot_catch_up() || !self.catch_up(lease.meta_index).await {
+        if self.cannot_catch_up() || !self.catch_up(LogIndex(lease.meta_index)).await {
             return;
         }
         self.local.volume.caught_up();
@@ -113,7 +113,7 @@ impl Membership {
             return;
         }
         info!(
-            incarnation = self.local.identity.incarnation(),
+            incarnation = self.local.identity.incarnation().0,
             "this node is ready"
         );
         self.follow_durability();
@@ -158,9 +158,9 @@ impl Membership {
 
     async fn ask_lease(&self) -> Option<Granted> {
         let mut request = RenewLease {
-            node: self.local.id,
-            incarnation: self.local.identity.incarnation(),
-            meta_index: self.meta.applied_index(),
+            node: self.local.id.0,
+            incarnation: self.local.identity.incarnation().0,
+            meta_index: self.meta.applied_index().0,
             draining: self.local.lifecycle.is_stopping() || self.draining.is_on(),
             unready: !self.local.lease.is_ready(),
             volume_count: self.local.volume.count(),
@@ -198,26 +198,28 @@ impl Membership {
         let Some(peers) = &self.local.links.peers else {
             return;
         };
-        let known: Vec<u64> = peers.stats().into_iter().map(|stats| stats.node).collect();
+        let known: Vec<NodeId> = peers.stats().into_iter().map(|stats| stats.node).collect();
         if !known.is_empty() {
             let other = known[simulation_env::place(known.len())];
-            self.meta.learn_leader(other);
+            self.meta.learn_leader(Some(other));
         }
     }
 
     /// Joins the cluster, or rejoins it after this node was declared down.
     async fn join(&self) {
-        let known = self.meta.read(|state| state.member(self.local.id).cloned());
+        let known = self.meta.member(self.local.id);
         let over = known
             .as_ref()
-            .is_some_and(|member| member.down || member.incarnation > self.local.identity.incarnation());
+            .is_some_and(|member| member.down || member.incarnation > self.local.identity.incarnation().0);
         if over {
             self.begin_incarnation().await;
         }
         match self.ask_join(self.myself()).await {
             Some(answer) if answer.accepted => {
                 self.has_joined.store(true, Ordering::Release);
-                self.meta.wait_applied(answer.meta_index, JOIN_WITHIN).await;
+                self.meta
+                    .wait_applied(LogIndex(answer.meta_index), JOIN_WITHIN)
+                    .await;
             }
             // This node was declared down and has not applied that yet.
             Some(answer) if answer.is_over => self.begin_incarnation().await,
@@ -252,7 +254,7 @@ impl Membership {
         info!(
             target: "audit",
             event = "member left",
-            node = format!("{:016x}", self.local.id),
+            node = self.local.id.to_string(),
             name = self.local.config.name,
             "this node has left the cluster for good: stop it and delete its data directory"
         );

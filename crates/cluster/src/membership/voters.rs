@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_proto::Member;
+use cluster_proto::{Member, NodeId};
 
 /// The voters that the meta group should have: its leader, the present voters that are live and
 /// staying, then other live members. A voter that is down keeps its vote while there is no
@@ -10,16 +10,22 @@ use cluster_proto::Member;
 /// return, or be replaced first.
 pub(crate) fn wanted_voters(
     members: &[Member],
-    voting: &BTreeSet<u64>,
-    leader: u64,
+    voting: &BTreeSet<NodeId>,
+    leader: NodeId,
     voters_max: usize,
-) -> BTreeSet<u64> {
+) -> BTreeSet<NodeId> {
     let mut staying: Vec<&Member> = members.iter().filter(|member| !member.leaving).collect();
     let count = first_voters(staying.len(), voters_max);
-    staying.retain(|member| !member.down || voting.contains(&member.node));
-    staying.sort_by_key(|member| (member.node != leader, member.down, !voting.contains(&member.node)));
+    staying.retain(|member| !member.down || voting.contains(&member.node_id()));
+    staying.sort_by_key(|member| {
+        (
+            member.node_id() != leader,
+            member.down,
+            !voting.contains(&member.node_id()),
+        )
+    });
     match staying.get(..count) {
-        Some(chosen) => chosen.iter().map(|member| member.node).collect(),
+        Some(chosen) => chosen.iter().map(|member| member.node_id()).collect(),
         None => voting.clone(),
     }
 }

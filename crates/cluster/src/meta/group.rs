@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_proto::{
-    Failed, Member, MetaCommand, MetaResponse, NodeSettings, Propose, call_request, call_response,
-    failed::Reason, meta_command::Command,
+    Failed, LogIndex, Member, MetaCommand, MetaResponse, NodeId, NodeSettings, Propose, ShardId,
+    call_request, call_response, failed::Reason, meta_command::Command,
 };
 use cluster_state::MetaState;
 use foldhash::HashMap;
@@ -19,7 +19,7 @@ use transport::Channel;
 
 use super::machine::Meta;
 use super::settings::configured_settings;
-use crate::base::{ProposeError, ShardId, StartError};
+use crate::base::{ProposeError, StartError};
 use crate::local::{Delivery, KnowsLeader, LocalNode, retry};
 use crate::raft::{Group, META_GROUP, Machine, Payload};
 
@@ -65,9 +65,29 @@ impl MetaGroup {
         self.read(MetaState::protocol)
     }
 
+    /// A member of the cluster.
+    pub(crate) fn member(&self, node: NodeId) -> Option<Member> {
+        self.read(|state| state.member(node.0).cloned())
+    }
+
+    /// All members, including this node.
+    pub(crate) fn members(&self) -> Vec<Member> {
+        self.read(|state| state.members().cloned().collect())
+    }
+
+    /// Whether a node has left the cluster for good.
+    pub(crate) fn is_retired(&self, node: NodeId) -> bool {
+        self.read(|state| state.is_retired(node.0))
+    }
+
+    /// The nodes on which a shard's replicas belong. The preferred leader comes first.
+    pub(crate) fn placement(&self, shard: ShardId) -> Vec<NodeId> {
+        self.read(|state| NodeId::decode_all(state.replicas(shard.0)))
+    }
+
     /// Whether a replica of the shard belongs on this node.
     pub(crate) fn is_placed_here(&self, shard: ShardId) -> bool {
-        self.read(|state| state.replicas(shard).contains(&self.local.id))
+        self.read(|state| state.replicas(shard.0).contains(&self.local.id.0))
     }
 
     /// Whether this node has a log of the meta group, or a vote in it.
@@ -86,47 +106,47 @@ impl MetaGroup {
     }
 
     /// The presumed leader of the meta group.
-    pub(crate) fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         let known = self
             .group
             .leader()
             .filter(|_| !self.is_stalled.load(Ordering::Relaxed));
-        known.or_else(|| Some(self.leader_hint.load(Ordering::Relaxed)).filter(|hint| *hint != 0))
+        known.or_else(|| NodeId::known(self.leader_hint.load(Ordering::Relaxed)))
     }
 
     /// The index up to which this node has applied the meta group's log.
-    pub(crate) fn applied_index(&self) -> u64 {
+    pub(crate) fn applied_index(&self) -> LogIndex {
         self.group.machine.applied_index()
     }
 
     /// Waits until this node has applied the meta group's log up to an index. False: timed out.
-    pub(crate) async fn wait_applied(&self, index: u64, within: Duration) -> bool {
+    pub(crate) async fn wait_applied(&self, index: LogIndex, within: Duration) -> bool {
         let mut applied = self.group.machine.watch_applied();
-        let reached = applied.wait_for(|applied| *applied >= index);
+        let reached = applied.wait_for(|applied| *applied >= index.0);
         matches!(timeout(within, reached).await, Ok(Ok(_)))
     }
 
     /// The other members, without those that are declared down.
-    pub(crate) fn live_members(&self) -> Vec<u64> {
-        let live = |member: &&Member| !member.down && member.node != self.local.id;
-        self.read(|state| state.members().filter(live).map(|member| member.node).collect())
+    pub(crate) fn live_members(&self) -> Vec<NodeId> {
+        let live = |member: &&Member| !member.down && member.node_id() != self.local.id;
+        self.read(|state| state.members().filter(live).map(Member::node_id).collect())
     }
 
     /// Whether a node is a member that is not declared down.
-    pub(crate) fn is_live(&self, node: u64) -> bool {
-        self.read(|state| state.member(node).is_some_and(|member| !member.down))
+    pub(crate) fn is_live(&self, node: NodeId) -> bool {
+        self.read(|state| state.member(node.0).is_some_and(|member| !member.down))
     }
 
     /// The addresses of all nodes that may be reached. They include the addresses in the meta
     /// group's Raft membership: after a crash of all nodes, the members must reach each other to
     /// elect a leader, and until then none has applied the log entries that name them.
-    pub(crate) fn addresses(&self) -> HashMap<u64, String> {
+    pub(crate) fn addresses(&self) -> HashMap<NodeId, String> {
         let replicas = self.group.addresses();
         self.read(|state| {
-            let replicas = replicas.into_iter().filter(|(node, _)| !state.is_retired(*node));
+            let replicas = replicas.into_iter().filter(|(node, _)| !state.is_retired(node.0));
             let members = state
                 .members()
-                .map(|member| (member.node, member.address.clone()));
+                .map(|member| (member.node_id(), member.address.clone()));
             replicas.chain(members).collect()
         })
     }
@@ -137,7 +157,7 @@ impl MetaGroup {
         &self,
         command: Command,
         within: Duration,
-    ) -> Result<(u64, MetaResponse), ProposeError> {
+    ) -> Result<(LogIndex, MetaResponse), ProposeError> {
         let command = MetaCommand {
             command: Some(command),
         };
@@ -152,7 +172,7 @@ impl MetaGroup {
         retry(within, META_PAUSE, attempt).await?
     }
 
-    async fn propose_once(&self, entry: Bytes) -> Option<(u64, MetaResponse)> {
+    async fn propose_once(&self, entry: Bytes) -> Option<(LogIndex, MetaResponse)> {
         if self.group.leads() {
             return self.write(entry).await.ok();
         }
@@ -165,7 +185,7 @@ impl MetaGroup {
             within: META_WITHIN,
         };
         let accept = |answer| match answer {
-            call_response::Body::Proposed(proposed) => Some((proposed.index, proposed.meta?)),
+            call_response::Body::Proposed(proposed) => Some((LogIndex(proposed.index), proposed.meta?)),
             _ => None,
         };
         self.local
@@ -176,15 +196,18 @@ impl MetaGroup {
     }
 
     /// Commits an encoded command if this node leads the meta group.
-    pub(crate) async fn write(&self, entry: Bytes) -> Result<(u64, MetaResponse), Failed> {
+    pub(crate) async fn write(&self, entry: Bytes) -> Result<(LogIndex, MetaResponse), Failed> {
         let write = self.group.raft.client_write(Payload(entry));
-        let refused = |reason: Reason, leader: Option<u64>| Failed {
+        let refused = |reason: Reason, leader: Option<NodeId>| Failed {
             reason: reason.into(),
-            leader: leader.unwrap_or(0),
+            leader: leader.map_or(0, |leader| leader.0),
             detail: String::new(),
         };
         match timeout(META_WITHIN, write).await {
-            Ok(Ok(response)) => Ok((response.log_id.index, response.data.meta.unwrap_or_default())),
+            Ok(Ok(response)) => Ok((
+                LogIndex(response.log_id.index),
+                response.data.meta.unwrap_or_default(),
+            )),
             Ok(Err(error)) => match error.api_error() {
                 Some(ClientWriteError::ForwardToLeader(forward)) => {
                     Err(refused(Reason::NotLeader, forward.leader_id))
@@ -198,11 +221,12 @@ impl MetaGroup {
 
 /// The meta group, for `Links::ask_leader`.
 impl KnowsLeader for MetaGroup {
-    fn leader(&self) -> Option<u64> {
+    fn leader(&self) -> Option<NodeId> {
         self.leader()
     }
 
-    fn learn_leader(&self, leader: u64) {
-        self.leader_hint.store(leader, Ordering::Relaxed);
+    fn learn_leader(&self, leader: Option<NodeId>) {
+        self.leader_hint
+            .store(leader.map_or(0, |leader| leader.0), Ordering::Relaxed);
     }
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cluster_proto::raft as proto;
-use cluster_proto::{MetaCommand, ShareMember};
+use cluster_proto::{LogIndex, MetaCommand, NodeId, ShardId, ShareMember};
 use cluster_state::meta::Destination;
 use cluster_state::{ApplyContext, Changes, MetaEffect, MetaState};
 use foldhash::HashMap;
@@ -19,7 +19,7 @@ use prost::Message;
 use storage::{GroupId, SharedKv, StateStore, StorageError};
 use tokio::sync::{Notify, watch};
 
-use crate::base::{NodeRoute, Observer, ShardId};
+use crate::base::{NodeRoute, Observer};
 use crate::raft::{Applied, Machine, Responses};
 
 /// Key of the record that says up to which log entry a checkpoint goes.
@@ -32,7 +32,7 @@ const UNSAVED_MAX: usize = 50_000;
 
 /// State machine of the meta group.
 pub(crate) struct Meta {
-    node: u64,
+    node: NodeId,
     memory: RwLock<Memory>,
     checkpointed: Mutex<Option<proto::Applied>>,
     store: Mutex<StateStore>,
@@ -65,7 +65,7 @@ impl Meta {
     pub(crate) fn open(
         kv: SharedKv,
         group: GroupId,
-        node: u64,
+        node: NodeId,
         observer: Arc<dyn Observer>,
         routes_generation: Arc<AtomicU64>,
     ) -> Result<Self, StorageError> {
@@ -166,15 +166,18 @@ impl Meta {
     pub(crate) fn destinations(&self, topic: &str, nodes: &mut Vec<NodeRoute>, shards: &mut Vec<ShardId>) {
         self.read(|state| {
             state.for_each_destination(topic, |destination| match destination {
-                Destination::Node { node, qos_0_only } if node != self.node => {
-                    match nodes.iter_mut().find(|known| known.node == node) {
+                Destination::Node { node, qos_0_only } if NodeId(node) != self.node => {
+                    match nodes.iter_mut().find(|known| known.node == NodeId(node)) {
                         Some(known) => known.qos_0_only &= qos_0_only,
-                        None => nodes.push(NodeRoute { node, qos_0_only }),
+                        None => nodes.push(NodeRoute {
+                            node: NodeId(node),
+                            qos_0_only,
+                        }),
                     }
                 }
                 Destination::Node { .. } => {}
-                Destination::Shard(shard) if shards.contains(&shard) => {}
-                Destination::Shard(shard) => shards.push(shard),
+                Destination::Shard(shard) if shards.contains(&ShardId(shard)) => {}
+                Destination::Shard(shard) => shards.push(ShardId(shard)),
             });
         });
     }
@@ -306,8 +309,8 @@ impl Machine for Meta {
         self.memory.read().applied.clone()
     }
 
-    fn applied_index(&self) -> u64 {
-        *self.applied.borrow()
+    fn applied_index(&self) -> LogIndex {
+        LogIndex(*self.applied.borrow())
     }
 
     fn checkpoint(&self) -> Result<proto::Applied, StorageError> {

@@ -65,7 +65,7 @@ impl MetaGroup {
     /// False: that has failed.
     pub(crate) async fn declare_settings(&self) -> bool {
         let is_declared = self.read(|state| {
-            let me = state.member(self.local.id);
+            let me = state.member(self.local.id.0);
             state.protocol() < since::SETTINGS
                 || me.is_some_and(|me| me.settings.as_ref() == Some(&self.settings))
         });
@@ -73,8 +73,8 @@ impl MetaGroup {
             return true;
         }
         let declare = Command::DeclareSettings(DeclareSettings {
-            node: self.local.id,
-            incarnation: self.local.identity.incarnation(),
+            node: self.local.id.0,
+            incarnation: self.local.identity.incarnation().0,
             settings: Some(self.settings.clone()),
         });
         match self.propose(declare, META_WITHIN).await {

@@ -49,7 +49,7 @@ impl Node {
         {
             let place = Place {
                 shard: u32::from(slot.id),
-                nodes: vec![self.local.id],
+                nodes: vec![self.local.id.0],
             };
             self.command_alone(Command::Place(place)).await?;
         }
@@ -133,8 +133,8 @@ impl Node {
     /// session expiry start now.
     async fn end_earlier_connections(&self) {
         let earlier = NodeDown {
-            node: self.local.id,
-            incarnation: self.local.identity.incarnation() - 1,
+            node: self.local.id.0,
+            incarnation: self.local.identity.incarnation().0 - 1,
             ..NodeDown::default()
         };
         let slots = self.shards.slots.iter();

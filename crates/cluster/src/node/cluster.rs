@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cluster_proto::TenantSettings;
+use cluster_proto::{Incarnation, NodeId, TenantSettings};
 use cluster_state::SettingDifference;
 use cluster_state::access::AccessState;
 
@@ -20,13 +20,13 @@ pub struct Cluster(pub(super) Arc<Node>);
 
 impl Cluster {
     /// This node's id, a random number.
-    pub fn node_id(&self) -> u64 {
+    pub fn node_id(&self) -> NodeId {
         self.0.local.id
     }
 
     /// Number of times that this node was started, or returned after it was declared down. It may
     /// grow while the node runs.
-    pub fn incarnation(&self) -> u64 {
+    pub fn incarnation(&self) -> Incarnation {
         self.0.local.identity.incarnation()
     }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_proto::{
-    AdoptRequest, AdoptResponse, AppendEntries, Barrier, BarrierAnswer, Empty, Failed, ForwardMessage,
-    HelloRequest, HelloResponse, Introduction, JoinCluster, Kick, Kicked, Member, Opening, Proposed,
-    RenewLease, SnapshotAnswer, SnapshotHeader, TransferLeader, TransferLeaderAnswer, call_request,
+    AdoptRequest, AdoptResponse, AppendEntries, Barrier, BarrierAnswer, Empty, Epoch, Failed, ForwardMessage,
+    HelloRequest, HelloResponse, Introduction, JoinCluster, Kick, Kicked, LogIndex, Member, NodeId, Opening,
+    Proposed, RenewLease, SnapshotAnswer, SnapshotHeader, TransferLeader, TransferLeaderAnswer, call_request,
     call_response, failed::Reason, kick,
 };
 use cluster_state::MetaState;
@@ -118,7 +118,7 @@ impl Node {
         if from.founded
             && is_foreign
             && proof.covers(&from.address)
-            && !self.meta.read(|state| state.is_retired(from.node))
+            && !self.meta.is_retired(from.node_id())
             && !self.local.config.faults.ignores_other_clusters()
         {
             self.membership.other_cluster.note_caller(&from.address);
@@ -139,17 +139,17 @@ impl PeerService for Service {
                 if node.membership.is_peer(&other) && node.judge_proof(&other, &proof).is_ok() {
                     node.membership.meet(&other);
                     if request.asks_to_refill {
-                        refill_refusal = Some(node.ops.refill_refusal(other.node).await);
+                        refill_refusal = Some(node.ops.refill_refusal(other.node_id()).await);
                     }
                 }
             }
-            let mut members: Vec<_> = node.meta.read(|state| state.members().cloned().collect());
+            let mut members = node.meta.members();
             members
                 .iter_mut()
                 .for_each(|member| node.local.links.update_address(member));
             HelloResponse {
                 introduction: Some(node.membership.introduction()),
-                meta_leader: node.meta.leader().unwrap_or(0),
+                meta_leader: node.meta.leader().map_or(0, |leader| leader.0),
                 members,
                 refill_refusal,
             }
@@ -181,9 +181,9 @@ impl PeerService for Service {
             .as_ref()
             .ok_or_else(|| refused("the request does not name its node"))?;
         node.note_stranger(from, proof);
-        if opening.to != node.local.id {
+        if NodeId(opening.to) != node.local.id {
             return Err(refused(format!(
-                "the request is for node {:016x}, but this is node {:016x}",
+                "the request is for node {:016x}, but this is node {}",
                 opening.to, node.local.id
             )));
         }
@@ -201,7 +201,7 @@ impl PeerService for Service {
                 "the node is not of this cluster: their cluster ids differ",
             ));
         }
-        if node.meta.read(|state| state.is_retired(from.node)) {
+        if node.meta.is_retired(from.node_id()) {
             return Err(Failed {
                 reason: Reason::Retired.into(),
                 leader: 0,
@@ -217,7 +217,7 @@ impl PeerService for Service {
         }
     }
 
-    fn seen(&self, node: u64, from: &str) {
+    fn seen(&self, node: NodeId, from: &str) {
         if let Ok(own) = self.node()
             && let Some(peers) = &own.local.links.peers
         {
@@ -234,7 +234,7 @@ impl PeerService for Service {
 
     fn forward(&self, from: &Introduction, messages: Vec<ForwardMessage>) {
         if let Ok(node) = self.node() {
-            node.local.observer.forwarded(from.node, messages);
+            node.local.observer.forwarded(from.node_id(), messages);
         }
     }
 
@@ -244,7 +244,7 @@ impl PeerService for Service {
             if header.group == 0 {
                 return install(&node.meta.group, &header, data).await;
             }
-            let slot = node.shards.slot((header.group - 1) as u16);
+            let slot = node.shards.slot_of_group(header.group);
             let Some(group) = slot.and_then(|slot| slot.replica()) else {
                 return Err(Failed {
                     reason: Reason::NoReplica.into(),
@@ -293,7 +293,7 @@ impl Node {
             group: META_GROUP, ..
         }) = body
         {
-            self.membership.heartbeats.note_leader(from.node);
+            self.membership.heartbeats.note_leader(from.node_id());
         }
         match body {
             Body::AppendEntries(request) => self.raft_call(request.group, RaftCall::Append(request), reply),
@@ -309,7 +309,7 @@ impl Node {
                 self.raft_call(request.group, RaftCall::Transfer(request), reply);
             }
             Body::Propose(propose) if propose.group != META_GROUP => {
-                match self.shards.slot((propose.group - 1) as u16) {
+                match self.shards.slot_of_group(propose.group) {
                     Some(slot) => slot.propose_foreign(propose.entry, reply),
                     None => reply.send(failed(Reason::NoReplica, None)),
                 }
@@ -347,7 +347,7 @@ impl Node {
         match body {
             Body::Propose(propose) => match self.meta.write(propose.entry).await {
                 Ok((index, meta)) => call_response::Body::Proposed(Proposed {
-                    index,
+                    index: index.0,
                     responses: Vec::new(),
                     meta: Some(meta),
                 }),
@@ -377,7 +377,7 @@ impl Node {
             Some(kick::By::Address(address)) => KickedBy::Connection(Some(address)),
             None => KickedBy::Connection(None),
         };
-        let kicked = self.local.observer.kick(&kick.client, kick.epoch, by);
+        let kicked = self.local.observer.kick(&kick.client, Epoch(kick.epoch), by);
         tokio::spawn(async move {
             let gone = async {
                 if let Some(kicked) = &kicked {
@@ -405,8 +405,8 @@ impl Node {
             return refusal("a node can only renew its own lease");
         }
         let heartbeats = &self.membership.heartbeats;
-        heartbeats.note_protocol(from.node, from.protocol_max);
-        self.health.count_renewal(from.node);
+        heartbeats.note_protocol(from.node_id(), from.protocol_max);
+        self.health.count_renewal(from.node_id());
         match self.membership.judge_lease(request) {
             Some(lease) => call_response::Body::Lease(lease),
             None => failed(Reason::NotLeader, self.meta.group.leader()),
@@ -428,14 +428,18 @@ impl Node {
     async fn answer_barrier(&self, barrier: Barrier) -> call_response::Body {
         let serves = self.local.is_ready();
         let answer = |meta_index| call_response::Body::Barrier(BarrierAnswer { meta_index, serves });
-        if !barrier.announced && self.local.lease.promise(barrier.meta_index) {
+        if !barrier.announced && self.local.lease.promise(LogIndex(barrier.meta_index)) {
             return answer(barrier.meta_index);
         }
-        if !self.meta.wait_applied(barrier.meta_index, BARRIER_WITHIN).await {
+        if !self
+            .meta
+            .wait_applied(LogIndex(barrier.meta_index), BARRIER_WITHIN)
+            .await
+        {
             return failed(Reason::Unknown, None);
         }
         if !barrier.announced {
-            return answer(self.meta.applied_index());
+            return answer(self.meta.applied_index().0);
         }
         // The caller may have just joined, so that this node is no longer alone.
         self.membership.refresh_members();
@@ -446,7 +450,7 @@ impl Node {
             self.routes.announcer.announced().await
         };
         match tokio::time::timeout(BARRIER_WITHIN, announced).await {
-            Ok(index) => answer(index.max(barrier.meta_index)),
+            Ok(index) => answer(index.max(LogIndex(barrier.meta_index)).0),
             Err(_) => failed(Reason::Unknown, None),
         }
     }
@@ -455,11 +459,7 @@ impl Node {
         if group == 0 {
             return self.raft_call_of(self.meta.group.clone(), call, reply);
         }
-        match self
-            .shards
-            .slot((group - 1) as u16)
-            .and_then(|slot| slot.replica())
-        {
+        match self.shards.slot_of_group(group).and_then(|slot| slot.replica()) {
             Some(replica) => self.raft_call_of(replica, call, reply),
             None => reply.send(failed(Reason::NoReplica, None)),
         }
@@ -473,7 +473,7 @@ impl Node {
             RaftCall::Vote(request) | RaftCall::PreVote(request) => {
                 replica.pauses_votes() || !replica.may_vote(request)
             }
-            RaftCall::Transfer(request) => request.to == self.local.id && replica.is_filling(),
+            RaftCall::Transfer(request) => NodeId(request.to) == self.local.id && replica.is_filling(),
             RaftCall::Append(_) => false,
         };
         if is_refused {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use cluster_proto::{Introduction, QueuesGrew, call_request};
+use cluster_proto::{Incarnation, Introduction, NodeId, QueuesGrew, ShardId, call_request};
 use cluster_state::MetaState;
 use futures_util::future::BoxFuture;
 use storage::{DataDir, DiskReserve, Identity, LogOptions, RaftLog, SharedKv};
@@ -15,8 +15,7 @@ use super::Node;
 use super::cluster::Cluster;
 use super::peer_service::Service;
 use crate::base::{
-    AckLevel, Config, Observer, STATE_CACHE_BYTES, ShardId, StartError, protocol, simulation_env,
-    storage_failed,
+    AckLevel, Config, Observer, STATE_CACHE_BYTES, StartError, protocol, simulation_env, storage_failed,
 };
 use crate::duties::damage;
 use crate::local::{
@@ -199,9 +198,8 @@ async fn assemble(
         let introduce = Arc::new(move || introducing.introduction());
         Peers::new(peers.net.clone(), introduce)
     });
-    let Identity {
-        node_id, incarnation, ..
-    } = files.identity;
+    let node_id = NodeId(files.identity.node_id);
+    let incarnation = Incarnation(files.identity.incarnation);
     let shard_context = ShardContext {
         node_id,
         born: incarnation,
@@ -270,12 +268,12 @@ fn open_meta(context: &ShardContext, protocol: u32) -> Result<Arc<Meta>, StartEr
     Ok(machine)
 }
 
-fn make_slots(config: &Config, node_id: u64, life: u64) -> (Vec<Arc<Slot>>, ForeignEntries) {
+fn make_slots(config: &Config, node_id: NodeId, life: u64) -> (Vec<Arc<Slot>>, ForeignEntries) {
     let mut foreign = Vec::new();
     let slots = (0..config.shards).map(|id| {
         let bytes_max = config.proposal_queue_bytes as usize;
         let proposer = Proposer::new(node_id, life, bytes_max, config.propose_timeout, config.faults);
-        let (slot, received) = Slot::new(id, proposer, config.faults);
+        let (slot, received) = Slot::new(ShardId(id), proposer, config.faults);
         let slot = Arc::new(slot);
         foreign.push((slot.clone(), received));
         slot
@@ -362,13 +360,13 @@ impl FarOwners for LateNode {
         })
     }
 
-    fn queues_grew(&self, shard: ShardId, sessions: Vec<(u64, Arc<str>)>) {
+    fn queues_grew(&self, shard: ShardId, sessions: Vec<(NodeId, Arc<str>)>) {
         let Some(node) = self.get() else { return };
         let Some(peers) = &node.local.links.peers else {
             return;
         };
-        let placed = node.meta.read(|state| state.replicas(shard).to_vec());
-        let mut by_node: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+        let placed = node.meta.placement(shard);
+        let mut by_node: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
         for (owner, client) in sessions {
             if !placed.contains(&owner) {
                 by_node.entry(owner).or_default().push(client.to_string());

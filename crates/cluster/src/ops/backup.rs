@@ -1,10 +1,12 @@
 //! Copies of sessions for a backup. They are read from this node's replica of a shard, or from the
 //! shard's leader.
 
-use cluster_proto::{ReadSessions, SessionCopies, SessionPlace, call_request, call_response, failed::Reason};
+use cluster_proto::{
+    ReadSessions, SessionCopies, SessionPlace, ShardId, call_request, call_response, failed::Reason,
+};
 
 use super::Ops;
-use crate::base::{ProposeError, ShardId, simulation_env};
+use crate::base::{ProposeError, simulation_env};
 use crate::local::{failed, retry};
 use crate::shard::{PAUSE, READ, READ_WITHIN, Slot};
 use crate::time::Clock;

@@ -23,7 +23,7 @@ impl Ops {
             let mut members = state.members();
             members.any(|member| {
                 let stays = !member.down && !member.leaving;
-                stays && member.node != self.local.id && !self.membership.is_draining(member.node)
+                stays && member.node_id() != self.local.id && !self.membership.is_draining(member.node_id())
             })
         })
     }

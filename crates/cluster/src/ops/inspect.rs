@@ -13,15 +13,15 @@ use std::time::Duration;
 use cluster_proto::Totals;
 use cluster_proto::inspect::Question;
 use cluster_proto::{
-    AskNumbers, AskToMove, ClientSubscription, Inspect, Inspected, Keepers, KeepersOf, NodeNumbers,
-    QueuedFacts, SessionFacts, SessionOf, SessionQuery, Subscription, SubscriptionQuery, TotalsOf,
+    AskNumbers, AskToMove, ClientSubscription, Inspect, Inspected, Keepers, KeepersOf, NodeId, NodeNumbers,
+    QueuedFacts, SessionFacts, SessionOf, SessionQuery, ShardId, Subscription, SubscriptionQuery, TotalsOf,
     call_request, call_response,
 };
 use futures_util::future::join_all;
 use transport::Channel;
 
 use super::Ops;
-use crate::base::{NodeRoute, ShardId, sum};
+use crate::base::{NodeRoute, sum};
 
 pub use refusals::ClusterRefusals;
 
@@ -177,9 +177,9 @@ impl Ops {
     }
 
     /// Counters of every member. `None` for members that do not answer within a second.
-    pub async fn numbers(&self) -> Vec<(u64, Option<NodeNumbers>)> {
+    pub async fn numbers(&self) -> Vec<(NodeId, Option<NodeNumbers>)> {
         let members = self.members();
-        let ask = |(node, down): (u64, bool)| async move {
+        let ask = |(node, down): (NodeId, bool)| async move {
             if node == self.local.id {
                 return (node, Some(self.local.observer.numbers()));
             }
@@ -199,7 +199,7 @@ impl Ops {
 
     /// Makes a member ask some of its clients to reconnect to other nodes. False: such a request is
     /// in progress, or the member did not answer.
-    pub async fn ask_to_move(&self, node: u64, count: u64, per_second: u32) -> bool {
+    pub async fn ask_to_move(&self, node: NodeId, count: u64, per_second: u32) -> bool {
         if node == self.local.id {
             return self.local.observer.move_clients(count, per_second);
         }
@@ -225,7 +225,7 @@ impl Ops {
     }
 
     /// Asks all live members, including this node. Also returns the nodes that did not answer.
-    async fn ask_nodes(&self, question: &Question) -> (Vec<(u64, Inspected)>, Vec<u64>) {
+    async fn ask_nodes(&self, question: &Question) -> (Vec<(NodeId, Inspected)>, Vec<NodeId>) {
         // This node is not among the members before it has joined, and after it has left.
         let members = self.members().into_iter();
         let others = members.filter_map(|(node, down)| (!down && node != self.local.id).then_some(node));
@@ -243,7 +243,7 @@ impl Ops {
     }
 
     /// Asks a node for state that only it has.
-    async fn ask_node(&self, node: u64, question: &Question) -> Option<Inspected> {
+    async fn ask_node(&self, node: NodeId, question: &Question) -> Option<Inspected> {
         if node == self.local.id {
             return self.inspect_node(question).await;
         }
@@ -258,14 +258,14 @@ impl Ops {
     }
 
     /// The members, and whether they are declared down.
-    fn members(&self) -> Vec<(u64, bool)> {
+    fn members(&self) -> Vec<(NodeId, bool)> {
         self.meta.read(|state| {
             let members = state.members();
-            members.map(|member| (member.node, member.down)).collect()
+            members.map(|member| (member.node_id(), member.down)).collect()
         })
     }
 
-    async fn ask(&self, node: u64, body: call_request::Body) -> Option<call_response::Body> {
+    async fn ask(&self, node: NodeId, body: call_request::Body) -> Option<call_response::Body> {
         let peers = self.local.links.peers.as_ref()?;
         peers.call(node, Channel::Data, body, ASK_WITHIN).await.ok()
     }

@@ -1,5 +1,7 @@
 //! Permanent removal of one node. `scale_in` removes several, one after the other.
 
+use cluster_proto::NodeId;
+
 use super::Ops;
 use super::scale_in::too_few_copies;
 use super::status::Status;
@@ -30,7 +32,7 @@ impl Ops {
     ///
     /// # Errors
     /// The reason why the node must not leave, for the operator.
-    pub async fn leave(&self, node: u64, terms: LeaveTerms) -> Result<(), String> {
+    pub async fn leave(&self, node: NodeId, terms: LeaveTerms) -> Result<(), String> {
         let factor = self.meta.agreed().replication_factor;
         match check_leave(&self.status(), node, factor, terms)? {
             LeaveState::Staying => self.send_away(node).await,
@@ -41,7 +43,7 @@ impl Ops {
     /// Progress of this node.
     pub fn leaving(&self) -> LeaveState {
         let status = self.status();
-        let is_retired = || self.meta.read(|state| state.is_retired(status.node));
+        let is_retired = || self.meta.is_retired(status.node);
         match status.members.iter().find(|member| member.node == status.node) {
             Some(member) if member.leaving => LeaveState::Leaving,
             // A node that is still joining is not among the members either.
@@ -53,7 +55,12 @@ impl Ops {
 
 /// Checks whether a node may leave, and returns its present state. The error is for the operator. A
 /// node that is already leaving is not checked again.
-fn check_leave(status: &Status, node: u64, factor: usize, terms: LeaveTerms) -> Result<LeaveState, String> {
+fn check_leave(
+    status: &Status,
+    node: NodeId,
+    factor: usize,
+    terms: LeaveTerms,
+) -> Result<LeaveState, String> {
     let Some(member) = status.members.iter().find(|member| member.node == node) else {
         return Err("there is no member with this id".to_owned());
     };
@@ -73,7 +80,7 @@ fn check_leave(status: &Status, node: u64, factor: usize, terms: LeaveTerms) -> 
     if let Some(silent) = others.clone().find(|member| member.down && !terms.beside_down) {
         return Err(format!(
             "{} does not answer, so shards with a replica on both nodes could lose their majority: bring it back, or \
-             run `flotilla ctl cluster forget {:016x}` if it is gone for good. To leave anyway, use --beside-down \
+             run `flotilla ctl cluster forget {}` if it is gone for good. To leave anyway, use --beside-down \
              (beside_down=true)",
             silent.name, silent.node
         ));
@@ -86,17 +93,19 @@ fn check_leave(status: &Status, node: u64, factor: usize, terms: LeaveTerms) -> 
 
 #[cfg(test)]
 mod tests {
+    use cluster_proto::Incarnation;
+
     use super::*;
     use crate::MemberStatus;
 
     /// A cluster of nodes 1 to `members`, some of them down or leaving.
     fn cluster(members: u64, down: &[u64], leaving: &[u64]) -> Status {
         let member = |node| MemberStatus {
-            node,
+            node: NodeId(node),
             name: format!("n-{node}"),
             address: String::new(),
             zone: String::new(),
-            incarnation: 1,
+            incarnation: Incarnation(1),
             down: down.contains(&node),
             leaving: leaving.contains(&node),
             draining: false,
@@ -105,25 +114,25 @@ mod tests {
             finding: None,
         };
         Status {
-            node: 1,
+            node: NodeId(1),
             members: (1..=members).map(member).collect(),
             ..Status::default()
         }
     }
 
     fn refusal(status: &Status, terms: LeaveTerms) -> String {
-        check_leave(status, 1, 3, terms).unwrap_err()
+        check_leave(status, NodeId(1), 3, terms).unwrap_err()
     }
 
     #[test]
     fn one_of_four_nodes_may_leave() {
         let four = cluster(4, &[], &[]);
         assert_eq!(
-            check_leave(&four, 1, 3, LeaveTerms::default()),
+            check_leave(&four, NodeId(1), 3, LeaveTerms::default()),
             Ok(LeaveState::Staying)
         );
         assert!(
-            check_leave(&four, 5, 3, LeaveTerms::default()).is_err(),
+            check_leave(&four, NodeId(5), 3, LeaveTerms::default()).is_err(),
             "there is no node 5"
         );
     }
@@ -141,7 +150,10 @@ mod tests {
                 reason.contains("with 2 nodes") && reason.contains("--fewer-copies"),
                 "{reason}"
             );
-            assert_eq!(check_leave(&status, 1, 3, accepted), Ok(LeaveState::Staying));
+            assert_eq!(
+                check_leave(&status, NodeId(1), 3, accepted),
+                Ok(LeaveState::Staying)
+            );
         }
     }
 
@@ -157,7 +169,10 @@ mod tests {
             beside_down: true,
             ..LeaveTerms::default()
         };
-        assert_eq!(check_leave(&five, 1, 3, accepted), Ok(LeaveState::Staying));
+        assert_eq!(
+            check_leave(&five, NodeId(1), 3, accepted),
+            Ok(LeaveState::Staying)
+        );
         // A node that is down does not count as a copy.
         assert!(refusal(&cluster(4, &[4], &[]), accepted).contains("--fewer-copies"));
     }
@@ -177,7 +192,7 @@ mod tests {
     fn a_leaving_node_is_not_checked_again() {
         let begun = cluster(3, &[2], &[1]);
         assert_eq!(
-            check_leave(&begun, 1, 3, LeaveTerms::default()),
+            check_leave(&begun, NodeId(1), 3, LeaveTerms::default()),
             Ok(LeaveState::Leaving)
         );
     }

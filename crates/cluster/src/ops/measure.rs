@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_proto::Symptom;
+use cluster_proto::{NodeId, Symptom};
 use metrics::{
     Counter, Gauge, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
 };
@@ -156,7 +156,7 @@ impl Ops {
         }
     }
 
-    fn measure(&self, status: &Status, handles: &Handles, leaders: &mut BTreeMap<u64, u64>) {
+    fn measure(&self, status: &Status, handles: &Handles, leaders: &mut BTreeMap<u64, NodeId>) {
         if !status.cluster_id.is_empty() {
             gauge!("flotilla_cluster_info", "cluster_id" => status.cluster_id.clone()).set(1.0);
         }

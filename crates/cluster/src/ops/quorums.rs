@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cluster_proto::NodeId;
 use futures_util::future::join_all;
 
 use super::Ops;
@@ -19,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 struct Quorum {
     /// The group's name in messages.
     group: String,
-    voters: Vec<u64>,
+    voters: Vec<NodeId>,
     /// A leader with a majority has confirmed that the voters are committed.
     is_confirmed: bool,
 }
@@ -29,12 +30,12 @@ impl Ops {
     ///
     /// # Errors
     /// The reason why the node must not be stopped now, for the operator.
-    pub async fn can_stop(&self, node: u64) -> Result<(), String> {
+    pub async fn can_stop(&self, node: NodeId) -> Result<(), String> {
         self.check_stop(node).await.map(drop)
     }
 
     /// Answers a peer with damaged files. Empty: the cluster can do without them.
-    pub(crate) async fn refill_refusal(&self, node: u64) -> String {
+    pub(crate) async fn refill_refusal(&self, node: NodeId) -> String {
         if !self.local.is_ready() {
             return format!("{} is not ready", self.local.config.name);
         }
@@ -42,7 +43,7 @@ impl Ops {
     }
 
     /// Checks that a node can stop, and that each of its groups has an undamaged copy to refill it.
-    async fn can_refill(&self, node: u64) -> Result<(), String> {
+    async fn can_refill(&self, node: NodeId) -> Result<(), String> {
         let (quorums, mut ready) = self.check_stop(node).await?;
         let damaged = self.health.damaged();
         ready.retain(|other| *other != node && !damaged.contains(other));
@@ -50,7 +51,7 @@ impl Ops {
     }
 
     /// Checks that a node can stop. Returns the groups' voters and the ready nodes.
-    async fn check_stop(&self, node: u64) -> Result<(Vec<Quorum>, BTreeSet<u64>), String> {
+    async fn check_stop(&self, node: NodeId) -> Result<(Vec<Quorum>, BTreeSet<NodeId>), String> {
         let status = self.status();
         let quorums = self.quorums(&status).await;
         let numbers = self.numbers().await.into_iter();
@@ -61,7 +62,7 @@ impl Ops {
     }
 
     /// Checks that every group in which a node votes has a leader, which can replace the node.
-    pub(super) async fn can_replace(&self, node: u64) -> Result<(), String> {
+    pub(super) async fn can_replace(&self, node: NodeId) -> Result<(), String> {
         let quorums = self.quorums(&self.status()).await;
         let mut concerned = quorums.iter().filter(|quorum| quorum.voters.contains(&node));
         concerned.try_for_each(Quorum::check_confirmed)
@@ -94,7 +95,7 @@ impl Ops {
             group: format!("shard {}", slot.id),
             is_confirmed: answer.is_some(),
             voters: match &answer {
-                Some(answer) => voters_in(answer).to_vec(),
+                Some(answer) => voters_in(answer),
                 // The voters may be on their way to the placement.
                 None => [&known.voters[..], &known.placed].concat(),
             },
@@ -114,18 +115,18 @@ impl Quorum {
     }
 }
 
-fn check(status: &Status, quorums: &[Quorum], node: u64, ready: &BTreeSet<u64>) -> Result<(), String> {
-    let name = |node: &u64| {
+fn check(status: &Status, quorums: &[Quorum], node: NodeId, ready: &BTreeSet<NodeId>) -> Result<(), String> {
+    let name = |node: &NodeId| {
         let member = status.members.iter().find(|member| member.node == *node);
         member.map_or_else(
-            || format!("the former member {node:016x}"),
+            || format!("the former member {node}"),
             |member| member.name.clone(),
         )
     };
     for quorum in quorums.iter().filter(|quorum| quorum.voters.contains(&node)) {
         quorum.check_confirmed()?;
         let others = quorum.voters.iter().filter(|voter| **voter != node);
-        let (left, missing): (Vec<&u64>, Vec<&u64>) = others.partition(|voter| ready.contains(voter));
+        let (left, missing): (Vec<&NodeId>, Vec<&NodeId>) = others.partition(|voter| ready.contains(voter));
         if left.len() * 2 > quorum.voters.len() {
             continue;
         }
@@ -144,7 +145,7 @@ fn check(status: &Status, quorums: &[Quorum], node: u64, ready: &BTreeSet<u64>) 
     Ok(())
 }
 
-fn check_sources(quorums: &[Quorum], node: u64, sources: &BTreeSet<u64>) -> Result<(), String> {
+fn check_sources(quorums: &[Quorum], node: NodeId, sources: &BTreeSet<NodeId>) -> Result<(), String> {
     let mut concerned = quorums.iter().filter(|quorum| quorum.voters.contains(&node));
     match concerned.find(|quorum| !quorum.voters.iter().any(|voter| sources.contains(voter))) {
         Some(quorum) => Err(format!(
@@ -163,14 +164,20 @@ mod tests {
     fn a_refill_needs_an_undamaged_voter_in_each_group() {
         let quorums = [Quorum {
             group: "shard 7".to_owned(),
-            voters: vec![1, 2, 3],
+            voters: vec![NodeId(1), NodeId(2), NodeId(3)],
             is_confirmed: true,
         }];
-        assert_eq!(check_sources(&quorums, 1, &[3].into()), Ok(()));
-        assert!(check_sources(&quorums, 1, &[4, 5].into()).is_err_and(|reason| reason.contains("shard 7")));
+        assert_eq!(
+            check_sources(&quorums, NodeId(1), &[3].map(NodeId).into()),
+            Ok(())
+        );
+        assert!(
+            check_sources(&quorums, NodeId(1), &[4, 5].map(NodeId).into())
+                .is_err_and(|reason| reason.contains("shard 7"))
+        );
     }
 
-    fn can_stop(node: u64, voters: &[u64], is_confirmed: bool, ready: &[u64]) -> Result<(), String> {
+    fn can_stop(node: NodeId, voters: &[NodeId], is_confirmed: bool, ready: &[NodeId]) -> Result<(), String> {
         let quorum = Quorum {
             group: "shard 7".to_owned(),
             voters: voters.to_vec(),
@@ -186,21 +193,70 @@ mod tests {
 
     #[test]
     fn a_node_can_stop_if_the_other_ready_voters_are_a_majority() {
-        assert_eq!(can_stop(1, &[1, 2, 3], true, &[1, 2, 3]), Ok(()));
-        assert_eq!(can_stop(1, &[1, 2, 3], true, &[2, 3]), Ok(()));
-        assert_eq!(can_stop(1, &[1, 2, 3, 4, 5], true, &[1, 2, 3, 4]), Ok(()));
-        assert_eq!(can_stop(4, &[1, 2, 3], false, &[]), Ok(()), "it has no vote");
+        assert_eq!(
+            can_stop(
+                NodeId(1),
+                &[NodeId(1), NodeId(2), NodeId(3)],
+                true,
+                &[NodeId(1), NodeId(2), NodeId(3)]
+            ),
+            Ok(())
+        );
+        assert_eq!(
+            can_stop(
+                NodeId(1),
+                &[NodeId(1), NodeId(2), NodeId(3)],
+                true,
+                &[NodeId(2), NodeId(3)]
+            ),
+            Ok(())
+        );
+        assert_eq!(
+            can_stop(
+                NodeId(1),
+                &[NodeId(1), NodeId(2), NodeId(3), NodeId(4), NodeId(5)],
+                true,
+                &[NodeId(1), NodeId(2), NodeId(3), NodeId(4)]
+            ),
+            Ok(())
+        );
+        assert_eq!(
+            can_stop(NodeId(4), &[NodeId(1), NodeId(2), NodeId(3)], false, &[]),
+            Ok(()),
+            "it has no vote"
+        );
     }
 
     #[test]
     fn a_refusal_names_the_group_and_the_remedy() {
         for (refused, remedy) in [
             (
-                can_stop(1, &[1, 2, 3], true, &[1, 2, 4]),
+                can_stop(
+                    NodeId(1),
+                    &[NodeId(1), NodeId(2), NodeId(3)],
+                    true,
+                    &[NodeId(1), NodeId(2), NodeId(4)],
+                ),
                 "wait for the former member 0000000000000003",
             ),
-            (can_stop(1, &[1, 2], true, &[1, 2, 3]), "needs three voters"),
-            (can_stop(1, &[1, 2, 3], false, &[1, 2, 3]), "no leader"),
+            (
+                can_stop(
+                    NodeId(1),
+                    &[NodeId(1), NodeId(2)],
+                    true,
+                    &[NodeId(1), NodeId(2), NodeId(3)],
+                ),
+                "needs three voters",
+            ),
+            (
+                can_stop(
+                    NodeId(1),
+                    &[NodeId(1), NodeId(2), NodeId(3)],
+                    false,
+                    &[NodeId(1), NodeId(2), NodeId(3)],
+                ),
+                "no leader",
+            ),
         ] {
             let reason = refused.unwrap_err();
             assert!(

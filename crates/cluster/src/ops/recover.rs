@@ -10,14 +10,14 @@ use std::sync::mpsc;
 
 use cluster_proto::meta_command::Command;
 use cluster_proto::raft::{Entry, LeaderId, LogId, Membership, Node, Vote, Voters, entry};
-use cluster_proto::{Member, MetaCommand, Recover, VolumeRecord};
+use cluster_proto::{Member, MetaCommand, Recover, ShardId, VolumeRecord};
 use cluster_state::{ApplyContext, MetaState};
 use prost::Message;
 use storage::{
     DataDir, Files, Flushed, GroupLog, Identity, LogOptions, Note, RaftLog, StateStore, StorageError,
 };
 
-use crate::base::{STATE_CACHE_BYTES, ShardId};
+use crate::base::STATE_CACHE_BYTES;
 use crate::membership::draw_cluster_id;
 use crate::meta::restore;
 use crate::raft::{META_GROUP, group_of};
@@ -35,7 +35,7 @@ pub enum RecoverError {
     #[error(
         "this disk has no complete copy of shards {0:?}: what is in them would be lost. Recover from a disk that has all of them"
     )]
-    Missing(Vec<ShardId>),
+    Missing(Vec<u16>),
     /// Reading or writing the files failed.
     #[error("{0}")]
     Storage(#[from] StorageError),
@@ -86,7 +86,7 @@ impl SurvivingDisk {
             let is_voter = state
                 .voters(shard)
                 .is_none_or(|voters| voters.nodes.contains(&identity.node_id));
-            let replica = log.group(group_of(shard))?;
+            let replica = log.group(group_of(ShardId(shard)))?;
             let refill_index: u64 = replica.note(Note::RefillIndex)?.unwrap_or(0);
             let is_filled = replica
                 .state()
@@ -127,7 +127,7 @@ impl SurvivingDisk {
     /// The files cannot be written.
     pub fn recover(self) -> Result<String, RecoverError> {
         for shard in 0..self.identity.shards {
-            self.append(&self.log.group(group_of(shard))?, None)?;
+            self.append(&self.log.group(group_of(ShardId(shard)))?, None)?;
         }
         let cluster_id = draw_cluster_id();
         let alone = MetaCommand {

@@ -101,7 +101,7 @@ fn plan(status: &Status, to: usize, copies: usize) -> Result<ScaleIn, String> {
     });
     if let Some(member) = silent {
         return Err(format!(
-            "{} does not answer: bring it back, or run `flotilla ctl cluster forget {:016x}` if it is gone for good",
+            "{} does not answer: bring it back, or run `flotilla ctl cluster forget {}` if it is gone for good",
             member.name, member.node
         ));
     }
@@ -176,17 +176,21 @@ fn ordinal(name: &str) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
+    use cluster_proto::Incarnation;
+    use cluster_proto::LogIndex;
+    use cluster_proto::NodeId;
+
     use super::*;
     use crate::ShardStatus;
 
     /// A cluster with one shard and these members, numbered from 1. Node 1 is asked.
     fn cluster(names: &[&str]) -> Status {
         let members = (1..).zip(names).map(|(node, name)| MemberStatus {
-            node,
+            node: NodeId(node),
             name: (*name).to_owned(),
             address: String::new(),
             zone: String::new(),
-            incarnation: 1,
+            incarnation: Incarnation(1),
             down: false,
             leaving: false,
             draining: false,
@@ -195,17 +199,17 @@ mod tests {
             finding: None,
         });
         let members: Vec<_> = members.collect();
-        let nodes: Vec<u64> = members.iter().map(|member| member.node).collect();
+        let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();
         Status {
-            node: 1,
-            meta_leader: Some(1),
+            node: NodeId(1),
+            meta_leader: Some(NodeId(1)),
             shards: vec![ShardStatus {
                 shard: 0,
                 placed: nodes.clone(),
-                leader: Some(1),
+                leader: Some(NodeId(1)),
                 voters: nodes,
                 is_changing: false,
-                applied: Some(1),
+                applied: Some(LogIndex(1)),
             }],
             members,
             ..Status::default()
@@ -247,7 +251,7 @@ mod tests {
     #[test]
     fn the_node_that_is_asked_goes_last() {
         let mut status = cluster(&["n-0", "n-1", "n-2", "n-3"]);
-        status.node = 4;
+        status.node = NodeId(4);
         assert_eq!(names(&plan(&status, 2, 1).unwrap()), ["n-2", "n-3"]);
     }
 
@@ -267,7 +271,7 @@ mod tests {
     #[test]
     fn no_node_leaves_while_replicas_move_or_a_leader_is_missing() {
         let mut status = cluster(&["n-0", "n-1"]);
-        status.shards[0].voters = vec![1];
+        status.shards[0].voters = vec![NodeId(1)];
         assert_eq!(plan(&status, 1, 1).unwrap().state, ScaleInState::Settling);
         assert_eq!(plan(&status, 2, 1).unwrap().state, ScaleInState::Settling);
         let mut status = cluster(&["n-0", "n-1"]);

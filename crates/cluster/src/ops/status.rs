@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_proto::{Finding, Leave, Retire, meta_command::Command};
+use cluster_proto::{Finding, Incarnation, Leave, LogIndex, NodeId, Retire, meta_command::Command};
 use cluster_state::MetaState;
 use tracing::info;
 
 use super::Ops;
 use crate::base::ProposeError;
 use crate::membership::Hold;
-use crate::raft::Machine;
+use crate::raft::{Machine, group_of};
 use crate::shard::Slot;
 
 const WITHIN: Duration = Duration::from_secs(10);
@@ -21,17 +21,17 @@ pub struct Status {
     /// The cluster's id; empty while the node belongs to none.
     pub cluster_id: String,
     /// The node that reports this.
-    pub node: u64,
+    pub node: NodeId,
     /// Whether the reporting node serves clients.
     pub is_ready: bool,
     /// The reason why the reporting node is kept from serving, if an operator may have to act.
     pub hold: Option<Hold>,
     /// Leader of the meta group, if it is known.
-    pub meta_leader: Option<u64>,
+    pub meta_leader: Option<NodeId>,
     /// Voters of the meta group.
-    pub meta_voters: Vec<u64>,
+    pub meta_voters: Vec<NodeId>,
     /// Index up to which this node has applied the meta group's log.
-    pub meta_applied: u64,
+    pub meta_applied: LogIndex,
     /// All members.
     pub members: Vec<MemberStatus>,
     /// All shards.
@@ -42,7 +42,7 @@ pub struct Status {
 #[derive(Clone, Debug)]
 pub struct MemberStatus {
     /// The node's id.
-    pub node: u64,
+    pub node: NodeId,
     /// Name of the node's pod or host.
     pub name: String,
     /// Address for other nodes.
@@ -50,7 +50,7 @@ pub struct MemberStatus {
     /// The configured zone.
     pub zone: String,
     /// Number of starts and returns of the node.
-    pub incarnation: u64,
+    pub incarnation: Incarnation,
     /// The node is declared down.
     pub down: bool,
     /// The node is leaving for good, and its replicas are moving away.
@@ -86,31 +86,30 @@ pub struct ShardStatus {
     /// The shard's number.
     pub shard: u16,
     /// Placement of the replicas. The preferred leader comes first.
-    pub placed: Vec<u64>,
+    pub placed: Vec<NodeId>,
     /// The shard's leader, if it is known and a majority of the voters is up.
-    pub leader: Option<u64>,
+    pub leader: Option<NodeId>,
     /// Voters of the shard's group in ascending order, from this node's replica or from the record
     /// of the shard's leader. Without both, the placement stands in for them.
-    pub voters: Vec<u64>,
+    pub voters: Vec<NodeId>,
     /// The voters are changing. `voters` has the old and the new ones.
     pub is_changing: bool,
     /// Index up to which this node's replica has applied the log. None without a replica on this
     /// node.
-    pub applied: Option<u64>,
+    pub applied: Option<LogIndex>,
 }
 
 impl ShardStatus {
     fn is_in_place(&self) -> bool {
-        let placed: BTreeSet<u64> = self.placed.iter().copied().collect();
+        let placed: BTreeSet<NodeId> = self.placed.iter().copied().collect();
         !self.is_changing && placed.iter().eq(&self.voters)
     }
 }
 
 impl Ops {
     fn shard_status(&self, slot: &Slot) -> ShardStatus {
-        let (placed, recorded) = self
-            .meta
-            .read(|state| (state.replicas(slot.id).to_vec(), state.voters(slot.id).cloned()));
+        let placed = self.meta.placement(slot.id);
+        let recorded = self.meta.read(|state| state.voters(slot.id.0).cloned());
         let replica = slot.replica();
         // A replica that is being filled, or was removed from its group, has an old membership.
         let own = replica.as_ref().map(|replica| replica.members());
@@ -120,21 +119,21 @@ impl Ops {
                 .is_none_or(|recorded| recorded.index <= own.index)
         });
         let is_changing = own.as_ref().is_some_and(|own| own.is_joint);
-        let voters: BTreeSet<u64> = match (own, recorded) {
+        let voters: BTreeSet<NodeId> = match (own, recorded) {
             (Some(own), _) => own.voters,
-            (None, Some(recorded)) => recorded.nodes.into_iter().collect(),
+            (None, Some(recorded)) => NodeId::decode_all(&recorded.nodes),
             (None, None) => placed.iter().copied().collect(),
         };
         // A leader without a majority never learns that it has lost it.
-        let is_up = |node: &&u64| {
+        let is_up = |node: &&NodeId| {
             let is_gone = |state: &MetaState| {
-                state.is_retired(**node) || state.member(**node).is_some_and(|member| member.down)
+                state.is_retired(node.0) || state.member(node.0).is_some_and(|member| member.down)
             };
             !self.meta.read(is_gone)
         };
         let has_majority = voters.iter().filter(is_up).count() * 2 > voters.len();
         ShardStatus {
-            shard: slot.id,
+            shard: slot.id.0,
             placed,
             leader: slot.known_leader().filter(|_| has_majority),
             voters: voters.into_iter().collect(),
@@ -152,27 +151,27 @@ impl Ops {
             .map(|slot| self.shard_status(slot))
             .collect();
         let (cluster_id, members) = self.meta.read(|state| {
-            let left = |node| node == self.local.id && self.membership.is_retired();
+            let left = |node: u64| NodeId(node) == self.local.id && self.membership.is_retired();
             let members = state.members().filter(|member| !left(member.node));
             let members: Vec<_> = members.cloned().collect();
             (state.cluster_id().to_owned(), members)
         });
         let ahead = self.local.clock.ahead_ms();
         let members = members.into_iter().map(|member| MemberStatus {
-            clock_ahead_ms: ahead.get(&member.node).copied(),
+            clock_ahead_ms: ahead.get(&member.node_id()).copied(),
             replicas: shards
                 .iter()
-                .filter(|shard| shard.voters.contains(&member.node))
+                .filter(|shard| shard.voters.contains(&member.node_id()))
                 .count(),
-            node: member.node,
+            node: member.node_id(),
+            draining: self.membership.is_draining(member.node_id()),
+            finding: self.health.finding(member.node_id()),
             name: member.name,
             address: member.address,
             zone: member.zone,
-            incarnation: member.incarnation,
+            incarnation: Incarnation(member.incarnation),
             down: member.down,
             leaving: member.leaving,
-            draining: self.membership.is_draining(member.node),
-            finding: self.health.finding(member.node),
         });
         let members = members.collect();
         Status {
@@ -196,11 +195,11 @@ impl Ops {
         let meta = (0, meta.0, meta.1);
         let shards = self.shards.slots.iter().filter_map(|slot| {
             let replica = slot.replica()?;
-            let group = u64::from(slot.id) + 1;
+            let group = group_of(slot.id);
             Some(
                 replica
                     .machine
-                    .read_applied(|state, index| (group, index, state.digest())),
+                    .read_applied(|state, index| (group, index.0, state.digest())),
             )
         });
         std::iter::once(meta).chain(shards).collect()
@@ -212,7 +211,7 @@ impl Ops {
     /// # Errors
     /// The reason, for the operator: the node is not down, or a group in which it votes has no
     /// majority without it.
-    pub async fn forget(&self, node: u64) -> Result<(), String> {
+    pub async fn forget(&self, node: NodeId) -> Result<(), String> {
         let status = self.status();
         let Some(member) = status.members.iter().find(|member| member.node == node) else {
             return Err("there is no member with this id".to_owned());
@@ -223,24 +222,24 @@ impl Ops {
         if !self.local.config.faults.forgets_unasked() {
             self.can_replace(node).await?;
         }
-        self.change(Command::Retire(Retire { node })).await?;
+        self.change(Command::Retire(Retire { node: node.0 })).await?;
         info!(
             target: "audit",
             event = "member forgotten",
-            node = format!("{node:016x}"),
+            node = node.to_string(),
             name = member.name,
             "removed a member that was down: its id can never join again"
         );
         Ok(())
     }
 
-    pub(crate) async fn send_away(&self, node: u64) -> Result<(), String> {
+    pub(crate) async fn send_away(&self, node: NodeId) -> Result<(), String> {
         self.can_replace(node).await?;
-        self.change(Command::Leave(Leave { node })).await?;
+        self.change(Command::Leave(Leave { node: node.0 })).await?;
         info!(
             target: "audit",
             event = "member leaving",
-            node = format!("{node:016x}"),
+            node = node.to_string(),
             "a node is told to leave the cluster for good"
         );
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster_proto::{ForwardMessage, ShareMember};
+use cluster_proto::{Epoch, ForwardMessage, NodeId, ShardId, ShareMember};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
@@ -19,20 +19,20 @@ struct Builder;
 pub(crate) struct Nobody;
 
 impl Observer for Nobody {
-    fn outbox_ready(&self, _: u16) {}
+    fn outbox_ready(&self, _: ShardId) {}
     fn share_member(&self, _: &str, _: &ShareMember, _: bool) {}
-    fn owner_lost(&self, _: &str, _: u64) {}
+    fn owner_lost(&self, _: &str, _: Epoch) {}
     fn session_ended(&self, _: &str, _: &'static str) {}
     fn dropped(&self, _: &'static str, _: u64) {}
-    fn forwarded(&self, _: u64, _: Vec<ForwardMessage>) {}
-    fn kick(&self, _: &str, _: u64, _: crate::KickedBy) -> Option<crate::Kicked> {
+    fn forwarded(&self, _: NodeId, _: Vec<ForwardMessage>) {}
+    fn kick(&self, _: &str, _: Epoch, _: crate::KickedBy) -> Option<crate::Kicked> {
         None
     }
     fn fenced(&self) {}
 }
 
 pub(crate) fn open_meta(kv: Arc<SledKv>) -> Meta {
-    Meta::open(kv, 0, 1, Arc::new(Nobody), Arc::default()).unwrap()
+    Meta::open(kv, 0, NodeId(1), Arc::new(Nobody), Arc::default()).unwrap()
 }
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, (tempfile::TempDir, RaftLog)> for Builder {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use cluster_proto::NodeId;
 use cluster_proto::raft as proto;
 use openraft::entry::RaftEntry;
 use openraft::impls::{BasicNode, leader_id_std};
@@ -36,8 +37,8 @@ pub(crate) fn log_id_to_proto(id: &LogId) -> proto::LogId {
 pub(crate) fn vote(vote: &proto::Vote) -> VoteOf {
     let leader = vote.leader.unwrap_or_default();
     match vote.committed {
-        true => VoteOf::new_committed(leader.term, leader.node),
-        false => VoteOf::new(leader.term, leader.node),
+        true => VoteOf::new_committed(leader.term, NodeId(leader.node)),
+        false => VoteOf::new(leader.term, NodeId(leader.node)),
     }
 }
 
@@ -46,22 +47,22 @@ pub(crate) fn vote_to_proto(vote: &VoteOf) -> proto::Vote {
     proto::Vote {
         leader: Some(proto::LeaderId {
             term,
-            node: voted_for,
+            node: voted_for.0,
         }),
         committed: vote.committed,
     }
 }
 
 pub(crate) fn membership(membership: &proto::Membership) -> Membership {
-    let configs: Vec<BTreeSet<u64>> = membership
+    let configs: Vec<BTreeSet<NodeId>> = membership
         .configs
         .iter()
-        .map(|voters| voters.ids.iter().copied().collect())
+        .map(|voters| NodeId::decode_all(&voters.ids))
         .collect();
-    let nodes: BTreeMap<u64, BasicNode> = membership
+    let nodes: BTreeMap<NodeId, BasicNode> = membership
         .nodes
         .iter()
-        .map(|node| (node.id, BasicNode::new(&node.address)))
+        .map(|node| (NodeId(node.id), BasicNode::new(&node.address)))
         .collect();
     // Only a group that was never initialized has an invalid membership: an empty one.
     Membership::new(configs, nodes).unwrap_or_default()
@@ -72,13 +73,13 @@ pub(crate) fn membership_to_proto(membership: &Membership) -> proto::Membership 
     proto::Membership {
         configs: configs
             .map(|voters| proto::Voters {
-                ids: voters.iter().copied().collect(),
+                ids: NodeId::encode_all(voters),
             })
             .collect(),
         nodes: membership
             .nodes()
             .map(|(id, node)| proto::Node {
-                id: *id,
+                id: id.0,
                 address: node.addr.clone(),
             })
             .collect(),
@@ -134,6 +135,8 @@ pub(crate) mod rpc {
     use openraft::raft::{
         AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
     };
+
+    use cluster_proto::NodeId;
 
     use super::super::types::TypeConfig;
     use super::{entry, entry_to_proto, log_id, log_id_to_proto, vote, vote_to_proto};
@@ -220,7 +223,7 @@ pub(crate) mod rpc {
         TransferLeader {
             group,
             from: Some(vote_to_proto(request.from_leader())),
-            to: *request.to_node_id(),
+            to: request.to_node_id().0,
             last: request.last_log_id().map(log_id_to_proto),
         }
     }
@@ -228,7 +231,7 @@ pub(crate) mod rpc {
     pub(crate) fn transfer(request: &TransferLeader) -> TransferLeaderRequest<TypeConfig> {
         TransferLeaderRequest::new(
             vote(&request.from.unwrap_or_default()),
-            request.to,
+            NodeId(request.to),
             request.last.as_ref().map(log_id),
         )
     }

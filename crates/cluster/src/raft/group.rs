@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use cluster_proto::raft::{LeaderId, Vote};
 use cluster_proto::{
-    AppendEntries, AppendEntriesAnswer, RequestVote, VoteAnswer, append_entries_answer::Answer,
+    AppendEntries, AppendEntriesAnswer, LogIndex, NodeId, RequestVote, ShardId, VoteAnswer,
+    append_entries_answer::Answer,
 };
 use openraft::async_runtime::WatchReceiver;
 use openraft::error::Fatal;
@@ -27,7 +28,7 @@ use super::machine::{Machine, StateMachine};
 use super::network::Network;
 use super::types::TypeConfig;
 use super::vote_pause::{VotePause, brings_all_committed};
-use crate::base::{FaultInjection, ShardId, StartError, storage_failed};
+use crate::base::{FaultInjection, StartError, storage_failed};
 use crate::local::Volume;
 use crate::raft::convert::rpc;
 
@@ -58,7 +59,7 @@ const DIVERGED: &str = "this node has applied entries that a majority has lost, 
 /// A running replica of a group.
 pub(crate) struct Group<M: Machine> {
     pub(crate) id: GroupId,
-    node: u64,
+    node: NodeId,
     pub(crate) raft: Raft<TypeConfig, StateMachine>,
     pub(crate) machine: Arc<M>,
     vote_pause: Arc<VotePause>,
@@ -79,8 +80,8 @@ pub(crate) struct Group<M: Machine> {
 /// Members of a group according to the last membership in this replica's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Members {
-    pub(crate) voters: BTreeSet<u64>,
-    pub(crate) learners: BTreeSet<u64>,
+    pub(crate) voters: BTreeSet<NodeId>,
+    pub(crate) learners: BTreeSet<NodeId>,
     /// A change is under way.
     pub(crate) is_joint: bool,
     /// The index of this membership in the log.
@@ -165,7 +166,7 @@ impl<M: Machine> Group<M> {
     /// leader, a restarted replica does not know that its membership is committed.
     pub(crate) fn may_vote(&self, request: &RequestVote) -> bool {
         let candidate = request.vote.and_then(|vote| vote.leader).unwrap_or_default();
-        let is_pair = || self.members().voters == BTreeSet::from([self.node, candidate.node]);
+        let is_pair = || self.members().voters == BTreeSet::from([self.node, NodeId(candidate.node)]);
         !self.is_filling() || self.refill_index.load(Ordering::Acquire) == 0 && is_pair()
     }
 
@@ -263,8 +264,8 @@ impl<M: Machine> Group<M> {
     }
 
     /// Gives a new group its first membership. All nodes that call this must name the same voters.
-    pub(crate) async fn initialize(&self, voters: BTreeMap<u64, String>) -> Result<(), StartError> {
-        let members: BTreeMap<u64, BasicNode> = voters
+    pub(crate) async fn initialize(&self, voters: BTreeMap<NodeId, String>) -> Result<(), StartError> {
+        let members: BTreeMap<NodeId, BasicNode> = voters
             .into_iter()
             .map(|(id, address)| (id, BasicNode::new(address)))
             .collect();
@@ -340,7 +341,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// The group's leader, as far as this replica knows.
-    pub(crate) fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         self.raft.metrics().borrow_watched().current_leader
     }
 
@@ -364,7 +365,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// Begins to transfer the leadership to a voter. This replica does not lead again in its term.
-    pub(crate) async fn transfer_leadership(&self, successor: u64) {
+    pub(crate) async fn transfer_leadership(&self, successor: NodeId) {
         let term = self.raft.metrics().borrow_watched().current_term;
         self.transferred_term.store(term, Ordering::Release);
         if let Err(error) = self.raft.trigger().transfer_leader(successor).await {
@@ -387,7 +388,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// The replicas' addresses in the group's membership.
-    pub(crate) fn addresses(&self) -> Vec<(u64, String)> {
+    pub(crate) fn addresses(&self) -> Vec<(NodeId, String)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let nodes = metrics.membership_config.membership().nodes();
@@ -404,16 +405,16 @@ impl<M: Machine> Group<M> {
 
     /// Whether this leader may change the voters to these: every new one is complete, and so is a
     /// majority of all. A voter that is down does not hold up a change that others can carry.
-    pub(crate) fn may_change_to(&self, voters: &BTreeSet<u64>, is_live: impl Fn(u64) -> bool) -> bool {
+    pub(crate) fn may_change_to(&self, voters: &BTreeSet<NodeId>, is_live: impl Fn(NodeId) -> bool) -> bool {
         let present = self.members().voters;
-        let is_complete = |node: &u64| *node == self.node || is_live(*node) && self.is_caught_up(*node);
+        let is_complete = |node: &NodeId| *node == self.node || is_live(*node) && self.is_caught_up(*node);
         voters.difference(&present).all(is_complete)
             && voters.iter().filter(|node| is_complete(node)).count() * 2 > voters.len()
     }
 
     /// Whether a replica has nearly all of this leader's log, and its last membership. A replica
     /// that was being filled is complete by then.
-    pub(crate) fn is_caught_up(&self, node: u64) -> bool {
+    pub(crate) fn is_caught_up(&self, node: NodeId) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let Some(last) = metrics.last_log_index else {
@@ -429,10 +430,13 @@ impl<M: Machine> Group<M> {
     }
 
     /// The highest index that this replica knows to be committed.
-    pub(crate) fn committed_index(&self) -> u64 {
+    pub(crate) fn committed_index(&self) -> LogIndex {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.cluster_committed.as_ref().map_or(0, |id| id.index)
+        metrics
+            .cluster_committed
+            .as_ref()
+            .map_or(LogIndex(0), |id| LogIndex(id.index))
     }
 
     /// Number of entries that the slowest replica lacks; none if this node does not lead.
@@ -449,7 +453,7 @@ impl<M: Machine> Group<M> {
 
     /// Index up to which a replica has this leader's log; none if this node does not lead, or the
     /// replica does not belong to the group.
-    fn matched(&self, node: u64) -> Option<u64> {
+    fn matched(&self, node: NodeId) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched = metrics.replication.as_ref()?.get(&node)?;
@@ -457,13 +461,13 @@ impl<M: Machine> Group<M> {
     }
 
     /// Adds a replica without a vote, which starts to catch up.
-    pub(crate) async fn add_learner(&self, node: u64, address: &str) -> Result<(), String> {
+    pub(crate) async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), String> {
         let adding = self.raft.add_learner(node, BasicNode::new(address), false);
         finished(adding).await
     }
 
     /// Replaces the voters. They must be voters or learners already; all others leave the group.
-    pub(crate) async fn set_voters(&self, voters: BTreeSet<u64>) -> Result<(), String> {
+    pub(crate) async fn set_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), String> {
         finished(
             self.raft
                 .change_membership(ChangeMembers::ReplaceAllVoters(voters), false),
@@ -472,7 +476,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// Removes replicas without a vote from the group.
-    pub(crate) async fn remove_learners(&self, nodes: BTreeSet<u64>) -> Result<(), String> {
+    pub(crate) async fn remove_learners(&self, nodes: BTreeSet<NodeId>) -> Result<(), String> {
         finished(
             self.raft
                 .change_membership(ChangeMembers::RemoveNodes(nodes), false),
@@ -481,7 +485,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// Replaces the voters and keeps the former ones as learners.
-    pub(crate) async fn set_voters_retaining(&self, voters: BTreeSet<u64>) -> Result<(), String> {
+    pub(crate) async fn set_voters_retaining(&self, voters: BTreeSet<NodeId>) -> Result<(), String> {
         finished(
             self.raft
                 .change_membership(ChangeMembers::ReplaceAllVoters(voters), true),
@@ -491,20 +495,20 @@ impl<M: Machine> Group<M> {
 
     /// The index committed now, once this leader has verified that it still leads. The error names
     /// the leader, if it is known.
-    pub(crate) async fn read_index(&self) -> Result<u64, Option<u64>> {
+    pub(crate) async fn read_index(&self) -> Result<LogIndex, Option<NodeId>> {
         match self.raft.get_read_log_id(ReadPolicy::LeaseRead).await {
-            Ok((read, _)) => Ok(read.index()),
+            Ok((read, _)) => Ok(LogIndex(read.index())),
             Err(error) => Err(error.forward_to_leader().and_then(|forward| forward.leader_id)),
         }
     }
 
     /// Waits until this replica has applied its log up to an index. False: timed out.
-    pub(crate) async fn wait_applied(&self, index: u64, within: Duration) -> bool {
+    pub(crate) async fn wait_applied(&self, index: LogIndex, within: Duration) -> bool {
         if self.machine.applied_index() >= index {
             return true;
         }
         let wait = self.raft.wait(Some(within));
-        wait.applied_index_at_least(Some(index), "a read index is applied")
+        wait.applied_index_at_least(Some(index.0), "a read index is applied")
             .await
             .is_ok()
     }
@@ -607,5 +611,5 @@ pub(crate) const META_GROUP: u64 = 0;
 
 /// The number of a shard's group.
 pub(crate) fn group_of(shard: ShardId) -> u64 {
-    u64::from(shard) + 1
+    u64::from(shard.0) + 1
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use cluster_proto::NodeId;
 use metrics::counter;
 use parking_lot::Mutex;
 use storage::GroupLog;
@@ -17,7 +18,7 @@ const KEPT_BYTES_MAX: u64 = 256 << 20;
 pub(crate) struct KeptLog {
     group: u64,
     log: GroupLog,
-    followers: Mutex<BTreeMap<u64, Kept>>,
+    followers: Mutex<BTreeMap<NodeId, Kept>>,
     sendings: AtomicU64,
     bytes_max: u64,
 }
@@ -63,7 +64,7 @@ impl KeptLog {
     }
 
     /// Records that a snapshot is being sent which contains the log up to `index` or further.
-    pub(crate) fn send(self: &Arc<Self>, follower: u64, index: u64) -> Sending {
+    pub(crate) fn send(self: &Arc<Self>, follower: NodeId, index: u64) -> Sending {
         let number = self.sendings.fetch_add(1, Ordering::Relaxed);
         let kept = Kept {
             behind: index,
@@ -82,7 +83,7 @@ impl KeptLog {
     /// The index up to which the log may be purged: `index`, or less if followers need entries
     /// before it. `matched` returns how far a follower has the log; none if it no longer belongs to
     /// the group.
-    pub(crate) fn purgeable(&self, index: u64, matched: impl Fn(u64) -> Option<u64>) -> u64 {
+    pub(crate) fn purgeable(&self, index: u64, matched: impl Fn(NodeId) -> Option<u64>) -> u64 {
         let mut followers = self.followers.lock();
         followers.retain(|follower, kept| {
             let Some(matched) = matched(*follower) else {
@@ -103,11 +104,11 @@ impl KeptLog {
         kept.map_or(index, |behind| behind.min(index))
     }
 
-    fn give_up(&self, follower: u64, bytes: u64) {
+    fn give_up(&self, follower: NodeId, bytes: u64) {
         counter!("flotilla_replication_followers_given_up_total").increment(1);
         tracing::warn!(
             group = self.group,
-            follower = format!("{follower:016x}"),
+            follower = follower.to_string(),
             bytes,
             "a replica is too slow to catch up after a snapshot: it will be sent another one"
         );
@@ -144,8 +145,8 @@ mod tests {
 
     use super::*;
 
-    const FOLLOWER: u64 = 7;
-    const OTHER: u64 = 8;
+    const FOLLOWER: NodeId = NodeId(7);
+    const OTHER: NodeId = NodeId(8);
 
     fn kept_log(bytes_max: u64) -> (Arc<KeptLog>, GroupLog) {
         let files = tempfile::tempdir().unwrap();

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cluster_proto::LogIndex;
 use cluster_proto::raft as proto;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -29,8 +30,8 @@ pub(crate) trait Machine: Send + Sync + 'static {
     /// The last applied entry and the membership.
     fn applied(&self) -> proto::Applied;
     /// The index of the last entry applied.
-    fn applied_index(&self) -> u64 {
-        self.applied().log_id.map_or(0, |id| id.index)
+    fn applied_index(&self) -> LogIndex {
+        self.applied().log_id.map_or(LogIndex(0), |id| LogIndex(id.index))
     }
     /// Takes the changes since the last checkpoint for the next one. Blocks.
     fn prepare_checkpoint(&self) -> Result<(), StorageError> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    AppendEntries, SnapshotHeader, append_entries_answer::Answer, call_request, call_response,
+    AppendEntries, NodeId, SnapshotHeader, append_entries_answer::Answer, call_request, call_response,
 };
 use openraft::BasicNode;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -72,7 +72,7 @@ impl Network {
 
 /// Connection to a replica on another node.
 pub(crate) struct Replica {
-    target: u64,
+    target: NodeId,
     network: Network,
 }
 
@@ -171,7 +171,7 @@ fn unexpected() -> RPCError<TypeConfig> {
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Replica;
 
-    async fn new_client(&mut self, target: u64, _node: &BasicNode) -> Replica {
+    async fn new_client(&mut self, target: NodeId, _node: &BasicNode) -> Replica {
         Replica {
             target,
             network: self.clone(),

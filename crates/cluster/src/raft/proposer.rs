@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_proto::{Origin, ShardCommand, ShardEntry, ShardResponse, shard_command::Command};
+use cluster_proto::{NodeId, Origin, ShardCommand, ShardEntry, ShardResponse, shard_command::Command};
 use metrics::{Histogram, histogram};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
@@ -149,7 +149,7 @@ impl Queue {
 
 /// Queue of one shard's proposals.
 pub(crate) struct Proposer {
-    node: u64,
+    node: NodeId,
     queue: Mutex<Queue>,
     changed: Notify,
     bytes_max: usize,
@@ -161,7 +161,7 @@ pub(crate) struct Proposer {
 impl Proposer {
     /// `life` is the first one of the node's incarnation, as returned by `identity::first_life`.
     pub(crate) fn new(
-        node: u64,
+        node: NodeId,
         life: u64,
         bytes_max: usize,
         give_up_after: Duration,
@@ -376,7 +376,7 @@ impl Proposer {
             is_read_back: commands.iter().any(is_read_back),
         };
         let origin = Origin {
-            node: self.node,
+            node: self.node.0,
             life: number.life,
             sequence: number.sequence,
         };

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use cluster_proto::{MetaResponse, ShardResponse};
+use cluster_proto::{MetaResponse, NodeId, ShardResponse};
 use openraft::impls::{BasicNode, BoxedErrorSource, InlineBatch, Vote, leader_id_std::LeaderId};
 use openraft::raft::responder::Responder;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
@@ -17,12 +17,12 @@ pub(crate) struct TypeConfig;
 impl RaftTypeConfig for TypeConfig {
     type D = Payload;
     type R = Responses;
-    type NodeId = u64;
+    type NodeId = NodeId;
     type Node = BasicNode;
     type Term = u64;
-    type LeaderId = LeaderId<u64, u64>;
+    type LeaderId = LeaderId<u64, NodeId>;
     type Vote = Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Payload, u64, BasicNode>;
+    type Payload = EntryPayload<Payload, NodeId, BasicNode>;
     type Entry = openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>
@@ -39,7 +39,7 @@ impl RaftTypeConfig for TypeConfig {
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
-pub(crate) type Membership = openraft::Membership<u64, BasicNode>;
+pub(crate) type Membership = openraft::Membership<NodeId, BasicNode>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, super::SnapshotData>;
 pub(crate) type VoteOf = openraft::type_config::alias::VoteOf<TypeConfig>;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::time::Duration;
 
-use cluster_proto::{RouteChange, ShareMember, route_change::Destination};
+use cluster_proto::{LogIndex, NodeId, RouteChange, ShareMember, route_change::Destination};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -103,13 +103,13 @@ impl State {
 
 /// The filters that this node's clients subscribe to, and the routes announced for them.
 pub(crate) struct Announcer {
-    node: u64,
+    node: NodeId,
     state: Mutex<State>,
     /// Wakes the task that commits the batches.
     pub(crate) changed: Notify,
     /// Number of requested changes that are committed, and the meta group's log index up to which
     /// the table has to be applied to contain them.
-    done: watch::Sender<(u64, u64)>,
+    done: watch::Sender<(u64, LogIndex)>,
 }
 
 /// Changes that are being committed to the table.
@@ -126,12 +126,12 @@ pub(crate) struct Batch {
 }
 
 impl Announcer {
-    pub(crate) fn new(node: u64) -> Self {
+    pub(crate) fn new(node: NodeId) -> Self {
         Self {
             node,
             state: Mutex::default(),
             changed: Notify::new(),
-            done: watch::Sender::new((0, 0)),
+            done: watch::Sender::new((0, LogIndex(0))),
         }
     }
 
@@ -211,7 +211,7 @@ impl Announcer {
     }
 
     /// Announces a connected client as a member of a shared subscription.
-    pub(crate) fn join_share(&self, filter: &str, member: ShareMember, version: u64) {
+    pub(crate) fn join_share(&self, filter: &str, member: ShareMember, version: LogIndex) {
         let key = (filter.to_owned(), member.client.clone());
         self.share(filter, member.clone(), true, version, |state| {
             state.members.insert(key, member);
@@ -220,7 +220,7 @@ impl Announcer {
 
     /// Removes a member of a shared subscription. `stays`: its session is persistent, so it remains
     /// a member that is not connected to any node.
-    pub(crate) fn leave_share(&self, filter: &str, client: &str, stays: bool, version: u64) {
+    pub(crate) fn leave_share(&self, filter: &str, client: &str, stays: bool, version: LogIndex) {
         let key = (filter.to_owned(), client.to_owned());
         let Some(mut member) = self.state.lock().members.remove(&key) else {
             return;
@@ -236,7 +236,7 @@ impl Announcer {
         filter: &str,
         member: ShareMember,
         added: bool,
-        version: u64,
+        version: LogIndex,
         update: impl FnOnce(&mut State),
     ) {
         let mut state = self.state.lock();
@@ -249,7 +249,7 @@ impl Announcer {
             destination: Some(Destination::Member(member)),
             added,
             qos_0_only: false,
-            version,
+            version: version.0,
         });
         state.requested += 1;
         drop(state);
@@ -275,7 +275,7 @@ impl Announcer {
             }
             changes.push(RouteChange {
                 filter: filter.clone(),
-                destination: Some(Destination::Node(self.node)),
+                destination: Some(Destination::Node(self.node.0)),
                 added: wanted.is_some(),
                 qos_0_only: wanted == Some(Route::Qos0Only),
                 version: 0,
@@ -288,7 +288,7 @@ impl Announcer {
         let room = CHANGES_MAX.saturating_sub(changes.len()).min(state.shares.len());
         changes.extend(state.shares.drain(..room));
         let complete = state.changed.is_empty() && state.all_from.is_none() && state.shares.is_empty();
-        if complete && changes.is_empty() && *self.done.borrow() >= (state.requested, 0) {
+        if complete && changes.is_empty() && *self.done.borrow() >= (state.requested, LogIndex(0)) {
             return None;
         }
         Some(Batch {
@@ -306,7 +306,7 @@ impl Announcer {
     }
 
     /// Records that a batch was committed at this index of the meta group's log.
-    pub(crate) fn committed(&self, batch: Batch, index: u64) {
+    pub(crate) fn committed(&self, batch: Batch, index: LogIndex) {
         let mut state = self.state.lock();
         if state.generation == batch.generation {
             for (filter, route) in batch.routes {
@@ -378,12 +378,12 @@ impl Announcer {
 
     /// Waits until all changes requested before this call are committed. Returns the index of the
     /// meta group's log up to which they are.
-    pub(crate) async fn announced(&self) -> u64 {
+    pub(crate) async fn announced(&self) -> LogIndex {
         let requested = self.state.lock().requested;
         let mut done = self.done.subscribe();
         // The sender lives as long as this node.
         let reached = done.wait_for(|(done, _)| *done >= requested).await;
-        reached.map_or(0, |reached| reached.1)
+        reached.map_or(LogIndex(0), |reached| reached.1)
     }
 }
 
@@ -393,13 +393,13 @@ mod tests {
 
     #[test]
     fn announcing_after_being_alone_covers_only_present_subscribers() {
-        let announcer = Announcer::new(1);
+        let announcer = Announcer::new(NodeId(1));
         for number in 0..100 {
             let filter = format!("t/{number}");
             announcer.want(&filter, false);
             announcer.unwant(&filter, false);
-            announcer.join_share("$share/g/t", ShareMember::default(), 0);
-            announcer.leave_share("$share/g/t", "", false, 0);
+            announcer.join_share("$share/g/t", ShareMember::default(), LogIndex(0));
+            announcer.leave_share("$share/g/t", "", false, LogIndex(0));
         }
         announcer.want("stays", false);
         {
@@ -434,13 +434,13 @@ mod tests {
         fn take_all(&mut self, announcer: &Announcer) {
             while let Some(batch) = announcer.next() {
                 let index = self.take(&batch);
-                announcer.committed(batch, index);
+                announcer.committed(batch, LogIndex(index));
             }
         }
     }
 
     fn announcer_with(table: &mut Table, filter: &str) -> Announcer {
-        let announcer = Announcer::new(1);
+        let announcer = Announcer::new(NodeId(1));
         announcer.announce_all();
         announcer.want(filter, false);
         table.take_all(&announcer);
@@ -458,7 +458,7 @@ mod tests {
 
         announcer.want("t", false);
         let index = table.take(&removal);
-        announcer.committed(removal, index);
+        announcer.committed(removal, LogIndex(index));
         table.take_all(&announcer);
 
         assert_eq!(table.0.get("t"), Some(&false));
@@ -483,7 +483,7 @@ mod tests {
     #[test]
     fn announcing_everything_checks_filters_in_batches() {
         let mut table = Table::default();
-        let announcer = Announcer::new(1);
+        let announcer = Announcer::new(NodeId(1));
         announcer.announce_all();
         for number in 0..2 * CHECKED_MAX {
             announcer.want(&format!("t/{number}"), false);
@@ -521,7 +521,7 @@ mod tests {
         let batch = announcer.next().unwrap();
         assert_eq!(announcer.state.lock().lingering.len(), 2 * CHANGES_MAX);
         let index = table.take(&batch);
-        announcer.committed(batch, index);
+        announcer.committed(batch, LogIndex(index));
         table.take_all(&announcer);
         assert_eq!(table.0.len(), 1);
     }
@@ -536,7 +536,7 @@ mod tests {
 
         table.0.clear();
         announcer.announce_all();
-        announcer.committed(batch, index);
+        announcer.committed(batch, LogIndex(index));
         table.take_all(&announcer);
 
         assert_eq!(table.0.len(), 2);

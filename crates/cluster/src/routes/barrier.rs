@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{Barrier, call_request, call_response};
+use cluster_proto::{Barrier, LogIndex, NodeId, call_request, call_response};
 use foldhash::HashMap;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
@@ -26,22 +26,27 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// The index up to which each member is known to have applied the meta group's log.
 #[derive(Default)]
 pub(crate) struct RouteBarrier {
-    members: Mutex<HashMap<u64, Arc<tokio::sync::Mutex<u64>>>>,
+    members: Mutex<HashMap<NodeId, Arc<tokio::sync::Mutex<LogIndex>>>>,
 }
 
 impl RouteBarrier {
-    fn member(&self, node: u64) -> Arc<tokio::sync::Mutex<u64>> {
+    fn member(&self, node: NodeId) -> Arc<tokio::sync::Mutex<LogIndex>> {
         self.members.lock().entry(node).or_default().clone()
     }
 
     /// Forgets a member that has left the cluster.
-    pub(crate) fn forget(&self, node: u64) {
+    pub(crate) fn forget(&self, node: NodeId) {
         self.members.lock().remove(&node);
     }
 
     /// Returns when this node and every live member have applied the meta group's log up to an
     /// index.
-    pub(crate) async fn wait(&self, meta: &MetaGroup, links: &Links, index: u64) -> Result<(), ProposeError> {
+    pub(crate) async fn wait(
+        &self,
+        meta: &MetaGroup,
+        links: &Links,
+        index: LogIndex,
+    ) -> Result<(), ProposeError> {
         if !meta.wait_applied(index, WAIT_MAX).await {
             return Err(ProposeError::NoQuorum);
         }
@@ -54,8 +59,8 @@ impl RouteBarrier {
         &self,
         meta: &MetaGroup,
         links: &Links,
-        node: u64,
-        index: u64,
+        node: NodeId,
+        index: LogIndex,
     ) -> Result<(), ProposeError> {
         let member = self.member(node);
         let begun = Instant::now();
@@ -80,17 +85,17 @@ impl RouteBarrier {
     }
 }
 
-async fn ask(meta: &MetaGroup, links: &Links, node: u64, index: u64) -> Option<u64> {
+async fn ask(meta: &MetaGroup, links: &Links, node: NodeId, index: LogIndex) -> Option<LogIndex> {
     let barrier = Barrier {
         // Ask for everything that this node has applied by now, so that the answer also covers
         // later callers.
-        meta_index: index.max(meta.applied_index()),
+        meta_index: index.max(meta.applied_index()).0,
         announced: false,
     };
     let body = call_request::Body::Barrier(barrier);
     let peers = links.peers.as_ref()?;
     match peers.call(node, Channel::Data, body, ASK_WITHIN).await {
-        Ok(call_response::Body::Barrier(answer)) => Some(answer.meta_index),
+        Ok(call_response::Body::Barrier(answer)) => Some(LogIndex(answer.meta_index)),
         _ => None,
     }
 }

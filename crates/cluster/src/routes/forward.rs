@@ -1,6 +1,6 @@
 //! Forwarding of published messages to other nodes.
 
-use cluster_proto::ForwardMessage;
+use cluster_proto::{ForwardMessage, NodeId};
 use transport::PeerError;
 
 use super::Routes;
@@ -18,7 +18,7 @@ impl Routes {
     /// The queue to that node is far above its limit. The messages are returned.
     pub fn forward(
         &self,
-        node: u64,
+        node: NodeId,
         publisher: &str,
         messages: Vec<ForwardMessage>,
         done: ForwardDone,
@@ -39,7 +39,7 @@ impl Routes {
 
     /// Whether the queue to a node is above its limit. Then QoS 0 messages are dropped and
     /// publishers are paused.
-    pub fn is_forward_congested(&self, node: u64, publisher: &str) -> bool {
+    pub fn is_forward_congested(&self, node: NodeId, publisher: &str) -> bool {
         self.local
             .links
             .peers

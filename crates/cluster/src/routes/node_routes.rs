@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_proto::{ChangeRoutes, ShareMember, meta_command};
+use cluster_proto::{ChangeRoutes, LogIndex, ShareMember, meta_command};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Routes;
@@ -43,9 +43,9 @@ impl Routes {
         self.announcer.leave_share(filter, client, stays, version);
     }
 
-    fn applied_of(&self, client: &str) -> u64 {
+    fn applied_of(&self, client: &str) -> LogIndex {
         let replica = self.shards.slot_of_client(client).and_then(|slot| slot.replica());
-        replica.map_or(0, |replica| replica.machine.applied_index())
+        replica.map_or(LogIndex(0), |replica| replica.machine.applied_index())
     }
 
     /// Keeps the table up to date with what this node's clients subscribe to. Does nothing while
@@ -105,8 +105,8 @@ impl Routes {
         }
         let change = ChangeRoutes {
             changes: batch.changes.clone(),
-            node: self.local.id,
-            incarnation: self.local.identity.incarnation(),
+            node: self.local.id.0,
+            incarnation: self.local.identity.incarnation().0,
         };
         let change = meta_command::Command::ChangeRoutes(change);
         match self.meta.propose(change, ANNOUNCE_WITHIN).await {

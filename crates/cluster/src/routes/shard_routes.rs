@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_proto::{
-    Announce, ChangeRoutes, RouteChange, ShareMember, Unannounce, meta_command, route_change::Destination,
-    shard_command::Command, shard_response::Response,
+    Announce, ChangeRoutes, LogIndex, RouteChange, ShardId, ShareMember, Unannounce, meta_command,
+    route_change::Destination, shard_command::Command, shard_response::Response,
 };
 use cluster_state::meta::RouteTarget;
 use foldhash::HashMap;
 
 use super::Routes;
-use crate::base::{ProposeError, ShardId};
+use crate::base::ProposeError;
 use crate::raft::Group;
 use crate::shard::{Shard, Slot, command};
 
@@ -82,7 +82,7 @@ impl Routes {
     fn next_routes(&self, shard: ShardId, compared: &mut Compared) -> Vec<String> {
         let behind = compared.last.remove(&shard).unwrap_or_default();
         let next: Vec<String> = self.meta.read(|state| {
-            let routed = state.routes_to(RouteTarget::Shard(shard), &behind);
+            let routed = state.routes_to(RouteTarget::Shard(shard.0), &behind);
             routed.map(ToString::to_string).take(COMPARED_MAX).collect()
         });
         if next.len() == COMPARED_MAX {
@@ -119,8 +119,8 @@ impl Routes {
         &self,
         shard: ShardId,
         filters: Vec<String>,
-        version: u64,
-    ) -> Result<u64, ProposeError> {
+        version: LogIndex,
+    ) -> Result<LogIndex, ProposeError> {
         let changes = filters
             .iter()
             .map(|filter| shard_route(shard, filter, true, version));
@@ -128,7 +128,10 @@ impl Routes {
         if !accepted {
             return Err(ProposeError::NoQuorum);
         }
-        let announce = Command::Announce(Announce { filters, version });
+        let announce = Command::Announce(Announce {
+            filters,
+            version: version.0,
+        });
         if let Some(slot) = self.shards.slot(shard) {
             slot.proposer.propose_soon(command(announce), NOTE_WITHIN);
         }
@@ -144,7 +147,7 @@ impl Routes {
             return;
         };
         let filters = taken.filters.iter();
-        let changes = filters.map(|filter| shard_route(slot.id, filter, false, taken.index));
+        let changes = filters.map(|filter| shard_route(slot.id, filter, false, LogIndex(taken.index)));
         // If this fails, the route stays for now. It costs useless messages, and the next round
         // removes it.
         let _ = self.change_routes(changes.collect()).await;
@@ -155,13 +158,13 @@ impl Routes {
     async fn tend_shares(&self, slot: &Slot, group: &Group<Shard>) {
         let (version, kept) = group.machine.read_applied(|state, index| {
             let members: BTreeMap<(String, String), ShareMember> = state
-                .shared_members(slot.id)
+                .shared_members(slot.id.0)
                 .map(|(filter, member)| ((filter.to_string(), member.client.clone()), member))
                 .collect();
             (index, members)
         });
         let announced: BTreeSet<(String, String)> = self.meta.read(|state| {
-            let members = state.share_members_kept_in(slot.id);
+            let members = state.share_members_kept_in(slot.id.0);
             let members = members.map(|(filter, client)| (filter.to_owned(), client.to_owned()));
             members.collect()
         });
@@ -184,7 +187,7 @@ impl Routes {
     }
 
     /// Changes routes that belong to shards, not to a node's connections.
-    async fn change_routes(&self, changes: Vec<RouteChange>) -> Result<(u64, bool), ProposeError> {
+    async fn change_routes(&self, changes: Vec<RouteChange>) -> Result<(LogIndex, bool), ProposeError> {
         let change = ChangeRoutes {
             changes,
             node: 0,
@@ -196,22 +199,22 @@ impl Routes {
     }
 }
 
-fn shard_route(shard: ShardId, filter: &str, added: bool, version: u64) -> RouteChange {
+fn shard_route(shard: ShardId, filter: &str, added: bool, version: LogIndex) -> RouteChange {
     RouteChange {
         filter: filter.to_owned(),
         destination: Some(Destination::Shard(u32::from(shard))),
         added,
         qos_0_only: false,
-        version,
+        version: version.0,
     }
 }
 
-fn share_route(filter: &str, member: ShareMember, added: bool, version: u64) -> RouteChange {
+fn share_route(filter: &str, member: ShareMember, added: bool, version: LogIndex) -> RouteChange {
     RouteChange {
         filter: filter.to_owned(),
         destination: Some(Destination::Member(member)),
         added,
         qos_0_only: false,
-        version,
+        version: version.0,
     }
 }

@@ -1,12 +1,12 @@
 //! Ending a large session in parts, so that no log entry takes long to apply.
 
 use cluster_proto::{
-    Connect, EndSession, Owner, ShardResponse, shard_command::Command, shard_response::Response,
+    Connect, EndSession, Owner, ShardId, ShardResponse, shard_command::Command, shard_response::Response,
 };
 
 use super::Sessions;
+use crate::base::ProposeError;
 use crate::base::protocol::since;
-use crate::base::{ProposeError, ShardId};
 use crate::shard::command;
 
 /// Number of subscriptions and deliveries that one command releases. Applying it takes one or two

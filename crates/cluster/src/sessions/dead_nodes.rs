@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_proto::{Disconnect, NodeDown, ShardCommand, shard_command::Command};
+use cluster_proto::{Disconnect, NodeDown, NodeId, ShardCommand, shard_command::Command};
 use cluster_state::OwnedSession;
 
 use super::Sessions;
@@ -53,7 +53,7 @@ impl Sessions {
         // Looking for these shares goes through all filters on this node, so do it only if
         // necessary.
         let hand_over = match is_rest || connections.iter().any(|session| !session.shares.is_empty()) {
-            true => self.local.observer.shares_left_behind(slot.id, node),
+            true => self.local.observer.shares_left_behind(slot.id, NodeId(node)),
             false => Vec::new(),
         };
         if is_rest {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_proto::{Empty, Kick, Owner, call_request, call_response, kick};
+use cluster_proto::{Empty, Kick, NodeId, Owner, call_request, call_response, kick};
 use tokio::time::{Instant, sleep};
 use transport::{Channel, Peers};
 
@@ -33,21 +33,21 @@ impl Sessions {
     /// Closes the client's previous connection on another node. A node that cannot be reached may
     /// serve the client for as long as it renews its lease, so wait for the end of that.
     pub async fn kick(&self, previous: &Owner, client: &str, by: KickedBy) -> PreviousConnection {
-        let is_elsewhere = previous.node != self.local.id && !self.local.config.faults.no_kicks();
+        let is_elsewhere = previous.node_id() != self.local.id && !self.local.config.faults.no_kicks();
         let Some(peers) = self.local.links.peers.as_ref().filter(|_| is_elsewhere) else {
             return PreviousConnection::Closed(String::new());
         };
-        let asked = ask(peers, previous.node, question(previous, client, &by));
+        let asked = ask(peers, previous.node_id(), question(previous, client, &by));
         tokio::select! {
             biased;
-            ended = self.await_lease_end(previous.node) => ended,
+            ended = self.await_lease_end(previous.node_id()) => ended,
             address = asked => PreviousConnection::Closed(address),
         }
     }
 
     /// Waits until another node serves none of the connections that it has now. One end of a broken
     /// link is usually taken out well within the time limit.
-    async fn await_lease_end(&self, node: u64) -> PreviousConnection {
+    async fn await_lease_end(&self, node: NodeId) -> PreviousConnection {
         let (begun, agreed) = (Instant::now(), self.meta.agreed());
         loop {
             let has_expired = match self.meta.protocol() >= since::EXPIRED_LEASES {
@@ -70,7 +70,7 @@ impl Sessions {
 }
 
 /// Asks a node until it answers. Returns the address of the closed connection.
-async fn ask(peers: &Peers, node: u64, question: Kick) -> String {
+async fn ask(peers: &Peers, node: NodeId, question: Kick) -> String {
     loop {
         let body = call_request::Body::Kick(question.clone());
         match peers.call(node, Channel::Data, body, ASK_WITHIN).await {

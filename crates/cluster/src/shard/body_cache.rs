@@ -6,12 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use cluster_proto::Publication;
+use cluster_proto::{Publication, ShardId};
 use cluster_state::MessageId;
 use foldhash::{HashMap, HashMapExt};
 use parking_lot::Mutex;
-
-use crate::base::ShardId;
 
 type Key = (ShardId, MessageId);
 
@@ -168,7 +166,7 @@ mod tests {
     }
 
     fn present(bodies: &Bodies, indexes: std::ops::Range<u64>) -> Vec<u64> {
-        let found = bodies.get(0, indexes.clone().map(id));
+        let found = bodies.get(ShardId(0), indexes.clone().map(id));
         indexes
             .zip(found)
             .filter(|(_, body)| body.is_some())
@@ -181,13 +179,13 @@ mod tests {
         let elsewhere = Arc::default();
         let bodies = Bodies::new(4 * 1200, Arc::clone(&elsewhere));
         for index in 0..10 {
-            bodies.insert(0, [(id(index), body(1000))]);
+            bodies.insert(ShardId(0), [(id(index), body(1000))]);
         }
 
         assert_eq!(present(&bodies, 0..10), [6, 7, 8, 9]);
 
         elsewhere.store(2 * 1200, Ordering::Relaxed);
-        bodies.insert(0, [(id(10), body(1000))]);
+        bodies.insert(ShardId(0), [(id(10), body(1000))]);
         assert_eq!(
             present(&bodies, 0..11),
             [9, 10],
@@ -195,7 +193,7 @@ mod tests {
         );
 
         elsewhere.store(9 * 1200, Ordering::Relaxed);
-        bodies.insert(0, [(id(11), body(1000))]);
+        bodies.insert(ShardId(0), [(id(11), body(1000))]);
         assert_eq!(
             present(&bodies, 0..12),
             [11],
@@ -205,7 +203,7 @@ mod tests {
         elsewhere.store(1200, Ordering::Relaxed);
         bodies.keep_to(u64::MAX, 1200);
         for index in 12..16 {
-            bodies.insert(0, [(id(index), body(1000))]);
+            bodies.insert(ShardId(0), [(id(index), body(1000))]);
         }
         assert_eq!(
             present(&bodies, 0..16),
@@ -218,15 +216,15 @@ mod tests {
     fn lowering_the_limit_evicts_bodies_at_once() {
         let bodies = Bodies::new(40 * 1200, Arc::default());
         for index in 0..10 {
-            bodies.insert(0, [(id(index), body(1000))]);
+            bodies.insert(ShardId(0), [(id(index), body(1000))]);
         }
         assert_eq!(bodies.bytes(), 10 * 1200);
         bodies.keep_to(3 * 1200, 0);
         assert_eq!(present(&bodies, 0..10), [7, 8, 9]);
-        bodies.insert(0, [(id(10), body(1000))]);
+        bodies.insert(ShardId(0), [(id(10), body(1000))]);
         assert_eq!(present(&bodies, 0..11), [8, 9, 10]);
         bodies.keep_to(u64::MAX, 0);
-        bodies.insert(0, [(id(11), body(1000))]);
+        bodies.insert(ShardId(0), [(id(11), body(1000))]);
         assert_eq!(present(&bodies, 0..12), [8, 9, 10, 11]);
     }
 
@@ -234,8 +232,8 @@ mod tests {
     fn released_bodies_make_room_and_leave_no_trace() {
         let bodies = Bodies::new(4 * 1200, Arc::default());
         for index in 0..100_000 {
-            bodies.insert(0, [(id(index), body(1000))]);
-            bodies.release(0, [id(index)]);
+            bodies.insert(ShardId(0), [(id(index), body(1000))]);
+            bodies.release(ShardId(0), [id(index)]);
         }
 
         let kept = bodies.kept.lock();

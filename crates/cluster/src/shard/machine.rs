@@ -19,7 +19,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ::bytes::Bytes;
 use cluster_proto::raft as proto;
-use cluster_proto::{Owner, Publication, ShardCommand, ShardEntry, shard_command};
+use cluster_proto::{
+    Epoch, Incarnation, LogIndex, NodeId, Owner, Publication, ShardCommand, ShardEntry, ShardId,
+    shard_command,
+};
 use cluster_state::{ApplyContext, Effect, EntryKind, ShardState};
 use foldhash::HashMap;
 use parking_lot::Mutex;
@@ -32,19 +35,19 @@ use checkpoint::Disk;
 use fetch::Loading;
 
 use super::body_cache::{Bodies, compact};
-use crate::base::{FaultInjection, Observer, SessionInfo, SessionWaker, ShardId};
+use crate::base::{FaultInjection, Observer, SessionInfo, SessionWaker};
 use crate::raft::{Applied, Machine, Responses};
 use cluster_proto::Totals;
 
 /// The connected clients, each with its connection's epoch and waker.
-type Wakers = HashMap<Arc<str>, (u64, Arc<dyn SessionWaker>)>;
+type Wakers = HashMap<Arc<str>, (Epoch, Arc<dyn SessionWaker>)>;
 
 /// Parts of the node that all its shards use.
 #[derive(Clone)]
 pub(crate) struct ShardContext {
-    pub(crate) node_id: u64,
+    pub(crate) node_id: NodeId,
     /// The incarnation with which this process started. Connections of earlier ones are gone.
-    pub(crate) born: u64,
+    pub(crate) born: Incarnation,
     pub(crate) bodies: Arc<Bodies>,
     pub(crate) observer: Arc<dyn Observer>,
     /// Counts changes of routes to shards.
@@ -92,7 +95,7 @@ pub(crate) struct Shard {
 pub(crate) trait FarOwners: Send + Sync {
     /// Whether this node leads the shard's group, as the group itself knows it.
     fn leads(&self, shard: ShardId) -> bool;
-    fn queues_grew(&self, shard: ShardId, sessions: Vec<(u64, Arc<str>)>);
+    fn queues_grew(&self, shard: ShardId, sessions: Vec<(NodeId, Arc<str>)>);
     /// Whether this node is its cluster's only member.
     fn is_alone(&self) -> bool;
 }
@@ -176,9 +179,9 @@ impl Shard {
     }
 
     /// Reads the state together with the index of the last applied entry.
-    pub(crate) fn read_applied<T>(&self, look: impl FnOnce(&ShardState, u64) -> T) -> T {
+    pub(crate) fn read_applied<T>(&self, look: impl FnOnce(&ShardState, LogIndex) -> T) -> T {
         let memory = self.memory.lock();
-        look(&memory.state, crate::meta::index_of(&memory.applied))
+        look(&memory.state, LogIndex(crate::meta::index_of(&memory.applied)))
     }
 
     /// Starts to notify the broker of effects. On a node that is alone, the shard also reports the
@@ -187,7 +190,7 @@ impl Shard {
         self.live.store(true, Ordering::Release);
         if alone {
             let members: Vec<_> = self.read(|state| {
-                let members = state.shared_members(self.id);
+                let members = state.shared_members(self.id.0);
                 members.map(|(filter, member)| (filter.clone(), member)).collect()
             });
             for (filter, member) in members {
@@ -220,11 +223,11 @@ impl Shard {
         due
     }
 
-    pub(crate) fn attach(&self, client: &str, epoch: u64, waker: Arc<dyn SessionWaker>) {
+    pub(crate) fn attach(&self, client: &str, epoch: Epoch, waker: Arc<dyn SessionWaker>) {
         self.wakers.lock().insert(client.into(), (epoch, waker));
     }
 
-    pub(crate) fn detach(&self, client: &str, epoch: u64) {
+    pub(crate) fn detach(&self, client: &str, epoch: Epoch) {
         let mut wakers = self.wakers.lock();
         if wakers.get(client).is_some_and(|(attached, _)| *attached == epoch) {
             wakers.remove(client);
@@ -233,7 +236,7 @@ impl Shard {
     }
 
     /// Removes and returns all wakers, because the replica moves away.
-    pub(crate) fn take_wakers(&self) -> Vec<(Arc<str>, u64, Arc<dyn SessionWaker>)> {
+    pub(crate) fn take_wakers(&self) -> Vec<(Arc<str>, Epoch, Arc<dyn SessionWaker>)> {
         let wakers = std::mem::take(&mut *self.wakers.lock());
         let wakers = wakers.into_iter();
         let mut wakers: Vec<_> = wakers
@@ -244,10 +247,10 @@ impl Shard {
     }
 
     /// Whether this replica knows that the connection owns its session.
-    pub(crate) fn is_owner(&self, client: &str, epoch: u64) -> bool {
+    pub(crate) fn is_owner(&self, client: &str, epoch: Epoch) -> bool {
         self.read(|state| {
             let session = state.session(client);
-            session.is_some_and(|session| session.connected && session.owner.epoch == epoch)
+            session.is_some_and(|session| session.connected && Epoch(session.owner.epoch) == epoch)
         })
     }
 
@@ -298,7 +301,7 @@ impl Shard {
         Some(SessionInfo {
             connected: session.connected,
             user: session.user,
-            epoch: session.owner.epoch,
+            epoch: Epoch(session.owner.epoch),
             queued_messages: session.queued_messages,
             queued_bytes: session.queued_bytes,
             subscriptions: session.subscriptions,
@@ -385,8 +388,8 @@ impl Shard {
         }
         let owner = |client: Arc<str>, state: &ShardState| {
             let session = state.session(&client)?;
-            let far = session.connected && session.owner.node != self.node.node_id;
-            far.then_some((session.owner.node, client))
+            let far = session.connected && session.owner.node_id() != self.node.node_id;
+            far.then_some((session.owner.node_id(), client))
         };
         let sessions = self.read(|state| {
             let owned = clients.into_iter().filter_map(|client| owner(client, state));
@@ -405,8 +408,8 @@ impl Shard {
                 node,
                 incarnation,
                 epoch,
-            } if node == self.node.node_id && incarnation >= self.node.born => {
-                observer.owner_lost(&client, epoch);
+            } if NodeId(node) == self.node.node_id && incarnation >= self.node.born.0 => {
+                observer.owner_lost(&client, Epoch(epoch));
             }
             Effect::SessionEnded { client, reason } => observer.session_ended(&client, reason.as_str()),
             Effect::SharedMember {
@@ -456,7 +459,7 @@ impl Machine for Shard {
                 index,
                 command: position as u32,
                 now_ms,
-                shard: self.id,
+                shard: self.id.0,
             };
             responses.push(memory.state.apply(&context, command, &mut effects));
         }

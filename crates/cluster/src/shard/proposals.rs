@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use cluster_proto::{ShardCommand, ShardResponse, shard_command};
+use cluster_proto::{ShardCommand, ShardId, ShardResponse, shard_command};
 
 use super::Shards;
-use crate::base::{ProposeError, ShardId};
+use crate::base::ProposeError;
 use crate::raft::BatchDone;
 
 /// Called once with the response to a command, after the command is committed and applied.

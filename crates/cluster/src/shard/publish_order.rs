@@ -4,17 +4,15 @@
 use std::time::Duration;
 
 use cluster_proto::{
-    AwaitOutbox, Empty, PublishRetained, RetainedAnswer, RetainedMessage, RetainedPublished, call_request,
-    call_response, failed::Reason,
+    AwaitOutbox, Empty, NodeId, PublishRetained, RetainedAnswer, RetainedMessage, RetainedPublished, ShardId,
+    call_request, call_response, failed::Reason,
 };
-use cluster_state::shard_of;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use transport::{Channel, PeerError, Reply};
 
 use super::Shards;
 use super::reads::PAUSE;
-use crate::base::ShardId;
 use crate::local::{Delivery, failed, retry};
 
 /// Time limit for a forwarded message. Longer than the time until a silent node is declared down.
@@ -47,7 +45,7 @@ async fn reaches(mut passed: watch::Receiver<u64>, number: u64) -> bool {
 
 impl Shards {
     /// The leader of the shard that keeps a topic's retained message, if it is another node.
-    pub fn leader_elsewhere(&self, topic: &str) -> Option<u64> {
+    pub fn leader_elsewhere(&self, topic: &str) -> Option<NodeId> {
         if self.local.is_alone() || self.local.config.faults.routes_retained_itself() {
             return None;
         }
@@ -57,7 +55,7 @@ impl Shards {
     }
 
     /// Forwards retained messages to another node, which stores and routes them.
-    pub async fn publish_retained(&self, node: u64, messages: Vec<RetainedMessage>) -> ForwardedRetained {
+    pub async fn publish_retained(&self, node: NodeId, messages: Vec<RetainedMessage>) -> ForwardedRetained {
         let count = messages.len();
         let body = call_request::Body::PublishRetained(PublishRetained { messages });
         let Some(peers) = &self.local.links.peers else {
@@ -111,8 +109,7 @@ impl Shards {
     }
 
     pub(crate) async fn answer_outbox(&self, asked: AwaitOutbox) -> call_response::Body {
-        let shard = ShardId::try_from(asked.shard).ok();
-        let Some(slot) = shard.and_then(|shard| self.slot(shard)) else {
+        let Some(slot) = self.slot_of_number(asked.shard) else {
             return failed(Reason::NoReplica, None);
         };
         if slot.replica().is_none() {
@@ -131,7 +128,7 @@ impl Shards {
                 .publication
                 .as_ref()
                 .map_or("", |publication| &publication.topic);
-            let slot = self.slot(shard_of(topic, self.slots.len() as u16));
+            let slot = self.slot(self.shard_of_topic(topic));
             slot.is_some_and(|slot| slot.led_here().is_some())
         };
         if !self.local.lease.serves() || !asked.messages.iter().all(leads) {

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use cluster_proto::FetchQueue;
+use cluster_proto::{Epoch, FetchQueue, ShardId};
 use cluster_state::source_number;
 
 use super::Shards;
 use crate::base::protocol::since;
-use crate::base::{Fetch, Outboxed, ProposeError, SessionWaker, ShardId};
+use crate::base::{Fetch, Outboxed, ProposeError, SessionWaker};
 
 /// Most messages of an outbox that are sent before the first of them is marked as done.
 pub const OUTBOX_BATCH_MAX: usize = 256;
@@ -15,7 +15,7 @@ pub const OUTBOX_BATCH_MAX: usize = 256;
 impl Shards {
     /// Registers the waker of a connection. It is called when the queue of the client's session
     /// grows.
-    pub fn attach(&self, client: &str, epoch: u64, waker: Arc<dyn SessionWaker>) {
+    pub fn attach(&self, client: &str, epoch: Epoch, waker: Arc<dyn SessionWaker>) {
         let replica = self.slot_of_client(client).and_then(|slot| slot.replica());
         if let Some(replica) = &replica {
             replica.machine.attach(client, epoch, waker.clone());
@@ -27,7 +27,7 @@ impl Shards {
     }
 
     /// Removes the waker that was registered with this epoch.
-    pub fn detach(&self, client: &str, epoch: u64) {
+    pub fn detach(&self, client: &str, epoch: Epoch) {
         if let Some(replica) = self.slot_of_client(client).and_then(|slot| slot.replica()) {
             replica.machine.detach(client, epoch);
         }
@@ -38,7 +38,7 @@ impl Shards {
     pub fn fetch(
         self: &Arc<Self>,
         client: &str,
-        epoch: u64,
+        epoch: Epoch,
         from_sequence: u64,
         messages_max: usize,
         bytes_max: usize,
@@ -65,7 +65,7 @@ impl Shards {
         let request = FetchQueue {
             shard: u32::from(slot.id),
             client: client.to_owned(),
-            epoch,
+            epoch: epoch.0,
             from_sequence,
             messages_max: u32::try_from(messages_max).unwrap_or(u32::MAX),
             bytes_max: bytes_max as u64,

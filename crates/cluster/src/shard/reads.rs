@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    FetchQueue, Fetched, GroupMembership, QueuedMessage, QueuesGrew, ReadIndex, ReadIndexAnswer, ShardVoters,
-    call_request, call_response, failed::Reason,
+    Epoch, FetchQueue, Fetched, GroupMembership, LogIndex, NodeId, QueuedMessage, QueuesGrew, ReadIndex,
+    ReadIndexAnswer, ShardId, ShardVoters, call_request, call_response, failed::Reason,
 };
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep};
@@ -15,7 +15,7 @@ use transport::Channel;
 use super::Shards;
 use super::machine::Shard;
 use super::slot::Slot;
-use crate::base::{Fetch, ProposeError, Queued, ShardId};
+use crate::base::{Fetch, ProposeError, Queued};
 use crate::local::{Delivery, failed, retry};
 use crate::raft::{Group, group_of};
 
@@ -36,10 +36,14 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(30);
 
 impl Shards {
     /// An index of the shard's log that covers everything acknowledged before this call.
-    pub(crate) async fn read_index(&self, shard: ShardId, within: Duration) -> Result<u64, ProposeError> {
+    pub(crate) async fn read_index(
+        &self,
+        shard: ShardId,
+        within: Duration,
+    ) -> Result<LogIndex, ProposeError> {
         let slot = self.slot(shard).ok_or(ProposeError::NoQuorum)?;
         let answer = retry(within, PAUSE, || self.ask_read_index(slot, false)).await?;
-        Ok(answer.index)
+        Ok(LogIndex(answer.index))
     }
 
     async fn ask_read_index(&self, slot: &Slot, with_membership: bool) -> Option<ReadIndexAnswer> {
@@ -56,8 +60,7 @@ impl Shards {
 
     /// Answers another node's request for a read index.
     pub(crate) async fn answer_read_index(&self, request: ReadIndex) -> call_response::Body {
-        let shard = request.group.checked_sub(1);
-        match shard.and_then(|shard| self.slot(shard as u16)) {
+        match self.slot_of_group(request.group) {
             Some(slot) => answer_for(slot, request.with_membership).await,
             None => failed(Reason::NoReplica, None),
         }
@@ -85,8 +88,7 @@ impl Shards {
     /// The group of a shard that this node leads, once it has applied everything committed before
     /// the call. The error is the answer to the node that asked.
     pub(crate) async fn readable_leader(&self, shard: u32) -> Result<Arc<Group<Shard>>, call_response::Body> {
-        let shard = u16::try_from(shard).ok();
-        let slot = shard.and_then(|shard| self.slot(shard));
+        let slot = self.slot_of_number(shard);
         let Some(group) = slot.and_then(|slot| slot.led_here()) else {
             return Err(not_leader(slot));
         };
@@ -101,9 +103,7 @@ impl Shards {
     /// Answers the node that owns a session with a part of the session's queue, as the leader of
     /// the shard.
     pub(crate) async fn answer_fetch(self: &Arc<Self>, request: FetchQueue) -> call_response::Body {
-        let slot = u16::try_from(request.shard)
-            .ok()
-            .and_then(|shard| self.slot(shard));
+        let slot = self.slot_of_number(request.shard);
         let Some(group) = slot.and_then(|slot| slot.led_here()) else {
             return not_leader(slot);
         };
@@ -112,7 +112,7 @@ impl Shards {
         loop {
             let fetched = group.machine.fetch(
                 &request.client,
-                request.epoch,
+                Epoch(request.epoch),
                 request.from_sequence,
                 request.messages_max as usize,
                 usize::try_from(request.bytes_max).unwrap_or(usize::MAX),
@@ -171,12 +171,12 @@ fn read_index_in(answer: call_response::Body) -> Option<ReadIndexAnswer> {
 }
 
 /// The voters that a leader has named. An older version does not tell them from learners.
-pub(crate) fn voters_in(answer: &ReadIndexAnswer) -> &[u64] {
+pub(crate) fn voters_in(answer: &ReadIndexAnswer) -> Vec<NodeId> {
     let voters = answer
         .membership
         .as_ref()
         .and_then(|membership| membership.voters.as_ref());
-    voters.map_or(&answer.replicas, |voters| &voters.nodes)
+    NodeId::decode_all(voters.map_or(&answer.replicas, |voters| &voters.nodes))
 }
 
 /// The read index and the members of a shard's group, if this node leads it.
@@ -187,15 +187,15 @@ async fn answer_for(slot: &Slot, with_membership: bool) -> call_response::Body {
     let members = replica.members();
     match replica.read_index().await {
         Ok(index) => call_response::Body::ReadIndex(ReadIndexAnswer {
-            index,
+            index: index.0,
             membership: with_membership.then(|| GroupMembership {
                 voters: Some(ShardVoters {
-                    nodes: members.voters.iter().copied().collect(),
+                    nodes: NodeId::encode_all(&members.voters),
                     index: members.index,
                 }),
                 vote: replica.vote(),
             }),
-            replicas: members.voters.into_iter().chain(members.learners).collect(),
+            replicas: NodeId::encode_all(members.voters.iter().chain(&members.learners)),
             is_changing: members.is_joint,
         }),
         Err(leader) => failed(Reason::NotLeader, leader),

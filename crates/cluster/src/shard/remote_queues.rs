@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{FetchQueue, Fetched, call_request, call_response};
+use cluster_proto::{Epoch, FetchQueue, Fetched, call_request, call_response};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use transport::Channel;
@@ -32,7 +32,7 @@ pub(crate) struct RemoteQueues {
 }
 
 struct Session {
-    epoch: u64,
+    epoch: Epoch,
     waker: Arc<dyn SessionWaker>,
     reading: Reading,
 }
@@ -45,7 +45,7 @@ enum Reading {
 }
 
 impl RemoteQueues {
-    pub(crate) fn attach(&self, client: &str, epoch: u64, waker: Arc<dyn SessionWaker>) {
+    pub(crate) fn attach(&self, client: &str, epoch: Epoch, waker: Arc<dyn SessionWaker>) {
         let session = Session {
             epoch,
             waker,
@@ -54,7 +54,7 @@ impl RemoteQueues {
         self.sessions.lock().insert(client.to_owned(), session);
     }
 
-    pub(crate) fn detach(&self, client: &str, epoch: u64) {
+    pub(crate) fn detach(&self, client: &str, epoch: Epoch) {
         let mut sessions = self.sessions.lock();
         if sessions.get(client).is_some_and(|session| session.epoch == epoch) {
             sessions.remove(client);
@@ -62,7 +62,7 @@ impl RemoteQueues {
     }
 
     /// Whether the connection with this epoch reads its queue from the shard's leader.
-    pub(crate) fn has(&self, client: &str, epoch: u64) -> bool {
+    pub(crate) fn has(&self, client: &str, epoch: Epoch) -> bool {
         let sessions = self.sessions.lock();
         sessions.get(client).is_some_and(|session| session.epoch == epoch)
     }
@@ -71,7 +71,7 @@ impl RemoteQueues {
     pub(crate) fn wakers(
         &self,
         of_shard: impl Fn(&str) -> bool,
-    ) -> Vec<(Arc<str>, u64, Arc<dyn SessionWaker>)> {
+    ) -> Vec<(Arc<str>, Epoch, Arc<dyn SessionWaker>)> {
         let sessions = self.sessions.lock();
         let of_shard = sessions.iter().filter(|(client, _)| of_shard(client));
         of_shard
@@ -125,7 +125,7 @@ impl Shards {
         let mut sessions = self.remote_queues.sessions.lock();
         let Some(session) = sessions
             .get_mut(&request.client)
-            .filter(|session| session.epoch == request.epoch)
+            .filter(|session| session.epoch == Epoch(request.epoch))
         else {
             return Fetch::Gone;
         };
@@ -161,7 +161,10 @@ impl Shards {
         let is_answered = matches!(reading, Reading::Answered(..));
         let waker = {
             let mut sessions = self.remote_queues.sessions.lock();
-            let Some(session) = sessions.get_mut(&client).filter(|session| session.epoch == epoch) else {
+            let Some(session) = sessions
+                .get_mut(&client)
+                .filter(|session| session.epoch == Epoch(epoch))
+            else {
                 return;
             };
             session.reading = reading;

@@ -1,13 +1,13 @@
 //! Reads of retained messages by filter.
 
-use cluster_proto::{Publication, ReadRetained, Retained, call_request, call_response};
+use cluster_proto::{Publication, ReadRetained, Retained, ShardId, call_request, call_response};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 use super::Shards;
 use super::reads::{PAUSE, READ, READ_WITHIN};
 use super::slot::Slot;
-use crate::base::{ProposeError, ShardId};
+use crate::base::ProposeError;
 use crate::local::retry;
 use crate::time::Clock;
 
@@ -59,7 +59,7 @@ impl Shards {
 
     fn shards_of_filter(&self, filter: &str) -> Vec<ShardId> {
         match filter.contains(['+', '#']) {
-            true => (0..self.count()).collect(),
+            true => (0..self.count()).map(ShardId).collect(),
             false => vec![self.shard_of_topic(filter)],
         }
     }

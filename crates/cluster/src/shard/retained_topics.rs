@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use cluster_proto::Publication;
+use cluster_proto::{Publication, ShardId};
 use futures_util::future::join_all;
 
 use super::Shards;
 use super::reads::READ_WITHIN;
-use crate::base::{ProposeError, ShardId};
+use crate::base::ProposeError;
 use crate::time::Clock;
 
 /// Number of topics looked up before other tasks may run.

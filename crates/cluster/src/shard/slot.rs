@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use cluster_proto::{Propose, Proposed, call_request, call_response, failed::Reason};
+use cluster_proto::{
+    LogIndex, NodeId, Propose, Proposed, ShardId, call_request, call_response, failed::Reason,
+};
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use storage::DiskReserve;
@@ -15,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use transport::{Channel, PeerError, Peers, Reply};
 
 use super::machine::Shard;
-use crate::base::{FaultInjection, ShardId};
+use crate::base::FaultInjection;
 use crate::local::{KnowsLeader, failed};
 use crate::raft::{
     Callback, Group, Number, Payload, Proposer, Responses, Target, TypeConfig, group_of, stamped,
@@ -39,7 +41,7 @@ pub(crate) struct Slot {
     /// The leader as another node reported it; 0: unknown.
     hint: AtomicU64,
     /// Other live nodes with a replica. They are asked in turn while the leader is unknown.
-    others: Mutex<Vec<u64>>,
+    others: Mutex<Vec<NodeId>>,
     turn: AtomicUsize,
     foreign: mpsc::Sender<Foreign>,
     /// Whether an entry with a part of long work is proposed but not applied yet.
@@ -107,7 +109,7 @@ impl Slot {
     }
 
     /// The leader according to this node's replica; without a replica, the node to ask.
-    pub(crate) fn known_leader(&self) -> Option<u64> {
+    pub(crate) fn known_leader(&self) -> Option<NodeId> {
         match self.replica() {
             Some(group) => group.leader(),
             None => self.leader(),
@@ -115,11 +117,11 @@ impl Slot {
     }
 
     /// The presumed leader, or another node that may know it.
-    pub(crate) fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         let known = self.replica().and_then(|group| group.leader());
         known.or_else(|| match self.hint.load(Ordering::Relaxed) {
             0 => self.somebody(),
-            hint => Some(hint),
+            hint => Some(NodeId(hint)),
         })
     }
 
@@ -132,26 +134,27 @@ impl Slot {
         }
     }
 
-    fn somebody(&self) -> Option<u64> {
+    fn somebody(&self) -> Option<NodeId> {
         let others = self.others.lock();
         let turn = self.turn.load(Ordering::Relaxed);
         others.get(turn.checked_rem(others.len())?).copied()
     }
 
-    /// Records what a node answered about the leader. 0: it neither leads nor knows the leader.
-    pub(crate) fn learn_leader(&self, leader: u64) {
-        self.hint.store(leader, Ordering::Relaxed);
-        if leader == 0 {
+    /// Records what a node answered about the leader. `None`: it neither leads nor knows the leader.
+    pub(crate) fn learn_leader(&self, leader: Option<NodeId>) {
+        self.hint
+            .store(leader.map_or(0, |leader| leader.0), Ordering::Relaxed);
+        if leader.is_none() {
             self.turn.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Sets the other live nodes with a replica, and forgets a reported leader that is no longer
     /// live.
-    pub(crate) fn set_others(&self, others: Vec<u64>, is_live: impl FnOnce(u64) -> bool) {
+    pub(crate) fn set_others(&self, others: Vec<NodeId>, is_live: impl FnOnce(NodeId) -> bool) {
         *self.others.lock() = others;
         let hint = self.hint.load(Ordering::Relaxed);
-        if hint != 0 && !is_live(hint) {
+        if hint != 0 && !is_live(NodeId(hint)) {
             // Keep a leader that was reported meanwhile.
             let _ = self
                 .hint
@@ -160,7 +163,7 @@ impl Slot {
     }
 
     /// The other live nodes with a replica.
-    pub(crate) fn others(&self) -> Vec<u64> {
+    pub(crate) fn others(&self) -> Vec<NodeId> {
         self.others.lock().clone()
     }
 
@@ -173,11 +176,11 @@ impl Slot {
 }
 
 impl KnowsLeader for Slot {
-    fn leader(&self) -> Option<u64> {
+    fn leader(&self) -> Option<NodeId> {
         self.leader()
     }
 
-    fn learn_leader(&self, leader: u64) {
+    fn learn_leader(&self, leader: Option<NodeId>) {
         self.learn_leader(leader);
     }
 }
@@ -260,7 +263,7 @@ impl Drop for Ending {
 
 /// Sends this node's entries to the leader of the shard.
 pub(crate) struct ShardTarget {
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     pub(crate) slot: Arc<Slot>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) peers: Option<Peers>,
@@ -285,7 +288,7 @@ impl Target for ShardTarget {
         let (Some(leader), Some(peers)) = (leader, &self.peers) else {
             // A hint that names this node is out of date.
             if !self.slot.faults.passes_on_hints() {
-                self.slot.learn_leader(0);
+                self.slot.learn_leader(None);
             }
             return proposer.finished(number, Err(()));
         };
@@ -303,17 +306,17 @@ impl Target for ShardTarget {
                     if number.is_read_back
                         && let Some(replica) = slot.replica()
                     {
-                        replica.wait_applied(proposed.index, APPLY_WITHIN).await;
+                        replica.wait_applied(LogIndex(proposed.index), APPLY_WITHIN).await;
                     }
                     Ok(proposed.responses)
                 }
                 Ok(_) => Err(()),
                 Err(PeerError::Failed(failed)) => {
-                    slot.learn_leader(failed.leader);
+                    slot.learn_leader(NodeId::known(failed.leader));
                     Err(())
                 }
                 Err(_) => {
-                    slot.learn_leader(0);
+                    slot.learn_leader(None);
                     Err(())
                 }
             };

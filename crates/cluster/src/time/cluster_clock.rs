@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use cluster_proto::{Lease, MemberClock, RenewLease};
+use cluster_proto::{Lease, MemberClock, NodeId, RenewLease};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::info;
@@ -59,7 +59,7 @@ pub struct ClusterClock {
     /// The nodes' clocks, as reported to this leader of the meta group.
     heard: Mutex<Reports>,
     /// Each node's deviation from most other clocks, as reported by the leader.
-    ahead: Mutex<BTreeMap<u64, Deviation>>,
+    ahead: Mutex<BTreeMap<NodeId, Deviation>>,
 }
 
 /// The time as a function of the monotonic clock.
@@ -84,7 +84,7 @@ impl Course {
 struct Reports {
     /// When this leader first lacked a majority for the time.
     unknown_since: Option<Instant>,
-    nodes: BTreeMap<u64, ReportedClocks>,
+    nodes: BTreeMap<NodeId, ReportedClocks>,
 }
 
 /// A node's clocks as it reported them, as bases; see [`Course`]. `None`: the node runs an older
@@ -249,13 +249,13 @@ impl ClusterClock {
             time_ms: request.time_ms.map(base_ms),
             at: Instant::now(),
         };
-        self.heard.lock().nodes.insert(request.node, told);
+        self.heard.lock().nodes.insert(request.node_id(), told);
     }
 
     /// Adds the cluster's time and the members' clock deviations to an answer. Called on the leader
     /// of the meta group.
-    pub(crate) fn add_time(&self, live: &BTreeSet<u64>, lease: &mut Lease) {
-        let told: BTreeMap<u64, ReportedClocks> = {
+    pub(crate) fn add_time(&self, live: &BTreeSet<NodeId>, lease: &mut Lease) {
+        let told: BTreeMap<NodeId, ReportedClocks> = {
             let mut heard = self.heard.lock();
             heard.nodes.retain(|_, told| told.at.elapsed() < HEARD_WITHIN);
             let live = live.iter();
@@ -275,7 +275,10 @@ impl ClusterClock {
         let right_ms = majority(walls, live.len()).unwrap_or_else(|| self.base_ms());
         let clocks = told.into_iter().filter_map(|(node, told)| {
             let ahead_ms = told.wall_ms? - right_ms;
-            Some(MemberClock { node, ahead_ms })
+            Some(MemberClock {
+                node: node.0,
+                ahead_ms,
+            })
         });
         lease.clocks = clocks.collect();
     }
@@ -313,14 +316,14 @@ impl ClusterClock {
             self.agree_on(base_ms);
         }
         let mut ahead = self.ahead.lock();
-        ahead.retain(|node, _| lease.clocks.iter().any(|clock| clock.node == *node));
+        ahead.retain(|node, _| lease.clocks.iter().any(|clock| clock.node_id() == *node));
         for clock in &lease.clocks {
-            ahead.entry(clock.node).or_default().ahead_ms = clock.ahead_ms;
+            ahead.entry(clock.node_id()).or_default().ahead_ms = clock.ahead_ms;
         }
     }
 
     /// Deviation of each node's clock from most others in milliseconds, where it is known.
-    pub(crate) fn ahead_ms(&self) -> BTreeMap<u64, i64> {
+    pub(crate) fn ahead_ms(&self) -> BTreeMap<NodeId, i64> {
         let ahead = self.ahead.lock();
         ahead
             .iter()
@@ -329,7 +332,7 @@ impl ClusterClock {
     }
 
     /// Changes to log now, for the nodes selected by `concerns`. They count as logged.
-    pub(crate) fn changes_to_log(&self, concerns: impl Fn(u64) -> bool) -> Vec<(u64, ClockChange)> {
+    pub(crate) fn changes_to_log(&self, concerns: impl Fn(NodeId) -> bool) -> Vec<(NodeId, ClockChange)> {
         let mut ahead = self.ahead.lock();
         let concerned = ahead.iter_mut().filter(|(node, _)| concerns(**node));
         concerned
@@ -443,7 +446,7 @@ mod tests {
         leader.note_clocks(&asks(1, leader));
         others.iter().for_each(|request| leader.note_clocks(request));
         let mut lease = Lease::default();
-        leader.add_time(&live.iter().copied().collect(), &mut lease);
+        leader.add_time(&NodeId::decode_all(live), &mut lease);
         lease
     }
 
@@ -490,11 +493,11 @@ mod tests {
         assert!(is_near(leader.now_ms(), 5 * HOUR_MS));
         assert!(is_near(late.now_ms(), 5 * HOUR_MS));
         assert!(
-            is_near(late.ahead_ms()[&2] as u64, HOUR_MS),
+            is_near(late.ahead_ms()[&NodeId(2)] as u64, HOUR_MS),
             "{:?}",
             late.ahead_ms()
         );
-        assert!(late.ahead_ms()[&3].abs() < 100);
+        assert!(late.ahead_ms()[&NodeId(3)].abs() < 100);
     }
 
     #[tokio::test(start_paused = true)]
@@ -668,17 +671,23 @@ mod tests {
             leader.follow(&lease, Instant::now());
             let mut news = leader.changes_to_log(|_| true);
             // The leader's own clock stands still in this test.
-            news.retain(|(node, _)| *node == 2);
+            news.retain(|(node, _)| *node == NodeId(2));
             news
         };
         assert_eq!(hear(HOUR_MS), [], "the deviation may be short");
         tokio::time::advance(OFF_FOR).await;
-        assert_eq!(hear(HOUR_MS), [(2, ClockChange::IsOff { ahead_ms: HOUR_MS })]);
+        assert_eq!(
+            hear(HOUR_MS),
+            [(NodeId(2), ClockChange::IsOff { ahead_ms: HOUR_MS })]
+        );
         tokio::time::advance(60 * SECOND).await;
         assert_eq!(hear(HOUR_MS), []);
         tokio::time::advance(SAY_AFTER).await;
-        assert_eq!(hear(HOUR_MS), [(2, ClockChange::IsOff { ahead_ms: HOUR_MS })]);
-        assert_eq!(hear(0), [(2, ClockChange::IsRight)]);
+        assert_eq!(
+            hear(HOUR_MS),
+            [(NodeId(2), ClockChange::IsOff { ahead_ms: HOUR_MS })]
+        );
+        assert_eq!(hear(0), [(NodeId(2), ClockChange::IsRight)]);
         assert_eq!(hear(0), []);
     }
 }

@@ -11,7 +11,9 @@ use cluster::proto::{
     Connect, Connected, ForwardMessage, Publication, ShardCommand, ShareMember, Subscribe, Subscribed,
     Subscription, shard_command::Command, shard_response::Response,
 };
-use cluster::{Cluster, Config, NodeRoute, Observer, PeerConfig, ShardId, StartError, SystemClock};
+use cluster::{
+    Cluster, Config, Epoch, NodeId, NodeRoute, Observer, PeerConfig, ShardId, StartError, SystemClock,
+};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use transport::MemoryNet;
@@ -46,22 +48,22 @@ impl cluster::SessionWaker for Waker {
 }
 
 impl Observer for Notes {
-    fn outbox_ready(&self, _: u16) {}
+    fn outbox_ready(&self, _: ShardId) {}
     fn share_member(&self, filter: &str, member: &ShareMember, added: bool) {
         self.members
             .lock()
             .push((filter.to_owned(), member.clone(), added));
     }
-    fn owner_lost(&self, _: &str, _: u64) {
+    fn owner_lost(&self, _: &str, _: Epoch) {
         self.owners_lost.fetch_add(1, Ordering::Relaxed);
     }
     fn session_ended(&self, _: &str, _: &'static str) {}
     fn dropped(&self, _: &'static str, _: u64) {}
-    fn forwarded(&self, _: u64, messages: Vec<ForwardMessage>) {
+    fn forwarded(&self, _: NodeId, messages: Vec<ForwardMessage>) {
         self.forwarded.lock().extend(messages);
     }
-    fn kick(&self, client: &str, epoch: u64, _: cluster::KickedBy) -> Option<cluster::Kicked> {
-        self.kicked.lock().push((client.to_owned(), epoch));
+    fn kick(&self, client: &str, epoch: Epoch, _: cluster::KickedBy) -> Option<cluster::Kicked> {
+        self.kicked.lock().push((client.to_owned(), epoch.0));
         None
     }
     fn fenced(&self) {
@@ -208,8 +210,8 @@ pub(crate) async fn request(cluster: &Cluster, client: &str, command: Command) -
 pub(crate) async fn connect(cluster: &Cluster, client: &str) -> Connected {
     let connect = Connect {
         client: client.into(),
-        node: cluster.node_id(),
-        incarnation: cluster.incarnation(),
+        node: cluster.node_id().0,
+        incarnation: cluster.incarnation().0,
         session_expiry_s: 3600,
         queue_messages_max: 1_000_000,
         queue_bytes_max: 1 << 40,
@@ -221,7 +223,7 @@ pub(crate) async fn connect(cluster: &Cluster, client: &str) -> Connected {
     }
 }
 
-pub(crate) async fn subscribe(cluster: &Cluster, client: &str, epoch: u64, filter: &str) -> Subscribed {
+pub(crate) async fn subscribe(cluster: &Cluster, client: &str, epoch: Epoch, filter: &str) -> Subscribed {
     let subscription = Subscription {
         filter: filter.into(),
         qos: 1,
@@ -229,7 +231,7 @@ pub(crate) async fn subscribe(cluster: &Cluster, client: &str, epoch: u64, filte
     };
     let subscribe = Subscribe {
         client: client.into(),
-        epoch,
+        epoch: epoch.0,
         subscriptions: vec![subscription],
     };
     match request(cluster, client, Command::Subscribe(subscribe)).await {

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_proto::{AdoptRequest, Barrier, HelloRequest, Introduction, Propose, call_request, failed};
+use cluster_proto::{
+    AdoptRequest, Barrier, HelloRequest, Introduction, NodeId, Propose, call_request, failed,
+};
 use transport::{CALLS_MAX, Channel, MESSAGE_BYTES_MAX, MemoryNet, PeerError, Received};
 
 use crate::fake::{AMPLE, Fake, Running, answer, introduction, networks, peers, question, wait_for};
@@ -12,14 +14,14 @@ use crate::fake::{AMPLE, Fake, Running, answer, introduction, networks, peers, q
 #[tokio::test]
 async fn calls_arrive_in_order_and_are_answered_in_any_order() {
     for (one, two, address) in networks() {
-        let fake = Fake::new(2);
+        let fake = Fake::new(NodeId(2));
         let server = Running::start(&*two, address, &fake, &Received::new()).await;
         let peers = peers(one);
-        peers.set_address(2, &server.address);
+        peers.set_address(NodeId(2), &server.address);
         fake.hold(true);
         // Calls are sent even before their futures are polled.
         let calls: Vec<_> = (0..100)
-            .map(|number| peers.call(2, Channel::Data, question(number), AMPLE))
+            .map(|number| peers.call(NodeId(2), Channel::Data, question(number), AMPLE))
             .collect();
         wait_for("all calls to arrive", || fake.held() == 100).await;
         assert_eq!(fake.calls(), (0..100).collect::<Vec<u64>>());
@@ -39,38 +41,38 @@ async fn calls_arrive_in_order_and_are_answered_in_any_order() {
 #[tokio::test]
 async fn a_lost_connection_fails_waiting_calls_and_the_next_call_reconnects() {
     let net = MemoryNet::default();
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let _server = Running::start(&net.at("two:1"), "two:1", &fake, &Received::new()).await;
     let peers = peers(Arc::new(net.at("one:1")));
-    peers.set_address(2, "two:1");
+    peers.set_address(NodeId(2), "two:1");
     fake.hold(true);
-    let call = peers.call(2, Channel::Raft, question(1), AMPLE);
+    let call = peers.call(NodeId(2), Channel::Raft, question(1), AMPLE);
     wait_for("the call to arrive", || fake.held() == 1).await;
     net.cut("one:1", "two:1");
     let lost = call.await.unwrap_err();
     assert!(matches!(lost, PeerError::Lost(_)), "{lost}");
     net.heal("one:1", "two:1");
     fake.hold(false);
-    let again = peers.call(2, Channel::Raft, question(2), AMPLE).await;
+    let again = peers.call(NodeId(2), Channel::Raft, question(2), AMPLE).await;
     assert_eq!(again, Ok(answer(2)));
 }
 
 #[tokio::test]
 async fn callers_reconnect_after_a_server_restart() {
     for (one, two, address) in networks() {
-        let fake = Fake::new(2);
+        let fake = Fake::new(NodeId(2));
         let server = Running::start(&*two, address, &fake, &Received::new()).await;
         let peers = peers(one);
         let address = server.address.clone();
-        peers.set_address(2, &address);
+        peers.set_address(NodeId(2), &address);
         fake.hold(true);
-        let call = peers.call(2, Channel::Data, question(1), AMPLE);
+        let call = peers.call(NodeId(2), Channel::Data, question(1), AMPLE);
         wait_for("the call to arrive", || fake.held() == 1).await;
         server.stop().await;
         assert!(matches!(call.await, Err(PeerError::Lost(_))));
         fake.hold(false);
         let _server = Running::start(&*two, &address, &fake, &Received::new()).await;
-        let again = peers.call(2, Channel::Data, question(2), AMPLE).await;
+        let again = peers.call(NodeId(2), Channel::Data, question(2), AMPLE).await;
         assert_eq!(again, Ok(answer(2)));
     }
 }
@@ -78,12 +80,12 @@ async fn callers_reconnect_after_a_server_restart() {
 #[tokio::test]
 async fn a_call_to_a_silent_peer_ends_at_its_deadline() {
     for (one, two, address) in networks() {
-        let fake = Fake::new(2);
+        let fake = Fake::new(NodeId(2));
         let server = Running::start(&*two, address, &fake, &Received::new()).await;
         let peers = peers(one);
-        peers.set_address(2, &server.address);
+        peers.set_address(NodeId(2), &server.address);
         fake.hold(true);
-        let call = peers.call(2, Channel::Raft, question(1), Duration::from_millis(50));
+        let call = peers.call(NodeId(2), Channel::Raft, question(1), Duration::from_millis(50));
         assert_eq!(call.await, Err(PeerError::Late));
         assert_eq!(peers.stats()[0].raft.calls, 0, "the call still counts");
     }
@@ -93,18 +95,18 @@ async fn a_call_to_a_silent_peer_ends_at_its_deadline() {
 async fn calls_fail_fast_until_the_peer_is_running() {
     let net = MemoryNet::default();
     let peers = peers(Arc::new(net.at("one:1")));
-    peers.set_address(2, "two:1");
+    peers.set_address(NodeId(2), "two:1");
     let failed = peers
-        .call(2, Channel::Raft, question(1), AMPLE)
+        .call(NodeId(2), Channel::Raft, question(1), AMPLE)
         .await
         .unwrap_err();
     assert!(matches!(failed, PeerError::NotRunning(_)), "{failed}");
     assert!(failed.is_harmless());
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let _server = Running::start(&net.at("two:1"), "two:1", &fake, &Received::new()).await;
     let answered = tokio::time::timeout(AMPLE, async {
         loop {
-            if let Ok(answered) = peers.call(2, Channel::Raft, question(2), AMPLE).await {
+            if let Ok(answered) = peers.call(NodeId(2), Channel::Raft, question(2), AMPLE).await {
                 return answered;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -116,11 +118,11 @@ async fn calls_fail_fast_until_the_peer_is_running() {
 #[tokio::test]
 async fn a_call_for_another_node_is_refused() {
     for (one, two, address) in networks() {
-        let fake = Fake::new(2);
+        let fake = Fake::new(NodeId(2));
         let server = Running::start(&*two, address, &fake, &Received::new()).await;
         let peers = peers(one);
-        peers.set_address(3, &server.address);
-        let refused = peers.call(3, Channel::Data, question(1), AMPLE).await;
+        peers.set_address(NodeId(3), &server.address);
+        let refused = peers.call(NodeId(3), Channel::Data, question(1), AMPLE).await;
         let Err(PeerError::Failed(refused)) = refused else {
             panic!("not refused: {refused:?}")
         };
@@ -132,30 +134,30 @@ async fn a_call_for_another_node_is_refused() {
 #[tokio::test]
 async fn calls_to_a_removed_node_fail_with_gone() {
     let (one, two, address) = networks()[0].clone();
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let _server = Running::start(&*two, address, &fake, &Received::new()).await;
     let peers = peers(one);
-    peers.set_address(2, address);
+    peers.set_address(NodeId(2), address);
     fake.hold(true);
-    let call = peers.call(2, Channel::Data, question(1), AMPLE);
+    let call = peers.call(NodeId(2), Channel::Data, question(1), AMPLE);
     wait_for("the call to arrive", || fake.held() == 1).await;
-    peers.forget(2);
+    peers.forget(NodeId(2));
     assert_eq!(call.await, Err(PeerError::Gone));
-    let later = peers.call(2, Channel::Data, question(2), AMPLE).await;
+    let later = peers.call(NodeId(2), Channel::Data, question(2), AMPLE).await;
     assert_eq!(later, Err(PeerError::Gone));
 }
 
 #[tokio::test]
 async fn oversized_messages_are_refused_without_ending_the_stream() {
     for (one, two, address) in networks() {
-        let fake = Fake::new(2);
+        let fake = Fake::new(NodeId(2));
         let server = Running::start(&*two, address, &fake, &Received::new()).await;
         let peers = peers(one);
-        peers.set_address(2, &server.address);
+        peers.set_address(NodeId(2), &server.address);
         fake.hold(true);
-        let other = peers.call(2, Channel::Data, question(1), AMPLE);
+        let other = peers.call(NodeId(2), Channel::Data, question(1), AMPLE);
         let (large, too_large) = (6 << 20, MESSAGE_BYTES_MAX + 1);
-        let call = |request, answer| peers.call(2, Channel::Data, propose(request, answer), AMPLE);
+        let call = |request, answer| peers.call(NodeId(2), Channel::Data, propose(request, answer), AMPLE);
 
         assert!(call(large, large).await.is_ok());
         let refused = call(too_large, 0).await;
@@ -173,12 +175,12 @@ async fn oversized_messages_are_refused_without_ending_the_stream() {
 #[tokio::test]
 async fn a_dropped_reply_fails_the_call_as_stopping() {
     let (one, two, address) = networks()[0].clone();
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let _server = Running::start(&*two, address, &fake, &Received::new()).await;
     let peers = peers(one);
-    peers.set_address(2, address);
+    peers.set_address(NodeId(2), address);
     let dropped = call_request::Body::Barrier(Barrier::default());
-    let stopping = peers.call(2, Channel::Data, dropped, AMPLE).await;
+    let stopping = peers.call(NodeId(2), Channel::Data, dropped, AMPLE).await;
     let Err(PeerError::Failed(stopping)) = stopping else {
         panic!("not failed: {stopping:?}")
     };
@@ -188,37 +190,37 @@ async fn a_dropped_reply_fails_the_call_as_stopping() {
 #[tokio::test]
 async fn calls_beyond_the_limit_fail_with_busy() {
     let (one, two, address) = networks()[0].clone();
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let _server = Running::start(&*two, address, &fake, &Received::new()).await;
     let peers = peers(one);
-    peers.set_address(2, address);
+    peers.set_address(NodeId(2), address);
     fake.hold(true);
     let calls: Vec<_> = (0..CALLS_MAX as u64)
-        .map(|number| peers.call(2, Channel::Data, question(number), AMPLE))
+        .map(|number| peers.call(NodeId(2), Channel::Data, question(number), AMPLE))
         .collect();
-    let busy = peers.call(2, Channel::Data, question(0), AMPLE).await;
+    let busy = peers.call(NodeId(2), Channel::Data, question(0), AMPLE).await;
     assert_eq!(busy, Err(PeerError::Busy));
     wait_for("all other calls to arrive", || fake.held() == CALLS_MAX).await;
     drop(calls);
     fake.hold(false);
-    let other = peers.call(2, Channel::Raft, question(7), AMPLE).await;
+    let other = peers.call(NodeId(2), Channel::Raft, question(7), AMPLE).await;
     assert_eq!(other, Ok(answer(7)), "the limit affects the other channel");
     drop(fake.take_held());
-    let free = peers.call(2, Channel::Data, question(8), AMPLE).await;
+    let free = peers.call(NodeId(2), Channel::Data, question(8), AMPLE).await;
     assert_eq!(free, Ok(answer(8)));
 }
 
 #[tokio::test]
 async fn hello_and_adopt_need_only_an_address() {
     for (one, two, address) in networks() {
-        let fake = Fake::new(2);
+        let fake = Fake::new(NodeId(2));
         let server = Running::start(&*two, address, &fake, &Received::new()).await;
         let peers = peers(one);
         let hello = HelloRequest {
             asks_to_refill: false,
             introduction: Some(Introduction {
                 seeds: "a,b".to_owned(),
-                ..introduction(1)
+                ..introduction(NodeId(1))
             }),
         };
         let hello = peers.hello(&server.address, hello, AMPLE).await.unwrap();

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_proto::{
-    AdoptRequest, AdoptResponse, Failed, ForwardMessage, HelloRequest, HelloResponse, Introduction, Opening,
-    Proposed, ReadIndex, ReadIndexAnswer, SnapshotAnswer, SnapshotHeader, call_request, call_response,
-    failed,
+    AdoptRequest, AdoptResponse, Failed, ForwardMessage, HelloRequest, HelloResponse, Introduction, NodeId,
+    Opening, Proposed, ReadIndex, ReadIndexAnswer, SnapshotAnswer, SnapshotHeader, call_request,
+    call_response, failed,
 };
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -20,7 +20,7 @@ pub(crate) const AMPLE: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(crate) struct Fake {
-    node: u64,
+    node: NodeId,
     /// Whether calls are held instead of answered.
     holds: AtomicBool,
     held: Mutex<Vec<(u64, Reply)>>,
@@ -33,7 +33,7 @@ pub(crate) struct Fake {
 }
 
 impl Fake {
-    pub(crate) fn new(node: u64) -> Arc<Self> {
+    pub(crate) fn new(node: NodeId) -> Arc<Self> {
         Arc::new(Self {
             node,
             ..Self::default()
@@ -110,7 +110,7 @@ impl PeerService for Fake {
                 detail: "not its certificate".to_owned(),
             });
         }
-        if opening.to != self.node {
+        if NodeId(opening.to) != self.node {
             return Err(Failed {
                 reason: failed::Reason::Refused.into(),
                 leader: 0,
@@ -120,8 +120,8 @@ impl PeerService for Fake {
         Ok(())
     }
 
-    fn seen(&self, node: u64, from: &str) {
-        self.seen.lock().push((node, from.to_owned()));
+    fn seen(&self, node: NodeId, from: &str) {
+        self.seen.lock().push((node.0, from.to_owned()));
     }
 
     fn call(&self, _from: &Introduction, body: call_request::Body, reply: Reply) {
@@ -197,9 +197,9 @@ pub(crate) fn message(number: u64, bytes: usize) -> ForwardMessage {
     }
 }
 
-pub(crate) fn introduction(node: u64) -> Introduction {
+pub(crate) fn introduction(node: NodeId) -> Introduction {
     Introduction {
-        node,
+        node: node.0,
         cluster_id: "c".to_owned(),
         ..Introduction::default()
     }
@@ -207,7 +207,7 @@ pub(crate) fn introduction(node: u64) -> Introduction {
 
 /// The peers of node 1.
 pub(crate) fn peers(net: Arc<dyn Net>) -> Peers {
-    Peers::new(net, Arc::new(|| introduction(1)))
+    Peers::new(net, Arc::new(|| introduction(NodeId(1))))
 }
 
 /// A running server.

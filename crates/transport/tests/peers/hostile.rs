@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cluster_proto::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use transport::{Channel, MemoryNet, Net, Received, TcpNet};
@@ -11,12 +12,12 @@ use crate::fake::{AMPLE, Fake, Running, answer, peers, question};
 #[tokio::test]
 async fn invalid_data_closes_only_its_own_connection() {
     let net = TcpNet::plain();
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let server = Running::start(&net, "127.0.0.1:0", &fake, &Received::new()).await;
     let peers = peers(Arc::new(net));
-    peers.set_address(2, &server.address);
+    peers.set_address(NodeId(2), &server.address);
     assert_eq!(
-        peers.call(2, Channel::Data, question(1), AMPLE).await,
+        peers.call(NodeId(2), Channel::Data, question(1), AMPLE).await,
         Ok(answer(1))
     );
     for garbage in [
@@ -33,7 +34,7 @@ async fn invalid_data_closes_only_its_own_connection() {
         assert!(ended.is_ok(), "the connection is still open after {garbage:?}");
     }
     assert_eq!(
-        peers.call(2, Channel::Data, question(2), AMPLE).await,
+        peers.call(NodeId(2), Channel::Data, question(2), AMPLE).await,
         Ok(answer(2))
     );
 }
@@ -41,7 +42,7 @@ async fn invalid_data_closes_only_its_own_connection() {
 #[tokio::test]
 async fn a_silent_connection_is_closed() {
     let net = MemoryNet::default();
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let _server = Running::start(&net.at("two:1"), "two:1", &fake, &Received::new()).await;
     let mut client = net.at("one:1").connect("two:1").await.unwrap();
     client.write_all(b"PRI * HTTP").await.unwrap();

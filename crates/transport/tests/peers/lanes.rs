@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use cluster_proto::ForwardMessage;
+use cluster_proto::{ForwardMessage, NodeId};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -19,10 +19,10 @@ const LANE: u32 = 3;
 #[tokio::test]
 async fn messages_arrive_in_order_and_are_acknowledged() {
     for (one, two, address) in networks() {
-        let fake = Fake::new(2);
+        let fake = Fake::new(NodeId(2));
         let server = Running::start(&*two, address, &fake, &Received::new()).await;
         let peers = peers(one);
-        peers.set_address(2, &server.address);
+        peers.set_address(NodeId(2), &server.address);
         let done = Done::default();
         for number in 0..2000 {
             done.forward(&peers, number..number + 1);
@@ -42,10 +42,10 @@ async fn cutting_the_link_under_load_loses_and_repeats_nothing() {
     println!("seed {seed}");
     let mut random = SmallRng::seed_from_u64(seed);
     let net = MemoryNet::default();
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let _server = Running::start(&net.at("two:1"), "two:1", &fake, &Received::new()).await;
     let peers = peers(Arc::new(net.at("one:1")));
-    peers.set_address(2, "two:1");
+    peers.set_address(NodeId(2), "two:1");
     let done = Done::default();
     let (mut sent, mut batches) = (0, 0);
     for _ in 0..40 {
@@ -77,10 +77,10 @@ async fn cutting_the_link_under_load_loses_and_repeats_nothing() {
 #[tokio::test]
 async fn a_restarted_receiver_gets_all_unacknowledged_messages() {
     let net = MemoryNet::default();
-    let before = Fake::new(2);
+    let before = Fake::new(NodeId(2));
     let server = Running::start(&net.at("two:1"), "two:1", &before, &Received::new()).await;
     let peers = peers(Arc::new(net.at("one:1")));
-    peers.set_address(2, "two:1");
+    peers.set_address(NodeId(2), "two:1");
     let done = Done::default();
     done.forward(&peers, 0..50);
     wait_for("the first acknowledgement", || done.count() == 1).await;
@@ -88,7 +88,7 @@ async fn a_restarted_receiver_gets_all_unacknowledged_messages() {
     server.stop().await;
     done.forward(&peers, 50..80);
     done.forward(&peers, 80..90);
-    let after = Fake::new(2);
+    let after = Fake::new(NodeId(2));
     let _server = Running::start(&net.at("two:1"), "two:1", &after, &Received::new()).await;
     net.heal("one:1", "two:1");
     wait_for("the other acknowledgements", || done.count() == 3).await;
@@ -99,15 +99,15 @@ async fn a_restarted_receiver_gets_all_unacknowledged_messages() {
 #[tokio::test]
 async fn a_node_that_is_removed_and_added_again_starts_a_new_life() {
     let (one, two, address) = networks()[0].clone();
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let _server = Running::start(&*two, address, &fake, &Received::new()).await;
     let peers = peers(one);
     let done = Done::default();
     for round in 1..=3 {
-        peers.set_address(2, address);
+        peers.set_address(NodeId(2), address);
         done.forward(&peers, 0..10);
         wait_for("the acknowledgement", || done.count() == round).await;
-        peers.forget(2);
+        peers.forget(NodeId(2));
     }
     assert_eq!(
         fake.forwarded().len(),
@@ -121,22 +121,25 @@ async fn a_node_that_is_removed_and_added_again_starts_a_new_life() {
 async fn a_full_lane_returns_messages_and_removing_its_node_fails_with_gone() {
     let net = MemoryNet::default();
     let peers = peers(Arc::new(net.at("one:1")));
-    peers.set_address(2, "two:1");
+    peers.set_address(NodeId(2), "two:1");
     let done = Done::default();
     let mut taken = 0;
     let back = loop {
-        let sent = peers.forward(2, LANE, vec![message(taken, 1 << 20)], done.next());
+        let sent = peers.forward(NodeId(2), LANE, vec![message(taken, 1 << 20)], done.next());
         if let Err(back) = sent {
             break back;
         }
         taken += 1;
         let expected = taken * (1 << 20) >= LANE_BYTES_MAX as u64;
-        assert_eq!(peers.is_congested(2, LANE), expected, "after {taken} MiB");
+        assert_eq!(peers.is_congested(NodeId(2), LANE), expected, "after {taken} MiB");
     };
     assert_eq!(back.len(), 1);
     assert_eq!(taken * (1 << 20), LANE_BYTES_REFUSED as u64);
-    assert!(!peers.is_congested(2, LANE - 1), "another lane is congested");
-    peers.forget(2);
+    assert!(
+        !peers.is_congested(NodeId(2), LANE - 1),
+        "another lane is congested"
+    );
+    peers.forget(NodeId(2));
     assert_eq!(done.count() as u64, taken);
     assert!(
         done.outcomes()
@@ -151,19 +154,23 @@ async fn a_full_lane_returns_messages_and_removing_its_node_fails_with_gone() {
 async fn one_large_message_does_not_congest_a_lane() {
     let net = MemoryNet::default();
     let peers = peers(Arc::new(net.at("one:1")));
-    peers.set_address(2, "two:1");
+    peers.set_address(NodeId(2), "two:1");
     let done = Done::default();
     let large = message(0, 2 * LANE_BYTES_MAX);
-    assert!(peers.forward(2, LANE, vec![large], done.next()).is_ok());
-    assert!(!peers.is_congested(2, LANE));
-    assert!(peers.forward(2, LANE, vec![message(1, 10)], done.next()).is_ok());
+    assert!(peers.forward(NodeId(2), LANE, vec![large], done.next()).is_ok());
+    assert!(!peers.is_congested(NodeId(2), LANE));
+    assert!(
+        peers
+            .forward(NodeId(2), LANE, vec![message(1, 10)], done.next())
+            .is_ok()
+    );
 }
 
 #[tokio::test]
 async fn dropping_the_peers_fails_all_waiting_batches() {
     let net = MemoryNet::default();
     let peers = peers(Arc::new(net.at("one:1")));
-    peers.set_address(2, "two:1");
+    peers.set_address(NodeId(2), "two:1");
     let done = Done::default();
     done.forward(&peers, 0..1);
     drop(peers);
@@ -173,14 +180,14 @@ async fn dropping_the_peers_fails_all_waiting_batches() {
 #[tokio::test]
 async fn a_refused_lane_is_retried_until_it_is_accepted() {
     let net = MemoryNet::default();
-    let (other, meant) = (Fake::new(9), Fake::new(2));
+    let (other, meant) = (Fake::new(NodeId(9)), Fake::new(NodeId(2)));
     let server = Running::start(&net.at("two:1"), "two:1", &other, &Received::new()).await;
     let _server = Running::start(&net.at("three:1"), "three:1", &meant, &Received::new()).await;
     let peers = peers(Arc::new(net.at("one:1")));
-    peers.set_address(2, "two:1");
+    peers.set_address(NodeId(2), "two:1");
     let done = Done::default();
     done.forward(&peers, 0..5);
-    peers.set_address(2, "three:1");
+    peers.set_address(NodeId(2), "three:1");
     wait_for("the right node to acknowledge", || done.count() == 1).await;
     assert!(other.forwarded().is_empty());
     assert_eq!(meant.forwarded(), [0, 1, 2, 3, 4]);
@@ -190,15 +197,20 @@ async fn a_refused_lane_is_retried_until_it_is_accepted() {
 #[tokio::test]
 async fn an_oversized_message_fails_without_blocking_the_lane() {
     let (one, two, address) = networks()[0].clone();
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let _server = Running::start(&*two, address, &fake, &Received::new()).await;
     let peers = peers(one);
-    peers.set_address(2, address);
+    peers.set_address(NodeId(2), address);
     let done = Done::default();
-    let sent = peers.forward(2, LANE, vec![message(0, MESSAGE_BYTES_MAX + 1)], done.next());
+    let sent = peers.forward(
+        NodeId(2),
+        LANE,
+        vec![message(0, MESSAGE_BYTES_MAX + 1)],
+        done.next(),
+    );
     assert!(sent.is_ok());
     assert!(matches!(done.outcomes()[..], [Err(PeerError::TooLarge(_))]));
-    let sent = peers.forward(2, LANE, vec![message(1, 6 << 20)], done.next());
+    let sent = peers.forward(NodeId(2), LANE, vec![message(1, 6 << 20)], done.next());
     assert!(sent.is_ok());
     wait_for("the other acknowledgement", || done.count() == 2).await;
     assert_eq!(fake.forwarded(), [1]);
@@ -222,7 +234,7 @@ impl Done {
 
     fn forward(&self, peers: &Peers, numbers: Range<u64>) {
         let messages: Vec<ForwardMessage> = numbers.map(|number| message(number, 100)).collect();
-        let sent = peers.forward(2, LANE, messages, self.next());
+        let sent = peers.forward(NodeId(2), LANE, messages, self.next());
         assert!(sent.is_ok(), "the lane is full");
     }
 

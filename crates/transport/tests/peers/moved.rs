@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use cluster_proto::NodeId;
 use transport::{BoxFuture, Channel, Incoming, Io, MemoryNet, MemoryNode, Net, PeerError, Peers, Received};
 
 use crate::fake::{AMPLE, Fake, Running, answer, peers, question, wait_for};
@@ -59,14 +60,14 @@ impl Net for SilentNames {
 /// The peers of node 1, which know node 2 by its name.
 fn node_1(net: &MemoryNet) -> Peers {
     let peers = peers(Arc::new(StaleNames(net.at("10.0.0.1:7883"))));
-    peers.set_address(2, NAME);
+    peers.set_address(NodeId(2), NAME);
     peers
 }
 
 /// Repeats a call until it is answered, because calls fail during the back-off.
 async fn ask(peers: &Peers) -> Result<(), PeerError> {
     let asked = async {
-        while peers.call(2, Channel::Raft, question(1), AMPLE).await != Ok(answer(1)) {
+        while peers.call(NodeId(2), Channel::Raft, question(1), AMPLE).await != Ok(answer(1)) {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     };
@@ -78,33 +79,33 @@ async fn ask(peers: &Peers) -> Result<(), PeerError> {
 #[tokio::test]
 async fn a_moved_peer_is_found_when_its_old_address_refuses_connections() {
     let net = MemoryNet::default();
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let before = Running::start(&net.at(OLD), OLD, &fake, &Received::new()).await;
     let peers = node_1(&net);
     ask(&peers).await.unwrap();
 
     before.stop().await;
     let _after = Running::start(&net.at(NEW), NEW, &fake, &Received::new()).await;
-    let lost = peers.call(2, Channel::Data, question(2), AMPLE).await;
+    let lost = peers.call(NodeId(2), Channel::Data, question(2), AMPLE).await;
     assert!(lost.is_err(), "the name resolves to the new address");
 
-    peers.saw(2, "10.0.0.9:40123");
+    peers.saw(NodeId(2), "10.0.0.9:40123");
     ask(&peers).await.unwrap();
-    peers.give_up(2);
+    peers.give_up(NodeId(2));
     ask(&peers).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_moved_peer_is_found_when_another_node_has_its_old_address() {
     let net = MemoryNet::default();
-    let (fake, other) = (Fake::new(2), Fake::new(3));
+    let (fake, other) = (Fake::new(NodeId(2)), Fake::new(NodeId(3)));
     let _moved = Running::start(&net.at(NEW), NEW, &fake, &Received::new()).await;
     let _other = Running::start(&net.at(OLD), OLD, &other, &Received::new()).await;
     let peers = node_1(&net);
-    let refused = peers.call(2, Channel::Data, question(1), AMPLE).await;
+    let refused = peers.call(NodeId(2), Channel::Data, question(1), AMPLE).await;
     assert!(matches!(refused, Err(PeerError::Failed(_))), "{refused:?}");
 
-    peers.saw(2, "10.0.0.9:40123");
+    peers.saw(NodeId(2), "10.0.0.9:40123");
     ask(&peers).await.unwrap();
     assert!(other.calls().is_empty());
 }
@@ -112,33 +113,33 @@ async fn a_moved_peer_is_found_when_another_node_has_its_old_address() {
 #[tokio::test]
 async fn connecting_switches_to_a_new_address_as_soon_as_it_is_seen() {
     let net = MemoryNet::default();
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let _moved = Running::start(&net.at(NEW), NEW, &fake, &Received::new()).await;
     let peers = peers(Arc::new(SilentNames(StaleNames(net.at("10.0.0.1:7883")))));
-    peers.set_address(2, NAME);
+    peers.set_address(NodeId(2), NAME);
     // Shorter than the timeout of one attempt to connect.
     let within = std::time::Duration::from_secs(4);
-    let asked = tokio::spawn(peers.call(2, Channel::Raft, question(1), within));
+    let asked = tokio::spawn(peers.call(NodeId(2), Channel::Raft, question(1), within));
     tokio::task::yield_now().await;
-    peers.saw(2, "10.0.0.9:40123");
+    peers.saw(NodeId(2), "10.0.0.9:40123");
     assert_eq!(asked.await.unwrap(), Ok(answer(1)));
 }
 
 #[tokio::test]
 async fn the_address_of_an_admitted_peer_is_recorded() {
     let net = MemoryNet::default();
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let server = Running::start(&net.at(NEW), NEW, &fake, &Received::new()).await;
     let peers = peers(Arc::new(net.at("10.0.0.1:7883")));
-    peers.set_address(2, &server.address);
+    peers.set_address(NodeId(2), &server.address);
     ask(&peers).await.unwrap();
     wait_for("its address to be recorded", || {
         fake.seen() == [(1, "10.0.0.1:7883".to_owned())]
     })
     .await;
 
-    peers.set_address(3, &server.address);
-    let refused = peers.call(3, Channel::Data, question(1), AMPLE).await;
+    peers.set_address(NodeId(3), &server.address);
+    let refused = peers.call(NodeId(3), Channel::Data, question(1), AMPLE).await;
     assert!(refused.is_err());
     assert_eq!(fake.seen().len(), 1, "the address of a refused peer was recorded");
 }

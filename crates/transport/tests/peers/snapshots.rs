@@ -3,7 +3,7 @@
 use std::future::{Ready, ready};
 
 use bytes::Bytes;
-use cluster_proto::{SnapshotHeader, failed};
+use cluster_proto::{NodeId, SnapshotHeader, failed};
 use parking_lot::Mutex;
 use transport::{PeerError, Received};
 
@@ -16,14 +16,14 @@ fn snapshot(data: Bytes) -> Ready<Result<(SnapshotHeader, Bytes), PeerError>> {
 #[tokio::test]
 async fn a_snapshot_arrives_unchanged() {
     for (one, two, address) in networks() {
-        let fake = Fake::new(2);
+        let fake = Fake::new(NodeId(2));
         let server = Running::start(&*two, address, &fake, &Received::new()).await;
         let peers = peers(one);
-        peers.set_address(2, &server.address);
+        peers.set_address(NodeId(2), &server.address);
         let data: Bytes = (0..(5 << 20) + 3).map(|at: u32| at.to_le_bytes()[1]).collect();
         let (large, empty) = tokio::join!(
-            peers.snapshot(2, snapshot(data.clone()), AMPLE),
-            peers.snapshot(2, snapshot(Bytes::new()), AMPLE),
+            peers.snapshot(NodeId(2), snapshot(data.clone()), AMPLE),
+            peers.snapshot(NodeId(2), snapshot(Bytes::new()), AMPLE),
         );
         assert!(large.is_ok() && empty.is_ok());
         assert!(fake.snapshots() == [data, Bytes::new()], "one after the other");
@@ -33,12 +33,12 @@ async fn a_snapshot_arrives_unchanged() {
 #[tokio::test]
 async fn a_snapshot_for_another_node_is_refused() {
     for (one, two, address) in networks() {
-        let fake = Fake::new(2);
+        let fake = Fake::new(NodeId(2));
         let server = Running::start(&*two, address, &fake, &Received::new()).await;
         let peers = peers(one);
-        peers.set_address(3, &server.address);
+        peers.set_address(NodeId(3), &server.address);
         let data = Bytes::from(vec![0; 20 << 20]);
-        let refused = peers.snapshot(3, snapshot(data), AMPLE).await;
+        let refused = peers.snapshot(NodeId(3), snapshot(data), AMPLE).await;
         let Err(PeerError::Failed(refused)) = refused else {
             panic!("not refused: {refused:?}")
         };
@@ -50,17 +50,17 @@ async fn a_snapshot_for_another_node_is_refused() {
 #[tokio::test]
 async fn a_snapshot_is_read_after_earlier_ones_have_arrived() {
     for (one, two, address) in networks() {
-        let fake = Fake::new(2);
+        let fake = Fake::new(NodeId(2));
         let server = Running::start(&*two, address, &fake, &Received::new()).await;
         let peers = peers(one);
-        peers.set_address(2, &server.address);
+        peers.set_address(NodeId(2), &server.address);
         let arrived_before = Mutex::new(Vec::new());
         let send = || {
             let read = async {
                 arrived_before.lock().push(fake.snapshots().len());
                 Ok((SnapshotHeader::default(), Bytes::from_static(b"state")))
             };
-            peers.snapshot(2, read, AMPLE)
+            peers.snapshot(NodeId(2), read, AMPLE)
         };
         let (first, second, third) = tokio::join!(send(), send(), send());
         assert!(first.is_ok() && second.is_ok() && third.is_ok());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use cluster_proto::SnapshotHeader;
+use cluster_proto::{NodeId, SnapshotHeader};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ use crate::fake::{AMPLE, Fake, Running, answer, peers, question};
 async fn peers_with_certificates_of_their_authority_connect() {
     let authority = Authority::new();
     let (one, two) = (authority.node("localhost"), authority.node("localhost"));
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let server = Running::start(&two.net(), "127.0.0.1:0", &fake, &Received::new()).await;
     assert_eq!(ask(&known(one.net(), &server), 1).await, Ok(answer(1)));
 }
@@ -33,7 +33,7 @@ async fn a_certificate_of_another_authority_is_refused_on_both_sides() {
     std::fs::copy(&theirs.files.certificate, &pretender.files.certificate).unwrap();
     std::fs::copy(&theirs.files.key, &pretender.files.key).unwrap();
 
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     for (client, server) in [
         (&ours, &theirs),
         (&theirs, &ours),
@@ -53,7 +53,7 @@ async fn a_certificate_of_another_authority_is_refused_on_both_sides() {
 async fn a_certificate_must_name_the_host_of_the_address() {
     let authority = Authority::new();
     let (one, two) = (authority.node("localhost"), authority.node("elsewhere.example"));
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let server = Running::start(&two.net(), "127.0.0.1:0", &fake, &Received::new()).await;
     let refused = ask(&known(one.net(), &server), 1).await;
     assert!(matches!(refused, Err(PeerError::Unreachable(_))), "{refused:?}");
@@ -63,7 +63,7 @@ async fn a_certificate_must_name_the_host_of_the_address() {
 async fn a_peer_at_a_last_seen_address_must_have_a_certificate_for_its_name() {
     let authority = Authority::new();
     let (one, two) = (authority.node("one.example"), authority.node("two.example"));
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let server = Running::start(&two.net(), "127.0.0.1:0", &fake, &Received::new()).await;
     let (net, at) = (one.net(), server.address.parse().unwrap());
     for (name, is_right) in [("two.example:7883", true), ("three.example:7883", false)] {
@@ -76,7 +76,7 @@ async fn a_peer_at_a_last_seen_address_must_have_a_certificate_for_its_name() {
 async fn a_caller_may_only_use_addresses_that_its_certificate_names() {
     let authority = Authority::new();
     let two = authority.node("localhost");
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let server = Running::start(&two.net(), "127.0.0.1:0", &fake, &Received::new()).await;
     for (certificate, address, covers) in [
         ("one.example", "one.example:7883", true),
@@ -101,7 +101,11 @@ async fn a_caller_may_only_use_addresses_that_its_certificate_names() {
         }
     }
     let peers = known(authority.node("one.example").net(), &server);
-    let refused = peers.snapshot(2, ready(Ok((SnapshotHeader::default(), Bytes::new()))), AMPLE);
+    let refused = peers.snapshot(
+        NodeId(2),
+        ready(Ok((SnapshotHeader::default(), Bytes::new()))),
+        AMPLE,
+    );
     assert!(refused.await.is_err() && fake.snapshots().is_empty());
 }
 
@@ -109,7 +113,7 @@ async fn a_caller_may_only_use_addresses_that_its_certificate_names() {
 async fn reloading_affects_only_new_connections_and_ignores_invalid_files() {
     let (before, after) = (Authority::new(), Authority::new());
     let (one, two) = (before.node("localhost"), before.node("localhost"));
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let net = two.net();
     let server = Running::start(&net, "127.0.0.1:0", &fake, &Received::new()).await;
     let old = known(one.net(), &server);
@@ -149,14 +153,14 @@ async fn an_expired_certificate_cannot_resume_an_earlier_session() {
     let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
     params.not_after = date_time_ymd(1970, 1, 1) + now + ends;
     authority.write_as(params, one.folder.path());
-    let fake = Fake::new(2);
+    let fake = Fake::new(NodeId(2));
     let server = Running::start(&two.net(), "127.0.0.1:0", &fake, &Received::new()).await;
     // The same network is used again, because it may have stored a session ticket of the first
     // connection.
     let net: Arc<dyn Net> = Arc::new(one.net());
     let asked = async |number| {
         let peers = peers(Arc::clone(&net));
-        peers.set_address(2, &server.address.replace("127.0.0.1", "localhost"));
+        peers.set_address(NodeId(2), &server.address.replace("127.0.0.1", "localhost"));
         ask(&peers, number).await
     };
     assert_eq!(asked(1).await, Ok(answer(1)));
@@ -166,13 +170,15 @@ async fn an_expired_certificate_cannot_resume_an_earlier_session() {
 }
 
 async fn ask(peers: &Peers, number: u64) -> Result<cluster_proto::call_response::Body, PeerError> {
-    peers.call(2, Channel::Data, question(number), AMPLE).await
+    peers
+        .call(NodeId(2), Channel::Data, question(number), AMPLE)
+        .await
 }
 
 /// Peers that know the server by a host name.
 fn known(net: impl Net, server: &Running) -> Peers {
     let peers = peers(Arc::new(net));
-    peers.set_address(2, &server.address.replace("127.0.0.1", "localhost"));
+    peers.set_address(NodeId(2), &server.address.replace("127.0.0.1", "localhost"));
     peers
 }
 

@@ -12,7 +12,8 @@ use broker::config;
 use broker::{Broker, BrokerError};
 use cluster::proto::{ForwardMessage, ShareMember};
 use cluster::{
-    Clock, Cluster, Kicked, KickedBy, Observer, PeerConfig, RecoverError, ShardId, StartError, SurvivingDisk,
+    Clock, Cluster, Epoch, Kicked, KickedBy, NodeId, Observer, PeerConfig, RecoverError, ShardId, StartError,
+    SurvivingDisk,
 };
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -230,7 +231,7 @@ impl Machine {
         }
         let broker = started.map_err(|error| format!("{} did not start: {error}", name(self.number)))?;
         *self.cluster.lock() = Some(broker.cluster());
-        self.id.store(broker.node_id(), Ordering::Relaxed);
+        self.id.store(broker.node_id().0, Ordering::Relaxed);
         let listener = TcpListener::bind((IpAddr::V4(Ipv4Addr::UNSPECIFIED), MQTT_PORT)).await?;
         let mut restart = pin!(broker.cluster().restart_requested());
         loop {
@@ -332,17 +333,17 @@ impl Observer for Deaf {
     fn share_member(&self, filter: &str, member: &ShareMember, added: bool) {
         self.0.share_member(filter, member, added);
     }
-    fn owner_lost(&self, _: &str, _: u64) {}
+    fn owner_lost(&self, _: &str, _: Epoch) {}
     fn session_ended(&self, client: &str, reason: &'static str) {
         self.0.session_ended(client, reason);
     }
     fn dropped(&self, reason: &'static str, count: u64) {
         self.0.dropped(reason, count);
     }
-    fn forwarded(&self, from: u64, messages: Vec<ForwardMessage>) {
+    fn forwarded(&self, from: NodeId, messages: Vec<ForwardMessage>) {
         self.0.forwarded(from, messages);
     }
-    fn kick(&self, _: &str, _: u64, _: KickedBy) -> Option<Kicked> {
+    fn kick(&self, _: &str, _: Epoch, _: KickedBy) -> Option<Kicked> {
         None
     }
     fn fenced(&self) {

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster::Status;
 use cluster::proto::{Finding, Restriction, Symptom};
+use cluster::{NodeId, Status};
 use crash::Stream;
 use harness::ConnectOptions;
 use mqtt_codec::ProtocolVersion::{V3_1_1, V5};
@@ -378,13 +378,13 @@ impl Operator {
 
 /// The state of all nodes, for the report of a failure.
 fn describe(world: &World) -> String {
-    let number = |id: &u64| {
+    let number = |id: &NodeId| {
         world
             .nodes()
             .find(|node| world.id(*node) == Some(*id))
             .unwrap_or(0)
     };
-    let numbers = |ids: &[u64]| ids.iter().map(number).collect::<Vec<_>>();
+    let numbers = |ids: &[NodeId]| ids.iter().map(number).collect::<Vec<_>>();
     let mut text = "the nodes (0 is an unknown one):".to_owned();
     for (node, cluster) in world
         .nodes()

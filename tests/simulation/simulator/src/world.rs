@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use cluster::{Cluster, RecoverError};
+use cluster::{Cluster, NodeId, RecoverError};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
@@ -91,8 +91,8 @@ impl World {
     }
 
     /// Id of a node that is running or has been.
-    pub fn id(&self, node: usize) -> Option<u64> {
-        Some(self.machines[node - 1].id.load(Ordering::Relaxed)).filter(|id| *id != 0)
+    pub fn id(&self, node: usize) -> Option<NodeId> {
+        NodeId::known(self.machines[node - 1].id.load(Ordering::Relaxed))
     }
 
     /// Numbers of all machines.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use access::rules::Coverage;
 use bytestring::ByteString;
 use cluster::proto::{self, Connected, ShardCommand, shard_command::Command, shard_response::Response};
-use cluster::{Ending, KickedBy, PreviousConnection};
+use cluster::{Ending, Epoch, KickedBy, NodeId, PreviousConnection};
 use mqtt_codec::{
     DecodeLimits, Decoder, PacketId, ProtocolVersion, ReasonCode, RetainHandling, SubscriptionOptions, Will,
     WriteQueue,
@@ -64,14 +64,16 @@ impl<S: Stream> Arrival<'_, S> {
         let connected = self.take_session(&connect, &claim, takes_over).await?;
         // A resumed session stays in its shard, even if it is to end with this connection.
         let durable = connected.session_present || connect.handshake.session_expiry_interval > 0;
-        let (mut attachment, facts) = self.register(claim, &mut connect, connected.epoch, durable)?;
+        let (mut attachment, facts) = self.register(claim, &mut connect, Epoch(connected.epoch), durable)?;
         let (client, access) = (&connect.client, &connect.access);
         if durable {
             attachment
                 .resume(&connected.subscriptions, connected.sent_before, access)
                 .await;
             let mailbox = Arc::clone(&attachment.mailbox);
-            node.cluster.shards().attach(client, connected.epoch, mailbox);
+            node.cluster
+                .shards()
+                .attach(client, Epoch(connected.epoch), mailbox);
         }
         // Users, rules or limits that were reloaded in the meantime are not applied to this
         // connection yet.
@@ -102,7 +104,7 @@ impl<S: Stream> Arrival<'_, S> {
         &self,
         claim: Claim<'_>,
         connect: &mut CheckedConnect,
-        epoch: u64,
+        epoch: Epoch,
         durable: bool,
     ) -> Result<(Attachment, Arc<Facts>), Refusal> {
         let (node, queues) = (self.node, &self.live.queues);
@@ -263,7 +265,7 @@ impl<S: Stream> Arrival<'_, S> {
                     PreviousConnection::Closed(address) => {
                         (answered, takes_over) = (owner.epoch, true);
                         if !address.is_empty() {
-                            self.audit_takeover(client, access, Some(&address), Some(owner.node));
+                            self.audit_takeover(client, access, Some(&address), Some(owner.node_id()));
                         }
                     }
                     PreviousConnection::LeaseExpired => {}
@@ -284,8 +286,8 @@ impl<S: Stream> Arrival<'_, S> {
                 Claimed::Taken(connected) => {
                     let unheard = connected.previous.filter(|previous| previous.epoch > answered);
                     if let Some(previous) = unheard {
-                        if previous.node != cluster.node_id() {
-                            self.audit_takeover(client, access, None, Some(previous.node));
+                        if previous.node_id() != cluster.node_id() {
+                            self.audit_takeover(client, access, None, Some(previous.node_id()));
                         }
                         let notification =
                             notify(Arc::clone(self.node), previous, client.clone(), self.kicks());
@@ -311,11 +313,11 @@ impl<S: Stream> Arrival<'_, S> {
         client: &str,
         access: &ClientAccess,
         previous: Option<&str>,
-        previous_node: Option<u64>,
+        previous_node: Option<NodeId>,
     ) {
         if let Some(left_out) = self.node.audit.takeovers[0].line() {
             info!(target: "audit", event = "takeover", client_id = ?client, user = ?access.user().unwrap_or_default(),
-                address = %self.origin.peer, previous = previous.map(tracing::field::display), previous_node, left_out);
+                address = %self.origin.peer, previous = previous.map(tracing::field::display), previous_node = previous_node.map(|node| node.0), left_out);
         }
     }
 
@@ -370,8 +372,8 @@ impl<S: Stream> Arrival<'_, S> {
         let will = packet.will.as_ref();
         proto::Connect {
             client: client.to_string(),
-            node: cluster.node_id(),
-            incarnation: cluster.incarnation(),
+            node: cluster.node_id().0,
+            incarnation: cluster.incarnation().0,
             clean_start: handshake.clean_start,
             session_expiry_s: handshake.session_expiry_interval,
             will: will.map(|will| to_stored_will(will, client, access, &self.live)),
@@ -501,7 +503,7 @@ impl Attachment {
         }
         let command = Command::Unsubscribe(proto::Unsubscribe {
             client: self.client.to_string(),
-            epoch: self.epoch,
+            epoch: self.epoch.0,
             // Messages of a denied shared subscription go to its other members.
             hand_over,
             sent_before,

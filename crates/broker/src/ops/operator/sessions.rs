@@ -6,7 +6,7 @@ use cluster::proto::{
     RestoreMessage, RestoreSession, SessionPart, ShardCommand, ShardResponse, rejected::Reason,
     session_part::Part, shard_command::Command, shard_response::Response,
 };
-use cluster::{ProposeError, ShardId, Unannounced};
+use cluster::{LogIndex, ProposeError, ShardId, Unannounced};
 use futures_util::future::join_all;
 use mqtt_codec::Publication;
 use mqtt_topic::{SubscriptionFilter, TopicName};
@@ -204,7 +204,7 @@ fn outcome_of(response: ShardResponse, shard: ShardId, unannounced: &mut Option<
             let routes = unannounced.get_or_insert_with(|| Unannounced {
                 shard,
                 filters: Vec::new(),
-                version: subscribed.index,
+                version: LogIndex(subscribed.index),
             });
             routes.filters.extend(subscribed.unannounced);
             match subscribed.existed.first() {

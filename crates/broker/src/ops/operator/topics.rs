@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use access::Principal;
 use cluster::proto::Keepers;
-use cluster::{NodeRoute, ShardId};
+use cluster::{NodeId, NodeRoute, ShardId};
 use config::{Listener, SharedStrategy};
 use futures_util::future::join_all;
 use mqtt_codec::QoS;
@@ -76,7 +76,7 @@ pub struct Member {
     /// Client id.
     pub client: String,
     /// Node that the client is connected to.
-    pub node: Option<u64>,
+    pub node: Option<NodeId>,
     /// Whether the session is stored in a shard.
     pub kept: bool,
 }
@@ -229,7 +229,7 @@ impl Operator {
         let this_node = node.cluster.node_id();
         let group = |group: &std::sync::Arc<crate::routing::share::ShareGroup>| {
             let members = group.list(this_node).into_iter().take(LISTED_MAX);
-            let member = |(client, node, kept): (bytestring::ByteString, Option<u64>, bool)| Member {
+            let member = |(client, node, kept): (bytestring::ByteString, Option<NodeId>, bool)| Member {
                 client: client.to_string(),
                 node,
                 kept,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::NodeId;
 use mqtt_topic::TopicFilter;
 use tokio::sync::mpsc;
 use tokio::time::{Interval, MissedTickBehavior};
@@ -37,7 +38,7 @@ pub struct Trace {
     lines: mpsc::Receiver<Line>,
     is_over: CancellationToken,
     place_checks: Interval,
-    place: Option<Option<u64>>,
+    place: Option<Option<NodeId>>,
 }
 
 impl Subject {
@@ -133,9 +134,9 @@ impl Trace {
 }
 
 /// The node that a client is connected to, as far as this node knows.
-fn place(node: &Node, client: &str) -> Option<u64> {
+fn place(node: &Node, client: &str) -> Option<NodeId> {
     if node.registry.get(client).is_some() {
         return Some(node.cluster.node_id());
     }
-    Some(node.cluster.sessions().owner(client)?.node)
+    Some(node.cluster.sessions().owner(client)?.node_id())
 }

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 
 use cluster_proto::inspect::Question;
 use cluster_proto::{
-    AddressesOf, AskConnection, ClientSubscription, ConnectionFacts, SessionFacts, Subscription,
+    AddressesOf, AskConnection, ClientSubscription, ConnectionFacts, NodeId, SessionFacts, Subscription,
     SubscriptionQuery, call_request, call_response,
 };
 use futures_util::future::join_all;
@@ -25,7 +25,7 @@ impl Ops {
     pub async fn connected_subscriptions(
         &self,
         query: &SubscriptionQuery,
-    ) -> (Vec<(u64, ClientSubscription)>, Vec<u64>) {
+    ) -> (Vec<(NodeId, ClientSubscription)>, Vec<NodeId>) {
         let (answers, silent) = self.ask_nodes(&Question::Connected(query.clone())).await;
         let is_wanted = |client: &str, filter: &str| {
             (client, filter) > (&query.behind_client, &query.behind_filter)
@@ -50,7 +50,7 @@ impl Ops {
 
     /// Details of a client's connection. None: the node did not answer, or the client is not
     /// connected there.
-    pub async fn connection(&self, node: u64, client: &str) -> Option<ConnectionFacts> {
+    pub async fn connection(&self, node: NodeId, client: &str) -> Option<ConnectionFacts> {
         let mut facts = if node == self.local.id {
             self.observed_connection(client.to_owned()).await
         } else {
@@ -78,11 +78,14 @@ impl Ops {
     pub async fn summaries(
         &self,
         sessions: &[SessionFacts],
-    ) -> (HashMap<String, ConnectionSummary>, Vec<u64>) {
-        let mut by_node: HashMap<u64, Vec<String>> = HashMap::new();
+    ) -> (HashMap<String, ConnectionSummary>, Vec<NodeId>) {
+        let mut by_node: HashMap<NodeId, Vec<String>> = HashMap::new();
         for session in sessions.iter().filter(|session| session.connected) {
             let node = session.owner.unwrap_or_default().node;
-            by_node.entry(node).or_default().push(session.client.clone());
+            by_node
+                .entry(NodeId(node))
+                .or_default()
+                .push(session.client.clone());
         }
         let asked = by_node
             .into_iter()
@@ -99,7 +102,7 @@ impl Ops {
 
     async fn summaries_at(
         &self,
-        node: u64,
+        node: NodeId,
         clients: Vec<String>,
     ) -> Option<Vec<(String, ConnectionSummary)>> {
         let question = Question::Addresses(AddressesOf {
@@ -120,7 +123,7 @@ impl Ops {
     }
 
     /// Counts the subscriptions of clients on a node that can only list them.
-    async fn count_subscriptions(&self, node: u64, clients: &[String]) -> Option<Vec<u32>> {
+    async fn count_subscriptions(&self, node: NodeId, clients: &[String]) -> Option<Vec<u32>> {
         let question = Question::Connected(SubscriptionQuery {
             behind_client: clients.iter().min()?.clone(),
             limit: COUNTED_MAX,
@@ -141,12 +144,12 @@ impl Ops {
     /// QoS. `is_wanted` gets the client id and the filter.
     async fn announced_shares(
         &self,
-        node: u64,
+        node: NodeId,
         is_wanted: impl Fn(&str, &str) -> bool,
     ) -> Vec<ClientSubscription> {
         let (mut members, mut found) = (ShareMembers::after(self, ""), Vec::new());
         while let Some((filter, member)) = members.next().await {
-            if member.node == node && member.shard.is_none() && is_wanted(&member.client, &filter) {
+            if member.node_id() == node && member.shard.is_none() && is_wanted(&member.client, &filter) {
                 found.push(ClientSubscription {
                     client: member.client,
                     subscription: Some(Subscription {

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use cluster_proto::inspect::Question;
-use cluster_proto::{Inspected, Refusal, RefusalKind, RefusalQuery};
+use cluster_proto::{Inspected, NodeId, Refusal, RefusalKind, RefusalQuery};
 
 use super::super::Ops;
 use crate::base::RefusalPage;
@@ -29,11 +29,11 @@ fn infer_kind(refusal: &Refusal) -> RefusalKind {
 #[derive(Debug, Default)]
 pub struct ClusterRefusals {
     /// The refusals with their nodes, newest first.
-    pub items: Vec<(u64, Refusal)>,
+    pub items: Vec<(NodeId, Refusal)>,
     /// Occurrences by kind, regardless of the query's kind and limit.
     pub counts: BTreeMap<String, u64>,
     /// Nodes that did not answer.
-    pub silent: Vec<u64>,
+    pub silent: Vec<NodeId>,
 }
 
 impl Ops {
@@ -61,7 +61,12 @@ impl Ops {
 
     /// Reads a node's answer. A node of an older version cannot search, so all of its refusals are
     /// fetched: 1,000 at the most.
-    async fn refusal_page(&self, node: u64, query: &RefusalQuery, answer: Inspected) -> Option<RefusalPage> {
+    async fn refusal_page(
+        &self,
+        node: NodeId,
+        query: &RefusalQuery,
+        answer: Inspected,
+    ) -> Option<RefusalPage> {
         if answer.detailed {
             let counts = answer.refusal_counts.into_iter();
             return Some(RefusalPage {

@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 use cluster_proto::inspect::Question;
 use cluster_proto::{
     ClientSubscription, ConnectionFacts, Failed, Inspect, Inspected, Keepers, KeepersOf, RefusalCount,
-    SessionFacts, SessionOf, SessionQuery, SubscriptionQuery, call_response, failed::Reason,
+    SessionFacts, SessionOf, SessionQuery, ShardId, SubscriptionQuery, call_response, failed::Reason,
 };
 use cluster_state::SessionView;
 
 use super::super::Ops;
-use crate::base::{Observer, ShardId, simulation_env};
+use crate::base::{Observer, simulation_env};
 use crate::local::failed;
 use crate::shard::Slot;
 
@@ -62,7 +62,7 @@ impl Ops {
             return call_response::Body::Inspected(known);
         }
         let shard = u16::try_from(request.shard).unwrap_or(u16::MAX);
-        match self.inspect(shard, &question).await {
+        match self.inspect(ShardId(shard), &question).await {
             Some(found) => call_response::Body::Inspected(found),
             None => failed(Reason::NoReplica, None),
         }

@@ -4,13 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use cluster_proto::ShareMember;
+use cluster_proto::{NodeId, ShardId, ShareMember};
 use cluster_state::meta::Destination;
 
 use super::super::Ops;
 use super::RouteView;
 use super::share_members::ShareMembers;
-use crate::base::{NodeRoute, ShardId};
+use crate::base::NodeRoute;
 
 /// Number of routes read before other tasks may run.
 const NAMES_AT_ONCE: usize = 1_000;
@@ -51,16 +51,19 @@ fn some<T>(names: impl Iterator<Item = (impl ToString, T)>) -> Vec<(String, T)> 
 
 impl RouteView {
     fn add_destinations_of(&mut self, member: &ShareMember) {
-        let shard = member.shard.and_then(|shard| ShardId::try_from(shard).ok());
+        let shard = member.shard.and_then(ShardId::decode);
         if let Some(shard) = shard
             && let Err(place) = self.shards.binary_search(&shard)
         {
             self.shards.insert(place, shard);
         }
         let (node, qos_0_only) = (member.node, shard.is_some() && member.qos > 0);
-        match self.nodes.iter_mut().find(|known| known.node == node) {
+        match self.nodes.iter_mut().find(|known| known.node == NodeId(node)) {
             Some(known) => known.qos_0_only &= qos_0_only,
-            None if node != 0 => self.nodes.push(NodeRoute { node, qos_0_only }),
+            None if node != 0 => self.nodes.push(NodeRoute {
+                node: NodeId(node),
+                qos_0_only,
+            }),
             None => {}
         }
     }
@@ -172,7 +175,7 @@ impl Ops {
             let route = routes.entry(filter).or_default();
             // The shards of a node that is alone have counted their members already.
             route.members += usize::from(!alone || member.shard.is_none());
-            route.connections_here += usize::from(member.node == self.local.id);
+            route.connections_here += usize::from(member.node_id() == self.local.id);
             route.add_destinations_of(&member);
         }
     }
@@ -184,9 +187,12 @@ impl Ops {
                 for destination in destinations.iter().flat_map(|destinations| destinations.iter()) {
                     match destination {
                         Destination::Node { node, qos_0_only } => {
-                            route.nodes.push(NodeRoute { node, qos_0_only });
+                            route.nodes.push(NodeRoute {
+                                node: NodeId(node),
+                                qos_0_only,
+                            });
                         }
-                        Destination::Shard(shard) => route.shards.push(shard),
+                        Destination::Shard(shard) => route.shards.push(ShardId(shard)),
                     }
                 }
             }

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use cluster_proto::Publication;
 use cluster_proto::raft as proto;
+use cluster_proto::{LogIndex, Publication};
 use cluster_state::{Changes, MessageId, ShardState};
 use prost::Message;
 use storage::{Change, GroupId, GroupLog, SharedKv, StateStore, StorageError};
@@ -130,7 +130,7 @@ impl Shard {
         let checkpointed = self.checkpointed.lock().as_ref().map_or(0, crate::meta::index_of);
         // After a later entry, the checkpoint may refer to bodies that the state has released.
         let is_needed = self.read_applied(|state, applied| {
-            applied != checkpointed
+            applied != LogIndex(checkpointed)
                 || state
                     .last_live_message()
                     .is_some_and(|last| last.index > purgeable)
@@ -323,7 +323,7 @@ impl Shard {
         snapshot.records.push(proto::Record { key, value });
         replace_records(&mut disk.store, snapshot)?;
         self.node.kv.checkpoint()?;
-        let (store, bodies) = open_stores(&self.node.kv, u64::from(self.id) + 1)?;
+        let (store, bodies) = open_stores(&self.node.kv, crate::raft::group_of(self.id))?;
         let (state, restored) = Disk::restore(store, bodies)?;
         *disk = restored;
         self.saved_pinned_bytes

@@ -10,7 +10,7 @@ impl Shard {
     pub(super) fn inject_faults(&self, state: &ShardState, mut entry: ShardEntry) -> ShardEntry {
         let faults = self.node.faults;
         if faults.own_time() {
-            entry.now_ms += 1 + self.node.node_id % 1000;
+            entry.now_ms += 1 + self.node.node_id.0 % 1000;
         }
         if faults.no_numbers() {
             entry.origin = None;

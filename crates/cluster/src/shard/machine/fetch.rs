@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{Publication, QueuedFacts};
+use cluster_proto::{Epoch, Publication, QueuedFacts};
 use cluster_state::{MessageId, QueueItem};
 use foldhash::HashMap;
 use storage::StorageError;
@@ -36,14 +36,14 @@ impl Shard {
     pub(crate) fn fetch(
         self: &Arc<Self>,
         client: &str,
-        epoch: u64,
+        epoch: Epoch,
         from: u64,
         messages_max: usize,
         bytes_max: usize,
     ) -> Fetch {
         let queue = self.read(|state| {
             let session = state.session(client)?;
-            let owned = session.connected && session.owner.epoch == epoch;
+            let owned = session.connected && Epoch(session.owner.epoch) == epoch;
             owned.then(|| state.queue_from(client, from, messages_max.max(1), bytes_max))
         });
         let Some((items, end)) = queue else {
@@ -120,7 +120,7 @@ impl Shard {
             match read_bodies(|id, entry| shard.read_body(id, entry), &ids, bytes_max) {
                 Ok(loaded) => shard.loaded(client, loaded),
                 Err(error) => {
-                    tracing::error!(%error, shard = shard.id, client = &*client,
+                    tracing::error!(%error, shard = shard.id.0, client = &*client,
                         "reading a queued message failed: delivery to this session is paused, and the read is repeated");
                     shard.load_later(client);
                 }

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use cluster_proto::raft::LogId;
-use cluster_proto::{Connect, Publication, ShardCommand, ShardEntry, Will, shard_command::Command};
+use cluster_proto::{
+    Connect, NodeId, Publication, ShardCommand, ShardEntry, ShardId, Will, shard_command::Command,
+};
 use cluster_state::Effect;
 use parking_lot::Mutex;
 use prost::Message;
 use tempfile::TempDir;
 
 use super::{FarOwners, Shard, ShardContext};
-use crate::base::{Config, ShardId};
+use crate::base::Config;
 use crate::node::Cluster;
 use crate::raft::conformance_tests::Nobody;
 use crate::raft::{Applied, Machine};
@@ -18,14 +20,14 @@ use crate::time::SystemClock;
 
 /// Records the notices of a leader.
 #[derive(Default)]
-struct Told(Mutex<Vec<(u64, Arc<str>)>>);
+struct Told(Mutex<Vec<(NodeId, Arc<str>)>>);
 
 impl FarOwners for Told {
     fn leads(&self, _: ShardId) -> bool {
         true
     }
 
-    fn queues_grew(&self, _: ShardId, sessions: Vec<(u64, Arc<str>)>) {
+    fn queues_grew(&self, _: ShardId, sessions: Vec<(NodeId, Arc<str>)>) {
         self.0.lock().extend(sessions);
     }
 
@@ -72,7 +74,13 @@ async fn a_leader_sends_notices_from_its_first_entry_on() {
         ..cluster.shards().context.clone()
     };
     let group = 9;
-    let shard = Shard::open(0, group, node, cluster.shards().log.group(group).unwrap()).unwrap();
+    let shard = Shard::open(
+        ShardId(0),
+        group,
+        node,
+        cluster.shards().log.group(group).unwrap(),
+    )
+    .unwrap();
     shard.go_live(false);
     let connect = Command::Connect(Connect {
         client: "far".into(),
@@ -88,7 +96,7 @@ async fn a_leader_sends_notices_from_its_first_entry_on() {
         epoch: 1,
     }]);
 
-    assert_eq!(*told.0.lock(), [(2, client)]);
+    assert_eq!(*told.0.lock(), [(NodeId(2), client)]);
 }
 
 /// Applies the entry of a client that connects with a will of this size.
@@ -115,7 +123,7 @@ async fn only_growth_since_the_last_checkpoint_is_unsaved() {
     let (_files, cluster) = single_shard().await;
     let shards = cluster.shards();
     let log = shards.log.group(9).unwrap();
-    let open = || Shard::open(0, 9, shards.context.clone(), log.clone()).unwrap();
+    let open = || Shard::open(ShardId(0), 9, shards.context.clone(), log.clone()).unwrap();
     let shard = open();
     connect_with_will(&shard, 1, 1_000);
     connect_with_will(&shard, 2, 1_000);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Error, Result, ensure};
-use cluster::Status;
+use cluster::{Incarnation, Status};
 use tokio::time::sleep;
 
 use crate::World;
@@ -22,7 +22,7 @@ pub(super) async fn watch(world: &World) -> Error {
 
 fn check(world: &World) -> Result<()> {
     let ready = world.installed().into_iter().filter(|node| world.is_ready(*node));
-    let ready: Vec<(usize, u64, Status)> = ready
+    let ready: Vec<(usize, Incarnation, Status)> = ready
         .filter_map(|node| {
             let cluster = world.cluster(node)?;
             Some((node, cluster.incarnation(), cluster.ops().status()))
@@ -36,7 +36,7 @@ fn check(world: &World) -> Result<()> {
             );
             let mut down = seen.members.iter().filter(|member| member.down);
             ensure!(
-                down.all(|member| (member.node, member.incarnation) != (own.node, *incarnation)),
+                down.all(|member| (member.node, member.incarnation) != (own.node, incarnation)),
                 "node {node} serves clients although node {other} knows it as down"
             );
         }

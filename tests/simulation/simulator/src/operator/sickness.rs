@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster::MemberStatus;
+use cluster::{MemberStatus, NodeId};
 use rand::Rng;
 use rand::seq::SliceRandom;
 use tokio::time::sleep;
@@ -177,7 +177,7 @@ impl Operator {
 
     /// Waits until a node names some of the suspects as sick, and no other node.
     async fn await_naming(&self, witness: usize, suspects: &[usize]) -> Result<()> {
-        let is_suspect = |id: u64| suspects.iter().any(|node| self.world.id(*node) == Some(id));
+        let is_suspect = |id: NodeId| suspects.iter().any(|node| self.world.id(*node) == Some(id));
         let is_named = || {
             let mut named = self.status(witness).members;
             named.retain(|member| member.down || member.finding.is_some());
