@@ -488,9 +488,9 @@ pub struct Origin {
     #[prost(uint64, tag = "1")]
     pub node: u64,
     /// Increases with each start of the node, and whenever the node abandons entries. Entries of a
-    /// lower life are no longer applied.
+    /// lower series are no longer applied.
     #[prost(uint64, tag = "2")]
-    pub life: u64,
+    pub series: u64,
     /// Starts at 1, without gaps. An entry that does not directly follow the last one applied is not
     /// applied. An entry that was applied before changes nothing: its commands get the same answers
     /// again.
@@ -678,7 +678,7 @@ pub struct Connect {
     /// committed. If a connection of another node has a higher epoch, that connection keeps the
     /// session and the answer is `owned`. Absent: take over the session in any case.
     #[prost(uint64, optional, tag = "11")]
-    pub heard_out: ::core::option::Option<u64>,
+    pub closed_epoch: ::core::option::Option<u64>,
     /// Do not create a session. Without a live session of this client, the command is rejected as
     /// NO_SESSION and changes nothing.
     #[prost(bool, tag = "12")]
@@ -2248,13 +2248,13 @@ pub struct LaneOpening {
     /// A random number, drawn when the sender starts to number its messages. It tells a new start from
     /// a reconnect.
     #[prost(fixed64, tag = "3")]
-    pub life: u64,
-    /// The first message that the sender still has. A receiver that does not know this life continues
+    pub series: u64,
+    /// The first message that the sender still has. A receiver that does not know this series continues
     /// from here.
     #[prost(uint64, tag = "4")]
     pub first_sequence: u64,
 }
-/// Messages in order. Numbers have no gaps within a lane and a life of the sender.
+/// Messages in order. Numbers have no gaps within a lane and a series of the sender.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardBatch {
     #[prost(uint64, tag = "1")]
@@ -2406,7 +2406,7 @@ pub struct OriginRecord {
     #[prost(uint64, tag = "1")]
     pub node: u64,
     #[prost(uint64, tag = "2")]
-    pub life: u64,
+    pub series: u64,
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
     /// Answers to the node's last few entries. Plain successes are omitted.

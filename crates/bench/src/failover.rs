@@ -22,7 +22,7 @@ use crate::stats::new_histogram;
 /// Default number of messages per second.
 const RATE: f64 = 50.0;
 /// Time limit for connecting, after which the next address is tried.
-const CONNECT_WITHIN: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Messages received by the subscriber.
@@ -124,7 +124,7 @@ async fn follow(mut client: Client, targets: Vec<Target>, identity: Identity, se
         // Try the next address whatever the error is.
         let _ = receive(&mut client, &seen, &mut ended).await;
         ended.get_or_insert_with(Instant::now);
-        let connecting = tokio::time::timeout(CONNECT_WITHIN, Client::connect(target, &identity));
+        let connecting = tokio::time::timeout(CONNECT_TIMEOUT, Client::connect(target, &identity));
         if let Ok(Ok(connected)) = connecting.await {
             client = connected;
         } else {

@@ -240,7 +240,7 @@ impl Broker {
         }
     }
 
-    /// Applies the limits of a new configuration that `Config::counts_at_once` lists. Rates and
+    /// Applies the limits of a new configuration that `Config::is_reloadable` lists. Rates and
     /// limits for retained messages and subscriptions also apply to connected clients, the others
     /// to new connections. Call `reload` afterwards.
     pub fn set_limits(&self, config: &Config) {

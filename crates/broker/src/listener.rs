@@ -20,7 +20,7 @@ use crate::limits::connection_slots::QuotaScope;
 use crate::limits::descriptors;
 use crate::limits::refusal::{Limited, Rejected};
 use crate::net::ListenerError;
-use crate::net::handshakes::{Arriving, HandshakeSlot, Handshakes, gave_way};
+use crate::net::handshakes::{HandshakeSlot, HandshakeSocket, Handshakes, was_evicted};
 use crate::net::proxy_protocol::ProxyCheck;
 use crate::net::tls::{self, ListenerTls};
 use crate::net::websocket::{self, Failed};
@@ -30,7 +30,7 @@ use crate::node::Node;
 use crate::observe::cause::Cause;
 use crate::observe::refusals::Refused;
 
-use crate::net::probing::Probing;
+use crate::net::probing::TcpProbes;
 
 /// Connections that the kernel queues until they are accepted.
 const BACKLOG: i32 = 4096;
@@ -137,7 +137,7 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
             () = node.stopping.cancelled() => return,
         };
         configure(&stream, &listener);
-        let task = Arrival {
+        let task = AcceptedSocket {
             node: Arc::clone(&node),
             listener: Arc::clone(&listener),
             tls: tls.as_ref().map(|tls| tls.config()),
@@ -178,13 +178,13 @@ async fn pace(node: &Node) {
 
 /// Sets socket options. The keep alive is not known before CONNECT.
 fn configure(stream: &TcpStream, listener: &Listener) {
-    let probing = Probing::new(listener, 0).apply(stream);
+    let probing = TcpProbes::new(listener, 0).apply(stream);
     if let Err(error) = stream.set_nodelay(true).and(probing) {
         debug!(%error, "socket options were refused");
     }
 }
 
-struct Arrival {
+struct AcceptedSocket {
     node: Arc<Node>,
     listener: Arc<Listener>,
     tls: Option<Arc<ServerConfig>>,
@@ -193,7 +193,7 @@ struct Arrival {
     place: HandshakeSlot,
 }
 
-impl Arrival {
+impl AcceptedSocket {
     async fn run(mut self, mut stream: TcpStream) {
         let limit = self.node.live().limits.connect_timeout.get();
         let deadline = Instant::now() + limit;
@@ -208,18 +208,18 @@ impl Arrival {
         let stream = self.place.watch(stream);
         // Handshakes are boxed to keep the task of a plain connection small.
         match (self.listener.protocol, self.tls.take()) {
-            (Protocol::Tcp, _) => self.welcome(Box::new(stream), deadline).await,
-            (Protocol::Ws, _) => Box::pin(self.welcome_websocket(stream, deadline)).await,
+            (Protocol::Tcp, _) => self.serve_client(Box::new(stream), deadline).await,
+            (Protocol::Ws, _) => Box::pin(self.serve_websocket(stream, deadline)).await,
             (Protocol::Tls, Some(tls)) => {
                 if let Some(stream) = Box::pin(self.secure(tls, stream, limit)).await {
                     self.read_certificate(&stream);
-                    Box::pin(self.welcome(Box::new(stream), Instant::now() + limit)).await;
+                    Box::pin(self.serve_client(Box::new(stream), Instant::now() + limit)).await;
                 }
             }
             (Protocol::Wss, Some(tls)) => {
                 if let Some(stream) = Box::pin(self.secure(tls, stream, limit)).await {
                     self.read_certificate(&stream);
-                    Box::pin(self.welcome_websocket(stream, Instant::now() + limit)).await;
+                    Box::pin(self.serve_websocket(stream, Instant::now() + limit)).await;
                 }
             }
             (Protocol::Tls | Protocol::Wss, None) => {
@@ -254,19 +254,19 @@ impl Arrival {
     async fn secure(
         &self,
         tls: Arc<ServerConfig>,
-        stream: Arriving,
+        stream: HandshakeSocket,
         limit: Duration,
-    ) -> Option<TlsStream<Arriving>> {
+    ) -> Option<TlsStream<HandshakeSocket>> {
         let metrics = &self.node.metrics;
         let began = Instant::now();
         let handshake = panics::contained_future(Box::pin(tls::accept(tls, stream)));
-        let cause = match self.place.patiently(limit, handshake).await {
+        let cause = match self.place.with_progress_timeout(limit, handshake).await {
             Some(Ok(stream)) => {
                 metrics.tls_done.increment(1);
                 metrics.tls_duration.record(began.elapsed());
                 return Some(stream);
             }
-            Some(Err(error)) if gave_way(&error) => {
+            Some(Err(error)) if was_evicted(&error) => {
                 metrics.tls_late.increment(1);
                 metrics.rejected(Rejected::Handshakes);
                 Cause::rejected(
@@ -296,7 +296,7 @@ impl Arrival {
     /// Reads the PROXY protocol header. Says whether the connection may continue.
     async fn ask_proxy(&mut self, stream: &mut TcpStream, deadline: Instant) -> bool {
         let peer = self.origin.peer;
-        match self.proxy.meet(&self.listener, stream, peer, deadline).await {
+        match self.proxy.read_proxy_header(&self.listener, stream, peer, deadline).await {
             Ok(Some(header)) => {
                 let name = header.certificate_name();
                 self.origin.certificate = name.map(|name| Arc::new(Certificate::from_proxy(name)));
@@ -316,7 +316,7 @@ impl Arrival {
 
     /// Records the certificate that was verified in the TLS handshake. It replaces one that a proxy
     /// has reported.
-    fn read_certificate(&mut self, stream: &TlsStream<Arriving>) {
+    fn read_certificate(&mut self, stream: &TlsStream<HandshakeSocket>) {
         let shown = stream.get_ref().1.peer_certificates();
         let parsed = panics::contained(|| Certificate::parse(shown?.first()?));
         if let Some(certificate) = parsed {
@@ -324,9 +324,9 @@ impl Arrival {
         }
     }
 
-    async fn welcome_websocket<S: Stream + Sync>(self, stream: S, deadline: Instant) {
+    async fn serve_websocket<S: Stream + Sync>(self, stream: S, deadline: Instant) {
         if let Some(stream) = self.upgrade(stream, deadline).await {
-            self.welcome(Box::new(stream), deadline).await;
+            self.serve_client(Box::new(stream), deadline).await;
         }
     }
 
@@ -342,7 +342,7 @@ impl Arrival {
         ));
         let (why, cause) = match tokio::time::timeout_at(deadline, panics::contained_future(upgrade)).await {
             Ok(Ok(stream)) => return Some(stream),
-            Ok(Err(Failed::Handshake(Error::Io(error)))) if gave_way(&error) => {
+            Ok(Err(Failed::Handshake(Error::Io(error)))) if was_evicted(&error) => {
                 (Rejected::Handshakes, Cause::unreadable(&error))
             }
             Ok(Err(failed)) => {
@@ -364,7 +364,7 @@ impl Arrival {
     }
 
     /// The stream is boxed, so that connections are compiled once for all transports.
-    async fn welcome(self, stream: Box<dyn Stream + Sync>, deadline: Instant) {
+    async fn serve_client(self, stream: Box<dyn Stream + Sync>, deadline: Instant) {
         let Self {
             node,
             listener,
@@ -375,7 +375,7 @@ impl Arrival {
         let within = deadline.saturating_duration_since(Instant::now());
         let accepted = Box::pin(connection::accept(&node, stream, origin, within)).await;
         if let Some(accepted) = accepted {
-            place.arrived(Probing::new(&listener, accepted.keep_alive_s()));
+            place.arrived(TcpProbes::new(&listener, accepted.keep_alive_s()));
             // A new task, because this one is large and the connection may be idle for years.
             tokio::spawn(connection::serve(node, accepted));
         }

@@ -20,7 +20,7 @@ use crate::settings::Settings;
 use crate::stop::Stop;
 use crate::{input, refusal};
 
-const RECONNECT_FOR: Duration = Duration::from_secs(60);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Publisher {
     /// The message without its payload.
@@ -37,7 +37,7 @@ pub(crate) struct Publisher {
 
 pub(crate) fn prepare(arguments: &PubArguments) -> anyhow::Result<(Settings, Publisher)> {
     let mut settings = Settings::new(&arguments.common, &["publish"], arguments.topic.is_some())?;
-    settings.reconnect_for.get_or_insert(RECONNECT_FOR);
+    settings.reconnect_for.get_or_insert(RECONNECT_TIMEOUT);
     if arguments.qos == QoS::ExactlyOnce {
         settings.keep_session_for_failover();
     }

@@ -72,10 +72,10 @@ fn the_largest_window_counts_while_deliveries_may_be_in_flight() {
 fn takeover_from_another_node_waits_until_its_connection_was_asked_to_close() {
     let mut shard = Shard::new();
     let first = shard.subscriber("c", "a", 1);
-    let connect = |node, heard_out| {
+    let connect = |node, closed_epoch| {
         Command::Connect(Connect {
             node,
-            heard_out: Some(heard_out),
+            closed_epoch: Some(closed_epoch),
             ..persistent("c")
         })
     };

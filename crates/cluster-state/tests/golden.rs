@@ -190,7 +190,7 @@ fn with_many_nodes() -> Shard {
     let origin = |node, sequence| {
         Some(Origin {
             node,
-            life: 1 << 60,
+            series: 1 << 60,
             sequence,
         })
     };

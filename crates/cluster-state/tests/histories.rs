@@ -91,7 +91,7 @@ fn connect() -> impl Strategy<Value = Command> {
                 session_expiry_s,
                 will,
                 (messages, bytes, drop_oldest),
-                heard_out,
+                closed_epoch,
                 existing_only,
                 release_max,
             )| {
@@ -106,7 +106,7 @@ fn connect() -> impl Strategy<Value = Command> {
                     queue_messages_max: messages,
                     queue_bytes_max: bytes,
                     drop_oldest,
-                    heard_out,
+                    closed_epoch,
                     existing_only,
                     release_max,
                     window: release_max,
@@ -386,7 +386,7 @@ fn run(steps: &[Step], restarts: bool) -> Shard {
         };
         let origin = Origin {
             node: number as u64 % 3,
-            life: 1,
+            series: 1,
             sequence: number as u64 + 1,
         };
         let responses = shard.entry(Some(origin), vec![command.clone()]);

@@ -13,7 +13,7 @@ use cluster_state::EntryKind;
 fn origin(node: u64, sequence: u64) -> Origin {
     Origin {
         node,
-        life: 70 + node,
+        series: 70 + node,
         sequence,
     }
 }
@@ -109,12 +109,12 @@ fn repeated_entries_are_detected_after_a_restart() {
 }
 
 #[test]
-fn a_new_life_of_a_node_starts_at_sequence_1() {
+fn a_new_series_of_a_node_starts_at_sequence_1() {
     let mut shard = Shard::new();
     shard.subscriber("c", "t", 1);
     shard.entry(Some(origin(2, 1)), vec![append("1")]);
     let reborn = Origin {
-        life: 99,
+        series: 99,
         ..origin(2, 1)
     };
     twice(&mut shard, reborn, vec![append("2")]);
@@ -300,16 +300,16 @@ fn an_entry_after_a_gap_is_not_applied() {
 }
 
 #[test]
-fn late_entries_of_an_earlier_life_are_not_applied() {
+fn late_entries_of_an_earlier_series_are_not_applied() {
     let mut shard = Shard::new();
     shard.subscriber("c", "t", 1);
-    let life = |life, sequence| Origin {
-        life,
+    let series = |series, sequence| Origin {
+        series,
         ..origin(1, sequence)
     };
-    shard.entry(Some(life(10, 1)), vec![append("1")]);
-    shard.entry(Some(life(11, 1)), vec![append("2")]);
-    assert!(shard.entry(Some(life(10, 2)), vec![append("late")]).is_empty());
-    assert_eq!(shard.entry(Some(life(11, 2)), vec![append("3")]).len(), 1);
+    shard.entry(Some(series(10, 1)), vec![append("1")]);
+    shard.entry(Some(series(11, 1)), vec![append("2")]);
+    assert!(shard.entry(Some(series(10, 2)), vec![append("late")]).is_empty());
+    assert_eq!(shard.entry(Some(series(11, 2)), vec![append("3")]).len(), 1);
     assert_eq!(shard.state.session("c").unwrap().queued_messages, 3);
 }

@@ -21,4 +21,4 @@ pub use observer::{Kicked, KickedBy, Observer, RetainedDone, SessionWaker};
 pub use refusal_page::RefusalPage;
 pub(crate) use status_log::StatusLog;
 pub(crate) use view::sum;
-pub use view::{ConnectionSummary, Fetch, NodeRoute, Outboxed, Queued, SessionInfo};
+pub use view::{ConnectionSummary, Fetch, NodeRoute, OutboxMessage, Queued, SessionInfo};

@@ -28,7 +28,7 @@ use probation::Probation;
 
 /// Time in which all members have reported to a new leader. Until then its findings are incomplete,
 /// and sick nodes would pass their leaderships to each other.
-const REPORTED_WITHIN: Duration = Duration::from_millis(1500);
+const REPORT_GRACE_PERIOD: Duration = Duration::from_millis(1500);
 
 /// This node's health, and what it knows of the others'.
 pub(crate) struct Health {
@@ -65,7 +65,7 @@ impl State {
         self.named
             .extend(latest.iter().map(|finding| (finding.node_id(), now)));
         self.named
-            .retain(|node, at| *at == now || *node != own && now < *at + REPORTED_WITHIN);
+            .retain(|node, at| *at == now || *node != own && now < *at + REPORT_GRACE_PERIOD);
         let is_kept = |old: &Finding| {
             self.named.contains_key(&old.node_id()) && latest.iter().all(|new| new.node != old.node)
         };
@@ -122,7 +122,7 @@ impl Health {
     }
 
     /// Takes in the leader's findings. Returns this node's restriction.
-    pub(crate) fn hear(&self, lease: &Lease, is_ready: bool) -> Restriction {
+    pub(crate) fn apply_lease(&self, lease: &Lease, is_ready: bool) -> Restriction {
         let (mut state, now) = (self.state.lock(), Instant::now());
         let own = |findings: &[Finding]| {
             findings

@@ -28,7 +28,7 @@ pub mod access {
 pub use base::protocol::LATEST as PROTOCOL;
 pub use base::{
     AckLevel, Config, ConnectionSummary, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute, Observer,
-    Outboxed, PeerConfig, ProposeError, Queued, RefusalPage, RetainedDone, SessionInfo, SessionWaker,
+    OutboxMessage, PeerConfig, ProposeError, Queued, RefusalPage, RetainedDone, SessionInfo, SessionWaker,
     StartError,
 };
 #[doc(hidden)]

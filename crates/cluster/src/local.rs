@@ -18,7 +18,7 @@ use crate::time::ClusterClock;
 
 pub(crate) use data_dir::open_data_dir;
 pub(crate) use disk::Disk;
-pub(crate) use identity::{NodeIdentity, first_life};
+pub(crate) use identity::{NodeIdentity, first_series};
 pub(crate) use leader_call::{Delivery, KnowsLeader, failed, retry};
 pub(crate) use lease::Lease;
 pub(crate) use lifecycle::Lifecycle;

@@ -30,8 +30,8 @@ use crate::routes::Routes;
 use crate::shard::Shards;
 
 pub(crate) use drain::Draining;
-pub(crate) use formation::draw_cluster_id;
-pub(crate) use grants::QUORUM_WITHIN;
+pub(crate) use formation::random_cluster_id;
+pub(crate) use grants::QUORUM_AGE_MAX;
 pub(crate) use heartbeats::{ExpiredLeases, Heartbeats};
 pub use hold::Hold;
 pub(crate) use other_cluster::OtherCluster;
@@ -110,7 +110,7 @@ impl Membership {
             self.local.lease.set_alone(true);
             self.routes.announcer.sleep();
         }
-        self.follow_durability();
+        self.update_log_sync();
         let Some(peers) = &self.local.links.peers else {
             return;
         };
@@ -121,9 +121,11 @@ impl Membership {
                     .map(|one| (one.incarnation, one.address.clone()))
             };
             let (incarnation, address) = self.meta.read(member).unwrap_or((0, address));
-            self.local.links.hear_of(node, Incarnation(incarnation), &address);
+            self.local
+                .links
+                .record_reported_address(node, Incarnation(incarnation), &address);
         }
-        self.give_up_down(peers);
+        self.fail_calls_to_down_nodes(peers);
         let retired = self.meta.read(|state| {
             peers
                 .stats()
@@ -140,7 +142,7 @@ impl Membership {
 
     /// Answers the calls that wait for nodes that are declared down, once for each of their
     /// incarnations.
-    fn give_up_down(&self, peers: &Peers) {
+    fn fail_calls_to_down_nodes(&self, peers: &Peers) {
         let down: Vec<(NodeId, Incarnation)> = self.meta.read(|state| {
             let down = state.members().filter(|member| member.down);
             down.map(|member| (member.node_id(), Incarnation(member.incarnation)))
@@ -157,7 +159,7 @@ impl Membership {
 
     /// Syncs the log if any member promises that to its publishers. A node that has not caught up
     /// may not know of such a member yet, so it syncs, too.
-    pub(crate) fn follow_durability(&self) {
+    pub(crate) fn update_log_sync(&self) {
         let is_needed = self
             .meta
             .read(|state| state.needs_synced_logs(&self.meta.settings));

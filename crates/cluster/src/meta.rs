@@ -4,6 +4,6 @@ mod group;
 mod machine;
 mod settings;
 
-pub(crate) use group::{META_WITHIN, MetaGroup};
+pub(crate) use group::{META_TIMEOUT, MetaGroup};
 pub(crate) use machine::{APPLIED, Meta, index_of, read_applied, read_records, replace_records, restore};
 pub(crate) use settings::Agreed;

@@ -1,8 +1,8 @@
 //! A running node: builds the layers, starts and stops them, and answers its peers.
 
-mod alone;
 mod cluster;
 mod peer_service;
+mod single_node;
 mod start;
 mod tasks;
 

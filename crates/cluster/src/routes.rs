@@ -22,10 +22,10 @@ use crate::shard::{Shard, Shards};
 pub(crate) use announcer::Announcer;
 pub(crate) use barrier::RouteBarrier;
 pub use forward::ForwardDone;
-pub(crate) use shard_routes::Compared;
+pub(crate) use shard_routes::RouteComparison;
 
 /// Time limit for announcing a subscription. Longer than it takes to declare a silent node down.
-const ANNOUNCE_WITHIN: Duration = Duration::from_secs(20);
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Filters whose route to a shard is not announced yet, from the response to a `Subscribe`.
 #[derive(Clone, Debug, Default)]
@@ -108,7 +108,7 @@ impl Routes {
             let index = index.max(self.meta.applied_index());
             self.barrier.wait(&self.meta, &self.local.links, index).await
         };
-        timeout(ANNOUNCE_WITHIN, announcing)
+        timeout(ANNOUNCE_TIMEOUT, announcing)
             .await
             .unwrap_or(Err(ProposeError::NoQuorum))
     }

@@ -14,7 +14,7 @@ use crate::membership::Membership;
 use crate::meta::MetaGroup;
 use crate::shard::Shards;
 
-pub(crate) use dead_nodes::SESSIONS_AT_ONCE;
+pub(crate) use dead_nodes::SESSIONS_PER_BATCH;
 pub use takeover::PreviousConnection;
 
 /// The sessions of all shards.

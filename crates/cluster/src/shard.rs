@@ -26,14 +26,14 @@ use crate::meta::MetaGroup;
 use crate::raft::{Group, Machine, group_of};
 
 pub(crate) use body_cache::Bodies;
-pub(crate) use machine::{FarOwners, Shard, ShardContext};
+pub(crate) use machine::{RemoteOwners, Shard, ShardContext};
 pub use proposals::Done;
 pub(crate) use proposals::command;
 pub use publish_order::ForwardedRetained;
 pub use queues::OUTBOX_BATCH_MAX;
-pub(crate) use reads::{PAUSE, READ, READ_WITHIN, voters_in};
+pub(crate) use reads::{PAUSE, READ, READ_TIMEOUT, voters_in};
 pub(crate) use remote_queues::RemoteQueues;
-pub(crate) use slot::{Foreign, ShardTarget, Slot, propose_here, run_foreign};
+pub(crate) use slot::{ForwardedEntry, ShardTarget, Slot, propose_here, run_forwarded};
 
 /// All shards of the cluster.
 pub struct Shards {
@@ -147,7 +147,7 @@ impl Shards {
         for (client, epoch, waker) in self.remote_queues.wakers(here) {
             group.machine.attach(&client, epoch, waker);
         }
-        group.machine.go_live(self.local.is_alone());
+        group.machine.enable_effects(self.local.is_alone());
         Ok(group)
     }
 }

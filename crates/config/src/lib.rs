@@ -413,7 +413,7 @@ impl Config {
 
     /// Whether a reload applies a changed value of this key; otherwise it takes effect at the next
     /// start.
-    pub fn counts_at_once(section: &str, key: &str) -> bool {
+    pub fn is_reloadable(section: &str, key: &str) -> bool {
         match (section, key) {
             ("limits", "handshakes_max") | ("queues", "node_bytes_max") => false,
             ("limits" | "queues" | "overload", _) => true,

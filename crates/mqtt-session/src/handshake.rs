@@ -190,7 +190,7 @@ impl Handshake {
     ///
     /// Returns `false` if it is too large even without them.
     pub fn write_connack(&self, mut connack: ConnAck, out: &mut WriteQueue) -> bool {
-        let mut dispensable = DISPENSABLE.iter();
+        let mut dispensable = OPTIONAL_PROPERTIES.iter();
         loop {
             let packet = Packet::ConnAck(Box::new(connack));
             let length = encoded_len(&packet, self.version);
@@ -208,7 +208,7 @@ impl Handshake {
 
 /// Steps that make a CONNACK smaller, the least harmful first. A client that is not told a limit
 /// learns it when it exceeds it.
-const DISPENSABLE: [fn(&mut ConnAckProperties); 10] = [
+const OPTIONAL_PROPERTIES: [fn(&mut ConnAckProperties); 10] = [
     |properties| properties.reason_string = None,
     |properties| properties.user_properties.clear(),
     |properties| properties.response_information = None,

@@ -184,7 +184,7 @@ impl Reloader {
         let has_cluster = self.has_cluster();
         let (changed, needs_restart) = changed_keys(&self.settings(), state, &loaded)
             .into_iter()
-            .partition(|key| counts_at_once(key) || (has_cluster && key == FORMING_KEY));
+            .partition(|key| is_reloadable(key) || (has_cluster && key == FORMING_KEY));
         let view = ReloadView {
             changed,
             needs_restart,
@@ -298,9 +298,9 @@ fn changed_keys(shown: &[Setting], state: &State, loaded: &Loaded) -> Vec<String
 }
 
 /// Whether a changed key, such as `limits.connections_max`, takes effect without a restart.
-fn counts_at_once(key: &str) -> bool {
+fn is_reloadable(key: &str) -> bool {
     key.rsplit_once('.')
-        .is_some_and(|(section, key)| Config::counts_at_once(section, key))
+        .is_some_and(|(section, key)| Config::is_reloadable(section, key))
 }
 
 /// The node's time in seconds since the Unix epoch. 0 if the node has stopped.

@@ -68,13 +68,15 @@ fn run_node(flags: &ConfigFlags) -> anyhow::Result<()> {
     panics::stop_exiting_on_panic();
     runtime.shutdown_background();
     match result? {
-        Next::Exit => Ok(()),
-        Next::Restart => Err(restart()).context("restarting to repair damaged files: start the node again"),
+        AfterStop::Exit => Ok(()),
+        AfterStop::Restart => {
+            Err(restart()).context("restarting to repair damaged files: start the node again")
+        }
     }
 }
 
 /// The next step of the process after its node has stopped.
-enum Next {
+enum AfterStop {
     Exit,
     /// The next start repairs damaged files.
     Restart,
@@ -110,7 +112,7 @@ async fn serve(
     loaded: config::Loaded,
     mut report: StartReport,
     log: Arc<LogControl>,
-) -> anyhow::Result<Next> {
+) -> anyhow::Result<AfterStop> {
     let systemd = Notifier::from_environment();
     tokio::spawn(systemd.clone().run_watchdog());
     tokio::spawn(release_idle_hash_memory());
@@ -156,21 +158,21 @@ async fn serve(
 
     let (reason, next) = loop {
         tokio::select! {
-            name = stop_signals.next() => break (name, Next::Exit),
-            () = &mut restart => break ("none: restarting to repair damaged files", Next::Restart),
+            name = stop_signals.next() => break (name, AfterStop::Exit),
+            () = &mut restart => break ("none: restarting to repair damaged files", AfterStop::Restart),
             // The result is logged and counted by the reloader.
             _ = reload_signal.recv() => drop(reloader.reload("SIGHUP").await),
         }
     };
     info!(signal = reason, limit = ?stop_timeout, "stopping");
     health.set_stopping();
-    if matches!(next, Next::Exit) {
+    if matches!(next, AfterStop::Exit) {
         systemd.stopping();
     }
     let is_interrupted = stop_within(&broker, stop_timeout, &mut stop_signals).await;
     admin.shutdown().await;
     Ok(if is_interrupted {
-        Next::Exit
+        AfterStop::Exit
     } else {
         stop_signals.overrule(next).await
     })
@@ -194,18 +196,18 @@ fn process(log: &Arc<LogControl>, reloader: &Arc<Reloader>) -> Process {
 async fn start_broker(
     config: Config,
     stop_signals: &mut StopSignals,
-) -> anyhow::Result<ControlFlow<Next, Broker>> {
+) -> anyhow::Result<ControlFlow<AfterStop, Broker>> {
     tokio::select! {
         started = Broker::start(config) => match started {
             Err(BrokerError::Cluster(StartError::Repairable(damage))) => {
                 error!(damage, "this node's files are damaged: restarting to repair them");
-                Ok(ControlFlow::Break(Next::Restart))
+                Ok(ControlFlow::Break(AfterStop::Restart))
             }
             started => started.map(ControlFlow::Continue).context("starting the broker"),
         },
         name = stop_signals.next() => {
             info!(signal = name, "stopped before the start was complete");
-            Ok(ControlFlow::Break(Next::Exit))
+            Ok(ControlFlow::Break(AfterStop::Exit))
         }
     }
 }
@@ -329,9 +331,9 @@ impl StopSignals {
     }
 
     /// A signal that has not been read yet would be lost in a restart.
-    async fn overrule(&mut self, next: Next) -> Next {
+    async fn overrule(&mut self, next: AfterStop) -> AfterStop {
         match tokio::time::timeout(Duration::ZERO, self.next()).await {
-            Ok(_) => Next::Exit,
+            Ok(_) => AfterStop::Exit,
             Err(_) => next,
         }
     }

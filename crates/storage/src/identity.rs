@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_life_while_running_is_remembered() {
+    fn a_new_incarnation_while_running_is_remembered() {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = DataDir::open(dir.path()).unwrap();
         data_dir.start_identity(16).unwrap();

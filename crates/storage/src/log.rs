@@ -207,7 +207,7 @@ impl RaftLog {
 
     /// Limits the memory for cached entries. Each group gets an equal share, within the bounds from
     /// the options. Entries that are not yet written are not counted.
-    pub fn keep_cached_to(&self, bytes: usize) {
+    pub fn limit_cache(&self, bytes: usize) {
         let groups = self.groups.lock();
         let part = bytes / groups.open.len().max(1);
         let part = part.max(CACHE_BYTES_MIN).min(self.options.cache_bytes_per_group);

@@ -164,7 +164,7 @@ impl DiskReserve {
                 self.0.gave_up.store(true, Ordering::Relaxed);
                 return done;
             }
-            if !self.give_part() {
+            if !self.release_part() {
                 self.0.is_waited_for.store(true, Ordering::Relaxed);
                 sleep(PAUSE);
             }
@@ -172,7 +172,7 @@ impl DiskReserve {
     }
 
     /// Releases a part of the reserve. Returns false if the rest is needed for the next start.
-    fn give_part(&self) -> bool {
+    fn release_part(&self) -> bool {
         let Mount::Real = self.0.mount else { return false };
         let give = || -> io::Result<bool> {
             let file = OpenOptions::new().write(true).open(&self.0.path)?;

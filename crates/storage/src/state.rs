@@ -32,7 +32,7 @@ pub(crate) fn bodies_tree(group: GroupId) -> u64 {
 
 /// The most writes in one batch. The store keeps all replaced pages in memory until a batch is
 /// written.
-const WRITES_AT_ONCE: usize = 1024;
+const WRITES_PER_BATCH: usize = 1024;
 
 /// The records of one group, as of its last checkpoint. They are read on demand.
 pub struct StateStore {
@@ -55,7 +55,7 @@ impl StateStore {
 
     fn of_tree(kv: SharedKv, tree: u64) -> Result<Self, StorageError> {
         let store = Self { kv, tree };
-        for part in journal::read(store.kv.as_ref(), tree)?.chunks(WRITES_AT_ONCE) {
+        for part in journal::read(store.kv.as_ref(), tree)?.chunks(WRITES_PER_BATCH) {
             store.kv.apply_batch(tree, part.to_vec())?;
         }
         journal::remove(store.kv.as_ref(), tree)?;
@@ -112,13 +112,13 @@ impl StateStore {
     /// first, and repeated after a crash.
     fn write(&self, writes: Vec<Write>) -> Result<(), StorageError> {
         let kv = self.kv.as_ref();
-        if writes.len() <= WRITES_AT_ONCE {
+        if writes.len() <= WRITES_PER_BATCH {
             return kv.apply_batch(self.tree, writes);
         }
         journal::write(kv, self.tree, &writes)?;
         let mut writes = writes.into_iter();
         while writes.len() > 0 {
-            let part = writes.by_ref().take(WRITES_AT_ONCE).collect();
+            let part = writes.by_ref().take(WRITES_PER_BATCH).collect();
             kv.apply_batch(self.tree, part)?;
         }
         journal::remove(kv, self.tree)

@@ -156,13 +156,13 @@ fn entries_leave_memory_when_they_are_to_take_less_of_it_and_are_read_from_disk(
     }
     assert!(log.cached_bytes() > 20 * (100 << 10));
 
-    log.keep_cached_to(1 << 20);
+    log.limit_cache(1 << 20);
     assert!(
         (512 << 10..1 << 20).contains(&log.cached_bytes()),
         "{}",
         log.cached_bytes()
     );
-    log.keep_cached_to(0);
+    log.limit_cache(0);
     assert!(
         (400 << 10..512 << 10).contains(&log.cached_bytes()),
         "a little stays"
@@ -172,7 +172,7 @@ fn entries_leave_memory_when_they_are_to_take_less_of_it_and_are_read_from_disk(
         (0..20).map(large).collect::<Vec<_>>()
     );
 
-    log.keep_cached_to(usize::MAX);
+    log.limit_cache(usize::MAX);
     for index in 20..40 {
         durably(|flushed| group.append(vec![large(index)], flushed));
     }

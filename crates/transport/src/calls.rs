@@ -20,10 +20,10 @@ use tonic::transport::Channel;
 use crate::connection::BackOff;
 use crate::error::{PeerError, text_of};
 use crate::generated::peer_client::PeerClient;
-use crate::limits::{CALL_BYTES_MAX, CALLS_MAX, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, OPENING_WITHIN};
+use crate::limits::{CALL_BYTES_MAX, CALLS_MAX, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, OPENING_TIMEOUT};
 use crate::peers::{LinkStats, Peer};
 
-type Answer = Result<call_response::Body, PeerError>;
+type CallResult = Result<call_response::Body, PeerError>;
 
 /// One stream of calls, opened on demand.
 pub(crate) struct Calls {
@@ -51,7 +51,7 @@ struct State {
 }
 
 struct Waiting {
-    answer: oneshot::Sender<Answer>,
+    answer: oneshot::Sender<CallResult>,
     bytes: usize,
     since: Instant,
     sent: bool,
@@ -83,7 +83,7 @@ impl Calls {
         peer: &Arc<Peer>,
         body: call_request::Body,
         within: Duration,
-    ) -> impl Future<Output = Answer> + Send + 'static + use<> {
+    ) -> impl Future<Output = CallResult> + Send + 'static + use<> {
         let now = Instant::now();
         let entered = self.enter(peer, body, now);
         async move {
@@ -103,7 +103,7 @@ impl Calls {
         peer: &Arc<Peer>,
         body: call_request::Body,
         now: Instant,
-    ) -> Result<(RemoveOnDrop, oneshot::Receiver<Answer>), PeerError> {
+    ) -> Result<(RemoveOnDrop, oneshot::Receiver<CallResult>), PeerError> {
         let mut request = CallRequest {
             id: 0,
             body: Some(body),
@@ -184,7 +184,7 @@ impl Calls {
 
     async fn session(self: &Arc<Self>, peer: &Peer) -> Ended {
         // Dropping the channel would end the stream.
-        let (_channel, mut responses) = match timeout(OPENING_WITHIN * 2, self.open(peer)).await {
+        let (_channel, mut responses) = match timeout(OPENING_TIMEOUT * 2, self.open(peer)).await {
             Ok(Ok(opened)) => opened,
             Ok(Err(error)) => return Ended::Unopened(error),
             Err(_) => return Ended::Unopened(unreachable("the peer did not accept the stream in time")),
@@ -200,7 +200,7 @@ impl Calls {
 
     async fn open(self: &Arc<Self>, peer: &Peer) -> Result<(Channel, Streaming<CallResponse>), PeerError> {
         let (channel, route) = peer.dial().await?;
-        let opened = timeout(OPENING_WITHIN, self.open_on(&channel, peer)).await;
+        let opened = timeout(OPENING_TIMEOUT, self.open_on(&channel, peer)).await;
         let opened =
             opened.unwrap_or_else(|_| Err(unreachable("the peer did not accept the stream in time")));
         peer.location.lock().learn(route, opened.is_ok());

@@ -10,8 +10,8 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::error::PeerError;
 use crate::limits::{
-    CONNECT_WITHIN, CONNECTION_WINDOW, HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_WITHIN, RETRY_FIRST,
-    RETRY_LAST, STREAM_WINDOW,
+    CONNECT_TIMEOUT, CONNECTION_WINDOW, HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
+    RETRY_FIRST, RETRY_LAST, STREAM_WINDOW,
 };
 use crate::net::{BoxFuture, Io, Net};
 
@@ -42,7 +42,7 @@ pub(crate) async fn start_http2(
         let channel = endpoint().connect_with_connector(connector).await;
         channel.map_err(|error| unreachable(&error))
     };
-    match timeout(CONNECT_WITHIN, connecting).await {
+    match timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(connected) => connected,
         Err(_) => Err(unreachable(&"connecting timed out")),
     }
@@ -56,7 +56,7 @@ fn endpoint() -> Endpoint {
         .initial_connection_window_size(CONNECTION_WINDOW)
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_WITHIN)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
 }
 

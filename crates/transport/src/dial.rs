@@ -144,7 +144,7 @@ async fn first_success<T>(
 
 /// The error of two failed attempts. It is `NotRunning` only if both are.
 fn combined_error(one: PeerError, other: PeerError) -> PeerError {
-    match one.says_that_nobody_listens() {
+    match one.is_connection_refused() {
         true => other,
         false => one,
     }
@@ -225,7 +225,7 @@ mod tests {
             (unreachable(), not_running(), false),
         ] {
             let failed = first_success::<()>(ready(Err(one)), ready(Err(other)), HEAD_START).await;
-            assert_eq!(failed.unwrap_err().says_that_nobody_listens(), is_not_running);
+            assert_eq!(failed.unwrap_err().is_connection_refused(), is_not_running);
         }
     }
 }

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::answers::Answering;
 use crate::generated::peer_server::Peer;
-use crate::limits::{OPENING_WITHIN, SNAPSHOTS_MAX};
+use crate::limits::{OPENING_TIMEOUT, SNAPSHOTS_MAX};
 use crate::net::Caller;
 use crate::received::{Acknowledging, Received};
 use crate::server::PeerService;
@@ -127,7 +127,7 @@ fn caller_of<T>(request: &Request<T>) -> Caller {
 }
 
 async fn first<T>(requests: &mut Streaming<T>) -> Result<T, Status> {
-    let first = timeout(OPENING_WITHIN, requests.message()).await;
+    let first = timeout(OPENING_TIMEOUT, requests.message()).await;
     let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the opening"))?;
     first?.ok_or_else(no_opening)
 }

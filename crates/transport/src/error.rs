@@ -38,7 +38,7 @@ pub enum PeerError {
 
 impl PeerError {
     /// Whether no process listens at the peer's address, so that all its connections are closed.
-    pub fn says_that_nobody_listens(&self) -> bool {
+    pub fn is_connection_refused(&self) -> bool {
         matches!(self, PeerError::NotRunning(_))
     }
 

@@ -14,14 +14,14 @@ const KEY: u8 = 2 << 3 | 2;
 
 /// Some messages, encoded as the field `messages` of a `ForwardBatch`.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Piece {
+pub(crate) struct EncodedMessages {
     pub(crate) messages: usize,
     pub(crate) bytes: Bytes,
 }
 
 /// Encodes messages into pieces of at most one frame. Fails with the size of a message that exceeds
 /// the limit.
-pub(crate) fn split(messages: &[ForwardMessage]) -> Result<Vec<Piece>, usize> {
+pub(crate) fn split(messages: &[ForwardMessage]) -> Result<Vec<EncodedMessages>, usize> {
     let mut pieces = Vec::with_capacity(1);
     let lengths: Vec<usize> = messages.iter().map(Message::encoded_len).collect();
     // Each message is preceded by its key and length.
@@ -47,8 +47,8 @@ pub(crate) fn split(messages: &[ForwardMessage]) -> Result<Vec<Piece>, usize> {
     Ok(pieces)
 }
 
-fn piece(gathered: &mut BytesMut, count: &mut usize) -> Piece {
-    Piece {
+fn piece(gathered: &mut BytesMut, count: &mut usize) -> EncodedMessages {
+    EncodedMessages {
         messages: std::mem::take(count),
         bytes: gathered.split().freeze(),
     }
@@ -60,7 +60,7 @@ pub(crate) enum LaneRequest {
     /// Consecutive pieces.
     Batch {
         first_sequence: u64,
-        pieces: Vec<Piece>,
+        pieces: Vec<EncodedMessages>,
     },
 }
 
@@ -98,11 +98,11 @@ impl Encoder for LaneEncoder {
 
 fn room(request: &LaneRequest) -> usize {
     // Key, length and first sequence number.
-    const AROUND: usize = 32;
+    const ENVELOPE_BYTES: usize = 32;
     match request {
         LaneRequest::Opening(request) => request.encoded_len(),
         LaneRequest::Batch { pieces, .. } => {
-            AROUND + pieces.iter().map(|piece| piece.bytes.len()).sum::<usize>()
+            ENVELOPE_BYTES + pieces.iter().map(|piece| piece.bytes.len()).sum::<usize>()
         }
     }
 }

@@ -17,10 +17,10 @@ use tonic::{Request, Streaming};
 
 use crate::connection::BackOff;
 use crate::error::{PeerError, text_of};
-use crate::frame::{LaneCodec, LaneRequest, Piece, split};
+use crate::frame::{EncodedMessages, LaneCodec, LaneRequest, split};
 use crate::limits::{
-    FRAME_BYTES_MAX, JOIN_BYTES_MAX, JOIN_MESSAGES_MAX, LANE_BYTES_MAX, LANE_BYTES_REFUSED,
-    LANE_MESSAGES_MAX, LANE_PIECES_FEW, OPENING_WITHIN,
+    FRAME_BYTES_MAX, JOIN_BYTES_MAX, JOIN_MESSAGES_MAX, LANE_BATCHES_UNCONGESTED, LANE_BYTES_MAX,
+    LANE_BYTES_REFUSED, LANE_MESSAGES_MAX, OPENING_TIMEOUT,
 };
 use crate::peers::{LaneStats, Peer};
 
@@ -32,13 +32,13 @@ pub(crate) struct Lane {
     number: u32,
     /// Random number that identifies this numbering. Each `Lane` has its own, because a node that
     /// was removed and added again gets a new lane.
-    life: u64,
+    series: u64,
     state: Mutex<State>,
 }
 
 struct State {
     /// Unacknowledged messages in order, starting with `first_sequence`.
-    pieces: VecDeque<Piece>,
+    pieces: VecDeque<EncodedMessages>,
     first_sequence: u64,
     next_sequence: u64,
     /// Number of pieces that the current stream has sent.
@@ -63,7 +63,7 @@ impl Lane {
     pub(crate) fn new(number: u32) -> Arc<Self> {
         Arc::new(Self {
             number,
-            life: rand::random(),
+            series: rand::random(),
             state: Mutex::new(State {
                 pieces: VecDeque::new(),
                 first_sequence: 1,
@@ -125,7 +125,7 @@ impl Lane {
 
     pub(crate) fn is_congested(&self) -> bool {
         let state = self.state.lock();
-        let has_many = state.pieces.len() > LANE_PIECES_FEW;
+        let has_many = state.pieces.len() > LANE_BATCHES_UNCONGESTED;
         (state.bytes > LANE_BYTES_MAX && has_many) || state.messages > LANE_MESSAGES_MAX
     }
 
@@ -192,7 +192,7 @@ impl Lane {
     /// Runs one connection until it ends. Returns the reason.
     async fn session(self: &Arc<Self>, peer: &Peer) -> PeerError {
         // Dropping the channel would end the stream.
-        let (_channel, mut responses) = match timeout(OPENING_WITHIN * 2, self.open(peer)).await {
+        let (_channel, mut responses) = match timeout(OPENING_TIMEOUT * 2, self.open(peer)).await {
             Ok(Ok(opened)) => opened,
             Ok(Err(error)) => return error,
             Err(_) => return PeerError::Unreachable("the peer did not accept the stream in time".to_owned()),
@@ -211,7 +211,7 @@ impl Lane {
 
     async fn open(self: &Arc<Self>, peer: &Peer) -> Result<(Channel, Streaming<ForwardResponse>), PeerError> {
         let (channel, route) = peer.dial().await?;
-        let opened = timeout(OPENING_WITHIN, self.open_on(&channel, peer)).await;
+        let opened = timeout(OPENING_TIMEOUT, self.open_on(&channel, peer)).await;
         let late = || PeerError::Unreachable("the peer did not accept the stream in time".to_owned());
         let opened = opened.unwrap_or_else(|_| Err(late()));
         peer.location.lock().learn(route, opened.is_ok());
@@ -238,7 +238,7 @@ impl Lane {
             body: Some(forward_request::Body::Opening(LaneOpening {
                 opening: Some(peer.opening()),
                 lane: self.number,
-                life: self.life,
+                series: self.series,
                 first_sequence,
             })),
         };
@@ -300,7 +300,7 @@ impl State {
         self.bytes >= LANE_BYTES_REFUSED || self.messages >= 2 * LANE_MESSAGES_MAX
     }
 
-    fn push(&mut self, pieces: Vec<Piece>, done: ForwardDone) {
+    fn push(&mut self, pieces: Vec<EncodedMessages>, done: ForwardDone) {
         for piece in pieces {
             self.bytes += piece.bytes.len();
             self.messages += piece.messages;

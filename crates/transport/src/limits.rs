@@ -22,7 +22,7 @@ pub const LANE_BYTES_MAX: usize = 16 << 20;
 pub const LANE_BYTES_REFUSED: usize = 4 * LANE_BYTES_MAX;
 /// A lane with this few pieces is never congested by bytes, so that one large message does not
 /// cause small ones to be dropped.
-pub(crate) const LANE_PIECES_FEW: usize = 4;
+pub(crate) const LANE_BATCHES_UNCONGESTED: usize = 4;
 /// A lane with more unacknowledged messages is congested. With twice as many, it accepts none.
 pub const LANE_MESSAGES_MAX: usize = 128 << 10;
 /// Waiting batches are joined into frames up to this size. Larger frames would only delay
@@ -59,15 +59,15 @@ pub(crate) const CONNECTION_WINDOW: u32 = 16 << 20;
 /// An idle connection is probed with a ping after this time.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for the answer to a ping.
-pub(crate) const KEEPALIVE_WITHIN: Duration = Duration::from_secs(3);
+pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for connecting, including the TLS handshake.
-pub(crate) const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the TLS handshake of an accepted connection, and for its first HTTP/2 bytes.
-pub(crate) const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the first message of a stream, and for the answer to it.
-pub(crate) const OPENING_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout between two parts of a snapshot.
-pub(crate) const SNAPSHOT_PART_WITHIN: Duration = Duration::from_secs(30);
+pub(crate) const SNAPSHOT_PART_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for the first attempt to connect before a second one starts, at the other known address.
 pub(crate) const HEAD_START: Duration = Duration::from_millis(250);
 /// Back-off after the first failed attempt to connect. It doubles with each further one.
@@ -75,7 +75,7 @@ pub(crate) const RETRY_FIRST: Duration = Duration::from_millis(50);
 /// Longest back-off.
 pub(crate) const RETRY_LAST: Duration = Duration::from_millis(500);
 /// Time for streams to end when the server stops. Then their connections are closed.
-pub(crate) const STOP_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a failure to accept a connection, for example when the process has no file
 /// descriptor left.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -86,4 +86,4 @@ pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// The slowest link on which bulk data arrives before its deadline, in bytes a second.
 pub(crate) const BULK_RATE_MIN: f64 = 32.0 * 1024.0;
 /// The longest that the deadline of a call is extended for its bulk data.
-pub(crate) const BULK_WITHIN_MAX: Duration = Duration::from_secs(60);
+pub(crate) const BULK_TIMEOUT_MAX: Duration = Duration::from_secs(60);

@@ -21,7 +21,7 @@ use crate::connection::connect;
 use crate::dial::PeerLocation;
 use crate::error::{PeerError, error_of};
 use crate::lane::{ForwardDone, Lane};
-use crate::limits::{BULK_RATE_MIN, BULK_WITHIN_MAX, LANES, ROUND_TRIP_MAX};
+use crate::limits::{BULK_RATE_MIN, BULK_TIMEOUT_MAX, LANES, ROUND_TRIP_MAX};
 use crate::net::Net;
 use crate::snapshot;
 use crate::window::Window;
@@ -85,10 +85,10 @@ type Introduce = Arc<dyn Fn() -> Introduction + Send + Sync>;
 /// fail with `Gone`.
 #[derive(Clone)]
 pub struct Peers {
-    inner: Arc<Inner>,
+    inner: Arc<PeerTable>,
 }
 
-struct Inner {
+struct PeerTable {
     net: Arc<dyn Net>,
     introduction: Introduce,
     runtime: Handle,
@@ -130,7 +130,7 @@ impl Peers {
     /// When called outside of a tokio runtime, which runs the streams.
     pub fn new(net: Arc<dyn Net>, introduction: Introduce) -> Self {
         Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(PeerTable {
                 net,
                 introduction,
                 runtime: Handle::current(),
@@ -277,7 +277,7 @@ impl Peers {
     ) -> Result<call_response::Body, PeerError> {
         let node = self.node(node).ok_or(PeerError::Gone)?;
         let room = node.window.enter(bytes).await;
-        let transfer = Duration::from_secs_f64(room.queued as f64 / BULK_RATE_MIN).min(BULK_WITHIN_MAX);
+        let transfer = Duration::from_secs_f64(room.queued as f64 / BULK_RATE_MIN).min(BULK_TIMEOUT_MAX);
         let (begun, round_trip) = (Instant::now(), node.round_trip());
         let within = within + 2 * round_trip + transfer;
         let answer = node.bulk.call(&node.peer, body, within).await;
@@ -365,7 +365,7 @@ async fn with_deadline<T>(
     timeout(within, answer).await.unwrap_or(Err(PeerError::Late))
 }
 
-impl Inner {
+impl PeerTable {
     fn new_node(&self, id: NodeId, location: PeerLocation) -> Arc<Node> {
         Arc::new(Node::new(Peer {
             id,
@@ -379,7 +379,7 @@ impl Inner {
     }
 }
 
-impl Drop for Inner {
+impl Drop for PeerTable {
     fn drop(&mut self) {
         for (_, node) in self.nodes.get_mut().drain() {
             node.close();

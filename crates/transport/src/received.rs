@@ -32,7 +32,7 @@ type SharedPosition = Arc<Mutex<Position>>;
 /// stream does that.
 #[derive(Default)]
 pub(crate) struct Position {
-    life: u64,
+    series: u64,
     next: u64,
     /// Number of the lane's current stream. Older streams must not pass on messages any more.
     stream: u64,
@@ -75,8 +75,8 @@ impl Received {
             Arc::clone(lanes.entry((node, opening.lane)).or_default())
         };
         let mut position = lane.lock();
-        if position.life != opening.life {
-            position.life = opening.life;
+        if position.series != opening.series {
+            position.series = opening.series;
             position.next = opening.first_sequence;
         }
         // The sender no longer has earlier messages, so they were acknowledged.
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_life_starts_at_the_first_sequence_of_its_sender() {
+    fn a_new_series_starts_at_the_first_sequence_of_its_sender() {
         let (received, sink) = (Received::new(), Sink::default());
         let old = received.open(NodeId(1), &opening(7, 1)).unwrap();
         assert_eq!(take(&old, 1..=9, &sink), Some(10));
@@ -292,11 +292,11 @@ mod tests {
         drop(kept);
     }
 
-    fn opening(life: u64, first_sequence: u64) -> LaneOpening {
+    fn opening(series: u64, first_sequence: u64) -> LaneOpening {
         LaneOpening {
             opening: None,
             lane: 0,
-            life,
+            series,
             first_sequence,
         }
     }

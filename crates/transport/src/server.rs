@@ -20,8 +20,8 @@ use crate::endpoint::Endpoint;
 use crate::generated::peer_server::PeerServer;
 use crate::guard::Guarded;
 use crate::limits::{
-    ACCEPT_PAUSE, CONNECTION_WINDOW, CONNECTIONS_MAX, FRAME_BYTES_MAX, HANDSHAKE_WITHIN, HEADERS_BYTES_MAX,
-    KEEPALIVE_INTERVAL, KEEPALIVE_WITHIN, STOP_WITHIN, STREAM_WINDOW, STREAMS_MAX,
+    ACCEPT_PAUSE, CONNECTION_WINDOW, CONNECTIONS_MAX, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT, HEADERS_BYTES_MAX,
+    KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, STOP_TIMEOUT, STREAM_WINDOW, STREAMS_MAX,
 };
 use crate::net::{BoxFuture, Caller, Incoming, Proof};
 use crate::received::Received;
@@ -96,7 +96,7 @@ async fn serve_until(
         served = &mut serving => return served.map_err(io::Error::other),
         () = stop.cancelled() => {}
     }
-    match timeout(STOP_WITHIN, serving).await {
+    match timeout(STOP_TIMEOUT, serving).await {
         Ok(served) => served.map_err(io::Error::other),
         Err(_) => Ok(()),
     }
@@ -109,7 +109,7 @@ fn server() -> Server {
         .initial_connection_window_size(CONNECTION_WINDOW)
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_WITHIN))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
 }
 
 /// Accepted connections, as a stream for tonic. At the limit, accepting waits until a connection
@@ -136,7 +136,7 @@ fn connections(
                 }
             };
             let guarded = Guarded::new(io, &cut, permit).with_caller(caller);
-            let guarded = guarded.with_preface_within(HANDSHAKE_WITHIN);
+            let guarded = guarded.with_preface_within(HANDSHAKE_TIMEOUT);
             Some((Ok(guarded), (incoming, permits, cut)))
         },
     )

@@ -12,7 +12,7 @@ use tonic::{Status, Streaming};
 
 use crate::calls::client;
 use crate::error::{PeerError, error_of, failed, status_of};
-use crate::limits::{OPENING_WITHIN, SNAPSHOT_BYTES_MAX, SNAPSHOT_PART_BYTES, SNAPSHOT_PART_WITHIN};
+use crate::limits::{OPENING_TIMEOUT, SNAPSHOT_BYTES_MAX, SNAPSHOT_PART_BYTES, SNAPSHOT_PART_TIMEOUT};
 use crate::net::Proof;
 use crate::peers::Peer;
 use crate::server::PeerService;
@@ -63,14 +63,14 @@ pub(crate) async fn receive(
     service: &Arc<dyn PeerService>,
     permits: &Semaphore,
 ) -> Result<SnapshotAnswer, Status> {
-    let first = timeout(OPENING_WITHIN, parts.message()).await.map_err(late)??;
+    let first = timeout(OPENING_TIMEOUT, parts.message()).await.map_err(late)??;
     let header = first.and_then(|first| first.header);
     let header = header.ok_or_else(|| Status::invalid_argument("the first part has no header"))?;
     let opening = header.opening.as_ref();
     let opening = opening.ok_or_else(|| Status::invalid_argument("the header has no opening"))?;
     let admitted = service.admit(opening, proof);
     admitted.map_err(|failed| status_of(&failed))?;
-    let _permit = timeout(SNAPSHOT_PART_WITHIN, permits.acquire())
+    let _permit = timeout(SNAPSHOT_PART_TIMEOUT, permits.acquire())
         .await
         .map_err(|_| {
             status_of(&failed(
@@ -90,7 +90,7 @@ async fn join(
     length: Option<u64>,
 ) -> Result<Bytes, Status> {
     let mut data = BytesMut::new();
-    while let Some(part) = timeout(SNAPSHOT_PART_WITHIN, parts.next()).await.map_err(late)? {
+    while let Some(part) = timeout(SNAPSHOT_PART_TIMEOUT, parts.next()).await.map_err(late)? {
         let part = part?.data;
         if data.len() + part.len() > SNAPSHOT_BYTES_MAX {
             return Err(Status::out_of_range("the snapshot exceeds the size limit"));

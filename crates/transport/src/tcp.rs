@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::limits::{HANDSHAKE_WITHIN, HANDSHAKES_MAX};
+use crate::limits::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
 use crate::net::{Accepted, BoxFuture, Incoming, Io, Net, Proof, host_of};
 use crate::tls::{Certificates, TlsFiles};
 
@@ -50,7 +50,7 @@ impl TcpNet {
         };
         let host = ServerName::try_from(host_of(known_as).to_owned()).map_err(io::Error::other)?;
         let connector = TlsConnector::from(certificates.current().await.client);
-        let handshake = timeout(HANDSHAKE_WITHIN, connector.connect(host, stream));
+        let handshake = timeout(HANDSHAKE_TIMEOUT, connector.connect(host, stream));
         Ok(Box::new(handshake.await??) as Box<dyn Io>)
     }
 
@@ -138,7 +138,7 @@ impl Incoming for TcpIncoming {
 
 async fn handshake(certificates: Arc<Certificates>, stream: TcpStream, from: String) -> io::Result<Accepted> {
     let acceptor = TlsAcceptor::from(certificates.current().await.server);
-    let stream = timeout(HANDSHAKE_WITHIN, acceptor.accept(stream)).await;
+    let stream = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await;
     match stream {
         Ok(Ok(stream)) => {
             let chain = stream.get_ref().1.peer_certificates();

@@ -29,7 +29,7 @@ struct State {
 }
 
 /// Room for one request. It is given back when this is dropped.
-pub(crate) struct Room<'a> {
+pub(crate) struct WindowPermit<'a> {
     window: &'a Window,
     bytes: usize,
     /// Bytes in flight when the request was sent, its own included.
@@ -53,7 +53,7 @@ impl Window {
     }
 
     /// Waits for room. A request above the limit is sent alone.
-    pub(crate) async fn enter(&self, bytes: usize) -> Room<'_> {
+    pub(crate) async fn enter(&self, bytes: usize) -> WindowPermit<'_> {
         let _turn = self.turn.lock().await;
         loop {
             if let Some(room) = self.try_enter(bytes) {
@@ -63,13 +63,13 @@ impl Window {
         }
     }
 
-    fn try_enter(&self, bytes: usize) -> Option<Room<'_>> {
+    fn try_enter(&self, bytes: usize) -> Option<WindowPermit<'_>> {
         let mut state = self.state.lock();
         if state.in_flight > 0 && state.in_flight + bytes > state.limit {
             return None;
         }
         state.in_flight += bytes;
-        Some(Room {
+        Some(WindowPermit {
             window: self,
             bytes,
             queued: state.in_flight,
@@ -77,7 +77,7 @@ impl Window {
     }
 }
 
-impl Room<'_> {
+impl WindowPermit<'_> {
     /// Adapts the limit to the time that the request took, without the link's round trip. The limit
     /// grows only while it is in use.
     pub(crate) fn finish(self, took: Duration) {
@@ -92,7 +92,7 @@ impl Room<'_> {
     }
 }
 
-impl Drop for Room<'_> {
+impl Drop for WindowPermit<'_> {
     fn drop(&mut self) {
         self.window.state.lock().in_flight -= self.bytes;
         self.window.freed.notify_one();
@@ -108,7 +108,7 @@ mod tests {
         let window = Window::new();
         for _ in 0..20 {
             let part = window.limit() / 4;
-            let rooms: Vec<Room> = std::iter::from_fn(|| window.try_enter(part)).collect();
+            let rooms: Vec<WindowPermit> = std::iter::from_fn(|| window.try_enter(part)).collect();
             assert_eq!(rooms.len(), 4);
             for room in rooms {
                 let took = Duration::from_secs_f64(room.queued as f64 / rate);

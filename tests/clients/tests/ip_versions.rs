@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use harness::{Client, ConnectOptions, program, wait_for};
 
-const START_WITHIN: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Running(Child);
 
@@ -31,7 +31,7 @@ async fn serves_both_versions(hosts: &[&str]) -> Result<()> {
     let _node = Running(command.current_dir(&folder).stdout(Stdio::null()).spawn()?);
     for host in [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)] {
         let connect = || Client::connect(SocketAddr::new(host, port), ConnectOptions::v5("both"));
-        let served = wait_for(async || connect().await.is_ok(), START_WITHIN).await;
+        let served = wait_for(async || connect().await.is_ok(), START_TIMEOUT).await;
         served.with_context(|| format!("{hosts:?} do not serve {host}"))?;
     }
     Ok(())

@@ -13,7 +13,7 @@ use crate::oracle::Promise;
 use crate::{Publisher, RetainedWriter, Run, Subscriber};
 
 /// Time after the load in which every message must be acknowledged and delivered.
-const SETTLED_WITHIN: Duration = Duration::from_secs(60);
+const SETTLED_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time in which unexpected messages would arrive.
 const MOMENT: Duration = Duration::from_secs(1);
 /// Most broken promises in an error message.
@@ -99,12 +99,12 @@ impl Clients {
     /// A promise was broken, or a message was never acknowledged.
     pub async fn judge(mut self, look_at_retained: impl AsyncFnOnce(&Run) -> Result<()>) -> Result<()> {
         self.stop_publishers.send_replace(true);
-        timeout(SETTLED_WITHIN, async {
+        timeout(SETTLED_TIMEOUT, async {
             while self.publishers.join_next().await.is_some() {}
         })
         .await
         .context("some messages were never acknowledged")?;
-        let arrived = wait_for(async || self.run.history().missing() == 0, SETTLED_WITHIN).await;
+        let arrived = wait_for(async || self.run.history().missing() == 0, SETTLED_TIMEOUT).await;
         sleep(MOMENT).await;
         self.stop_subscribers.send_replace(true);
         while self.subscribers.join_next().await.is_some() {}

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Longest time from a PUBLISH to the client's own copy and the PUBACK, on a busy machine.
-const SERVED_WITHIN: Duration = Duration::from_secs(5);
+const SERVED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Environment variable with another limit in milliseconds. `cargo xtask hostile` sets it for a
 /// machine that runs nothing else.
 const SERVED_WITHIN_MS: &str = "FLOTILLA_SERVED_WITHIN_MS";
@@ -28,7 +28,7 @@ impl Bystander {
         let mut client = Client::connect(address, ConnectOptions::v5("bystander").keep_alive(10)).await?;
         client.subscribe(TOPIC, 1).await?;
         let seen = Arc::default();
-        let task = tokio::spawn(go_on(client, Arc::clone(&seen)));
+        let task = tokio::spawn(yield_turn(client, Arc::clone(&seen)));
         Ok(Self { seen, task })
     }
 
@@ -64,10 +64,10 @@ impl Drop for Bystander {
 /// The environment variable is not a number.
 pub fn served_within() -> Result<Duration> {
     let given = number_from_env(SERVED_WITHIN_MS)?;
-    Ok(given.map_or(SERVED_WITHIN, Duration::from_millis))
+    Ok(given.map_or(SERVED_TIMEOUT, Duration::from_millis))
 }
 
-async fn go_on(mut client: Client, seen: Arc<Mutex<(u64, Duration)>>) -> Result<()> {
+async fn yield_turn(mut client: Client, seen: Arc<Mutex<(u64, Duration)>>) -> Result<()> {
     let within = served_within()?;
     for round in 1_u64.. {
         let started = Instant::now();

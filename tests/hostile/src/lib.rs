@@ -16,11 +16,11 @@ use bystander::Bystander;
 pub use bystander::served_within;
 
 /// Time in which the broker must close an offending connection, in addition to configured timeouts.
-pub const CLOSED_WITHIN: Duration = Duration::from_secs(10);
+pub const CLOSED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most memory that an attack may leave allocated.
 const LEFT_MAX: u64 = 64 << 20;
 /// Time in which freed memory must leave the process.
-const SETTLE_WITHIN: Duration = Duration::from_secs(20);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Rounds in which the bystander must be served before and after an attack.
 const ROUNDS: u64 = 10;
 
@@ -109,7 +109,7 @@ impl Scene {
             resident = self.resident().unwrap_or(u64::MAX);
             resident <= allowed
         };
-        let settled = wait_for(settled, SETTLE_WITHIN).await;
+        let settled = wait_for(settled, SETTLE_TIMEOUT).await;
         let (before, after) = (self.resident_before >> 20, resident >> 20);
         settled.with_context(|| format!("resident memory rose from {before} to {after} MiB"))?;
         let (rounds, worst) = self.bystander.seen();
@@ -145,7 +145,7 @@ impl Scene {
             value = self.metric(name).unwrap_or(0.0);
             value >= wanted as f64
         };
-        let reached = wait_for(reached, CLOSED_WITHIN).await;
+        let reached = wait_for(reached, CLOSED_TIMEOUT).await;
         reached.with_context(|| format!("{name} is {value} and should reach {wanted}"))
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use hostile::{CLOSED_WITHIN, Scene, all_closed, crowd};
+use hostile::{CLOSED_TIMEOUT, Scene, all_closed, crowd};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -34,7 +34,7 @@ async fn silent_and_slow_requests_do_not_block_the_admin_listener() -> Result<()
     is_alive(&scene)?;
     scene.serve_on().await?;
     // The oldest connections were closed to make room for new ones.
-    all_closed(&mut streams[..2 * CROWD], CLOSED_WITHIN).await?;
+    all_closed(&mut streams[..2 * CROWD], CLOSED_TIMEOUT).await?;
     drop(streams);
     scene.ends_well().await
 }
@@ -56,7 +56,7 @@ async fn requests_that_are_too_large_are_refused() -> Result<()> {
         let mut stream = TcpStream::connect(address).await?;
         // The broker may close the connection before it has read everything.
         stream.write_all(&head).await.ok();
-        all_closed(&mut [stream], CLOSED_WITHIN).await?;
+        all_closed(&mut [stream], CLOSED_TIMEOUT).await?;
 
         let stream = TcpStream::connect(address).await?;
         let (mut reading, mut writing) = stream.into_split();
@@ -65,7 +65,7 @@ async fn requests_that_are_too_large_are_refused() -> Result<()> {
             writing.write_all(&request).await.ok();
         });
         let mut answer = [0; 12];
-        tokio::time::timeout(CLOSED_WITHIN, reading.read_exact(&mut answer)).await??;
+        tokio::time::timeout(CLOSED_TIMEOUT, reading.read_exact(&mut answer)).await??;
         pouring.abort();
         ensure!(
             answer.starts_with(b"HTTP/1.1 413"),
@@ -88,7 +88,7 @@ async fn http_2_is_refused_on_the_admin_listener() -> Result<()> {
         stream.write_all(PREFACE).await?;
         let mut answer = Vec::new();
         // A reset also ends the connection.
-        let read = tokio::time::timeout(CLOSED_WITHIN, stream.read_to_end(&mut answer)).await;
+        let read = tokio::time::timeout(CLOSED_TIMEOUT, stream.read_to_end(&mut answer)).await;
         ensure!(read.is_ok(), "the connection is still open");
         ensure!(
             answer.is_empty() || answer.starts_with(b"HTTP/1.1 4"),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use harness::{BrokerOptions, Client, ConnectOptions};
-use hostile::{CLOSED_WITHIN, Scene, all_closed, crowd, served_within};
+use hostile::{CLOSED_TIMEOUT, Scene, all_closed, crowd, served_within};
 use rustix::process::{Resource, getrlimit};
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
@@ -55,7 +55,7 @@ async fn an_unfinished_connect_is_closed_without_delaying_others() -> Result<()>
     }
     // The broker handles them in groups of `handshakes_max`, each for a second at most.
     let turns = Duration::from_secs((CROWD * 2 / 60) as u64);
-    all_closed(&mut streams, turns + CLOSED_WITHIN).await?;
+    all_closed(&mut streams, turns + CLOSED_TIMEOUT).await?;
     scene.serve_on().await?;
     Client::connect(scene.broker.mqtt_addr(), ConnectOptions::v5("newcomer")).await?;
     // Some were too late, others silent while newcomers waited. A late PROXY header is counted with
@@ -135,7 +135,7 @@ async fn single_bytes_do_not_extend_the_connect_timeout() -> Result<()> {
         anyhow::bail!("connections that send single bytes were never closed")
     };
     dripping.await?;
-    all_closed(&mut streams, CLOSED_WITHIN).await?;
+    all_closed(&mut streams, CLOSED_TIMEOUT).await?;
     scene.ends_well().await
 }
 
@@ -156,7 +156,7 @@ async fn a_flood_of_tls_handshakes_does_not_delay_others() -> Result<()> {
                 drop(secured);
                 let mut garbage = TcpStream::connect(address).await?;
                 garbage.write_all(b"\x16\x03\x01\x00\x05hello").await?;
-                all_closed(&mut [garbage], CLOSED_WITHIN).await?;
+                all_closed(&mut [garbage], CLOSED_TIMEOUT).await?;
             }
             anyhow::Ok(())
         }));
@@ -178,7 +178,7 @@ async fn a_proxy_header_from_an_untrusted_address_is_refused() -> Result<()> {
     let mut streams = crowd(scene.broker.address("elsewhere"), CROWD, spoofed).await?;
     // This listener does not use the PROXY protocol, so the header is an invalid CONNECT.
     streams.append(&mut crowd(scene.broker.mqtt_addr(), CROWD, spoofed).await?);
-    all_closed(&mut streams, CLOSED_WITHIN).await?;
+    all_closed(&mut streams, CLOSED_TIMEOUT).await?;
     let untrusted = "flotilla_proxy_headers_rejected_total{reason=\"untrusted\"}";
     scene.reaches(untrusted, CROWD).await?;
     let no_connect = "flotilla_connects_rejected_total{reason=\"protocol\"}";

@@ -26,7 +26,7 @@ const ROOM_MIB: u64 = 64;
 const TIMES: f64 = 10.0;
 const OFFERED_FOR: Duration = Duration::from_secs(10);
 /// Time after the load in which messages in flight must arrive and memory must be freed.
-const SETTLED_WITHIN: Duration = Duration::from_secs(30);
+const SETTLED_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn an_overloaded_node_stays_responsive_within_its_memory_and_keeps_acknowledged_messages() -> Result<()>
@@ -84,14 +84,14 @@ async fn an_overloaded_node_stays_responsive_within_its_memory_and_keeps_acknowl
             sent.publisher
         );
     }
-    keeper.has_all(&sent, SETTLED_WITHIN).await?;
+    keeper.has_all(&sent, SETTLED_TIMEOUT).await?;
 
     drop(slow);
     let newcomer = async || {
         let options = ConnectOptions::v5("newcomer");
         Client::connect(address, options).await.is_ok()
     };
-    wait_for(newcomer, SETTLED_WITHIN)
+    wait_for(newcomer, SETTLED_TIMEOUT)
         .await
         .context("new clients are still refused after the load")?;
     scene.ends_well().await

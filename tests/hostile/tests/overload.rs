@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message, subscription_options, wait_for};
-use hostile::{CLOSED_WITHIN, Scene};
+use hostile::{CLOSED_TIMEOUT, Scene};
 use mqtt_codec::ReasonCode;
 
 const LARGE: usize = 512 * 1024;
@@ -132,7 +132,7 @@ async fn a_node_short_of_memory_refuses_clients_drops_qos_0_and_keeps_acknowledg
     press(&scene, &mut budget, 3.0).await?;
     light.publish(Message::new("light", "shed")).await?;
     let shed = || scene.metric("flotilla_messages_dropped_total{reason=\"overload\"}");
-    wait_for(async || shed().is_ok_and(|shed| shed >= 1.0), CLOSED_WITHIN).await?;
+    wait_for(async || shed().is_ok_and(|shed| shed >= 1.0), CLOSED_TIMEOUT).await?;
     light.expect_silence(Duration::from_millis(100)).await?;
     press(&scene, &mut budget, 3.0).await?;
     scene.serve_on().await?;
@@ -160,7 +160,7 @@ async fn a_node_with_too_little_memory_refuses_all_clients_and_logs_the_reason()
         let code = refusal(&broker, ConnectOptions::v5("anybody")).await;
         code.is_ok_and(|code| code == ReasonCode::ServerBusy)
     };
-    wait_for(refused, CLOSED_WITHIN).await?;
+    wait_for(refused, CLOSED_TIMEOUT).await?;
     ensure!(
         broker.log().contains("memory is nearly exhausted"),
         "{}",

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use harness::wait_for;
-use hostile::{CLOSED_WITHIN, Scene};
+use hostile::{CLOSED_TIMEOUT, Scene};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -100,7 +100,7 @@ async fn the_broker_stops_reading_from_a_client_that_reads_no_answers() -> Resul
             .metric("flotilla_connections")
             .is_ok_and(|connections| connections == 1.0)
     };
-    wait_for(alone, CLOSED_WITHIN).await?;
+    wait_for(alone, CLOSED_TIMEOUT).await?;
     scene.ends_well().await
 }
 
@@ -122,7 +122,7 @@ async fn nonsense_after_connect_ends_the_connection() -> Result<()> {
             streams.push(stream);
         }
     }
-    hostile::all_closed(&mut streams, CLOSED_WITHIN).await?;
+    hostile::all_closed(&mut streams, CLOSED_TIMEOUT).await?;
     let counted = scene.metric("flotilla_connections_closed_total{reason=\"protocol_error\"}")?;
     ensure!(counted == 100.0, "{counted}");
     scene.ends_well().await

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use harness::free_address;
-use hostile::{CLOSED_WITHIN, Scene, all_closed, crowd};
+use hostile::{CLOSED_TIMEOUT, Scene, all_closed, crowd};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
@@ -46,7 +46,7 @@ async fn rapidly_reset_streams_end_the_connection() -> Result<()> {
         }
         streams.push(peer);
     }
-    all_closed(&mut streams, CLOSED_WITHIN).await?;
+    all_closed(&mut streams, CLOSED_TIMEOUT).await?;
     scene.ends_well().await
 }
 
@@ -69,7 +69,7 @@ async fn endless_headers_end_the_connection() -> Result<()> {
         }
         true
     };
-    let cut_off = tokio::time::timeout(CLOSED_WITHIN, flood).await.unwrap_or(false);
+    let cut_off = tokio::time::timeout(CLOSED_TIMEOUT, flood).await.unwrap_or(false);
     ensure!(cut_off, "the node read {sent} bytes of headers");
     scene.ends_well().await
 }
@@ -80,6 +80,6 @@ async fn a_connection_without_a_preface_is_closed() -> Result<()> {
     let mut streams = crowd(address, 50, b"").await?;
     streams.append(&mut crowd(address, 50, &PREFACE[..10]).await?);
     // The preface has a fixed limit of five seconds.
-    all_closed(&mut streams, Duration::from_secs(5) + CLOSED_WITHIN).await?;
+    all_closed(&mut streams, Duration::from_secs(5) + CLOSED_TIMEOUT).await?;
     scene.ends_well().await
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use harness::{Client, ConnectOptions, Message, subscription_options, wait_for};
-use hostile::{CLOSED_WITHIN, Scene};
+use hostile::{CLOSED_TIMEOUT, Scene};
 use mqtt_codec::{FILTERS_MAX, Packet, ReasonCode};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -124,7 +124,7 @@ async fn a_client_that_never_reads_is_closed_and_costs_one_queue() -> Result<()>
     let mut publisher = Client::connect(scene.broker.mqtt_addr(), ConnectOptions::v5("busy")).await?;
     let (payload, mut sent) = (vec![7; 64 * 1024], 0);
     let connected = |scene: &Scene| scene.metric("flotilla_connections");
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(4) + CLOSED_WITHIN;
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(4) + CLOSED_TIMEOUT;
     while connected(&scene)? > 2.0 {
         ensure!(
             tokio::time::Instant::now() < deadline,
@@ -159,7 +159,7 @@ async fn a_client_that_never_acknowledges_gets_one_window_and_one_queue() -> Res
         let dropped = scene.metric("flotilla_messages_dropped_total{reason=\"queue_full\"}");
         dropped.is_ok_and(|dropped| dropped == 790.0)
     };
-    wait_for(dropped, CLOSED_WITHIN).await?;
+    wait_for(dropped, CLOSED_TIMEOUT).await?;
     for _ in 0..10 {
         silent.expect_publish().await?;
     }

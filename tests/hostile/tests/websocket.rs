@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
-use hostile::{CLOSED_WITHIN, Scene, all_closed};
+use hostile::{CLOSED_TIMEOUT, Scene, all_closed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -63,7 +63,7 @@ async fn empty_websocket_frames_do_not_extend_the_connect_timeout() -> Result<()
         pour(&mut streams[2], &frame(0x82, &[*byte]), 1).await;
     }
     scene.serve_on().await?;
-    all_closed(&mut streams, CLOSED_WITHIN).await?;
+    all_closed(&mut streams, CLOSED_TIMEOUT).await?;
     scene.ends_well().await
 }
 
@@ -90,7 +90,7 @@ async fn invalid_websocket_frames_end_the_connection() -> Result<()> {
         }
     }
     // The connections must end long before the timeout for a CONNECT.
-    all_closed(&mut streams, CLOSED_WITHIN.mul_f32(0.8)).await?;
+    all_closed(&mut streams, CLOSED_TIMEOUT.mul_f32(0.8)).await?;
     scene.ends_well().await
 }
 

@@ -18,7 +18,7 @@ use crate::common::{START, accepted_everywhere, sound};
 const STREAMS: [Stream; 3] = [("one/new", 1, V5), ("two/new", 2, V5), ("one/old", 1, V3_1_1)];
 /// Time in which two of three nodes must accept messages in every shard. Elections take less than
 /// two seconds, and the third node is declared down.
-const ACCEPTED_WITHIN: Duration = Duration::from_secs(15);
+const ACCEPTED_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Three nodes that sync neither log entries nor checkpoints.
 fn unsynced(seed: u64) -> Options {
@@ -41,8 +41,8 @@ async fn carries_the_group(world: &World, node: usize) -> Result<()> {
         match accepted_everywhere(node, &format!("writer {node} {attempt}")).await {
             Ok(()) => break,
             Err(error) => ensure!(
-                begun.elapsed() < ACCEPTED_WITHIN,
-                "two of three nodes do not accept messages in every shard within {ACCEPTED_WITHIN:?}: {error:#}"
+                begun.elapsed() < ACCEPTED_TIMEOUT,
+                "two of three nodes do not accept messages in every shard within {ACCEPTED_TIMEOUT:?}: {error:#}"
             ),
         }
         sleep(Duration::from_millis(50)).await;

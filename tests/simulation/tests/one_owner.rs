@@ -14,7 +14,7 @@ use crate::common::{START, sound};
 
 const ROUNDS: usize = 12;
 /// The takeover itself takes at most a second. The rest is for slow links.
-const TAKEN_WITHIN: Duration = Duration::from_secs(3);
+const TAKEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time in which an unexpected message would arrive.
 const MOMENT: Duration = Duration::from_secs(1);
 
@@ -30,7 +30,7 @@ async fn stale(world: &World) -> Result<()> {
     for round in 1..ROUNDS {
         let next = 1 + (node + random.random_range(0..nodes - 1)) % nodes;
         let (latest, _) = connect(next, twin().resume()).await?;
-        let still = timeout(TAKEN_WITHIN, former.subscribe("stale", 1)).await;
+        let still = timeout(TAKEN_TIMEOUT, former.subscribe("stale", 1)).await;
         ensure!(
             !matches!(still, Ok(Ok(reason)) if (reason as u8) < 0x80),
             "round {round}: a connection on node {node} changed a session that belongs to node {next}"

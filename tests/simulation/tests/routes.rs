@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::common::{START, sound};
 
 const ROUNDS: usize = 20;
-const ARRIVES_WITHIN: Duration = Duration::from_secs(8);
+const ARRIVES_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A client with a clean session subscribes on one node. As soon as it has its SUBACK, another
 /// client publishes on another node with QoS 0, which has a single chance to arrive. Links have
@@ -33,7 +33,7 @@ async fn rounds(world: &World) -> Result<()> {
         let granted = subscriber.subscribe(&topic, 0).await?;
         ensure!(granted as u8 == 0, "not granted: {granted:?}");
         publisher.publish(Message::new(&topic, "here?").qos(0)).await?;
-        let arrived = timeout(ARRIVES_WITHIN, subscriber.receive()).await;
+        let arrived = timeout(ARRIVES_TIMEOUT, subscriber.receive()).await;
         arrived.with_context(|| {
             format!("round {round}: subscribed on node {here}, published on node {there}, not received")
         })??;
@@ -85,7 +85,7 @@ async fn published(node: usize, subscriber: &mut Client) -> Result<()> {
     publisher
         .publish(Message::new("stays/here", text.as_str()).qos(1))
         .await?;
-    let received = timeout(ARRIVES_WITHIN, subscriber.receive())
+    let received = timeout(ARRIVES_TIMEOUT, subscriber.receive())
         .await
         .context("no message arrived")??;
     match received.publication.payload() == text.as_bytes() {

@@ -17,7 +17,7 @@ const ROUNDS: usize = 4;
 const CUTS: usize = 8;
 /// Time in which a shard accepts messages after a failed transfer. Elections take less than two
 /// seconds.
-const LED_WITHIN: Duration = Duration::from_secs(10);
+const LED_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn three(seed: u64) -> Options {
     Options {
@@ -76,8 +76,8 @@ async fn handed_over(world: &World) -> Result<()> {
         let mut writer = || format!("writer {}", random.random::<u64>());
         while let Err(error) = accepted_everywhere(1, &writer()).await {
             ensure!(
-                begun.elapsed() < LED_WITHIN,
-                "round {round}: not every shard accepts messages within {LED_WITHIN:?}: {error:#}"
+                begun.elapsed() < LED_TIMEOUT,
+                "round {round}: not every shard accepts messages within {LED_TIMEOUT:?}: {error:#}"
             );
             sleep(Duration::from_millis(50)).await;
         }

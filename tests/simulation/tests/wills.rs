@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::common::{START, sound};
 
 /// Longer than it takes to declare a node down and to publish its wills.
-const FIRED_WITHIN: Duration = Duration::from_secs(25);
+const FIRED_TIMEOUT: Duration = Duration::from_secs(25);
 
 fn with_will(client: &str, delay_s: u32) -> ConnectOptions {
     let will = Message::new(&format!("wills/{client}"), client).qos(1);
@@ -51,7 +51,7 @@ async fn crash_with_clients(world: &World) -> Result<()> {
         sleep(Duration::from_millis(100)).await;
     };
     let mut fired: BTreeMap<String, u32> = BTreeMap::new();
-    let ends = tokio::time::Instant::now() + FIRED_WITHIN;
+    let ends = tokio::time::Instant::now() + FIRED_TIMEOUT;
     while tokio::time::Instant::now() < ends {
         // Not every second has a will. The connection may also end while its node waits for a new
         // leader.

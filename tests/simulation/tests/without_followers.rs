@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use crate::common::{START, sound};
 
 /// A proposal times out after ten seconds. The rest is for the steps around it.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(15);
+const ANSWERED_TIMEOUT: Duration = Duration::from_secs(15);
 
 fn five(seed: u64) -> Options {
     Options {
@@ -79,7 +79,7 @@ async fn answer_to_connect(node: usize, options: ConnectOptions) -> Result<Reaso
             Err(_) => {}
         }
         ensure!(
-            begun.elapsed() < ANSWERED_WITHIN,
+            begun.elapsed() < ANSWERED_TIMEOUT,
             "CONNECT was not answered within {:?}",
             begun.elapsed()
         );

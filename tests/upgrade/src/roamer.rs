@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// Time in which a working connection answers.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
+const ANSWERED_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Options of each CONNECT.
@@ -38,7 +38,7 @@ pub async fn roam(nodes: Vec<SocketAddr>, over: watch::Receiver<bool>) -> Result
         );
         if let Some(mut former) = former.replace(latest) {
             let message = Message::new("roamer", "still here").qos(1);
-            let answer = timeout(ANSWERED_WITHIN, former.publish(message)).await;
+            let answer = timeout(ANSWERED_TIMEOUT, former.publish(message)).await;
             let is_served = matches!(answer, Ok(Ok(reason)) if (reason as u8) < 0x80);
             ensure!(
                 !is_served,

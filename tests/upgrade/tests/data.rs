@@ -13,7 +13,7 @@ const LAYOUTS: [&str; 2] = ["layout-2", "layout-2-protocol-3"];
 /// Environment variable with the name of the layout to write.
 const LAYOUT: &str = "FLOTILLA_WRITE_LAYOUT";
 
-const START_WITHIN: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How the nodes that wrote an archive were stopped.
 #[derive(Clone, Copy)]
@@ -62,7 +62,7 @@ impl Archive {
             if let Some(duration) = away.duration() {
                 written.opened_after(&cluster, duration)?;
             }
-            block_in_place(|| cluster.launch_all(START_WITHIN))?;
+            block_in_place(|| cluster.launch_all(START_TIMEOUT))?;
             check(&cluster, away).await.with_context(|| layout.to_owned())?;
         }
         Ok(())
@@ -107,7 +107,7 @@ async fn writes_the_archives() -> Result<()> {
             .all()
             .into_iter()
             .for_each(|node| cluster.set_program(node, &program));
-        block_in_place(|| cluster.launch_all(START_WITHIN))?;
+        block_in_place(|| cluster.launch_all(START_TIMEOUT))?;
         let connected = write(&mut cluster).await?;
         for &node in archive.killed {
             cluster.kill9(node);

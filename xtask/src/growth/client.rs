@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 /// Longest time to wait for an answer. After it the client counts as not served.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Most messages in flight.
 const WINDOW: usize = 500;
 
@@ -21,10 +21,10 @@ pub(super) struct Client(TcpStream);
 impl Client {
     /// Connects. `clean` removes an existing session and creates none.
     pub(super) fn connect(address: SocketAddr, id: &str, clean: bool) -> Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, ANSWER_WITHIN)?;
+        let stream = TcpStream::connect_timeout(&address, ANSWER_TIMEOUT)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-        stream.set_write_timeout(Some(ANSWER_WITHIN))?;
+        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+        stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
         let mut client = Self(stream);
         let mut body = vec![0, 4, b'M', b'Q', b'T', b'T', 4, if clean { 2 } else { 0 }, 0, 0];
         put_text(&mut body, id);

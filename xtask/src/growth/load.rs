@@ -13,11 +13,11 @@ use super::client::Client;
 const WORKERS: u64 = 64;
 /// Filters of each session, and of each SUBSCRIBE.
 const FILTERS_OF_SESSION: u64 = 10_000;
-const FILTERS_AT_ONCE: u64 = 500;
+const FILTERS_PER_BATCH: u64 = 500;
 /// Sessions whose queues refer to each message.
 const READERS: u64 = 100;
 /// Messages that are published between two checks of the time limit.
-const MESSAGES_AT_ONCE: u64 = 5_000;
+const MESSAGES_PER_BATCH: u64 = 5_000;
 
 /// A kind of state.
 pub(super) struct Load {
@@ -81,7 +81,7 @@ fn visit(target: &Target, clients: u64, clean: bool) -> Result<()> {
 fn retain(target: &Target, payload: &[u8]) -> Result<()> {
     share(target.size, |numbers| {
         let mut client = Client::connect(target.address, &format!("growth-retain-{}", numbers.start), true)?;
-        for part in parts(numbers, MESSAGES_AT_ONCE) {
+        for part in parts(numbers, MESSAGES_PER_BATCH) {
             target.check_time()?;
             let topics = part.map(|number| format!("growth/{}/{number}", number % 1_000));
             client.publish_all(topics, payload, true)?;
@@ -96,7 +96,7 @@ fn subscribe(target: &Target) -> Result<()> {
             let mut client = Client::connect(target.address, &name(session), false)?;
             let first = session * FILTERS_OF_SESSION;
             let filters = first..target.size.min(first + FILTERS_OF_SESSION);
-            for part in parts(filters, FILTERS_AT_ONCE) {
+            for part in parts(filters, FILTERS_PER_BATCH) {
                 target.check_time()?;
                 let filters: Vec<_> = part.map(|number| format!("growth/{number}/+")).collect();
                 client.subscribe(&filters)?;
@@ -114,7 +114,7 @@ fn queue(target: &Target) -> Result<()> {
         client.disconnect()?;
     }
     let mut publisher = Client::connect(target.address, "growth-publisher", true)?;
-    for part in parts(0..target.size.div_ceil(READERS), MESSAGES_AT_ONCE) {
+    for part in parts(0..target.size.div_ceil(READERS), MESSAGES_PER_BATCH) {
         target.check_time()?;
         publisher.publish_all(part.map(|_| "growth/all".to_owned()), b"0123456789abcdef", false)?;
     }

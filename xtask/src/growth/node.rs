@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::http;
 
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Memory and disk space count as settled when neither has decreased for this long.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
@@ -114,7 +114,7 @@ impl Node {
     }
 
     fn wait_until_ready(&mut self, admin: u16) -> Result<()> {
-        let deadline = Instant::now() + READY_WITHIN;
+        let deadline = Instant::now() + READY_TIMEOUT;
         while !http::is_ready(admin) {
             ensure!(
                 matches!(self.child.try_wait(), Ok(None)),
@@ -144,7 +144,7 @@ impl Drop for Node {
 /// Addresses of these listeners. The node prints `listening NAME PROTOCOL ADDRESS` for each of its
 /// listeners.
 fn addresses<const N: usize>(names: [&str; N], lines: &mpsc::Receiver<String>) -> Result<[SocketAddr; N]> {
-    let deadline = Instant::now() + READY_WITHIN;
+    let deadline = Instant::now() + READY_TIMEOUT;
     let mut found = [None; N];
     while found.contains(&None) {
         let left = deadline.saturating_duration_since(Instant::now());

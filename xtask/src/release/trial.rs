@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{http, step};
 
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const CONFIG: &str = "[[listeners]]\nbind = \"127.0.0.1:0\"\n[admin]\nbind = \"127.0.0.1:0\"\n";
 
 /// Starts a node in a temporary folder, stores a message and reads it back.
@@ -35,7 +35,7 @@ pub(super) fn run(program: &Path) -> Result<()> {
 
 /// Waits until the node has printed its admin address and is ready.
 fn admin_port(log: &Path) -> Result<u16> {
-    let deadline = Instant::now() + READY_WITHIN;
+    let deadline = Instant::now() + READY_TIMEOUT;
     loop {
         let printed = std::fs::read_to_string(log)?;
         let line = printed.lines().find(|line| line.starts_with("listening admin "));
@@ -45,7 +45,7 @@ fn admin_port(log: &Path) -> Result<u16> {
         }
         ensure!(
             Instant::now() < deadline,
-            "the node is not ready after {READY_WITHIN:?}"
+            "the node is not ready after {READY_TIMEOUT:?}"
         );
         std::thread::sleep(Duration::from_millis(50));
     }

@@ -15,7 +15,7 @@ pub struct Key {
     epoch: u64,
 }
 
-struct Kept {
+struct CachedVerdict {
     answer: AuthResponse,
     /// Expiry in milliseconds since 1970.
     until_ms: u64,
@@ -29,8 +29,8 @@ pub struct ResponseCache {
     half: usize,
     /// Number of times that the cache was cleared.
     epoch: u64,
-    young: HashMap<[u8; 32], Kept>,
-    old: HashMap<[u8; 32], Kept>,
+    young: HashMap<[u8; 32], CachedVerdict>,
+    old: HashMap<[u8; 32], CachedVerdict>,
 }
 
 impl fmt::Debug for ResponseCache {
@@ -84,7 +84,7 @@ impl ResponseCache {
         if self.young.len() >= self.half {
             self.old = std::mem::take(&mut self.young);
         }
-        self.young.insert(key.hash, Kept { answer, until_ms });
+        self.young.insert(key.hash, CachedVerdict { answer, until_ms });
     }
 
     /// Removes all responses. Those to pending requests will not be stored.

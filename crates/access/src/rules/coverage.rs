@@ -24,7 +24,7 @@ pub(super) fn allows_part(rules: &[Filled], filter: &TopicFilter) -> bool {
         match (rule.effect, common(&rule.filter, filter)) {
             (_, None) => {}
             (Effect::Deny, Some(_)) => denied.push(&rule.filter),
-            (Effect::Allow, Some(common)) if leaves_some(&common, &denied) => return true,
+            (Effect::Allow, Some(common)) if matches_undenied_topic(&common, &denied) => return true,
             (Effect::Allow, Some(_)) => {}
         }
     }
@@ -58,7 +58,7 @@ fn common(one: &TopicFilter, other: &TopicFilter) -> Option<TopicFilter> {
 }
 
 /// Whether the filter matches a topic that none of the denied filters match.
-fn leaves_some(filter: &TopicFilter, denied: &[&TopicFilter]) -> bool {
+fn matches_undenied_topic(filter: &TopicFilter, denied: &[&TopicFilter]) -> bool {
     let deepest = denied.iter().map(|denied| denied.levels()).max().unwrap_or(0);
     let mut rest = filter.clone();
     loop {

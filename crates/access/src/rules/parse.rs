@@ -103,7 +103,7 @@ fn read_conditions(words: &[Word], effect: Effect) -> Result<Vec<Vec<Condition>>
     for word in words {
         let is_condition = word.text == "anonymous" || word.text.contains('=');
         match lists.last_mut() {
-            Some(list) if !is_condition && list.goes_on_with(word) => list.append(word),
+            Some(list) if !is_condition && list.list_continues(word) => list.append(word),
             _ => lists.push(word.clone()),
         }
     }
@@ -112,7 +112,7 @@ fn read_conditions(words: &[Word], effect: Effect) -> Result<Vec<Vec<Condition>>
         .map(|word| read_alternatives(word, effect))
         .collect::<Result<_, _>>()?;
     for (index, one) in conditions.iter().enumerate() {
-        if conditions[..index].iter().any(|other| never_hold(one, other)) {
+        if conditions[..index].iter().any(|other| are_exclusive(one, other)) {
             return Err(format!(
                 "`{}` contradicts another condition: write `user=anna,dora` to match either of two users",
                 lists[index].text
@@ -167,7 +167,7 @@ fn readings<T>(
 }
 
 /// Whether no client can meet one condition of each list.
-fn never_hold(one: &[Condition], other: &[Condition]) -> bool {
+fn are_exclusive(one: &[Condition], other: &[Condition]) -> bool {
     one.iter()
         .all(|one| other.iter().all(|other| one.excludes(other)))
 }

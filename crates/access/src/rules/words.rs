@@ -46,7 +46,7 @@ impl Word {
     }
 
     /// Whether a list continues with the next word, as in `anna, dora`.
-    pub(super) fn goes_on_with(&self, next: &Self) -> bool {
+    pub(super) fn list_continues(&self, next: &Self) -> bool {
         let last = self.separators.last().map(|at| at + 1);
         last == Some(self.text.len()) || next.separators.first() == Some(&0)
     }
@@ -148,7 +148,7 @@ mod tests {
             let mut words = words.into_iter();
             let mut list = words.next().unwrap();
             for next in words {
-                assert!(list.goes_on_with(&next), "{line}");
+                assert!(list.list_continues(&next), "{line}");
                 list.append(&next);
             }
             list

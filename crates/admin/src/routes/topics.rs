@@ -6,7 +6,7 @@ use api::{
     Receiver, RouteNode, RouteView, SubscriptionView,
 };
 use api::{ExplainQuery, TopicQuery, limit_of};
-use broker::operator::{Group, Keeper, Member, Operator, Who};
+use broker::operator::{Group, MatchingShard, Member, Operator, PublisherIdentity};
 use cluster::NodeId;
 use cluster::proto::{ClientSubscription, Subscription, SubscriptionQuery};
 use mqtt_topic::SubscriptionFilter;
@@ -156,8 +156,8 @@ async fn explanation(this: &Node, query: ExplainQuery) -> Result<Explanation, Ad
             });
         }
     };
-    let client = client.as_deref().map(Who::Client);
-    let access = match client.or_else(|| user.as_deref().map(Who::User)) {
+    let client = client.as_deref().map(PublisherIdentity::Client);
+    let access = match client.or_else(|| user.as_deref().map(PublisherIdentity::User)) {
         Some(who) => Some(access_view(&operator, &topic, who).await?),
         None => None,
     };
@@ -192,7 +192,11 @@ async fn explanation(this: &Node, query: ExplainQuery) -> Result<Explanation, Ad
 }
 
 /// Whether the access rules permit the client or user to publish to a topic.
-async fn access_view(operator: &Operator, topic: &str, who: Who<'_>) -> Result<AccessView, AdminError> {
+async fn access_view(
+    operator: &Operator,
+    topic: &str,
+    who: PublisherIdentity<'_>,
+) -> Result<AccessView, AdminError> {
     let ruling = operator.ruling(topic, who).await.map_err(AdminError::NotFound)?;
     Ok(AccessView {
         allowed: ruling.is_allowed,
@@ -202,7 +206,7 @@ async fn access_view(operator: &Operator, topic: &str, who: Who<'_>) -> Result<A
     })
 }
 
-fn shard_views(keepers: Vec<Keeper>, operator: &Operator) -> Vec<ExplainedShard> {
+fn shard_views(keepers: Vec<MatchingShard>, operator: &Operator) -> Vec<ExplainedShard> {
     let status = operator.cluster().ops().status().shards;
     let leader = |shard: u16| {
         status

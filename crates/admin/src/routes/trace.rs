@@ -95,7 +95,7 @@ async fn forward(mut trace: Trace, operator: Operator, node: String, sender: mps
             None => TraceLine {
                 at_ms: operator.wall_ms(),
                 event: "end".to_owned(),
-                lost: trace.lost_last(),
+                lost: trace.dropped_since_last(),
                 ..TraceLine::default()
             },
         };

@@ -16,7 +16,7 @@ use mqtt_topic::SubscriptionFilter;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::FILTERS_AT_ONCE;
+use super::FILTERS_PER_BATCH;
 use crate::limits::connection_slots::ConnectionSlot;
 use crate::limits::tenants::{CountedSubscription, Tenant};
 use crate::node::Node;
@@ -25,10 +25,10 @@ use crate::routing::proposal::is_rejected;
 use crate::routing::share::Leaving;
 
 /// The end of a session without persistence may wait this long for other commands of its shard.
-const END_WITHIN: Duration = Duration::from_millis(10);
+const END_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// A subscription of this connection in the router.
-pub(super) struct Entered {
+pub(super) struct RoutedSubscription {
     pub(super) filter: SubscriptionFilter,
     /// Messages above QoS 0 reach the client through the session's shard.
     pub(super) from_shard: bool,
@@ -45,7 +45,7 @@ pub(crate) struct Attachment {
     pub(super) session_expiry_interval: u32,
     pub(super) mailbox: Arc<Mailbox>,
     /// Subscriptions of this connection in the router, by the filter as the client wrote it.
-    pub(super) subscriptions: HashMap<ByteString, Entered>,
+    pub(super) subscriptions: HashMap<ByteString, RoutedSubscription>,
     /// Whether the will is published: always, unless the client disconnects normally.
     /// [MQTT-3.1.2-10]
     publish_will: bool,
@@ -106,7 +106,7 @@ impl Attachment {
     }
 
     /// Suppresses the will: the client may not publish it any more.
-    pub(super) fn void_will(&mut self) {
+    pub(super) fn suppress_will(&mut self) {
         self.publish_will = false;
     }
 
@@ -146,7 +146,7 @@ impl Attachment {
     /// Removes most subscriptions of a session that ends with this connection. The rest goes with
     /// the entry that ends the session, which must stay small.
     fn forget_most(&self) {
-        let names = self.subscriptions.keys().skip(FILTERS_AT_ONCE);
+        let names = self.subscriptions.keys().skip(FILTERS_PER_BATCH);
         let names: Vec<String> = names.map(ToString::to_string).collect();
         self.stored_filters().unsubscribe_soon(&names);
     }
@@ -222,7 +222,7 @@ impl Drop for Attachment {
         };
         // The end of a session without persistence can wait: it shares its log entry with other
         // commands.
-        let within = if self.durable { Duration::ZERO } else { END_WITHIN };
+        let within = if self.durable { Duration::ZERO } else { END_TIMEOUT };
         match self.committed.take() {
             Some(committed) => {
                 let done = Box::new(move |_| drop(committed));

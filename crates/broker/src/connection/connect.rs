@@ -25,13 +25,13 @@ use crate::limits::connection_slots::{ConnectionSlot, QuotaScope};
 use crate::limits::refusal::Rejected;
 use crate::limits::tenants::Tenant;
 use crate::net::{Origin, Stream, handshakes};
-use crate::node::{Live, Node};
+use crate::node::{Node, ReloadableSettings};
 use crate::observe::cause::{Cause, HAS_LEFT, SLOW_LOGIN};
 use crate::observe::refusals::Refused;
 use crate::observe::trace::{Event, TracedPacket};
-use crate::routing::registry::Facts;
+use crate::routing::registry::ConnectionInfo;
 
-use super::FAREWELL;
+use super::CLOSE_TIMEOUT;
 use super::attachment::Attachment;
 use super::ending::close;
 
@@ -51,7 +51,7 @@ pub(crate) struct Accepted<S> {
     /// The will's topic as the client wrote it, for checks against reloaded rules.
     pub(super) will_topic: Option<TopicName>,
     pub(super) origin: Origin,
-    pub(super) facts: Arc<Facts>,
+    pub(super) facts: Arc<ConnectionInfo>,
     pub(super) method: Option<ByteString>,
     pub(super) read: Read,
     /// Number of the client's last message in the shard's outbox, such as its old will; 0: none.
@@ -79,7 +79,7 @@ pub(crate) async fn accept<S: Stream>(
     origin: Origin,
     within: Duration,
 ) -> Option<Box<Accepted<S>>> {
-    let mut arrival = Arrival::new(node, stream, origin);
+    let mut arrival = PendingConnection::new(node, stream, origin);
     let checked = match tokio::time::timeout(within, arrival.check_connect()).await {
         Err(_) => Err(Refusal::Silent(
             Rejected::Timeout,
@@ -118,7 +118,7 @@ impl Refusal {
     const CLOSED: Self = Self::Silent(Rejected::Closed, "closed before the CONNECT was complete");
 
     fn of_read(error: &std::io::Error) -> Self {
-        let why = match handshakes::gave_way(error) {
+        let why = match handshakes::was_evicted(error) {
             true => Rejected::Handshakes,
             false => Rejected::Closed,
         };
@@ -149,10 +149,10 @@ struct CheckedConnect {
 }
 
 /// A connection whose client is not accepted yet.
-struct Arrival<'a, S> {
+struct PendingConnection<'a, S> {
     node: &'a Arc<Node>,
     /// The configured limits when the connection was opened.
-    live: Arc<Live>,
+    live: Arc<ReloadableSettings>,
     stream: Option<S>,
     origin: Origin,
     decoder: Decoder,
@@ -166,7 +166,7 @@ struct Arrival<'a, S> {
     ban: Option<String>,
 }
 
-impl<'a, S: Stream> Arrival<'a, S> {
+impl<'a, S: Stream> PendingConnection<'a, S> {
     fn new(node: &'a Arc<Node>, stream: S, origin: Origin) -> Self {
         let live = Arc::clone(&node.live());
         let limits = &live.limits;
@@ -324,7 +324,7 @@ impl<'a, S: Stream> Arrival<'a, S> {
                 login.username = connect.username.as_ref().map(ToString::to_string);
                 login.password = connect.password.clone().map(Secret);
                 let admission = self.node.authenticator.login(login).await;
-                let admission = admission.map_err(|reason| refuse(reason, why_refused(reason)))?;
+                let admission = admission.map_err(|reason| refuse(reason, refusal_detail(reason)))?;
                 (admission, None)
             }
         };
@@ -392,7 +392,10 @@ impl<'a, S: Stream> Arrival<'a, S> {
             ));
         }
         let is_kept = handshake.session_expiry_interval > 0;
-        if is_kept && self.node.overload.keeps_no_more() && will.publication.size() > WILL_BYTES_WHILE_SHORT {
+        if is_kept
+            && self.node.overload.refuses_persistence()
+            && will.publication.size() > WILL_BYTES_WHILE_SHORT
+        {
             return Err(Refusal::new(
                 Rejected::Overload,
                 version,
@@ -578,7 +581,7 @@ impl<'a, S: Stream> Arrival<'a, S> {
         };
         let now = self.node.clock.now_ms();
         let traced = || event(TracedPacket::of(packet, bytes, None));
-        self.node.audit.traces.tell(client, now, traced);
+        self.node.audit.traces.record_event(client, now, traced);
     }
 
     async fn write(&mut self, packet: &Packet, version: ProtocolVersion) {
@@ -663,12 +666,12 @@ impl<'a, S: Stream> Arrival<'a, S> {
                 close(stream).await;
             }
         };
-        let _ = tokio::time::timeout(FAREWELL, farewell).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, farewell).await;
     }
 }
 
 /// Explains a refused login, without details that would help an attacker.
-fn why_refused(reason: ReasonCode) -> &'static str {
+fn refusal_detail(reason: ReasonCode) -> &'static str {
     match reason {
         ReasonCode::BadUserNameOrPassword => "user name or password is wrong",
         ReasonCode::NotAuthorized => "authentication required",

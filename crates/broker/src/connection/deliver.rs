@@ -135,7 +135,7 @@ impl<S: Stream> Connection<S> {
 
     /// Applies changed rules to a client with a wide subscription: messages that are no longer
     /// allowed are not sent, wherever they wait.
-    pub(super) fn judge_anew(&mut self) {
+    pub(super) fn reauthorize_queued(&mut self) {
         self.access
             .filter_deliveries(&self.attachment.mailbox.receive_filter);
         self.node.dispatcher.router.renew_routes();
@@ -201,7 +201,7 @@ impl<S: Stream> Connection<S> {
 
     /// Whether copies of retained messages are on their way to the client.
     fn awaits_copies(&self) -> bool {
-        self.superseded.awaits_some() || !self.retained.is_empty()
+        self.superseded.may_have_copies() || !self.retained.is_empty()
     }
 
     /// Sends or queues a message. False: the client does not get it.

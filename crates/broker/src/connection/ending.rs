@@ -19,13 +19,13 @@ use crate::observe::cause::LOGIN_REQUIRED;
 use crate::routing::handover::{self, Handover};
 use crate::routing::mailbox::{Close, Event};
 
-use super::{Connection, FAREWELL, Stream, TURNS_MAX};
+use super::{CLOSE_TIMEOUT, Connection, Stream, TURNS_MAX};
 
 /// Time for the client's last messages to reach their destinations. Electing a new shard leader
 /// takes less.
-const REST_WITHIN: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for that during a takeover. The new connection waits a little longer than this.
-const REST_WITHIN_TAKEOVER: Duration = Duration::from_millis(700);
+const TAKEOVER_DRAIN_TIMEOUT: Duration = Duration::from_millis(700);
 /// After the last packet, reading ends when the client has been silent for this long.
 const SILENCE: Duration = Duration::from_millis(300);
 /// Size of the buffer for discarded input.
@@ -76,7 +76,7 @@ impl End {
     }
 
     /// Whether messages that are still in progress are delivered before the connection closes.
-    fn counts_rest(&self) -> bool {
+    fn drains_before_close(&self) -> bool {
         !matches!(
             self,
             End::Unavailable | End::Closed(Close::Fenced | Close::Administrative)
@@ -84,7 +84,7 @@ impl End {
     }
 
     /// Whether packets that are received but not decoded yet are handled, too.
-    fn reads_on(&self) -> bool {
+    fn handles_buffered_packets(&self) -> bool {
         matches!(
             self,
             End::Lost | End::Closed(Close::TakenOver | Close::ShuttingDown | Close::Moving)
@@ -93,7 +93,7 @@ impl End {
 }
 
 /// The state of a connection that delivers its last messages.
-struct Rest {
+struct DrainState {
     end: End,
     /// Whether to continue reading from the socket.
     reads: bool,
@@ -104,25 +104,25 @@ struct Rest {
 impl<S: Stream> Connection<S> {
     /// Delivers the client's last messages. Returns the reason for the end, which changes if a
     /// DISCONNECT is among the last packets.
-    pub(super) async fn deliver_rest(&mut self, end: End) -> End {
-        if !end.counts_rest() {
+    pub(super) async fn drain_deliveries(&mut self, end: End) -> End {
+        if !end.drains_before_close() {
             return end;
         }
-        if !end.reads_on() {
+        if !end.handles_buffered_packets() {
             self.input.clear();
         }
-        self.left_over = self.attachment.mailbox.take_no_messages();
-        let mut rest = Rest {
+        self.left_over = self.attachment.mailbox.close_and_take_messages();
+        let mut rest = DrainState {
             // A write may fail while received data is still waiting to be read.
             reads: matches!(end, End::Lost),
             is_taken_over: matches!(end, End::Closed(Close::TakenOver)),
             end,
         };
-        let mut deadline = Instant::now() + REST_WITHIN;
+        let mut deadline = Instant::now() + DRAIN_TIMEOUT;
         loop {
             let was_taken_over = rest.is_taken_over;
             if was_taken_over {
-                deadline = deadline.min(Instant::now() + REST_WITHIN_TAKEOVER);
+                deadline = deadline.min(Instant::now() + TAKEOVER_DRAIN_TIMEOUT);
             }
             let turns = std::future::poll_fn(|cx| self.poll_rest(cx, &mut rest));
             // `unconstrained`, because a read that yields to other tasks would look like the end of
@@ -140,7 +140,7 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Ready when everything is delivered, or when a takeover begins.
-    fn poll_rest(&mut self, cx: &mut Context<'_>, rest: &mut Rest) -> Poll<()> {
+    fn poll_rest(&mut self, cx: &mut Context<'_>, rest: &mut DrainState) -> Poll<()> {
         let now = self.node.clock.now_ms();
         self.steady = self.node.steady_ms();
         let began = Instant::now();
@@ -155,7 +155,7 @@ impl<S: Stream> Connection<S> {
             }
             let waiting = self.input.len();
             let was_taken_over = rest.is_taken_over;
-            let turn = self.rest_turn(cx, now, rest);
+            let turn = self.drain_turn(cx, now, rest);
             self.settle();
             if rest.is_taken_over != was_taken_over {
                 return Poll::Ready(());
@@ -189,7 +189,7 @@ impl<S: Stream> Connection<S> {
         }
     }
 
-    fn rest_turn(&mut self, cx: &mut Context<'_>, now: u64, rest: &mut Rest) -> Result<bool, End> {
+    fn drain_turn(&mut self, cx: &mut Context<'_>, now: u64, rest: &mut DrainState) -> Result<bool, End> {
         let mut progress = self.poll_operation(cx, now)?;
         progress |= self.poll_answers(cx, now, &mut rest.is_taken_over)?;
         progress |= self.poll_held(cx)?;
@@ -233,7 +233,7 @@ impl<S: Stream> Connection<S> {
         // so nothing can follow it.
         let withheld = !self.out.is_empty() && !self.node.cluster.may_acknowledge();
         let has_left = matches!(&end, End::Left(_) | End::Closed(Close::Moving));
-        self.say_goodbye(&end);
+        self.write_disconnect(&end);
         if withheld {
             self.out.clear();
         }
@@ -266,7 +266,7 @@ impl<S: Stream> Connection<S> {
             tokio::spawn(async move { handover::all(&dispatcher, shared_messages).await });
         }
         let farewell = write_rest(&mut stream, &mut out, committed);
-        let _ = tokio::time::timeout(FAREWELL, farewell).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, farewell).await;
         node.farewells.fetch_sub(1, Relaxed);
     }
 
@@ -274,8 +274,8 @@ impl<S: Stream> Connection<S> {
     fn carry_rates_over(&self) {
         let limiter = self.delivery_limiter.as_ref();
         let used = Carryover {
-            published: self.throttle.owed(),
-            delivered: limiter.map(|limiter| limiter.owed()).unwrap_or_default(),
+            published: self.throttle.debt(),
+            delivered: limiter.map(|limiter| limiter.debt()).unwrap_or_default(),
         };
         let now_us = self.node.steady_ms() * 1000;
         let client = &self.attachment.client;
@@ -283,7 +283,7 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Prepares the last packet, where the client's protocol version has one for this end.
-    fn say_goodbye(&mut self, end: &End) {
+    fn write_disconnect(&mut self, end: &End) {
         let reason_code = match end {
             End::Lost => return,
             End::Left(packet) => return self.attachment.left(packet),

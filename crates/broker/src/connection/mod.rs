@@ -45,14 +45,14 @@ use crate::net::{Origin, Stream};
 use crate::node::Node;
 use crate::routing::mailbox::{Close, Event};
 use crate::routing::publisher::Publisher;
-use crate::routing::registry::Facts;
+use crate::routing::registry::ConnectionInfo;
 
 use attachment::Attachment;
 pub(crate) use connect::{Accepted, accept};
 use ending::End;
 use publish::{HeldPublish, PartialAck, RetainedRun};
 use refused_messages::Repeats;
-use subscribe::{AnnounceResult, Judged, PendingSubscribe, Stored};
+use subscribe::{AnnounceResult, PendingSubscribe, Stored, SubscribeCheck};
 use superseded_topics::SupersededTopics;
 use throttle::{DeliveryLimiter, Throttle};
 use traced::Traced;
@@ -75,16 +75,16 @@ const LONGEST_SLEEP_MS: u64 = 24 * 3600 * 1000;
 const TURNS_MAX: Duration = Duration::from_millis(1);
 /// Filters that one connection handles before it yields to other tasks. A packet or a session may
 /// have hundreds of thousands.
-const FILTERS_AT_ONCE: usize = 256;
+const FILTERS_PER_BATCH: usize = 256;
 /// Time for the last packets to be written.
-const FAREWELL: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request to the cluster. Later packets wait for it.
 type Operation = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
 enum Answer {
     /// The first filters of a SUBSCRIBE are checked.
-    Judged(Judged),
+    Checking(SubscribeCheck),
     /// The session's shard has stored a SUBSCRIBE; `None`: it has not.
     Subscribe(SubscribeRequest, Option<proto::Subscribed>),
     /// The first filters of a SUBSCRIBE are in the router.
@@ -111,7 +111,7 @@ struct Connection<S> {
     input: Bytes,
     out: WriteQueue,
     attachment: Attachment,
-    facts: Arc<Facts>,
+    facts: Arc<ConnectionInfo>,
     publisher: Publisher<PacketId>,
     events: Vec<Event>,
     actions: Vec<Action>,
@@ -155,7 +155,7 @@ struct Connection<S> {
     method: Option<bytestring::ByteString>,
     exchange: Option<Box<dyn Exchange>>,
     timer: Pin<Box<Sleep>>,
-    tally: Tally,
+    tally: TurnCounts,
     /// Version of the list of traces when it was last checked.
     traces_version: u32,
     /// Generation of the cluster's users, rules and bans when they were last checked.
@@ -171,7 +171,7 @@ struct Connection<S> {
 
 /// Counts of one turn, which are then added to the metrics.
 #[derive(Default)]
-struct Tally {
+struct TurnCounts {
     received: [u64; 3],
     sent: [u64; 3],
     packets: PacketCounts,
@@ -207,11 +207,11 @@ fn limiters(node: &Node, client: &str, access: &ClientAccess) -> (Throttle, Opti
     let (messages, bytes) = publish_rates(node);
     let tenant = access.tenant.clone().filter(|tenant| tenant.is_rate_limited());
     let mut throttle = Throttle::new(messages, bytes, tenant);
-    throttle.owe(used.published);
+    throttle.restore_debt(used.published);
     let (messages, bytes) = deliver_rates(node);
     let mut delivery_limiter = DeliveryLimiter::new(messages, bytes);
     if let Some(limiter) = &mut delivery_limiter {
-        limiter.owe(used.delivered);
+        limiter.restore_debt(used.delivered);
     }
     (throttle, delivery_limiter)
 }
@@ -220,7 +220,7 @@ fn limiters(node: &Node, client: &str, access: &ClientAccess) -> (Throttle, Opti
 pub(crate) async fn serve<S: Stream>(node: Arc<Node>, accepted: Box<Accepted<S>>) {
     let mut connection = Connection::new(node, accepted);
     let end = std::future::poll_fn(|cx| connection.poll(cx)).await;
-    let end = connection.deliver_rest(end).await;
+    let end = connection.drain_deliveries(end).await;
     Box::pin(connection.finish(end)).await;
 }
 
@@ -287,10 +287,10 @@ impl<S: Stream> Connection<S> {
             method,
             exchange: None,
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
-            tally: Tally {
+            tally: TurnCounts {
                 packets: read.packets,
                 bytes_received: read.bytes,
-                ..Tally::default()
+                ..TurnCounts::default()
             },
             traces_version: 0,
             access_generation: 0,
@@ -298,7 +298,7 @@ impl<S: Stream> Connection<S> {
             repeats: None,
         });
         if connection.node.audit.traces.version() > 0 {
-            connection.trace_anew(0);
+            connection.refresh_traces(0);
         }
         connection.follow_outbox(outbox_number);
         connection
@@ -309,7 +309,7 @@ impl<S: Stream> Connection<S> {
         let now = self.node.clock.now_ms();
         self.steady = self.node.steady_ms();
         if self.traces_version != self.node.audit.traces.version() {
-            self.trace_anew(self.out.len());
+            self.refresh_traces(self.out.len());
         }
         if self
             .repeats
@@ -340,7 +340,9 @@ impl<S: Stream> Connection<S> {
             };
             match self.poll_mailbox(cx, now) {
                 Ok(any) => progress |= any,
-                Err(End::Closed(Close::TakenOver)) => return Poll::Ready(self.hear_out(cx, now)),
+                Err(End::Closed(Close::TakenOver)) => {
+                    return Poll::Ready(self.handle_remaining_input(cx, now));
+                }
                 Err(end) => return Poll::Ready(end),
             }
             match self.poll_held(cx) {
@@ -385,7 +387,7 @@ impl<S: Stream> Connection<S> {
 
     /// Handles what the client had sent before another connection took over: acknowledgements, or a
     /// DISCONNECT.
-    fn hear_out(&mut self, cx: &mut Context<'_>, now: u64) -> End {
+    fn handle_remaining_input(&mut self, cx: &mut Context<'_>, now: u64) -> End {
         let last = self.poll_input(cx, now);
         self.settle();
         match last {
@@ -403,7 +405,7 @@ impl<S: Stream> Connection<S> {
         };
         self.operation = None;
         match answer {
-            Answer::Judged(judged) => self.judge(judged, now),
+            Answer::Checking(judged) => self.check_filters(judged, now),
             Answer::Subscribe(request, result) => self.subscribe_stored(request, result, now),
             Answer::Stored(stored) => self.enter_stored(*stored, now),
             Answer::Announced(entering, told) => self.finish_subscribe(entering, told, now),

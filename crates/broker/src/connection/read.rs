@@ -86,8 +86,8 @@ impl<S: Stream> Connection<S> {
         let has_room = overload.has_unfinished_room();
         match (overload.level(), has_room) {
             (Level::Normal, _) | (Level::Slow, true) => {}
-            (Level::Slow, false) | (_, true) => self.judge_unfinished(UNFINISHED_WHILE_SHORT)?,
-            (_, false) => self.judge_unfinished(UNFINISHED_WITHOUT_ROOM)?,
+            (Level::Slow, false) | (_, true) => self.check_partial_packet(UNFINISHED_WHILE_SHORT)?,
+            (_, false) => self.check_partial_packet(UNFINISHED_WITHOUT_ROOM)?,
         }
         if !has_room {
             self.throttle.wait_for_memory(self.steady);
@@ -98,12 +98,12 @@ impl<S: Stream> Connection<S> {
     /// Ends the connection if its large unfinished packet would fill the memory.
     pub(super) fn end_large_unfinished(&self) -> Result<(), End> {
         match self.node.overload.refuses() {
-            true => self.judge_unfinished(UNFINISHED_WHILE_SHORT),
+            true => self.check_partial_packet(UNFINISHED_WHILE_SHORT),
             false => Ok(()),
         }
     }
 
-    fn judge_unfinished(&self, size_max: usize) -> Result<(), End> {
+    fn check_partial_packet(&self, size_max: usize) -> Result<(), End> {
         if self.input.is_empty() || self.input.len() + self.decoder.needed() <= size_max {
             return Ok(());
         }

@@ -58,7 +58,7 @@ impl<S: Stream> Connection<S> {
         {
             return Ok(());
         }
-        self.attachment.void_will();
+        self.attachment.suppress_will();
         Err(End::Closed(Close::Administrative))
     }
 
@@ -73,7 +73,7 @@ impl<S: Stream> Connection<S> {
         );
         let has_will = self.will_topic.as_ref();
         if has_will.is_some_and(|topic| !self.access.may_publish(topic)) {
-            self.attachment.void_will();
+            self.attachment.suppress_will();
             return Err(End::Revoked);
         }
         let mut is_wide = self.attachment.mailbox.receive_filter.is_set();
@@ -85,7 +85,7 @@ impl<S: Stream> Connection<S> {
             }
         }
         if is_wide {
-            self.judge_anew();
+            self.reauthorize_queued();
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ const RETAINED_MAX: usize = 1_000_000;
 const WAITING_MAX: usize = 100_000;
 /// Retained messages and topics examined within a connection's turn. A filter with wildcards may
 /// examine all of them.
-const AT_ONCE_MAX: u64 = 10_000;
+const EXAMINED_PER_TURN_MAX: u64 = 10_000;
 /// Messages that are prepared before other tasks run.
 const SLICE: usize = 1_000;
 
@@ -92,7 +92,7 @@ impl Reader {
             0 => all,
             _ => all + with_wildcards * cluster.shards().totals().retained_messages,
         };
-        looked_at <= AT_ONCE_MAX
+        looked_at <= EXAMINED_PER_TURN_MAX
     }
 
     /// Reads the retained messages of a single-node cluster.

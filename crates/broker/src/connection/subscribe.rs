@@ -26,13 +26,13 @@ use crate::routing::mailbox::DeliveryOptions;
 use crate::routing::router::Subscriber;
 use crate::routing::share::{Leaving, LocalMember};
 
-use super::attachment::{Attachment, Entered};
+use super::attachment::{Attachment, RoutedSubscription};
 use super::refused::unconfirmed;
 use super::retained::{Reader, Retained};
-use super::{Answer, Connection, End, FILTERS_AT_ONCE, Stream};
+use super::{Answer, Connection, End, FILTERS_PER_BATCH, Stream};
 
 /// Retained messages that one command adds to a session's queue.
-const APPENDS_AT_ONCE: usize = 256;
+const APPENDS_PER_BATCH: usize = 256;
 
 /// A SUBSCRIBE whose filters are in the router, and which other nodes may not know yet.
 pub(super) struct PendingSubscribe {
@@ -50,7 +50,7 @@ struct Entry {
 
 /// A SUBSCRIBE whose filters are being checked, with the number of checked filters and of new ones
 /// among them.
-pub(super) struct Judged {
+pub(super) struct SubscribeCheck {
     request: SubscribeRequest,
     count: usize,
     new: usize,
@@ -99,21 +99,21 @@ impl<S: Stream> Connection<S> {
             self.node.metrics.exceeded(Limit::TopicLevels);
         }
         self.record_invalid_filters(&request);
-        let judged = Judged {
+        let judged = SubscribeCheck {
             request,
             count: 0,
             new: 0,
         };
-        self.judge(judged, now);
+        self.check_filters(judged, now);
     }
 
     /// Checks filters against rules and limits, a slice in each turn. Refused ones are replaced by
     /// their reason codes.
-    pub(super) fn judge(&mut self, mut judged: Judged, now: u64) {
+    pub(super) fn check_filters(&mut self, mut judged: SubscribeCheck, now: u64) {
         let live = self.node.live();
         let limits = &live.limits;
         let entries = judged.request.entries.iter_mut().enumerate();
-        for (place, entry) in entries.skip(judged.count).take(FILTERS_AT_ONCE) {
+        for (place, entry) in entries.skip(judged.count).take(FILTERS_PER_BATCH) {
             judged.count += 1;
             let Ok(subscription) = entry else { continue };
             if place >= limits.filters_per_packet_max as usize {
@@ -130,13 +130,13 @@ impl<S: Stream> Connection<S> {
             }
         }
         if judged.count < judged.request.entries.len() {
-            return self.go_on(Answer::Judged(judged));
+            return self.yield_turn(Answer::Checking(judged));
         }
         self.store(judged.request, now);
     }
 
     /// Continues in another turn, after other tasks.
-    fn go_on(&mut self, rest: Answer) {
+    fn yield_turn(&mut self, rest: Answer) {
         self.operation = Some(Box::pin(std::future::ready(rest)));
     }
 
@@ -194,7 +194,11 @@ impl<S: Stream> Connection<S> {
         let tenant = self.access.tenant.as_ref();
         let limited = if known.len() + new >= limits.subscriptions_per_client_max as usize {
             Limited::Subscriptions
-        } else if let Some(short) = self.node.keeps_no_more().filter(|_| self.session.is_durable()) {
+        } else if let Some(short) = self
+            .node
+            .refuses_persistence()
+            .filter(|_| self.session.is_durable())
+        {
             short
         } else if tenant.is_some_and(|tenant| !tenant.admits_subscription(new)) {
             Limited::SubscriptionsPerTenant
@@ -250,7 +254,7 @@ impl<S: Stream> Connection<S> {
 
     /// Enters subscriptions into the router, a slice in each turn.
     pub(super) fn enter_stored(&mut self, mut stored: Stored, now: u64) {
-        for entry in stored.requested.by_ref().take(FILTERS_AT_ONCE) {
+        for entry in stored.requested.by_ref().take(FILTERS_PER_BATCH) {
             let entered = match entry {
                 Err(code) => Entry::refused(code),
                 Ok(subscription) => self.enter_filter(subscription, stored.existed.next()),
@@ -258,7 +262,7 @@ impl<S: Stream> Connection<S> {
             stored.entering.entries.push(entered);
         }
         if stored.requested.len() > 0 {
-            return self.go_on(Answer::Stored(Box::new(stored)));
+            return self.yield_turn(Answer::Stored(Box::new(stored)));
         }
         let Stored {
             entering,
@@ -395,7 +399,7 @@ impl<S: Stream> Connection<S> {
         let metrics = Arc::clone(&self.node.metrics);
         self.operation = Some(Box::pin(async move {
             while !appends.is_empty() {
-                let rest = appends.split_off(appends.len().min(APPENDS_AT_ONCE));
+                let rest = appends.split_off(appends.len().min(APPENDS_PER_BATCH));
                 let part = std::mem::replace(&mut appends, rest);
                 let (count, (done, stored)) = (part.len() as u64, oneshot::channel());
                 let report = move |result: Result<_, _>| {
@@ -428,7 +432,7 @@ impl<S: Stream> Connection<S> {
             return self.finish_unsubscribe(packet, Ok(()));
         }
         let filters = self.known_of(&packet).map(ToString::to_string).collect();
-        let hand_over = self.left_to_others(&packet);
+        let hand_over = self.shares_handed_over(&packet);
         let sent_before = self.session.next_sequence();
         // Stop fetching: the shard hands over what was not sent yet.
         self.may_pull = false;
@@ -445,7 +449,7 @@ impl<S: Stream> Connection<S> {
     }
 
     /// The shared subscriptions that a client leaves to other members.
-    fn left_to_others(&self, packet: &Unsubscribe) -> HashSet<String> {
+    fn shares_handed_over(&self, packet: &Unsubscribe) -> HashSet<String> {
         let names = self.known_of(packet).filter(|name| {
             let entered = &self.attachment.subscriptions[*name];
             entered.filter.share().is_some() && self.attachment.has_other_member(name, false)
@@ -482,11 +486,11 @@ impl<S: Stream> Connection<S> {
 
     /// Removes filters of an UNSUBSCRIBE from the router, a slice in each turn.
     pub(super) fn forget_next(&mut self, packet: Unsubscribe, mut codes: Vec<ReasonCode>) {
-        let next = packet.filters.iter().skip(codes.len()).take(FILTERS_AT_ONCE);
+        let next = packet.filters.iter().skip(codes.len()).take(FILTERS_PER_BATCH);
         let forgotten: Vec<ReasonCode> = next.map(|name| self.forget(name)).collect();
         codes.extend(forgotten);
         if codes.len() < packet.filters.len() {
-            return self.go_on(Answer::Forgotten(packet, codes));
+            return self.yield_turn(Answer::Forgotten(packet, codes));
         }
         self.session.unsubscribed(packet.packet_id, codes, &mut self.out);
     }
@@ -529,7 +533,7 @@ impl Attachment {
         );
         let (name, filter) = (&subscription.name, &subscription.filter);
         let from_shard = self.durable && options.qos > QoS::AtMostOnce;
-        let entered = Entered {
+        let entered = RoutedSubscription {
             filter: filter.clone(),
             from_shard,
             counted: self.tenant.as_ref().map(CountedSubscription::of),

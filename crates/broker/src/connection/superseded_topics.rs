@@ -48,7 +48,7 @@ impl SupersededTopics {
     }
 
     /// Whether copies may be waiting for the client.
-    pub(super) fn awaits_some(&self) -> bool {
+    pub(super) fn may_have_copies(&self) -> bool {
         self.in_queue || self.is_reading
     }
 
@@ -99,7 +99,7 @@ impl SupersededTopics {
 
     /// Forgets everything, unless copies are still waiting.
     pub(super) fn clear(&mut self) {
-        if !self.awaits_some() && !self.topics.is_empty() {
+        if !self.may_have_copies() && !self.topics.is_empty() {
             self.topics = HashMap::default();
         }
     }

@@ -53,14 +53,14 @@ impl Throttle {
 
     /// State of the limiters for messages and bytes. It is carried over to the client's next
     /// connection, so that reconnecting does not reset the limits.
-    pub(super) fn owed(&self) -> [u64; 2] {
+    pub(super) fn debt(&self) -> [u64; 2] {
         [self.messages.paid_at_us(), self.bytes.paid_at_us()]
     }
 
     /// Restores the state of the client's previous connection.
-    pub(super) fn owe(&mut self, [messages, bytes]: [u64; 2]) {
-        self.messages.owe(messages);
-        self.bytes.owe(bytes);
+    pub(super) fn restore_debt(&mut self, [messages, bytes]: [u64; 2]) {
+        self.messages.restore_debt(messages);
+        self.bytes.restore_debt(bytes);
     }
 
     /// Changes the limits. A pause because of a limit that changes ends at once.
@@ -141,14 +141,14 @@ impl DeliveryLimiter {
 
     /// State of the limiters for messages and bytes. It is carried over to the client's next
     /// connection, so that reconnecting does not reset the limits.
-    pub(super) fn owed(&self) -> [u64; 2] {
+    pub(super) fn debt(&self) -> [u64; 2] {
         [self.messages.paid_at_us(), self.bytes.paid_at_us()]
     }
 
     /// Restores the state of the client's previous connection.
-    pub(super) fn owe(&mut self, [messages, bytes]: [u64; 2]) {
-        self.messages.owe(messages);
-        self.bytes.owe(bytes);
+    pub(super) fn restore_debt(&mut self, [messages, bytes]: [u64; 2]) {
+        self.messages.restore_debt(messages);
+        self.bytes.restore_debt(bytes);
     }
 
     /// Changes the limits. A pause because of a limit that changes ends at once.

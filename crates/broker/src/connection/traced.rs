@@ -36,7 +36,7 @@ impl<S: Stream> Connection<S> {
     /// Looks up the traces that want this connection's packets. `seen`: bytes of the output that
     /// are older than the trace.
     #[cold]
-    pub(super) fn trace_anew(&mut self, seen: usize) {
+    pub(super) fn refresh_traces(&mut self, seen: usize) {
         self.traces_version = self.node.audit.traces.version();
         let tracers = self.node.audit.traces.of(&self.attachment.client);
         match &mut self.traced {
@@ -56,7 +56,7 @@ impl<S: Stream> Connection<S> {
         };
         for tracer in traced.tracers.iter().filter(|tracer| tracer.wants(packet, topic)) {
             let packet = TracedPacket::of(packet, bytes, topic);
-            tracer.tell(&self.attachment.client, now, Event::Received(packet));
+            tracer.record_event(&self.attachment.client, now, Event::Received(packet));
         }
     }
 
@@ -85,7 +85,7 @@ impl<S: Stream> Connection<S> {
                 .filter(|tracer| tracer.wants(&packet, topic))
             {
                 let packet = TracedPacket::of(&packet, waiting - fresh.len(), topic);
-                tracer.tell(&self.attachment.client, now, Event::Sent(packet));
+                tracer.record_event(&self.attachment.client, now, Event::Sent(packet));
             }
         }
     }
@@ -107,7 +107,7 @@ impl<S: Stream> Connection<S> {
         self.node
             .audit
             .traces
-            .tell(&self.attachment.client, now, || Event::Closed {
+            .record_event(&self.attachment.client, now, || Event::Closed {
                 reason: end.metric(),
                 detail,
             });

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use tokio::runtime::Handle;
 
-use super::FILTERS_AT_ONCE;
-use super::attachment::{Attachment, Entered};
+use super::FILTERS_PER_BATCH;
+use super::attachment::{Attachment, RoutedSubscription};
 use crate::node::Node;
 use crate::routing::mailbox::Mailbox;
 use crate::routing::share::Leaving;
@@ -35,7 +35,7 @@ impl Attachment {
 
 impl Withdrawal {
     /// Removes a subscription and tells the cluster.
-    pub(super) fn withdraw(&self, name: &ByteString, entered: &Entered) {
+    pub(super) fn withdraw(&self, name: &ByteString, entered: &RoutedSubscription) {
         let (router, cluster, filter) = (
             &self.node.dispatcher.router,
             &self.node.cluster,
@@ -60,7 +60,10 @@ impl Withdrawal {
     /// Removes all subscriptions of a connection. Shared ones are gone when this returns, so that
     /// messages are handed over to other members. A long list of plain ones is removed by a task;
     /// the mailbox takes no messages for them.
-    pub(super) fn withdraw_all(self, subscriptions: impl IntoIterator<Item = (ByteString, Entered)>) {
+    pub(super) fn withdraw_all(
+        self,
+        subscriptions: impl IntoIterator<Item = (ByteString, RoutedSubscription)>,
+    ) {
         let subscriptions = subscriptions.into_iter();
         let (shares, plain): (Vec<_>, Vec<_>) =
             subscriptions.partition(|(_, entered)| entered.filter.share().is_some());
@@ -87,8 +90,8 @@ impl Withdrawal {
         }
     }
 
-    fn withdraw_some(&self, rest: &mut impl Iterator<Item = (ByteString, Entered)>) {
-        for (name, entered) in rest.take(FILTERS_AT_ONCE) {
+    fn withdraw_some(&self, rest: &mut impl Iterator<Item = (ByteString, RoutedSubscription)>) {
+        for (name, entered) in rest.take(FILTERS_PER_BATCH) {
             self.withdraw(&name, &entered);
         }
     }
@@ -108,7 +111,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_with_many_filters_leaves_them_a_part_at_a_time() {
-        const FILTERS: usize = 10 * FILTERS_AT_ONCE;
+        const FILTERS: usize = 10 * FILTERS_PER_BATCH;
         const SHARES: usize = 5;
         let (_files, node) = node().await;
         let (mut connection, _client) = connect(&node, "c", ProtocolVersion::V5, true).await;
@@ -133,7 +136,7 @@ mod tests {
 
         assert_eq!(
             node.dispatcher.router.filters(),
-            before + FILTERS - FILTERS_AT_ONCE
+            before + FILTERS - FILTERS_PER_BATCH
         );
         assert_eq!(
             node.dispatcher.router.groups(),

@@ -130,7 +130,7 @@ impl Overload {
     }
 
     /// Whether new persistent sessions, their subscriptions and retained messages are refused.
-    pub(crate) fn keeps_no_more(&self) -> bool {
+    pub(crate) fn refuses_persistence(&self) -> bool {
         self.level() >= Level::Slow
     }
 

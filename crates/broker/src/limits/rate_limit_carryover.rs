@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 /// when they reconnect.
 const CLIENTS_MAX: usize = 65_536;
 /// Interval between two removals of clients whose usage is paid off.
-const SWEEP_EVERY_US: u64 = 1_000_000;
+const SWEEP_INTERVAL_US: u64 = 1_000_000;
 
 /// Times at which a client's usage is paid off, for messages and for bytes, in microseconds of the
 /// node's steady clock.
@@ -43,7 +43,7 @@ impl RateLimitCarryover {
         }
         let mut table = self.0.lock();
         if now_us >= table.sweep_at_us {
-            table.sweep_at_us = now_us + SWEEP_EVERY_US;
+            table.sweep_at_us = now_us + SWEEP_INTERVAL_US;
             table.by_client.retain(|_, debt| debt.paid_at_us() > now_us);
         }
         if table.by_client.len() < CLIENTS_MAX || table.by_client.contains_key(client) {

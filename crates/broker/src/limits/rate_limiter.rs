@@ -35,7 +35,7 @@ impl RateLimiter {
     }
 
     /// Takes over usage from an earlier limiter, which is paid off at `paid_at_us`.
-    pub(crate) fn owe(&mut self, paid_at_us: u64) {
+    pub(crate) fn restore_debt(&mut self, paid_at_us: u64) {
         if self.per_second > 0 {
             self.paid_at_us = self.paid_at_us.max(paid_at_us);
         }

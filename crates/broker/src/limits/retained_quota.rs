@@ -43,8 +43,8 @@ pub(crate) struct RetainedQuota {
 
 impl RetainedQuota {
     /// Updates the totals and resets the counts of owners.
-    pub(crate) fn look(&self, cluster: &Cluster, totals: &Totals) {
-        let all = of_all_shards(cluster, (totals.retained_messages, totals.retained_bytes));
+    pub(crate) fn update(&self, cluster: &Cluster, totals: &Totals) {
+        let all = extrapolate(cluster, (totals.retained_messages, totals.retained_bytes));
         self.messages.store(all.messages, Relaxed);
         self.bytes.store(all.bytes, Relaxed);
         self.owners.lock().clear();
@@ -83,7 +83,7 @@ impl RetainedQuota {
         let mut owners = self.owners.lock();
         let usage = owners.entry(owner.name.clone());
         let usage =
-            usage.or_insert_with(|| of_all_shards(cluster, cluster.shards().retained_held(&owner.name)));
+            usage.or_insert_with(|| extrapolate(cluster, cluster.shards().local_retained(&owner.name)));
         let after = RetainedUsage {
             messages: usage.messages + u64::from(replaced.is_none()),
             bytes: (usage.bytes + size).saturating_sub(replaced.unwrap_or_default()),
@@ -129,10 +129,10 @@ fn counted_size(known: &proto::Publication) -> u64 {
     (known.topic.len() + known.properties.len() + known.payload.len()) as u64
 }
 
-fn of_all_shards(cluster: &Cluster, (messages, bytes): (u64, u64)) -> RetainedUsage {
+fn extrapolate(cluster: &Cluster, (messages, bytes): (u64, u64)) -> RetainedUsage {
     RetainedUsage {
-        messages: cluster.shards().of_all_shards(messages),
-        bytes: cluster.shards().of_all_shards(bytes),
+        messages: cluster.shards().extrapolate(messages),
+        bytes: cluster.shards().extrapolate(bytes),
     }
 }
 
@@ -162,7 +162,7 @@ mod tests {
         let room = RetainedQuota::default();
         let admits = |limits| room.admits_of_all(&node.cluster, limits, &publication);
         assert!(admits(&by_count) && admits(&by_count) && !admits(&by_count));
-        room.look(&node.cluster, &node.cluster.shards().totals_held());
+        room.update(&node.cluster, &node.cluster.shards().local_totals());
         assert!(admits(&by_bytes) && !admits(&by_bytes));
     }
 
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(admits("c", &bob), Err(Limited::RetainedPerUser));
         assert_eq!(admits("c", &owner("user:carl", 0, 0)), Ok(()));
         // None of the messages was stored, so the next update resets the counts.
-        room.look(&node.cluster, &node.cluster.shards().totals_held());
+        room.update(&node.cluster, &node.cluster.shards().local_totals());
         assert_eq!(admits("c", &anna), Ok(()));
     }
 }

@@ -38,9 +38,9 @@ impl Drop for PendingSession<'_> {
 }
 
 impl SessionQuota {
-    pub(crate) fn look(&self, cluster: &Cluster, totals: &Totals) {
+    pub(crate) fn update(&self, cluster: &Cluster, totals: &Totals) {
         self.last_total
-            .store(cluster.shards().of_all_shards(totals.sessions), Relaxed);
+            .store(cluster.shards().extrapolate(totals.sessions), Relaxed);
     }
 
     /// Checks whether one more session may be created; if not, the client can only resume an
@@ -71,7 +71,7 @@ impl SessionQuota {
         if is_near_limit
             && cluster
                 .shards()
-                .of_all_shards(cluster.shards().totals_held().sessions)
+                .extrapolate(cluster.shards().local_totals().sessions)
                 + others
                 >= max
         {
@@ -80,7 +80,7 @@ impl SessionQuota {
         if let Some(tenant) = tenant.filter(|tenant| tenant.quotas.sessions_max > 0) {
             let sessions = cluster
                 .shards()
-                .of_all_shards(cluster.shards().sessions_held(tenant.name()));
+                .extrapolate(cluster.shards().local_sessions(tenant.name()));
             if sessions + others_of_tenant >= u64::from(tenant.quotas.sessions_max) {
                 return Err(Rejected::SessionsPerTenant);
             }
@@ -139,7 +139,7 @@ mod tests {
         let (_files, node) = node().await;
         let room = SessionQuota::default();
         let ask = |is_kept| {
-            let short = node.keeps_no_more().filter(|_| is_kept);
+            let short = node.refuses_persistence().filter(|_| is_kept);
             room.ask(&node.cluster, &Limits::default(), None, short).map(drop)
         };
         assert_eq!([ask(true), ask(false)], [Ok(()), Ok(())]);

@@ -22,19 +22,19 @@ use tracing::debug;
 
 use crate::limits::connection_slots::QuotaScope;
 use crate::net::arrivals;
-use crate::net::probing::Probing;
+use crate::net::probing::TcpProbes;
 
 /// Silence after which a connection without any data can be replaced. Clients send their first
 /// bytes together with the connection or right after it.
-const FIRST_BYTES_WITHIN: Duration = Duration::from_millis(100);
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(100);
 /// Silence after which a connection that has sent data can be replaced. It is longer, because the
 /// client may be far away or slow at TLS.
-const NEXT_BYTES_WITHIN: Duration = Duration::from_secs(1);
+const NEXT_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of replies that restart the silence timer: the handshakes of TLS 1.2, WebSocket and AUTH
 /// need several. The limit keeps a client from extending its time with pings.
 const REPLIES_MAX: u8 = 4;
 /// Number of connections closed at once, since more clients are usually waiting.
-const CLOSED_AT_ONCE: usize = 16;
+const CLOSED_PER_BATCH: usize = 16;
 /// Interval between two searches for a silent connection while the limit is reached.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -82,7 +82,7 @@ struct HandshakeState {
     /// Whether the slot was released.
     is_released: bool,
     /// Socket options to apply once the handshake is over.
-    probing: Option<Probing>,
+    probing: Option<TcpProbes>,
 }
 
 impl Handshakes {
@@ -101,7 +101,7 @@ impl Handshakes {
             return self.place(permit);
         }
         loop {
-            close_silent(self.unfinished.lock().values(), CLOSED_AT_ONCE);
+            close_silent(self.unfinished.lock().values(), CLOSED_PER_BATCH);
             let freed = timeout(RETRY_INTERVAL, Arc::clone(&self.free).acquire_owned());
             if let Ok(Ok(permit)) = freed.await {
                 return self.place(permit);
@@ -141,8 +141,8 @@ impl HandshakeSlot {
     }
 
     /// Wraps the connection's socket, to detect when the client is silent.
-    pub(crate) fn watch(&self, stream: TcpStream) -> Arriving {
-        Arriving {
+    pub(crate) fn watch(&self, stream: TcpStream) -> HandshakeSocket {
+        HandshakeSocket {
             stream,
             state: Some(Arc::clone(&self.state)),
         }
@@ -155,7 +155,7 @@ impl HandshakeSlot {
 
     /// Runs a handshake with a time limit, which is extended while bytes are transferred over a
     /// slow line. `None`: the time is over.
-    pub(crate) async fn patiently<T>(
+    pub(crate) async fn with_progress_timeout<T>(
         &self,
         limit: Duration,
         handshake: impl Future<Output = T>,
@@ -179,7 +179,7 @@ impl HandshakeSlot {
     }
 
     /// Releases the slot after CONNECT, and sets the socket options for the client.
-    pub(crate) fn arrived(self, probing: Probing) {
+    pub(crate) fn arrived(self, probing: TcpProbes) {
         self.state.lock().probing = Some(probing);
     }
 }
@@ -210,8 +210,8 @@ impl HandshakeState {
     /// Time that the client has been silent, if that is long enough to replace it.
     fn overdue(&self) -> Option<Duration> {
         let within = match self.has_sent {
-            false => FIRST_BYTES_WITHIN,
-            true => NEXT_BYTES_WITHIN,
+            false => FIRST_BYTES_TIMEOUT,
+            true => NEXT_BYTES_TIMEOUT,
         };
         let silent = self.silent_since.elapsed();
         (self.pending_read.is_some() && !self.close_if_silent && silent >= within).then_some(silent)
@@ -260,17 +260,17 @@ fn close_silent<'a>(states: impl Iterator<Item = &'a Arc<Mutex<HandshakeState>>>
 struct ClosedForRoom;
 
 /// Whether a connection was closed because it was silent while others waited for a slot.
-pub(crate) fn gave_way(error: &io::Error) -> bool {
+pub(crate) fn was_evicted(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<ClosedForRoom>())
 }
 
 /// A client's socket. Once the slot is released, it only passes data through.
-pub(crate) struct Arriving {
+pub(crate) struct HandshakeSocket {
     stream: TcpStream,
     state: Option<Arc<Mutex<HandshakeState>>>,
 }
 
-impl Arriving {
+impl HandshakeSocket {
     /// The handshake's state; `None` once the slot is released.
     fn state(&mut self) -> Option<Arc<Mutex<HandshakeState>>> {
         let state = self.state.as_ref()?;
@@ -306,7 +306,7 @@ impl Arriving {
     }
 }
 
-impl AsyncRead for Arriving {
+impl AsyncRead for HandshakeSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -335,7 +335,7 @@ impl AsyncRead for Arriving {
     }
 }
 
-impl AsyncWrite for Arriving {
+impl AsyncWrite for HandshakeSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -377,14 +377,17 @@ mod tests {
     use super::*;
 
     /// The client's and the node's end of a connection.
-    async fn pair(listener: &TcpListener, place: &HandshakeSlot) -> (TcpStream, Arriving) {
+    async fn pair(listener: &TcpListener, place: &HandshakeSlot) -> (TcpStream, HandshakeSocket) {
         let dialling = TcpStream::connect(listener.local_addr().unwrap());
         let (dialled, accepted) = tokio::join!(dialling, listener.accept());
         (dialled.unwrap(), place.watch(accepted.unwrap().0))
     }
 
     /// Reads from the client until the stream ends, like a connection, and then releases the slot.
-    fn serve(place: HandshakeSlot, mut stream: Arriving) -> tokio::task::JoinHandle<io::Result<Vec<u8>>> {
+    fn serve(
+        place: HandshakeSlot,
+        mut stream: HandshakeSocket,
+    ) -> tokio::task::JoinHandle<io::Result<Vec<u8>>> {
         tokio::spawn(async move {
             let mut data = Vec::new();
             let read = stream.read_to_end(&mut data).await;
@@ -405,10 +408,10 @@ mod tests {
             clients.push(client);
             served.push(serve(place, stream));
         }
-        tokio::time::sleep(2 * FIRST_BYTES_WITHIN).await;
+        tokio::time::sleep(2 * FIRST_BYTES_TIMEOUT).await;
         let _fourth = handshakes.take().await;
         for silent in served.drain(1..) {
-            assert!(gave_way(&silent.await.unwrap().unwrap_err()));
+            assert!(was_evicted(&silent.await.unwrap().unwrap_err()));
         }
         drop(clients);
         assert_eq!(served.remove(0).await.unwrap().unwrap(), b"incomplete");
@@ -427,8 +430,8 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         });
-        let _next = timeout(10 * NEXT_BYTES_WITHIN, handshakes.take()).await.unwrap();
-        assert!(gave_way(&served.await.unwrap().unwrap_err()));
+        let _next = timeout(10 * NEXT_BYTES_TIMEOUT, handshakes.take()).await.unwrap();
+        assert!(was_evicted(&served.await.unwrap().unwrap_err()));
     }
 
     #[test]
@@ -461,7 +464,7 @@ mod tests {
         let place = handshakes.take().await;
         // Nothing reads from the connection, as while a password is being verified.
         let (_client, _stream) = pair(&listener, &place).await;
-        assert!(timeout(5 * FIRST_BYTES_WITHIN, handshakes.take()).await.is_err());
+        assert!(timeout(5 * FIRST_BYTES_TIMEOUT, handshakes.take()).await.is_err());
         drop(place);
         handshakes.take().await;
     }
@@ -481,9 +484,9 @@ mod tests {
             "the other connection is too new to be closed"
         );
         assert!(next.count_for(&of(2), 1), "another address");
-        tokio::time::sleep(2 * FIRST_BYTES_WITHIN).await;
+        tokio::time::sleep(2 * FIRST_BYTES_TIMEOUT).await;
         let third = handshakes.take().await;
         assert!(third.count_for(&of(1), 1));
-        assert!(gave_way(&served.await.unwrap().unwrap_err()));
+        assert!(was_evicted(&served.await.unwrap().unwrap_err()));
     }
 }

@@ -22,7 +22,7 @@ const MARGIN: Duration = Duration::from_secs(10);
 
 /// TCP options for one connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Probing {
+pub(crate) struct TcpProbes {
     /// Idle time before the first probe. `None`: no probes.
     after: Option<Duration>,
     interval: Duration,
@@ -30,7 +30,7 @@ pub(crate) struct Probing {
     user_timeout: Option<Duration>,
 }
 
-impl Probing {
+impl TcpProbes {
     /// Options for a client with the given keep alive in seconds; 0 if it has none, or before
     /// CONNECT.
     pub(crate) fn new(listener: &Listener, keep_alive_s: u16) -> Self {
@@ -107,7 +107,7 @@ mod tests {
         for keep_alive_s in [1, 60, 1200, u16::MAX] {
             for tcp_keepalive in [None, Some(0), Some(5), Some(60)] {
                 for tcp_user_timeout in [0, 1, 60, 86_400] {
-                    let probing = Probing::new(&listener(tcp_keepalive, tcp_user_timeout), keep_alive_s);
+                    let probing = TcpProbes::new(&listener(tcp_keepalive, tcp_user_timeout), keep_alive_s);
                     let silence_max = Duration::from_secs(keep_alive_s.into()).mul_f64(1.5);
                     assert!(probing.user_timeout > Some(silence_max), "{probing:?}");
                     assert!(probing.user_timeout >= Some(Duration::from_secs(tcp_user_timeout)));
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn without_keep_alive_the_timeout_covers_all_probes() {
         let seconds = |tcp_keepalive, tcp_user_timeout| {
-            let probing = Probing::new(&listener(tcp_keepalive, tcp_user_timeout), 0);
+            let probing = TcpProbes::new(&listener(tcp_keepalive, tcp_user_timeout), 0);
             (
                 probing.after.map(|after| after.as_secs()),
                 probing.user_timeout.map(|timeout| timeout.as_secs()),
@@ -145,21 +145,21 @@ mod tests {
         let stream = accepted.unwrap().0;
         let socket = SockRef::from(&stream);
 
-        Probing::new(&listener(Some(45), 80), 0).apply(&stream).unwrap();
+        TcpProbes::new(&listener(Some(45), 80), 0).apply(&stream).unwrap();
         assert!(socket.keepalive().unwrap());
         assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(45));
         assert_eq!(socket.tcp_keepalive_interval().unwrap(), PROBE_INTERVAL);
         assert_eq!(socket.tcp_keepalive_retries().unwrap(), PROBES);
         assert_eq!(socket.tcp_user_timeout().unwrap(), Some(Duration::from_secs(80)));
 
-        Probing::new(&listener(None, 60), 1200).apply(&stream).unwrap();
+        TcpProbes::new(&listener(None, 60), 1200).apply(&stream).unwrap();
         assert!(!socket.keepalive().unwrap());
         assert_eq!(
             socket.tcp_user_timeout().unwrap(),
             Some(Duration::from_secs(1810))
         );
 
-        Probing::new(&listener(Some(0), 0), 0).apply(&stream).unwrap();
+        TcpProbes::new(&listener(Some(0), 0), 0).apply(&stream).unwrap();
         assert!(!socket.keepalive().unwrap());
         assert_eq!(socket.tcp_user_timeout().unwrap(), None);
     }

@@ -32,7 +32,7 @@ use crate::routing::router::Router;
 
 /// Settings that a reload may change.
 #[derive(Debug)]
-pub(crate) struct Live {
+pub(crate) struct ReloadableSettings {
     /// All limits but `handshakes_max`, which is fixed at the start.
     pub(crate) limits: Limits,
     /// All limits of queues but `node_bytes_max`.
@@ -48,7 +48,7 @@ pub(crate) struct Live {
 pub(crate) struct Node {
     /// The configuration at the start. `live` has what a reload may change.
     pub(crate) config: Config,
-    live: ArcSwap<Live>,
+    live: ArcSwap<ReloadableSettings>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) authenticator: Arc<dyn Authenticator>,
     pub(crate) cluster: Cluster,
@@ -89,7 +89,7 @@ impl Node {
             SharePolicy::new(&config.mqtt),
         );
         Self {
-            live: ArcSwap::from_pointee(Live::of(&config)),
+            live: ArcSwap::from_pointee(ReloadableSettings::of(&config)),
             config,
             audit: Audit::new(Arc::clone(&clock), Arc::clone(&metrics)),
             clock,
@@ -110,7 +110,7 @@ impl Node {
     }
 
     /// The current settings.
-    pub(crate) fn live(&self) -> Guard<Arc<Live>> {
+    pub(crate) fn live(&self) -> Guard<Arc<ReloadableSettings>> {
         self.live.load()
     }
 
@@ -129,7 +129,7 @@ impl Node {
             .accepts
             .lock()
             .change(per_second, self.steady_ms() * 1000);
-        self.live.store(Arc::new(Live::of(&config)));
+        self.live.store(Arc::new(ReloadableSettings::of(&config)));
     }
 
     /// The server that clients are referred to when this node cannot serve them.
@@ -139,10 +139,10 @@ impl Node {
     }
 
     /// The resource that is short, so that persistent sessions and their subscriptions are refused.
-    pub(crate) fn keeps_no_more(&self) -> Option<Limited> {
+    pub(crate) fn refuses_persistence(&self) -> Option<Limited> {
         match () {
             () if self.cluster.is_short_of_disk() => Some(Limited::Disk),
-            () if self.overload.keeps_no_more() => Some(Limited::Overload),
+            () if self.overload.refuses_persistence() => Some(Limited::Overload),
             () => None,
         }
     }
@@ -162,7 +162,7 @@ impl Node {
             return Ok(());
         }
         let room = &self.quotas.retained;
-        if self.overload.keeps_no_more() && !room.replaces(&self.cluster, publication) {
+        if self.overload.refuses_persistence() && !room.replaces(&self.cluster, publication) {
             return Err(Limited::Overload);
         }
         room.admits(&self.cluster, &self.live().limits, publication, owner)
@@ -188,7 +188,7 @@ impl Node {
     }
 }
 
-impl Live {
+impl ReloadableSettings {
     fn of(config: &Config) -> Self {
         Self {
             limits: config.limits.clone(),

@@ -16,9 +16,9 @@ use crate::observe::refusals::{Refusals, Refused};
 use crate::observe::trace::Traces;
 
 /// Average interval between log lines about denials, and between those about refused connections.
-const REFUSALS_EVERY: Duration = Duration::from_millis(100);
+const REFUSALS_INTERVAL: Duration = Duration::from_millis(100);
 /// Average interval between log lines about takeovers, and between those about protocol errors.
-const TAKEOVERS_EVERY: Duration = Duration::from_millis(100);
+const TAKEOVERS_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of these log lines that may be written at once.
 const TAKEOVERS_BURST: u32 = 50;
 
@@ -43,10 +43,10 @@ impl Audit {
             traces: Traces::new(metrics.trace_lines_lost.clone()),
             clock,
             metrics,
-            denials: LogLimit::new(REFUSALS_EVERY),
-            connect_refusals: LogLimit::new(REFUSALS_EVERY),
-            protocol_errors: LogLimit::with_burst(TAKEOVERS_EVERY, TAKEOVERS_BURST),
-            takeovers: std::array::from_fn(|_| LogLimit::with_burst(TAKEOVERS_EVERY, TAKEOVERS_BURST)),
+            denials: LogLimit::new(REFUSALS_INTERVAL),
+            connect_refusals: LogLimit::new(REFUSALS_INTERVAL),
+            protocol_errors: LogLimit::with_burst(TAKEOVERS_INTERVAL, TAKEOVERS_BURST),
+            takeovers: std::array::from_fn(|_| LogLimit::with_burst(TAKEOVERS_INTERVAL, TAKEOVERS_BURST)),
         }
     }
 

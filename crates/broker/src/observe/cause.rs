@@ -261,7 +261,7 @@ impl Cause {
 
     /// A failed read. `None`: the client or the network ended the connection, not this node.
     pub(crate) fn unreadable(error: &io::Error) -> Option<Self> {
-        if handshakes::gave_way(error) {
+        if handshakes::was_evicted(error) {
             let reason = "silent for too long while other clients waited to connect";
             return Some(Self::rejected(Rejected::Handshakes, reason));
         }

@@ -164,7 +164,7 @@ impl Traces {
     }
 
     /// Adds an event to the traces of a client, if there are any.
-    pub(crate) fn tell(&self, client: &str, at_ms: u64, event: impl Fn() -> Event) {
+    pub(crate) fn record_event(&self, client: &str, at_ms: u64, event: impl Fn() -> Event) {
         if self.version() == 0 {
             return;
         }
@@ -172,7 +172,7 @@ impl Traces {
         let traced =
             |tracer: &&Arc<Tracer>| matches!(&tracer.subject, Subject::Client(wanted) if wanted == client);
         for tracer in list.iter().filter(traced) {
-            tracer.tell(client, at_ms, event());
+            tracer.record_event(client, at_ms, event());
         }
     }
 
@@ -183,7 +183,7 @@ impl Traces {
         }
         let list = self.list.lock();
         for tracer in list.iter().filter(|tracer| tracer.wants_refused(refused)) {
-            tracer.tell(
+            tracer.record_event(
                 &refused.client_id,
                 at_ms,
                 Event::Refused(Box::new(truncated_refusal(refused))),
@@ -214,7 +214,7 @@ impl Tracer {
         }
     }
 
-    pub(crate) fn tell(&self, client: &str, at_ms: u64, event: Event) {
+    pub(crate) fn record_event(&self, client: &str, at_ms: u64, event: Event) {
         match self.lines.try_reserve() {
             Ok(room) => {
                 self.sent_total.fetch_add(1, Relaxed);
@@ -246,7 +246,7 @@ impl Tracer {
     }
 
     /// Number of lines dropped after the last one that was sent.
-    pub(crate) fn lost_last(&self) -> u64 {
+    pub(crate) fn dropped_since_last(&self) -> u64 {
         self.lost.load(Relaxed)
     }
 }
@@ -411,16 +411,16 @@ mod tests {
     fn slow_reader_gets_the_number_of_dropped_lines() {
         let (traces, tracer, mut lines) = topics("#");
         for number in 0..LINES_MAX as u64 + 5 {
-            tracer.tell("c", number, Event::Place(None));
+            tracer.record_event("c", number, Event::Place(None));
         }
         assert_eq!(tracer.totals(), (LINES_MAX as u64, 5));
         for number in 0..2 {
             let line = lines.try_recv().unwrap();
             assert_eq!((line.at_ms, line.lost), (number, 0));
         }
-        tracer.tell("c", 9999, Event::Place(None));
-        tracer.tell("c", 10_000, Event::Place(None));
-        tracer.tell("c", 10_001, Event::Place(None));
+        tracer.record_event("c", 9999, Event::Place(None));
+        tracer.record_event("c", 10_000, Event::Place(None));
+        tracer.record_event("c", 10_001, Event::Place(None));
         let rest: Vec<_> = std::iter::from_fn(|| lines.try_recv().ok()).collect();
         let last: Vec<_> = rest
             .iter()
@@ -429,7 +429,7 @@ mod tests {
             .map(|line| (line.at_ms, line.lost))
             .collect();
         assert_eq!(last, [(10_000, 0), (9999, 5), (LINES_MAX as u64 - 1, 0)]);
-        assert_eq!(tracer.lost_last(), 1);
+        assert_eq!(tracer.dropped_since_last(), 1);
         let before = traces.version();
         traces.end(&tracer);
         assert!(traces.of("c").is_empty() && traces.version() > before);

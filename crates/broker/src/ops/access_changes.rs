@@ -7,14 +7,14 @@ use std::time::Duration;
 use crate::node::Node;
 
 /// Connections woken between two pauses: at most 50,000 per second, however often users change.
-const WOKEN_AT_ONCE: usize = 500;
+const WOKEN_PER_BATCH: usize = 500;
 const PAUSE: Duration = Duration::from_millis(10);
 
 pub(crate) async fn run(node: Arc<Node>) {
     let waking = async {
         loop {
             node.cluster.access_changed().await;
-            for mailboxes in node.registry.newest_first().chunks(WOKEN_AT_ONCE) {
+            for mailboxes in node.registry.newest_first().chunks(WOKEN_PER_BATCH) {
                 mailboxes.iter().for_each(|mailbox| mailbox.wake());
                 tokio::time::sleep(PAUSE).await;
             }

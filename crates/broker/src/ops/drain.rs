@@ -33,13 +33,13 @@ pub(crate) async fn run(node: Arc<Node>) {
                 Ok(state) => current = state.request,
                 Err(_) => return,
             },
-            () = carry_out(&node, current) => {}
+            () = run_request(&node, current) => {}
         }
     }
 }
 
 /// Drains the node, or returns it to service. Runs until the request is replaced.
-async fn carry_out(node: &Arc<Node>, request: Option<Request>) {
+async fn run_request(node: &Arc<Node>, request: Option<Request>) {
     let Some(request) = request else {
         node.cluster.ops().undrain();
         node.metrics.draining.set(0.0);

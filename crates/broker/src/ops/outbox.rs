@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use access::Principal;
 use cluster::proto::{OutboxDone, ShardCommand, shard_command::Command};
-use cluster::{OUTBOX_BATCH_MAX, Outboxed, ProposeError, RefusalKind, ShardId};
+use cluster::{OUTBOX_BATCH_MAX, OutboxMessage, ProposeError, RefusalKind, ShardId};
 use foldhash::{HashSet, HashSetExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use mqtt_codec::ReasonCode;
@@ -34,7 +34,7 @@ const PART_BYTES_MAX: usize = 1 << 20;
 const RETRY_AFTER: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// Time that a stopping node gives the running batches.
-const FINISH_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
+const FINISH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Empties the outboxes of the shards that this node leads, until it stops. Each shard is handled
 /// independently, so that one with problems does not delay the others.
@@ -56,7 +56,7 @@ pub(crate) async fn run(node: Arc<Node>, signal: Arc<OutboxSignal>) {
     // Let running batches finish. The next leader of the shard sends the rest, and repeats batches
     // that were interrupted; destinations recognize repeated messages by their number.
     let rest = async { while draining.next().await.is_some() {} };
-    let _ = tokio::time::timeout(FINISH_WITHIN, rest).await;
+    let _ = tokio::time::timeout(FINISH_TIMEOUT, rest).await;
 }
 
 async fn send_with_retry(node: &Arc<Node>, signal: &OutboxSignal, shard: ShardId) -> ShardId {
@@ -120,7 +120,7 @@ async fn send_all(node: &Arc<Node>, shard: ShardId) -> Result<(), ProposeError> 
 
 /// Checks a message against the current access rules. A will may be published a day after its
 /// client disconnected.
-fn is_allowed(node: &Node, message: &Outboxed) -> bool {
+fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
     let stored = &message.publication;
     if !node.authenticator.has_rules() {
         return true;
@@ -186,7 +186,7 @@ fn is_allowed(node: &Node, message: &Outboxed) -> bool {
 }
 
 /// Stores a retained message in the shard of its topic, and sends it to the subscribers.
-async fn retain(node: &Arc<Node>, shard: ShardId, message: Outboxed) -> Result<(), ProposeError> {
+async fn retain(node: &Arc<Node>, shard: ShardId, message: OutboxMessage) -> Result<(), ProposeError> {
     let stored = message.publication.clone();
     let Some(published) = published(shard, message) else {
         return Ok(());
@@ -199,7 +199,7 @@ async fn send(
     node: &Arc<Node>,
     shard: ShardId,
     lane: &Arc<str>,
-    part: &mut Vec<Outboxed>,
+    part: &mut Vec<OutboxMessage>,
 ) -> Result<(), ProposeError> {
     let messages = part.drain(..).filter_map(|message| published(shard, message));
     check_results(
@@ -211,7 +211,7 @@ async fn send(
 
 /// Keeps the name of the original publisher, which No Local and the hash strategies of shared
 /// subscriptions depend on.
-fn published(shard: ShardId, message: Outboxed) -> Option<PublishedMessage> {
+fn published(shard: ShardId, message: OutboxMessage) -> Option<PublishedMessage> {
     Some(PublishedMessage {
         publisher: message.publication.publisher.as_str().into(),
         message: from_stored(&message.publication)?,

@@ -36,18 +36,18 @@ pub(crate) async fn run(node: Arc<Node>) {
             () = node.stopping.cancelled() => return,
         }
         let held = known_usage(&node);
-        let Some(account) = accountant.look(node.live().memory_max.get(), held.all) else {
+        let Some(account) = accountant.update(node.live().memory_max.get(), held.all) else {
             continue;
         };
         node.metrics
             .set_memory(account.kind, account.in_use, account.budget);
         let reserved = node.cluster.shards().checkpoint_reserve_bytes();
-        keep_room(&node, account.in_use, account.budget);
+        limit_queue_growth(&node, account.in_use, account.budget);
         let cached_max = cache_limit(held.cached, account.in_use + reserved, account.budget);
-        node.cluster.shards().keep_cached_to(cached_max);
+        node.cluster.shards().limit_cache(cached_max);
         node.overload
             .surplus
-            .look(account.in_use, held.references, account.budget);
+            .update(account.in_use, held.references, account.budget);
         enter(&node, &account, reserved);
     }
 }
@@ -75,7 +75,7 @@ fn enter(node: &Node, account: &Account, reserved: u64) {
 
 /// Limits how much waiting messages may grow until the next check. They get only a quarter of the
 /// remaining room, because not all memory of a message is counted.
-fn keep_room(node: &Node, in_use: u64, budget: u64) {
+fn limit_queue_growth(node: &Node, in_use: u64, budget: u64) {
     let part = |percent: u64| budget / 100 * percent;
     let room = |percent| part(percent).saturating_sub(in_use) / 4;
     let [waiting, heavy] = [WAITING_MAX, HEAVY_MAX].map(room);
@@ -105,9 +105,9 @@ struct KnownUsage {
 
 /// Measures the known uses of memory, and updates the totals of sessions and retained messages.
 fn known_usage(node: &Node) -> KnownUsage {
-    let totals = node.cluster.shards().totals_held();
-    node.quotas.retained.look(&node.cluster, &totals);
-    node.quotas.sessions.look(&node.cluster, &totals);
+    let totals = node.cluster.shards().local_totals();
+    node.quotas.retained.update(&node.cluster, &totals);
+    node.quotas.sessions.update(&node.cluster, &totals);
     let cached = node.cluster.shards().cached_bytes();
     let references = node.cluster.shards().index_bytes();
     KnownUsage {
@@ -127,7 +127,7 @@ pub(crate) async fn shorten_queues(node: Arc<Node>) {
             () = node.stopping.cancelled() => return,
         }
         let excess = node.overload.surplus.excess();
-        let Some((thousandths, kept_bytes)) = excess.filter(|_| node.overload.keeps_no_more()) else {
+        let Some((thousandths, kept_bytes)) = excess.filter(|_| node.overload.refuses_persistence()) else {
             continue;
         };
         let dropped = tokio::select! {
@@ -160,7 +160,7 @@ mod tests {
         let mut heavy = HeldMemory::new(&node.quotas.memory);
         assert!(heavy.try_add(64_000_000), "memory has not been checked yet");
         let may_add = |in_use: u64, bytes: usize| {
-            keep_room(&node, in_use * 1_000_000, 1_000_000_000);
+            limit_queue_growth(&node, in_use * 1_000_000, 1_000_000_000);
             let mut light = HeldMemory::new(&node.quotas.memory);
             light.try_add(bytes)
         };
@@ -185,12 +185,12 @@ mod tests {
         let overload = &node.overload;
         overload.take_unfinished_room(usize::MAX / 2);
         assert!(overload.has_unfinished_room(), "memory has not been checked yet");
-        keep_room(&node, 750_000_000, 1_000_000_000);
+        limit_queue_growth(&node, 750_000_000, 1_000_000_000);
         overload.take_unfinished_room(49_999_999);
         assert!(overload.has_unfinished_room());
         overload.take_unfinished_room(1_000_000);
         assert!(!overload.has_unfinished_room(), "a quarter of 200 MB");
-        keep_room(&node, 950_000_000, 1_000_000_000);
+        limit_queue_growth(&node, 950_000_000, 1_000_000_000);
         assert!(!overload.has_unfinished_room());
     }
 

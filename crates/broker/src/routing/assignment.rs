@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cluster::proto::{
     Assignment, Assignments, ShardCommand, shard_command::Command, shard_response::Response,
 };
-use cluster::{Outboxed, ProposeError, ShardId};
+use cluster::{OutboxMessage, ProposeError, ShardId};
 
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::handover;
@@ -17,7 +17,7 @@ use crate::routing::share::MemberRoute;
 pub(crate) async fn assign(
     dispatcher: &Dispatcher,
     shard: ShardId,
-    messages: &[Outboxed],
+    messages: &[OutboxMessage],
 ) -> Result<(), ProposeError> {
     if dispatcher.router.groups() == 0 || !dispatcher.cluster.shards().records_assignments() {
         return Ok(());
@@ -51,7 +51,7 @@ pub(crate) async fn assign(
 }
 
 /// Chooses a member of each shared subscription that gets a message.
-fn choose(dispatcher: &Dispatcher, shard: ShardId, outboxed: &Outboxed) -> Vec<Assignment> {
+fn choose(dispatcher: &Dispatcher, shard: ShardId, outboxed: &OutboxMessage) -> Vec<Assignment> {
     let (stored, router) = (&outboxed.publication, &dispatcher.router);
     let Some(message) = from_stored(stored) else {
         return Vec::new();

@@ -14,7 +14,7 @@ use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward;
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::outbox_dedup::OutboxId;
-use crate::routing::proposal::Settled;
+use crate::routing::proposal::ProposalResult;
 use crate::routing::publisher::{Outgoing, Publisher};
 
 /// A message with what routing has to know about its origin.
@@ -224,10 +224,10 @@ fn send(
 }
 
 /// The reason code for a shard's answer.
-pub(crate) fn reason_code(settled: Result<Settled, ProposeError>) -> ReasonCode {
+pub(crate) fn reason_code(settled: Result<ProposalResult, ProposeError>) -> ReasonCode {
     match settled {
         Err(error) => forward::reason_code(&error),
-        Ok(Settled { failed: true, .. }) => REFUSED,
-        Ok(Settled { handed_over, .. }) => handed_over,
+        Ok(ProposalResult { failed: true, .. }) => REFUSED,
+        Ok(ProposalResult { handed_over, .. }) => handed_over,
     }
 }

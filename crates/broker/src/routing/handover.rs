@@ -118,17 +118,17 @@ pub(crate) async fn hand_over(dispatcher: &Arc<Dispatcher>, mut handover: Handov
         let Some(chosen) = choose(dispatcher, &group, publisher, message, except) else {
             break;
         };
-        match give(dispatcher, &handover, &chosen).await {
-            Given::Taken => return ReasonCode::Success,
-            Given::Failed(reason_code) => return reason_code,
-            Given::Refused => handover.except.push(chosen.client),
+        match hand_to_member(dispatcher, &handover, &chosen).await {
+            HandoverResult::Taken => return ReasonCode::Success,
+            HandoverResult::Failed(reason_code) => return reason_code,
+            HandoverResult::Refused => handover.except.push(chosen.client),
         }
     }
     dispatcher.metrics.no_subscribers.increment(1);
     ReasonCode::Success
 }
 
-enum Given {
+enum HandoverResult {
     Taken,
     /// This member cannot take it; another one may.
     Refused,
@@ -136,16 +136,20 @@ enum Given {
     Failed(ReasonCode),
 }
 
-async fn give(dispatcher: &Arc<Dispatcher>, handover: &Handover, chosen: &Chosen) -> Given {
+async fn hand_to_member(
+    dispatcher: &Arc<Dispatcher>,
+    handover: &Handover,
+    chosen: &Chosen,
+) -> HandoverResult {
     match &chosen.place {
         MemberRoute::Local { mailbox, grant } => {
             let mut wakers = Vec::new();
             let delivery = Box::new(delivery_for(&handover.message, grant, &handover.group));
             if mailbox.deliver_one(delivery, &mut wakers).is_err() {
-                return Given::Refused;
+                return HandoverResult::Refused;
             }
             wakers.into_iter().for_each(std::task::Waker::wake);
-            Given::Taken
+            HandoverResult::Taken
         }
         MemberRoute::Shard(shard) => {
             // Sent without its outbox id, which the shard may know from another member.
@@ -160,24 +164,29 @@ async fn give(dispatcher: &Arc<Dispatcher>, handover: &Handover, chosen: &Chosen
             };
             match dispatcher.cluster.shards().request(*shard, command).await {
                 // The member has left meanwhile.
-                Ok(response) if is_rejected(&response) => Given::Refused,
-                Ok(_) => Given::Taken,
-                Err(error) => Given::Failed(reason_code(&error)),
+                Ok(response) if is_rejected(&response) => HandoverResult::Refused,
+                Ok(_) => HandoverResult::Taken,
+                Err(error) => HandoverResult::Failed(reason_code(&error)),
             }
         }
-        MemberRoute::Node(_) if handover.hops >= HOPS_MAX => Given::Refused,
+        MemberRoute::Node(_) if handover.hops >= HOPS_MAX => HandoverResult::Refused,
         MemberRoute::Node(node) => forward(dispatcher, handover, *node, &chosen.client).await,
     }
 }
 
-async fn forward(dispatcher: &Arc<Dispatcher>, handover: &Handover, node: NodeId, client: &str) -> Given {
+async fn forward(
+    dispatcher: &Arc<Dispatcher>,
+    handover: &Handover,
+    node: NodeId,
+    client: &str,
+) -> HandoverResult {
     if handover.message.qos == QoS::AtMostOnce
         && dispatcher
             .cluster
             .routes()
             .is_forward_congested(node, &handover.publisher)
     {
-        return Given::Refused;
+        return HandoverResult::Refused;
     }
     let message = proto::ForwardMessage {
         publication: Some(to_stored(&handover.message, &handover.publisher)),
@@ -195,13 +204,13 @@ async fn forward(dispatcher: &Arc<Dispatcher>, handover: &Handover, node: NodeId
         .forward(node, &handover.publisher, vec![message], done)
         .is_err()
     {
-        return Given::Refused;
+        return HandoverResult::Refused;
     }
     dispatcher.metrics.forwarded(1, None);
     match answer.await.unwrap_or(Err(ProposeError::Stopping)) {
-        Ok(()) => Given::Taken,
-        Err(ProposeError::Gone) => Given::Refused,
-        Err(error) => Given::Failed(reason_code(&error)),
+        Ok(()) => HandoverResult::Taken,
+        Err(ProposeError::Gone) => HandoverResult::Refused,
+        Err(error) => HandoverResult::Failed(reason_code(&error)),
     }
 }
 

@@ -24,7 +24,7 @@ use crate::routing::router::Route;
 /// Routes that one lane caches.
 const ROUTES_MAX: usize = 4096;
 /// Idle lanes whose caches are kept.
-const RESTING_MAX: usize = 32;
+const IDLE_LANES_MAX: usize = 32;
 /// Hand-overs at the same time. Beyond that, messages are dropped.
 const HANDOVERS_MAX: usize = 1024;
 
@@ -93,7 +93,7 @@ pub(crate) fn receive(dispatcher: &Arc<Dispatcher>, messages: Vec<ForwardMessage
     }
     lane.local.flush(dispatcher, &publisher);
     let mut resting = dispatcher.incoming.resting.lock();
-    if resting.len() < RESTING_MAX {
+    if resting.len() < IDLE_LANES_MAX {
         resting.push(lane);
     }
 }

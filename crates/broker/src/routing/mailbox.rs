@@ -192,7 +192,7 @@ pub(crate) struct Flags {
 }
 
 #[derive(Debug)]
-struct Inner {
+struct MailboxState {
     events: Vec<Event>,
     bytes: EventBytes,
     /// Memory that counts towards the node's queue memory while the receiver is slow.
@@ -207,7 +207,7 @@ struct Inner {
     ended: bool,
 }
 
-impl Inner {
+impl MailboxState {
     /// Whether more bytes may wait. Messages of a fast receiver are not counted towards the node's
     /// memory.
     fn has_room(&self, bytes: usize, bound: usize) -> bool {
@@ -247,7 +247,7 @@ pub(crate) struct Mailbox {
     queue_bytes_max: usize,
     /// Topics that the client may receive, if its subscriptions are wider than its rules.
     pub(crate) receive_filter: ReceiveFilter,
-    inner: Mutex<Inner>,
+    inner: Mutex<MailboxState>,
 }
 
 /// A receiver with more bytes waiting than this is slow. Further messages for it are copied, so
@@ -270,7 +270,7 @@ impl Mailbox {
             live_bytes_max,
             queue_bytes_max,
             receive_filter: ReceiveFilter::default(),
-            inner: Mutex::new(Inner {
+            inner: Mutex::new(MailboxState {
                 events: Vec::new(),
                 bytes: EventBytes::default(),
                 held: HeldMemory::new(memory),
@@ -371,7 +371,7 @@ impl Mailbox {
         self.change(|_| ());
     }
 
-    fn change(&self, change: impl FnOnce(&mut Inner)) {
+    fn change(&self, change: impl FnOnce(&mut MailboxState)) {
         let waker = {
             let mut inner = self.inner.lock();
             change(&mut inner);
@@ -431,7 +431,7 @@ impl Mailbox {
     }
 
     /// Stops accepting messages, and removes and returns the waiting ones. Answers stay.
-    pub(crate) fn take_no_messages(&self) -> Vec<Event> {
+    pub(crate) fn close_and_take_messages(&self) -> Vec<Event> {
         let mut inner = self.inner.lock();
         inner.ended = true;
         let is_message = |event: &mut Event| matches!(event, Event::Deliver { .. } | Event::DeliverOne(_));

@@ -43,7 +43,7 @@ struct Verdict {
 
 /// Result of a proposal, after messages were handed over to other members.
 #[derive(Debug)]
-pub(crate) struct Settled {
+pub(crate) struct ProposalResult {
     /// A command was rejected for another reason than that the member has left.
     pub(crate) failed: bool,
     /// Reason code for the messages that were handed over.
@@ -114,13 +114,13 @@ impl<T: Copy> AckTracker<T> {
         &mut self,
         dispatcher: &Arc<Dispatcher>,
         result: Result<Vec<ShardResponse>, ProposeError>,
-        then: impl FnOnce(Result<Settled, ProposeError>) + Send + 'static,
+        then: impl FnOnce(Result<ProposalResult, ProposeError>) + Send + 'static,
     ) {
         let Verdict { failed, to_hand_over } = match result {
             Ok(responses) => self.evaluate(&responses),
             Err(error) => return then(Err(error)),
         };
-        let settled = move |handed_over| Ok(Settled { failed, handed_over });
+        let settled = move |handed_over| Ok(ProposalResult { failed, handed_over });
         if to_hand_over.is_empty() {
             return then(settled(ReasonCode::Success));
         }

@@ -416,7 +416,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
 /// Maximum number of messages in a batch.
 const BATCH_MAX: usize = 512;
 /// One batch in this many is measured for the latency metric.
-const MEASURED_EVERY: u32 = 64;
+const LATENCY_SAMPLE_BATCHES: u32 = 64;
 
 /// Consecutive messages of one publisher with the same route, and the receivers to be woken.
 #[derive(Default, Debug)]
@@ -460,7 +460,7 @@ impl LocalBatch {
             return;
         }
         let is_measured = self.unmeasured == 0;
-        self.unmeasured = (self.unmeasured + 1) % MEASURED_EVERY;
+        self.unmeasured = (self.unmeasured + 1) % LATENCY_SAMPLE_BATCHES;
         let batch = Arc::new(Batch::new(messages, is_measured.then(Instant::now)));
         for subscriber in &route.subscribers {
             let Some(grant) = subscriber.granted(publisher) else {
@@ -607,7 +607,7 @@ mod tests {
         let mailbox = subscribe(&node, "all", "t", grant(QoS::AtMostOnce), false);
         let mut run = LocalBatch::default();
         let mut measured = Vec::new();
-        for place in 0..=MEASURED_EVERY {
+        for place in 0..=LATENCY_SAMPLE_BATCHES {
             let stored = message("p", "t", "x", 0).publication.unwrap();
             let route = Arc::new(node.dispatcher.router.route_here("t"));
             run.push(&node.dispatcher, "p", route, from_stored(&stored).unwrap());
@@ -619,6 +619,6 @@ mod tests {
             };
             measured.extend(batch.measured_from.map(|_| place));
         }
-        assert_eq!(measured, [0, MEASURED_EVERY]);
+        assert_eq!(measured, [0, LATENCY_SAMPLE_BATCHES]);
     }
 }

@@ -22,12 +22,12 @@ pub(crate) struct Connected {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) ended: Ended,
     /// Details for operators.
-    pub(crate) facts: Arc<Facts>,
+    pub(crate) facts: Arc<ConnectionInfo>,
 }
 
 /// Details of a connection for operators.
 #[derive(Debug)]
-pub(crate) struct Facts {
+pub(crate) struct ConnectionInfo {
     pub(crate) peer: SocketAddr,
     pub(crate) listener: Arc<str>,
     pub(crate) transport: Protocol,
@@ -225,7 +225,7 @@ mod tests {
             address: SocketAddr::from(([127, 0, 0, 1], 1)),
             mailbox: Mailbox::new(epoch.0, "c".into(), 100, 100, &QueueMemory::unlimited()),
             ended: Ending::new().1,
-            facts: Arc::new(Facts {
+            facts: Arc::new(ConnectionInfo {
                 peer: ([127, 0, 0, 1], 1).into(),
                 listener: "mqtt".into(),
                 transport: Protocol::Tcp,

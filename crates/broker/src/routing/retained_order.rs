@@ -30,9 +30,9 @@ use crate::routing::registry::Registry;
 /// Lane for all retained messages to another node, which keeps them in order.
 const LANE: &str = "retained";
 /// Time for connections and batches to end when the node stops.
-const FINISH_WITHIN: Duration = Duration::from_secs(5);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two checks whether they have ended.
-const FINISH_LOOK: Duration = Duration::from_millis(20);
+const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A retained message in both forms: as the shard stores it, and as subscribers get it.
 pub(crate) struct RetainedPublish {
@@ -340,10 +340,10 @@ pub(crate) async fn run(dispatcher: Arc<Dispatcher>, registry: Arc<Registry>, st
     };
     let stop = async {
         stopping.cancelled().await;
-        let deadline = Instant::now() + FINISH_WITHIN;
+        let deadline = Instant::now() + FINISH_TIMEOUT;
         let is_used = || registry.len() > 0 || !dispatcher.retained_order.is_empty();
         while is_used() && Instant::now() < deadline {
-            tokio::time::sleep(FINISH_LOOK).await;
+            tokio::time::sleep(FINISH_POLL_INTERVAL).await;
         }
     };
     tokio::select! {

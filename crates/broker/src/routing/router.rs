@@ -13,7 +13,7 @@ use crate::routing::mailbox::{DeliveryOptions, Mailbox};
 use crate::routing::share::{ClusterMember, Leaving, LocalMember, ShareGroup};
 
 /// Entries that are visited before subscribers can get the lock.
-const PLACES_AT_ONCE: usize = 1_000;
+const PLACES_PER_BATCH: usize = 1_000;
 
 /// A connected client's subscription.
 #[derive(Clone, Debug)]
@@ -280,10 +280,10 @@ impl Router {
         let mut from = 0;
         loop {
             let table = self.table.read();
-            for (filter, entry) in table.iter_slots(from..from + PLACES_AT_ONCE) {
+            for (filter, entry) in table.iter_slots(from..from + PLACES_PER_BATCH) {
                 visit(&filter, entry);
             }
-            from += PLACES_AT_ONCE;
+            from += PLACES_PER_BATCH;
             if from >= table.slot_count() {
                 return;
             }
@@ -329,11 +329,11 @@ fn merge_overlapping(subscribers: &mut Vec<Subscriber>) {
         };
         if first.grant.no_local || subscriber.grant.no_local {
             first.own_grant = match (own_grant(first), own_grant(&subscriber)) {
-                (Some(one), Some(other)) => Some(together(&one, &other)),
+                (Some(one), Some(other)) => Some(merge_options(&one, &other)),
                 (one, other) => one.or(other),
             };
         }
-        first.grant = together(&first.grant, &subscriber.grant);
+        first.grant = merge_options(&first.grant, &subscriber.grant);
     }
     *subscribers = merged;
 }
@@ -347,7 +347,7 @@ fn own_grant(subscriber: &Subscriber) -> Option<Arc<DeliveryOptions>> {
 
 /// Combines the options of two subscriptions. If one has No Local, the client's own messages use
 /// `own_grant`.
-fn together(one: &DeliveryOptions, other: &DeliveryOptions) -> Arc<DeliveryOptions> {
+fn merge_options(one: &DeliveryOptions, other: &DeliveryOptions) -> Arc<DeliveryOptions> {
     let mut grant = one.clone();
     grant.qos = grant.qos.max(other.qos);
     grant.no_local |= other.no_local;

@@ -9,7 +9,7 @@ use cluster_proto::{Ban, BanKind};
 use super::{BANS_MAX, refusal};
 
 /// Number of ended bans that one command removes, beyond the number that it adds.
-const REMOVED_AT_ONCE: usize = 1000;
+const REMOVED_PER_BATCH: usize = 1000;
 
 /// All bans.
 #[derive(Default, Debug)]
@@ -71,7 +71,7 @@ impl Bans {
     }
 
     pub(super) fn change(&mut self, added: Vec<Ban>, lifted: &[Ban], now_ms: u64) {
-        let ended = self.ended(now_ms).take(REMOVED_AT_ONCE + added.len()).cloned();
+        let ended = self.ended(now_ms).take(REMOVED_PER_BATCH + added.len()).cloned();
         let gone: Vec<String> = ended.chain(lifted.iter().map(key_of)).collect();
         for key in gone {
             self.remove(key);

@@ -11,7 +11,7 @@ const NAME_IS_TAKEN: &str = "another live node has this name; give each its own 
 
 /// Number of members of shared subscriptions that are checked at once in the entry that removes a
 /// node. Background steps check the rest.
-const MEMBERS_AT_ONCE: usize = 1_000;
+const MEMBERS_PER_BATCH: usize = 1_000;
 
 impl MetaState {
     pub(super) fn join(&mut self, command: Join, effects: &mut Vec<MetaEffect>) -> Result<(), &'static str> {
@@ -174,6 +174,6 @@ impl MetaState {
         self.shares.forget_node(node);
         // Publishers stop selecting these members once the effects arrive. The first step covers
         // most clusters completely.
-        self.shares.remove_gone(MEMBERS_AT_ONCE, effects);
+        self.shares.remove_gone(MEMBERS_PER_BATCH, effects);
     }
 }

@@ -121,12 +121,12 @@ impl Routes {
     }
 
     pub(crate) fn get(&self, filter: &TopicFilter) -> Option<Cow<'_, Destinations>> {
-        self.without_gone(self.filters.get(filter)?)
+        self.without_hidden(self.filters.get(filter)?)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (String, Cow<'_, Destinations>)> {
         let all = self.filters.iter();
-        all.filter_map(move |(filter, destinations)| Some((filter, self.without_gone(destinations)?)))
+        all.filter_map(move |(filter, destinations)| Some((filter, self.without_hidden(destinations)?)))
     }
 
     fn is_gone(&self, route: &NodeRoute) -> bool {
@@ -136,7 +136,7 @@ impl Routes {
     }
 
     /// The destinations without hidden ones. `None` if none are left.
-    fn without_gone<'a>(&self, destinations: &'a Destinations) -> Option<Cow<'a, Destinations>> {
+    fn without_hidden<'a>(&self, destinations: &'a Destinations) -> Option<Cow<'a, Destinations>> {
         if !destinations.nodes.iter().any(|route| self.is_gone(route)) {
             return Some(Cow::Borrowed(destinations));
         }

@@ -79,10 +79,10 @@ impl ShardState {
 
     /// The owner on another node whose last acknowledgements may not be committed yet.
     fn owner_to_wait_for(&self, command: &Connect) -> Option<Owner> {
-        let heard_out = command.heard_out?;
+        let closed_epoch = command.closed_epoch?;
         let session = self.sessions.get(self.sessions.find(&command.client)?)?;
         let owner = session.owner;
-        let waits = session.connected && owner.node != command.node && owner.epoch > heard_out;
+        let waits = session.connected && owner.node != command.node && owner.epoch > closed_epoch;
         waits.then_some(owner)
     }
 

@@ -20,7 +20,7 @@ const ANSWERED_MAX: u64 = 4;
 #[derive(Debug)]
 struct NodeProgress {
     node: u64,
-    life: u64,
+    series: u64,
     sequence: u64,
     /// Answers by sequence and position of the command. Plain successes are omitted.
     answers: BTreeMap<(u64, u32), ShardResponse>,
@@ -33,7 +33,7 @@ pub enum EntryKind {
     New,
     /// The entry was applied before.
     Repeated,
-    /// An earlier entry is missing, or the node has started a later life. The commands must not be
+    /// An earlier entry is missing, or the node has started a later series. The commands must not be
     /// applied.
     Gap,
 }
@@ -70,11 +70,11 @@ impl Origins {
             return EntryKind::Gap;
         }
         let known = place.map(|place| self.nodes.remove(place));
-        let same_life = known.filter(|applied| applied.life == origin.life);
-        let repeated = same_life
+        let same_series = known.filter(|applied| applied.series == origin.series);
+        let repeated = same_series
             .as_ref()
             .is_some_and(|applied| origin.sequence <= applied.sequence);
-        let mut applied = same_life.unwrap_or_else(|| NodeProgress::new(origin));
+        let mut applied = same_series.unwrap_or_else(|| NodeProgress::new(origin));
         if repeated {
             self.entry = CurrentEntry::Repeated(origin.sequence);
         } else {
@@ -96,8 +96,8 @@ impl Origins {
     fn is_gap(&self, place: Option<usize>, origin: &Origin) -> bool {
         let known = place.and_then(|place| self.nodes.get(place));
         match known {
-            Some(known) if known.life > origin.life => true,
-            Some(known) if known.life == origin.life => origin.sequence > known.sequence + 1,
+            Some(known) if known.series > origin.series => true,
+            Some(known) if known.series == origin.series => origin.sequence > known.sequence + 1,
             _ => origin.sequence != 1,
         }
     }
@@ -125,7 +125,7 @@ impl Origins {
         let (CurrentEntry::New, Some(applied)) = (self.entry, self.nodes.last_mut()) else {
             return;
         };
-        if let Some(kept) = answer_to_keep(response) {
+        if let Some(kept) = repeatable_answer(response) {
             applied.answers.insert((applied.sequence, command), kept);
         }
     }
@@ -166,7 +166,7 @@ impl NodeProgress {
     fn new(origin: &Origin) -> Self {
         Self {
             node: origin.node,
-            life: origin.life,
+            series: origin.series,
             sequence: 0,
             answers: BTreeMap::new(),
         }
@@ -180,7 +180,7 @@ impl NodeProgress {
         };
         OriginRecord {
             node: self.node,
-            life: self.life,
+            series: self.series,
             sequence: self.sequence,
             answers: self.answers.iter().map(answer).collect(),
         }
@@ -195,7 +195,7 @@ impl NodeProgress {
         };
         Self {
             node: record.node,
-            life: record.life,
+            series: record.series,
             sequence: record.sequence,
             answers: record.answers.into_iter().map(answer).collect(),
         }
@@ -203,7 +203,7 @@ impl NodeProgress {
 }
 
 /// The parts of an answer that are needed to repeat it. `None` for a plain success.
-fn answer_to_keep(response: &ShardResponse) -> Option<ShardResponse> {
+fn repeatable_answer(response: &ShardResponse) -> Option<ShardResponse> {
     match response.response.as_ref()? {
         Response::Appended(_) => None,
         Response::Done(done) if done.existed.is_empty() => None,

@@ -61,7 +61,7 @@ pub(crate) fn split_message(key: &[u8]) -> Result<MessageId, RestoreError> {
     };
     Ok(MessageId {
         index: u64::from_be_bytes(*index),
-        command: u32::from_be_bytes(four(key, command)?),
+        command: u32::from_be_bytes(four_bytes(key, command)?),
     })
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn number(key: &[u8], bytes: &[u8]) -> Result<u64, RestoreError> {
         .map_err(|_| fault(key, "no valid number in the key"))
 }
 
-fn four(key: &[u8], bytes: &[u8]) -> Result<[u8; 4], RestoreError> {
+fn four_bytes(key: &[u8], bytes: &[u8]) -> Result<[u8; 4], RestoreError> {
     bytes
         .try_into()
         .map_err(|_| fault(key, "no valid position in the key"))

@@ -183,13 +183,13 @@ impl Graph {
                 at = self.edges[edge].from;
             }
             if seen_from[at] == Some(start) {
-                return Some(self.back_to(at, reached_by));
+                return Some(self.path_to(at, reached_by));
             }
         }
         None
     }
 
-    fn back_to(&self, vertex: usize, reached_by: &[Option<usize>]) -> Vec<usize> {
+    fn path_to(&self, vertex: usize, reached_by: &[Option<usize>]) -> Vec<usize> {
         let before = |edge: &usize| match self.edges[*edge].from {
             from if from == vertex => None,
             from => reached_by[from],

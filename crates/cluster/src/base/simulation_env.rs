@@ -42,7 +42,7 @@ pub(crate) fn place(count: usize) -> usize {
 /// Extends a wait to the next multiple of `step` on a clock shared by the whole process, so that
 /// tasks wake together. In a simulation the wait stays as it is, because each node has a clock of
 /// its own.
-pub(crate) fn together(wait: Duration, step: Duration) -> Duration {
+pub(crate) fn align_wait(wait: Duration, step: Duration) -> Duration {
     static BEGAN: OnceLock<Instant> = OnceLock::new();
     if is_simulated() {
         return wait;
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn similar_waits_end_together_and_not_early() {
         let (step, moment) = (Duration::from_secs(1000), Duration::from_secs(1));
-        let wake = |wait| Instant::now() + together(wait, step);
+        let wake = |wait| Instant::now() + align_wait(wait, step);
         let first = wake(moment);
         assert!(first >= Instant::now() + moment);
         assert!(wake(2 * moment).duration_since(first) < moment);

@@ -25,7 +25,7 @@ pub struct Queued {
 
 /// One message of a shard's outbox.
 #[derive(Clone, Debug)]
-pub struct Outboxed {
+pub struct OutboxMessage {
     /// Position in the outbox. Numbers are consecutive.
     pub number: u64,
     /// The message.

@@ -12,11 +12,11 @@ use crate::local::NodeIdentity;
 use crate::time::ClusterClock;
 use crate::time::record::FILE;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the record on the disk up to date until the node stops.
 pub(crate) async fn run(clock: Arc<ClusterClock>, identity: Arc<NodeIdentity>, stop: CancellationToken) {
-    let mut look = interval(LOOK_EVERY);
+    let mut look = interval(CHECK_INTERVAL);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {

@@ -33,12 +33,12 @@ const REPAIR_FILE: &str = "REPAIR";
 const PEERS_FILE: &str = "PEERS";
 /// Time for which a start waits for the confirmation. Then it tries the damaged files again: the
 /// cluster may need their votes.
-const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for one peer's answer. It asks the leaders of all groups.
-const ASK_WITHIN: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 const PAUSE: Duration = Duration::from_secs(1);
 /// Time in which all nodes hear of a node's damage.
-const SPREAD_WITHIN: Duration = Duration::from_secs(2);
+const DAMAGE_REPORT_DELAY: Duration = Duration::from_secs(2);
 
 /// The addresses that the other members had when this node last ran.
 pub(crate) fn recorded_peers(data_dir: &DataDir) -> Result<Vec<String>, StorageError> {
@@ -132,7 +132,7 @@ async fn confirm_at_start(data_dir: &DataDir, config: &Config) -> Result<Result<
         if confirmed.is_ok() || config.faults.repairs_unasked() {
             return Ok(Ok(()));
         }
-        if begun.elapsed() > CONFIRM_WITHIN {
+        if begun.elapsed() > CONFIRM_TIMEOUT {
             return Ok(confirmed);
         }
         sleep(PAUSE).await;
@@ -147,7 +147,7 @@ async fn confirm(peers: &Peers, addresses: &BTreeSet<String>, me: &Introduction)
     };
     let ask = async |address: &String| {
         peers
-            .hello(address, request.clone(), ASK_WITHIN)
+            .hello(address, request.clone(), REQUEST_TIMEOUT)
             .await
             .ok()?
             .refill_refusal
@@ -184,7 +184,7 @@ impl Repair<'_> {
         loop {
             found.set(f64::from(u8::from(self.shards.log.damage().is_some())));
             let peers = self.local.links.addresses();
-            let is_news = self.local.lease.is_ready() && peers != recorded;
+            let should_log = self.local.lease.is_ready() && peers != recorded;
             let (data_dir, text, is_short) = (
                 self.local.identity.data_dir.clone(),
                 peers.join("\n"),
@@ -195,7 +195,7 @@ impl Repair<'_> {
                     warn!("the disk is nearly full: removing the damaged files that were set aside");
                     data_dir.remove_set_aside()?;
                 }
-                if is_news {
+                if should_log {
                     data_dir.write_text(PEERS_FILE, &text)?;
                 }
                 Ok::<_, StorageError>(data_dir.has_set_aside())
@@ -203,7 +203,7 @@ impl Repair<'_> {
             // After a failure, the next round tries again. The disk's own check reports it.
             if let Ok(Ok(has_set_aside)) = kept.await {
                 set_aside.set(f64::from(u8::from(has_set_aside)));
-                recorded = if is_news { peers } else { recorded };
+                recorded = if should_log { peers } else { recorded };
             }
             sleep(PAUSE).await;
         }
@@ -217,10 +217,10 @@ impl Repair<'_> {
             }
         };
         error!(damage, "this node's files are damaged");
-        sleep(SPREAD_WITHIN).await;
+        sleep(DAMAGE_REPORT_DELAY).await;
         let mut said = StatusLog::default();
         while let Err(reason) = self.may_restart().await {
-            if said.is_news(&reason) {
+            if said.should_log(&reason) {
                 warn!(
                     reason,
                     "the damage cannot be repaired yet: this node goes on with the data that it can read"

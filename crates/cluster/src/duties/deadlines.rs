@@ -9,13 +9,13 @@ use prost::Message;
 
 use super::shard::ShardDuties;
 use crate::raft::Group;
-use crate::sessions::SESSIONS_AT_ONCE;
+use crate::sessions::SESSIONS_PER_BATCH;
 use crate::shard::{Shard, Slot, command, propose_here};
 use crate::time::Clock;
 
-/// Every so many entries, their size grows by `SESSIONS_AT_ONCE`, so that the work ends even if
+/// Every so many entries, their size grows by `SESSIONS_PER_BATCH`, so that the work ends even if
 /// more is added all the time.
-const PIECES_OF_A_SIZE: usize = 20;
+const TICKS_PER_SIZE_STEP: usize = 20;
 
 impl ShardDuties<'_> {
     /// Proposes a tick, which advances the shard's time, if a deadline has passed. True: the tick
@@ -29,7 +29,7 @@ impl ShardDuties<'_> {
         if due.is_none_or(|due| due > now_ms) {
             return false;
         }
-        let work_max = SESSIONS_AT_ONCE * (1 + slot.pieces.load(Relaxed) / PIECES_OF_A_SIZE);
+        let work_max = SESSIONS_PER_BATCH * (1 + slot.pieces.load(Relaxed) / TICKS_PER_SIZE_STEP);
         let release_max = self.sessions.release_max(0);
         let (until_ms, is_part) = group.machine.read(|state| {
             let until_ms = state.tick_until(now_ms, work_max);
@@ -48,7 +48,7 @@ impl ShardDuties<'_> {
             return false;
         }
         // A separate entry, because all commands of an entry are applied at the same time.
-        if let Some(piece) = slot.begin_piece() {
+        if let Some(piece) = slot.try_catch_up_permit() {
             slot.pieces.fetch_add(1, Relaxed);
             let entry = ShardEntry {
                 commands: vec![tick],

@@ -10,9 +10,9 @@ use crate::base::simulation_env;
 use crate::local::LocalNode;
 use crate::shard::Shards;
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of checks of the disk after which the reserve is checked, too.
-const LOOKS_PER_RESERVE: u64 = 40;
+const CHECKS_PER_RESERVE: u64 = 40;
 /// The disk is nearly full if less than 1/`FREE_PART` of it is free, or less than `FREE_BYTES_MAX`
 /// if that is smaller.
 const FREE_PART: u64 = 20;
@@ -34,7 +34,7 @@ impl DiskWatch<'_> {
     /// Checks the disk until the node stops.
     pub(crate) async fn run(&self) {
         let gauges = Gauges::new();
-        let mut ticks = interval(LOOK_EVERY);
+        let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for look in 0_u64.. {
             tokio::select! {
@@ -46,17 +46,17 @@ impl DiskWatch<'_> {
             self.local.disk.reserve.set_waits(is_alone);
             // A checkpoint that is being written needs the space itself.
             let room = self.local.disk.try_room();
-            let sees_to_reserve = look % LOOKS_PER_RESERVE == 0 && room.is_some();
+            let sees_to_reserve = look % CHECKS_PER_RESERVE == 0 && room.is_some();
             let (reserve, kv) = (self.local.disk.reserve.clone(), self.shards.context.kv.clone());
             let looked = simulation_env::blocking(move || {
                 if sees_to_reserve {
-                    look_after(&reserve, &kv, is_alone)?;
+                    maintain_reserve(&reserve, &kv, is_alone)?;
                 }
                 reserve.space()
             });
             match looked.await {
                 Ok(Ok(space)) => self.note_space(space, &gauges),
-                Ok(Err(error)) if look % LOOKS_PER_RESERVE == 0 => {
+                Ok(Err(error)) if look % CHECKS_PER_RESERVE == 0 => {
                     tracing::warn!(%error, "reading the disk's free space failed")
                 }
                 _ => {}
@@ -92,7 +92,7 @@ impl DiskWatch<'_> {
 
 /// Keeps the reserve at the size that the next start needs. In a cluster there is no reserve: a
 /// node with a full disk must not start, or it would start and stop again and again.
-fn look_after(reserve: &DiskReserve, kv: &SharedKv, is_alone: bool) -> Result<(), StorageError> {
+fn maintain_reserve(reserve: &DiskReserve, kv: &SharedKv, is_alone: bool) -> Result<(), StorageError> {
     if !is_alone {
         return reserve.release();
     }

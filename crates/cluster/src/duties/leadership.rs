@@ -16,12 +16,12 @@ use crate::raft::{Group, Machine};
 use crate::shard::{Shard, Shards, Slot};
 
 /// Pause between two transfers of one shard's leadership.
-const TRANSFER_EVERY: Duration = Duration::from_secs(5);
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 /// Time limit for a node to transfer everything that it leads.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(4);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(4);
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(200);
 /// Interval at which a node checks whether it should lead.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The last transfer of each shard's leadership by this node.
 pub(super) type Transfers = HashMap<ShardId, Instant>;
@@ -59,7 +59,7 @@ impl Leadership {
             return;
         }
         let begun = Instant::now();
-        while begun.elapsed() < HAND_OVER_WITHIN && self.give_all_away(&self.successors()).await {
+        while begun.elapsed() < HAND_OVER_TIMEOUT && self.transfer_all(&self.successors()).await {
             sleep(HAND_OVER_PAUSE).await;
         }
     }
@@ -75,24 +75,24 @@ impl Leadership {
                     let serving = self.health.serving_peers();
                     successors.retain(|node| serving.contains(node) && !self.local.lease.is_held());
                 }
-                self.give_all_away(&successors).await;
-                sleep(LOOK_EVERY).await;
+                self.transfer_all(&successors).await;
+                sleep(CHECK_INTERVAL).await;
             }
         };
         self.local.lifecycle.stop.run_until_cancelled(handing_over).await;
     }
 
     /// Begins to transfer every leadership. False: there is none that a successor can take.
-    async fn give_all_away(&self, successors: &[NodeId]) -> bool {
+    async fn transfer_all(&self, successors: &[NodeId]) -> bool {
         if successors.is_empty() {
             return false;
         }
         let mut is_leading = false;
         for group in self.shards.led_here() {
-            is_leading |= give_lead_away(&group, successors).await;
+            is_leading |= transfer_to_successor(&group, successors).await;
         }
         let meta = &self.meta.group;
-        (meta.leads() && give_lead_away(meta, successors).await) || is_leading
+        (meta.leads() && transfer_to_successor(meta, successors).await) || is_leading
     }
 
     fn is_fit_to_lead(&self, node: NodeId) -> bool {
@@ -124,14 +124,19 @@ impl Leadership {
     }
 
     /// Transfers a shard's leadership to its preferred leader.
-    pub(super) async fn move_leadership(&self, slot: &Slot, group: &Group<Shard>, transfers: &mut Transfers) {
+    pub(super) async fn transfer_to_preferred(
+        &self,
+        slot: &Slot,
+        group: &Group<Shard>,
+        transfers: &mut Transfers,
+    ) {
         let preferred = self.preferred_leader(slot.id);
         let Some(preferred) = preferred.filter(|node| *node != self.local.id) else {
             return;
         };
         let moves_once = self.local.config.faults.moves_once();
         let last = transfers.get(&slot.id);
-        let recently = last.is_some_and(|at| at.elapsed() < TRANSFER_EVERY || moves_once);
+        let recently = last.is_some_and(|at| at.elapsed() < TRANSFER_INTERVAL || moves_once);
         if recently || !group.members().voters.contains(&preferred) || !group.is_caught_up(preferred) {
             return;
         }
@@ -142,7 +147,7 @@ impl Leadership {
 
 /// Transfers a group's leadership to one of `successors`. False: none of them is a voter that has
 /// caught up.
-async fn give_lead_away<M: Machine>(group: &Group<M>, successors: &[NodeId]) -> bool {
+async fn transfer_to_successor<M: Machine>(group: &Group<M>, successors: &[NodeId]) -> bool {
     let members = group.members();
     let successor = successors
         .iter()

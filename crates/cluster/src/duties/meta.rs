@@ -13,10 +13,10 @@ use tracing::{debug, info, warn};
 
 use crate::health::{Health, symptom_name};
 use crate::local::LocalNode;
-use crate::membership::{Membership, QUORUM_WITHIN, wanted_voters};
-use crate::meta::{META_WITHIN, MetaGroup};
+use crate::membership::{Membership, QUORUM_AGE_MAX, wanted_voters};
+use crate::meta::{META_TIMEOUT, MetaGroup};
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of rounds to wait for all founding nodes before shards are placed. Otherwise the shards
 /// would have to move soon.
 const FIRST_PLACEMENT_WAIT: u32 = 40;
@@ -32,7 +32,7 @@ pub(crate) struct MetaDuties<'a> {
 impl MetaDuties<'_> {
     /// Carries out the duties while this node leads the meta group.
     pub(crate) async fn run(&self) {
-        let mut look = interval(LOOK_EVERY);
+        let mut look = interval(CHECK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut waited = 0;
         loop {
@@ -49,16 +49,16 @@ impl MetaDuties<'_> {
                 .meta
                 .group
                 .since_quorum()
-                .is_some_and(|since| since <= QUORUM_WITHIN);
+                .is_some_and(|since| since <= QUORUM_AGE_MAX);
             let judges = has_quorum || leads && self.local.config.faults.judges_without_quorum();
             self.membership.heartbeats.leading(judges);
             if !leads || self.local.lifecycle.is_stopping() {
                 continue;
             }
-            self.found_state().await;
+            self.commit_founding().await;
             self.declare_down().await;
             self.raise_protocol().await;
-            self.arrange_voters().await;
+            self.reconcile_voters().await;
             waited = self.place_shards(waited).await;
         }
     }
@@ -70,11 +70,11 @@ impl MetaDuties<'_> {
         if used >= self.local.config.protocol {
             return;
         }
-        let Some(version) = self.known_to_all().filter(|version| *version > used) else {
+        let Some(version) = self.common_protocol().filter(|version| *version > used) else {
             return;
         };
         let raise = Command::RaiseProtocol(RaiseProtocol { version });
-        if let Ok((_, response)) = self.meta.propose(raise, META_WITHIN).await
+        if let Ok((_, response)) = self.meta.propose(raise, META_TIMEOUT).await
             && response.accepted
         {
             // A new node without peers has no older version to shut out.
@@ -92,7 +92,7 @@ impl MetaDuties<'_> {
 
     /// The latest version that all members support. `None`: a member is not running and may return
     /// as an older version.
-    fn known_to_all(&self) -> Option<u32> {
+    fn common_protocol(&self) -> Option<u32> {
         let voters = self.meta.group.members().voters;
         let all: Vec<NodeId> = self.meta.read(|state| {
             let members = state.members().map(|member| member.node_id());
@@ -107,7 +107,7 @@ impl MetaDuties<'_> {
     }
 
     /// Commits the first command of a new cluster.
-    async fn found_state(&self) {
+    async fn commit_founding(&self) {
         if self.meta.read(|state| !state.cluster_id().is_empty()) {
             return;
         }
@@ -115,12 +115,12 @@ impl MetaDuties<'_> {
             cluster_id: self.local.identity.cluster_id(),
             shards: u32::from(self.local.config.shards),
         };
-        let _ = self.meta.propose(Command::Found(found), META_WITHIN).await;
+        let _ = self.meta.propose(Command::Found(found), META_TIMEOUT).await;
     }
 
     async fn declare_down(&self) {
         // A new leader may not have applied the members' settings yet.
-        if !self.meta.group.leads_surely() {
+        if !self.meta.group.is_established_leader() {
             return;
         }
         for node in self.meta.live_members() {
@@ -140,7 +140,7 @@ impl MetaDuties<'_> {
                 incarnation: incarnation.0,
                 ..NodeDown::default()
             };
-            let _ = self.meta.propose(Command::NodeDown(down), META_WITHIN).await;
+            let _ = self.meta.propose(Command::NodeDown(down), META_TIMEOUT).await;
         }
     }
 
@@ -151,7 +151,7 @@ impl MetaDuties<'_> {
 
     /// Takes one step towards the wanted membership of the meta group: all members have its log,
     /// and an odd number of them votes.
-    async fn arrange_voters(&self) {
+    async fn reconcile_voters(&self) {
         let members = self.meta.members();
         if members.is_empty() {
             return;
@@ -252,7 +252,7 @@ impl MetaDuties<'_> {
                 continue;
             }
             let place = Place { shard, nodes };
-            let _ = self.meta.propose(Command::Place(place), META_WITHIN).await;
+            let _ = self.meta.propose(Command::Place(place), META_TIMEOUT).await;
             changed += 1;
             // After the first placement, only one shard is moved in a round.
             if !first && changed >= 1 {

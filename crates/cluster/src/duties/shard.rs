@@ -18,30 +18,30 @@ use crate::health::Health;
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::Group;
-use crate::routes::{Compared, Routes};
+use crate::routes::{RouteComparison, Routes};
 use crate::sessions::Sessions;
 use crate::shard::{Shard, Shards, Slot};
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause between two rounds while long work is done in pieces.
-const CATCH_UP_EVERY: Duration = Duration::from_millis(50);
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
 /// Pause between two comparisons of a shard's routes with the table.
-const ROUTES_EVERY: Duration = Duration::from_secs(2);
+const ROUTES_INTERVAL: Duration = Duration::from_secs(2);
 /// Time limit for the command that ends this node's membership.
-const RETIRE_WITHIN: Duration = Duration::from_secs(5);
+const RETIRE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Elections until this long after the node first became ready are part of its start.
 const START_PERIOD: Duration = Duration::from_secs(10);
 
 /// State of the duties between two rounds.
 #[derive(Default)]
-struct Memory {
+struct RoundState {
     transfers: Transfers,
     uninitialized: Uninitialized,
     removals: Removals,
     led: BTreeSet<ShardId>,
     first_ready: Option<Instant>,
     routes_seen: Option<Instant>,
-    compared: Compared,
+    compared: RouteComparison,
 }
 
 /// The shard's group if this node leads it. Tells the replica when its leadership begins or ends.
@@ -79,9 +79,9 @@ pub(crate) struct ShardDuties<'a> {
 impl ShardDuties<'_> {
     /// Carries out the duties for as long as the node runs.
     pub(crate) async fn run(&self) {
-        let mut look = interval(LOOK_EVERY);
+        let mut look = interval(CHECK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut memory = Memory::default();
+        let mut memory = RoundState::default();
         loop {
             tokio::select! {
                 biased;
@@ -104,14 +104,14 @@ impl ShardDuties<'_> {
                 .first_ready
                 .is_none_or(|ready| ready.elapsed() < START_PERIOD);
             let seen = memory.routes_seen;
-            let routes = seen.is_none_or(|seen| seen.elapsed() >= ROUTES_EVERY);
+            let routes = seen.is_none_or(|seen| seen.elapsed() >= ROUTES_INTERVAL);
             for slot in self.shards.slots.iter() {
                 if let Some(group) = led_group(slot, &mut memory.led, is_starting) {
                     is_behind |= self.lead(slot, &group, routes, &mut memory).await;
                 }
             }
             if is_behind {
-                look.reset_after(CATCH_UP_EVERY);
+                look.reset_after(CATCH_UP_INTERVAL);
             }
             if memory.removals.are_complete() {
                 self.retire_when_empty().await;
@@ -125,16 +125,18 @@ impl ShardDuties<'_> {
 
     /// Carries out the duties of a shard's leader once. True: some work is unfinished, and the next
     /// round should follow soon.
-    async fn lead(&self, slot: &Slot, group: &Group<Shard>, routes: bool, memory: &mut Memory) -> bool {
-        let mut is_behind = self.sessions.give_up_dead(slot, group);
+    async fn lead(&self, slot: &Slot, group: &Group<Shard>, routes: bool, memory: &mut RoundState) -> bool {
+        let mut is_behind = self.sessions.end_dead_connections(slot, group);
         is_behind |= self.tick(slot, group).await;
-        self.arrange_replicas(slot, group).await;
+        self.reconcile_replicas(slot, group).await;
         self.record_voters(slot.id, group).await;
         self.leadership
-            .move_leadership(slot, group, &mut memory.transfers)
+            .transfer_to_preferred(slot, group, &mut memory.transfers)
             .await;
         if routes && !self.local.is_alone() {
-            self.routes.tend_routes(slot, group, &mut memory.compared).await;
+            self.routes
+                .reconcile_routes(slot, group, &mut memory.compared)
+                .await;
         }
         is_behind
     }
@@ -158,7 +160,7 @@ impl ShardDuties<'_> {
         let retire = meta_command::Command::Retire(Retire {
             node: self.local.id.0,
         });
-        if self.meta.propose(retire, RETIRE_WITHIN).await.is_ok() {
+        if self.meta.propose(retire, RETIRE_TIMEOUT).await.is_ok() {
             info!("this node has left the cluster and holds no more data");
             if self.local.lease.set_ready(false) {
                 self.local.observer.fenced();
@@ -168,7 +170,7 @@ impl ShardDuties<'_> {
 
     /// Takes one step from the group's membership to the shard's placement. Replicas are added
     /// before others are removed.
-    async fn arrange_replicas(&self, slot: &Slot, group: &Group<Shard>) {
+    async fn reconcile_replicas(&self, slot: &Slot, group: &Group<Shard>) {
         // After a restart, the meta group's state is that of a checkpoint. An old placement would
         // take the votes of replicas that were added since.
         let committed = self.health.committed_meta();
@@ -214,13 +216,13 @@ impl ShardDuties<'_> {
     /// Records the shard's committed voters in the meta group, for nodes without a replica.
     async fn record_voters(&self, shard: ShardId, group: &Group<Shard>) {
         let members = group.members();
-        let is_news = self.meta.read(|state| {
+        let should_log = self.meta.read(|state| {
             let is_older = |known: &ShardVoters| {
                 known.index < members.index && NodeId::encode_all(&members.voters) != known.nodes
             };
             state.protocol() >= since::VOTERS && state.voters(shard.0).is_none_or(is_older)
         });
-        if !is_news || members.is_joint || !self.local.lease.is_held() {
+        if !should_log || members.is_joint || !self.local.lease.is_held() {
             return;
         }
         let record = RecordVoters {

@@ -6,10 +6,10 @@ use std::time::Duration;
 /// Interval between two observations.
 pub(super) const INTERVAL: Duration = Duration::from_millis(500);
 /// Work is late once it has waited this long.
-const LATE: Duration = Duration::from_secs(1);
+const LATE_AFTER: Duration = Duration::from_secs(1);
 /// Time without lateness cancels this fraction of it. Work that is late again and again, as on a
 /// starved processor, therefore counts as lasting, too.
-const FORGETTING: u32 = 8;
+const LATENESS_DECAY: u32 = 8;
 /// Time for which a delay is remembered. Nodes report the end of a shared delay at different times.
 const RECENT: Duration = Duration::from_secs(2);
 
@@ -34,10 +34,10 @@ impl Lag {
             true => (self.awaited, self.waited) = (requested, Duration::ZERO),
             false => self.waited += INTERVAL,
         }
-        let lateness_max = limit.saturating_sub(LATE).max(LATE);
+        let lateness_max = limit.saturating_sub(LATE_AFTER).max(LATE_AFTER);
         self.lateness = match self.is_late() {
             true => (self.lateness + INTERVAL).min(lateness_max),
-            false => self.lateness.saturating_sub(INTERVAL / FORGETTING),
+            false => self.lateness.saturating_sub(INTERVAL / LATENESS_DECAY),
         };
         self.is_lasting = self.lateness >= lateness_max;
         self.recent_for = match self.is_late() {
@@ -56,7 +56,7 @@ impl Lag {
     }
 
     pub(super) fn is_late(&self) -> bool {
-        self.waited >= LATE
+        self.waited >= LATE_AFTER
     }
 
     /// Whether the work is late, and has been for long.

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 const DELAY_FIRST: Duration = Duration::from_secs(10);
 const DELAY_MAX: Duration = Duration::from_secs(320);
 /// After this long without a symptom, the delay is the first one again.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(900);
+const DELAY_RESET_AFTER: Duration = Duration::from_secs(900);
 
 /// This node's last finding, and the time for which it must be healthy.
 #[derive(Debug, Default)]
@@ -23,7 +23,9 @@ impl Probation {
     /// Records a symptom that is present now. The stronger restriction stays.
     pub(super) fn note(&mut self, finding: Finding, now: Instant) {
         let Some(known) = self.finding(now) else {
-            let is_relapse = self.last_symptom.is_some_and(|last| now < last + FORGOTTEN_AFTER);
+            let is_relapse = self
+                .last_symptom
+                .is_some_and(|last| now < last + DELAY_RESET_AFTER);
             self.delay = match is_relapse {
                 true => (self.delay * 2).min(DELAY_MAX),
                 false => DELAY_FIRST,
@@ -66,7 +68,7 @@ mod tests {
         let (mut probation, mut now) = (Probation::default(), Instant::now());
         let lengths = [(); 7].map(|()| length(&mut probation, &mut now));
         assert_eq!(lengths, [10, 20, 40, 80, 160, 320, 320]);
-        now += FORGOTTEN_AFTER;
+        now += DELAY_RESET_AFTER;
         assert_eq!(length(&mut probation, &mut now), 10);
     }
 

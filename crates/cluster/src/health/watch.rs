@@ -19,7 +19,7 @@ use crate::raft::{META_GROUP, Machine};
 use crate::shard::Shards;
 
 /// Time limit for one probe. The peer is late until one is answered.
-const PROBE_WITHIN: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The round trip is the shortest of this many probes. Others may have waited for a connection.
 const ROUND_TRIPS: usize = 4;
 
@@ -58,7 +58,7 @@ impl Health {
             tokio::select! {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return,
-                Some(probed) = watch.probes.next() => watch.hear(probed),
+                Some(probed) = watch.probes.next() => watch.record_probe(probed),
                 _ = ticks.tick() => {
                     let limit = self.meta.agreed().lease;
                     watch.observe_own(&self.meta, shards, self.committed_meta().unwrap_or_default(), limit);
@@ -142,7 +142,7 @@ impl Watch {
         unheard.len() * 2 > self.links.len()
     }
 
-    fn hear(&mut self, (node, answer): Probed) {
+    fn record_probe(&mut self, (node, answer): Probed) {
         let Some(link) = self.links.get_mut(&node) else {
             return;
         };
@@ -208,7 +208,7 @@ fn probe(peers: &Peers, node: NodeId) -> BoxFuture<'static, Probed> {
     let body = call_request::Body::Barrier(Barrier::default());
     let (begun, call) = (
         Instant::now(),
-        peers.call(node, Channel::Data, body, PROBE_WITHIN),
+        peers.call(node, Channel::Data, body, PROBE_TIMEOUT),
     );
     let probed = move |answer| match answer {
         Ok(call_response::Body::Barrier(answer)) => (node, Some((begun.elapsed(), answer.serves))),

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use crate::base::{StartError, simulation_env, storage_failed};
 
 /// A wait longer than this is logged.
-const SILENT_FOR: Duration = Duration::from_secs(1);
+const WAIT_LOG_DELAY: Duration = Duration::from_secs(1);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -37,7 +37,7 @@ pub(crate) async fn open_data_dir(
                 return opened.map_err(storage_failed);
             }
         }
-        if waited >= SILENT_FOR && !std::mem::replace(&mut is_reported, true) {
+        if waited >= WAIT_LOG_DELAY && !std::mem::replace(&mut is_reported, true) {
             warn!(
                 path = %path.display(),
                 limit = ?within,

@@ -12,7 +12,7 @@ use tracing::{error, warn};
 
 /// Time limit for the proposals that are pending at shutdown. Slightly longer than each proposal
 /// has by itself.
-const DRAIN_WITHIN: Duration = Duration::from_secs(3);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Running tasks, and the signals that end them.
 #[derive(Default)]
@@ -72,7 +72,7 @@ impl Lifecycle {
 /// committed, so the last nodes of a cluster to stop give up after a while.
 async fn drain(proposers: Vec<JoinHandle<()>>) {
     let tasks: Vec<_> = proposers.iter().map(JoinHandle::abort_handle).collect();
-    if timeout(DRAIN_WITHIN, join(proposers)).await.is_err() {
+    if timeout(DRAIN_TIMEOUT, join(proposers)).await.is_err() {
         warn!("shutdown: pending proposals were abandoned, their shards have no quorum");
         tasks.iter().for_each(AbortHandle::abort);
     }

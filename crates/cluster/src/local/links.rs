@@ -34,7 +34,7 @@ impl Links {
     }
 
     /// Records the address that a node has named itself.
-    pub(crate) fn hear_from(&self, node: NodeId, incarnation: Incarnation, address: &str) {
+    pub(crate) fn record_own_address(&self, node: NodeId, incarnation: Incarnation, address: &str) {
         self.set_address(node, address, |known| {
             Some(known.unwrap_or_default().max(incarnation))
         });
@@ -42,7 +42,7 @@ impl Links {
 
     /// Records a node's address from the meta group or from another node, unless the known one is
     /// as recent. The meta group has old addresses until the nodes that moved have joined again.
-    pub(crate) fn hear_of(&self, node: NodeId, incarnation: Incarnation, address: &str) {
+    pub(crate) fn record_reported_address(&self, node: NodeId, incarnation: Incarnation, address: &str) {
         self.set_address(node, address, |known| {
             (known < Some(incarnation)).then_some(incarnation)
         });

@@ -32,7 +32,7 @@ impl Draining {
         self.on.store(is_on, Ordering::Release);
     }
 
-    pub(crate) fn hear(&self, lease: &Lease) {
+    pub(crate) fn apply_lease(&self, lease: &Lease) {
         *self.heard.lock() = NodeId::decode_all(&lease.draining);
         *self.unready.lock() = NodeId::decode_all(&lease.unready);
     }

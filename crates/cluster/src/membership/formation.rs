@@ -15,11 +15,11 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::Membership;
-use super::voters::first_voters;
+use super::voters::voter_count;
 use crate::base::{StartError, StatusLog, simulation_env};
 use crate::local::KnowsLeader;
 
-const ASK_WITHIN: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Result of asking all seeds.
@@ -53,7 +53,7 @@ impl Membership {
     }
 
     /// This node's entry in the list of members.
-    pub(crate) fn myself(&self) -> Member {
+    pub(crate) fn own_member(&self) -> Member {
         Member {
             node: self.local.id.0,
             incarnation: self.local.identity.incarnation().0,
@@ -78,8 +78,8 @@ impl Membership {
         if self.meta.is_founded() {
             return Ok(());
         }
-        self.local.identity.found_cluster(&draw_cluster_id())?;
-        let address = self.myself().address;
+        self.local.identity.found_cluster(&random_cluster_id())?;
+        let address = self.own_member().address;
         self.meta
             .group
             .initialize(BTreeMap::from([(self.local.id, address)]))
@@ -96,7 +96,7 @@ impl Membership {
                 SeedAnswers::Wait(reason) => Err(reason),
             };
             let Err(reason) = formed else { return };
-            if said.is_news(&reason) {
+            if said.should_log(&reason) {
                 info!(reason, "waiting to join or found a cluster");
             }
             sleep(PAUSE).await;
@@ -114,7 +114,7 @@ impl Membership {
         }
         let adopted = self.local.identity.adopt_cluster(&other.cluster_id);
         adopted.map_err(|error| error.to_string())?;
-        self.hear_answer(answer);
+        self.record_hello_response(answer);
         let leader = NodeId::known(answer.meta_leader).unwrap_or(other.node_id());
         self.meta.learn_leader(Some(leader));
         info!(cluster_id = other.cluster_id, "found a cluster: joining it");
@@ -143,7 +143,7 @@ impl Membership {
             .seeds
             .iter()
             .chain(&self.recorded_peers)
-            .map(async |seed| (seed, self.say_hello(seed).await));
+            .map(async |seed| (seed, self.send_hello(seed).await));
         let me = self.introduction();
         let mut everybody = BTreeMap::from([(me.node_id(), me.clone())]);
         let mut silent = Vec::new();
@@ -159,9 +159,11 @@ impl Membership {
             if !self.recorded_peers.is_empty() {
                 continue;
             }
-            self.local
-                .links
-                .hear_from(other.node_id(), Incarnation(other.incarnation), &other.address);
+            self.local.links.record_own_address(
+                other.node_id(),
+                Incarnation(other.incarnation),
+                &other.address,
+            );
             if other.seeds != me.seeds {
                 return SeedAnswers::Wait(format!(
                     "{seed} was configured with other seeds ({}) than this node ({}): configure the same cluster.seeds on all nodes",
@@ -202,7 +204,7 @@ impl Membership {
             return Err("no cluster peers are configured".to_owned());
         };
         let cluster_id = match self.local.identity.cluster_id() {
-            known if known.is_empty() => draw_cluster_id(),
+            known if known.is_empty() => random_cluster_id(),
             known => known,
         };
         self.local
@@ -218,14 +220,16 @@ impl Membership {
             .values()
             .filter(|other| other.node_id() != self.local.id)
         {
-            let answer = peers.adopt(&other.address, request.clone(), ASK_WITHIN).await;
+            let answer = peers
+                .adopt(&other.address, request.clone(), REQUEST_TIMEOUT)
+                .await;
             match answer {
                 Ok(answer) if answer.accepted => {}
                 Ok(answer) => return Err(format!("{} refused: {}", other.address, answer.reason)),
                 Err(error) => return Err(format!("{}: {error}", other.address)),
             }
         }
-        let voters = first_voters(
+        let voters = voter_count(
             everybody.len(),
             self.local.peer_config().map_or(5, |peers| peers.meta_voters_max),
         );
@@ -233,7 +237,7 @@ impl Membership {
         let others = everybody
             .values()
             .filter(|other| other.node_id() != self.local.id);
-        let voters: BTreeMap<NodeId, String> = std::iter::once((self.local.id, self.myself().address))
+        let voters: BTreeMap<NodeId, String> = std::iter::once((self.local.id, self.own_member().address))
             .chain(others.map(|other| (other.node_id(), other.address.clone())))
             .take(voters)
             .collect();
@@ -246,7 +250,7 @@ impl Membership {
     }
 
     /// Answers a founding node: joins its new cluster, unless this node already has a log.
-    pub(crate) fn judge_adoption(&self, request: &AdoptRequest) -> Result<(), String> {
+    pub(crate) fn check_adoption(&self, request: &AdoptRequest) -> Result<(), String> {
         if self.meta.is_founded() {
             return Err("this node already belongs to a cluster".to_owned());
         }
@@ -271,7 +275,7 @@ impl Membership {
 }
 
 /// A random id for a new cluster.
-pub(crate) fn draw_cluster_id() -> String {
+pub(crate) fn random_cluster_id() -> String {
     format!(
         "{:016x}{:016x}",
         simulation_env::number(),

@@ -12,14 +12,14 @@ use tracing::info;
 use super::Membership;
 
 /// A leader grants leases only if a quorum has answered it within this time.
-pub(crate) const QUORUM_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const QUORUM_AGE_MAX: Duration = Duration::from_secs(1);
 
 impl Membership {
     /// Grants or refuses a member's lease, as the leader of the meta group. None: this node does
     /// not lead with a quorum.
-    pub(crate) fn judge_lease(&self, request: &RenewLease) -> Option<Granted> {
+    pub(crate) fn decide_lease(&self, request: &RenewLease) -> Option<Granted> {
         // A new leader may not have applied the last verdicts of the old one yet.
-        if self.meta.group.since_quorum()? > QUORUM_WITHIN || !self.meta.group.leads_surely() {
+        if self.meta.group.since_quorum()? > QUORUM_AGE_MAX || !self.meta.group.is_established_leader() {
             return None;
         }
         let known = self.meta.read(|state| {
@@ -35,7 +35,7 @@ impl Membership {
             && own.all(|finding| finding.restriction() != Restriction::Service)
             && !self.is_overdue(request.node_id(), Incarnation(request.incarnation));
         if granted {
-            heartbeats.note(request.node_id(), request.draining);
+            heartbeats.record_renewal(request.node_id(), request.draining);
             heartbeats.note_readiness(request.node_id(), request.unready);
             self.local.clock.note_clocks(request);
             let mark = VolumeMark {
@@ -84,7 +84,7 @@ impl Membership {
         let (node, incarnation) = (member.node_id(), member.incarnation);
         let (name, address) = (member.name.clone(), member.address.clone());
         // Counts as a heartbeat: the silence before must not get the node declared down again.
-        self.heartbeats.note(node, false);
+        self.heartbeats.record_renewal(node, false);
         self.heartbeats.note_readiness(node, true);
         let join = cluster_proto::Join { member: Some(member) };
         let (meta_index, response) = self
@@ -93,7 +93,7 @@ impl Membership {
             .await
             .ok()?;
         if response.accepted {
-            self.heartbeats.note(node, false);
+            self.heartbeats.record_renewal(node, false);
             info!(
                 target: "audit",
                 event = "member joined",

@@ -24,7 +24,7 @@ impl Membership {
             loop {
                 if self.meta.is_founded() && !self.is_retired() {
                     self.check_other_cluster().await;
-                    self.follow_hold(&mut said);
+                    self.apply_hold(&mut said);
                     if !self.local.lease.is_held() {
                         self.greet_all().await;
                     }
@@ -36,11 +36,11 @@ impl Membership {
     }
 
     /// Logs why this node is kept from serving, and withholds its lease if it cannot catch up.
-    fn follow_hold(&self, said: &mut StatusLog) {
+    fn apply_hold(&self, said: &mut StatusLog) {
         if self.cannot_catch_up() {
             self.local.lease.set_barred(true);
         }
-        if let Some(hold) = self.hold().filter(|hold| said.is_news(hold.reason())) {
+        if let Some(hold) = self.hold().filter(|hold| said.should_log(hold.reason())) {
             warn!(reason = hold.reason(), "this node serves no clients");
         }
     }
@@ -55,15 +55,15 @@ impl Membership {
         }
         addresses.remove(&config.advertise);
         let greet = async |address: &String| {
-            if let Ok(answer) = self.say_hello(address).await {
-                self.hear_answer(&answer);
+            if let Ok(answer) = self.send_hello(address).await {
+                self.record_hello_response(&answer);
             }
         };
         join_all(addresses.iter().map(greet)).await;
     }
 
     /// Asks which node is at an address, and which members it knows.
-    pub(crate) async fn say_hello(&self, address: &str) -> Result<HelloResponse, PeerError> {
+    pub(crate) async fn send_hello(&self, address: &str) -> Result<HelloResponse, PeerError> {
         let peers = self.local.links.peers.as_ref().ok_or(PeerError::Gone)?;
         let request = HelloRequest {
             introduction: Some(self.introduction()),
@@ -73,16 +73,18 @@ impl Membership {
     }
 
     /// Takes in the addresses from an answer, if it comes from this node's cluster.
-    pub(crate) fn hear_answer(&self, answer: &HelloResponse) {
+    pub(crate) fn record_hello_response(&self, answer: &HelloResponse) {
         let Some(other) = answer.introduction.as_ref().filter(|other| self.is_peer(other)) else {
             return;
         };
         for member in &answer.members {
-            self.local
-                .links
-                .hear_of(member.node_id(), Incarnation(member.incarnation), &member.address);
+            self.local.links.record_reported_address(
+                member.node_id(),
+                Incarnation(member.incarnation),
+                &member.address,
+            );
         }
-        self.meet(other);
+        self.record_introduction(other);
     }
 
     /// Whether an introduction is that of another node of this cluster.
@@ -93,10 +95,10 @@ impl Membership {
     }
 
     /// Takes in what a peer says about itself: its address, and the marks of the volumes.
-    pub(crate) fn meet(&self, other: &Introduction) {
+    pub(crate) fn record_introduction(&self, other: &Introduction) {
         self.local
             .links
-            .hear_from(other.node_id(), Incarnation(other.incarnation), &other.address);
+            .record_own_address(other.node_id(), Incarnation(other.incarnation), &other.address);
         self.compare_volumes(other.node_id(), &other.marks);
     }
 }

@@ -12,7 +12,7 @@ use crate::meta::Agreed;
 
 /// A member counts as running if it has renewed its lease within this time. It renews it twice a
 /// second.
-const HERE_WITHIN: Duration = Duration::from_millis(1500);
+const RUNNING_SILENCE_MAX: Duration = Duration::from_millis(1500);
 /// Time after an election in which the old leader may still grant leases, with a margin for a node
 /// to stop serving. Its last quorum is a Raft lease (0.8 s) older than the election, and counts for
 /// a second. A leader that transfers its leadership grants none from then on.
@@ -24,7 +24,7 @@ pub(crate) struct ExpiredLeases(Mutex<Option<(Instant, Vec<NodeId>)>>);
 
 impl ExpiredLeases {
     /// Takes in the answer to a renewal that was requested at `asked`.
-    pub(crate) fn hear(&self, asked: Instant, nodes: Vec<NodeId>) {
+    pub(crate) fn apply_lease(&self, asked: Instant, nodes: Vec<NodeId>) {
         *self.0.lock() = Some((asked, nodes));
     }
 
@@ -40,13 +40,13 @@ impl ExpiredLeases {
 /// The other members' heartbeats, as heard by the leader of the meta group.
 #[derive(Default)]
 pub(crate) struct Heartbeats {
-    lives: Mutex<Lives>,
+    reports: Mutex<MemberReports>,
     /// The last other leader of the meta group, and the time of its last call.
     former_leader: Mutex<Option<(NodeId, Instant)>>,
 }
 
 #[derive(Default)]
-struct Lives {
+struct MemberReports {
     leading_since: Option<Instant>,
     heard: HashMap<NodeId, Instant>,
     draining: BTreeSet<NodeId>,
@@ -59,18 +59,18 @@ struct Lives {
 
 impl Heartbeats {
     /// Records that a member has renewed its lease or joined.
-    pub(crate) fn note(&self, node: NodeId, draining: bool) {
-        let mut lives = self.lives.lock();
-        lives.heard.insert(node, Instant::now());
+    pub(crate) fn record_renewal(&self, node: NodeId, draining: bool) {
+        let mut reports = self.reports.lock();
+        reports.heard.insert(node, Instant::now());
         match draining {
-            true => lives.draining.insert(node),
-            false => lives.draining.remove(&node),
+            true => reports.draining.insert(node),
+            false => reports.draining.remove(&node),
         };
     }
 
     /// Records that a sick member has stopped serving for the rest of an incarnation.
     pub(crate) fn note_out(&self, node: NodeId, incarnation: Incarnation) {
-        self.lives.lock().out.insert(node, incarnation);
+        self.reports.lock().out.insert(node, incarnation);
     }
 
     /// Records a call from the meta group's leader.
@@ -80,7 +80,7 @@ impl Heartbeats {
 
     /// Whether a member is to be declared down. It gets no further lease in this incarnation.
     pub(crate) fn is_overdue(&self, node: NodeId, incarnation: Incarnation, agreed: &Agreed) -> bool {
-        let is_out = self.lives.lock().out.get(&node) == Some(&incarnation);
+        let is_out = self.reports.lock().out.get(&node) == Some(&incarnation);
         is_out || self.is_silent_at(node, (agreed.lease, agreed.down_after), Instant::now())
     }
 
@@ -94,28 +94,28 @@ impl Heartbeats {
     fn is_silent_at(&self, node: NodeId, (lease, down_after): (Duration, Duration), now: Instant) -> bool {
         let silence = self.silent_at(node, now);
         let former = self.former_leader.lock().filter(|(leader, _)| *leader == node);
-        let is_new = !self.lives.lock().heard.contains_key(&node);
+        let is_new = !self.reports.lock().heard.contains_key(&node);
         let is_gone = former.is_some_and(|(_, called)| is_new && now >= called + down_after);
         silence >= down_after || is_gone && silence >= lease + OVERLAP
     }
 
     /// Records whether a member serves clients.
     pub(crate) fn note_readiness(&self, node: NodeId, unready: bool) {
-        let mut lives = self.lives.lock();
+        let mut reports = self.reports.lock();
         match unready {
-            true => lives.unready.insert(node),
-            false => lives.unready.remove(&node),
+            true => reports.unready.insert(node),
+            false => reports.unready.remove(&node),
         };
     }
 
     /// Members that do not serve clients yet.
     pub(crate) fn unready(&self) -> Vec<NodeId> {
-        self.lives.lock().unready.iter().copied().collect()
+        self.reports.lock().unready.iter().copied().collect()
     }
 
     /// Records the latest version of the cluster protocol that a member supports.
     pub(crate) fn note_protocol(&self, node: NodeId, latest: u32) {
-        self.lives.lock().protocols.insert(node, latest);
+        self.reports.lock().protocols.insert(node, latest);
     }
 
     /// The latest version of the cluster protocol that a member supports. `None`: it is silent or
@@ -125,15 +125,15 @@ impl Heartbeats {
     }
 
     fn protocol_at(&self, node: NodeId, now: Instant) -> Option<u32> {
-        let lives = self.lives.lock();
-        let silent_for = now.saturating_duration_since(*lives.heard.get(&node)?);
-        let is_here = silent_for < HERE_WITHIN && !lives.draining.contains(&node);
-        lives.protocols.get(&node).copied().filter(|_| is_here)
+        let reports = self.reports.lock();
+        let silent_for = now.saturating_duration_since(*reports.heard.get(&node)?);
+        let is_here = silent_for < RUNNING_SILENCE_MAX && !reports.draining.contains(&node);
+        reports.protocols.get(&node).copied().filter(|_| is_here)
     }
 
     /// Members that are out of service or stopping.
     pub(crate) fn draining(&self) -> Vec<NodeId> {
-        self.lives.lock().draining.iter().copied().collect()
+        self.reports.lock().draining.iter().copied().collect()
     }
 
     /// Records whether this node leads the meta group with a quorum. Called often, so that the
@@ -143,10 +143,10 @@ impl Heartbeats {
     }
 
     fn leading_at(&self, leads: bool, now: Instant) {
-        let mut lives = self.lives.lock();
-        match (leads, lives.leading_since) {
-            (true, None) => lives.leading_since = Some(now),
-            (false, Some(_)) => *lives = Lives::default(),
+        let mut reports = self.reports.lock();
+        match (leads, reports.leading_since) {
+            (true, None) => reports.leading_since = Some(now),
+            (false, Some(_)) => *reports = MemberReports::default(),
             _ => {}
         }
     }
@@ -157,11 +157,11 @@ impl Heartbeats {
     }
 
     fn silent_at(&self, node: NodeId, now: Instant) -> Duration {
-        let lives = self.lives.lock();
-        let Some(since) = lives.leading_since else {
+        let reports = self.reports.lock();
+        let Some(since) = reports.leading_since else {
             return Duration::ZERO;
         };
-        let last = lives.heard.get(&node).copied().unwrap_or(since).max(since);
+        let last = reports.heard.get(&node).copied().unwrap_or(since).max(since);
         now.saturating_duration_since(last)
     }
 }
@@ -176,7 +176,7 @@ mod tests {
     fn silence_is_counted_anew_under_a_new_leader() {
         let (heard, begun) = (Heartbeats::default(), Instant::now());
         heard.leading_at(true, begun);
-        heard.note(NodeId(7), true);
+        heard.record_renewal(NodeId(7), true);
         heard.leading_at(false, begun + 9 * SECOND);
         heard.leading_at(true, begun + 9 * SECOND);
 
@@ -210,11 +210,11 @@ mod tests {
             None,
             "the node has not renewed its lease"
         );
-        heard.note(NodeId(7), false);
+        heard.record_renewal(NodeId(7), false);
         let now = Instant::now();
         assert_eq!(heard.protocol_at(NodeId(7), now), Some(2));
         assert_eq!(heard.protocol_at(NodeId(7), now + 2 * SECOND), None);
-        heard.note(NodeId(7), true);
+        heard.record_renewal(NodeId(7), true);
         assert_eq!(heard.protocol_at(NodeId(7), now), None);
     }
 }

@@ -71,7 +71,7 @@ impl Membership {
     /// Asks the latest caller for its members. Returns its answer if one is in this node's place.
     pub(crate) async fn ask_caller(&self) -> Option<HelloResponse> {
         let address = self.other_cluster.caller.lock().take()?;
-        let answer = self.say_hello(&address).await.ok()?;
+        let answer = self.send_hello(&address).await.ok()?;
         self.member_in_my_place(&answer).is_some().then_some(answer)
     }
 
@@ -96,9 +96,9 @@ impl Membership {
         let Some(address) = known.as_ref().map(|known| known.address.clone()).or_else(caller) else {
             return;
         };
-        let reason = match self.say_hello(&address).await {
+        let reason = match self.send_hello(&address).await {
             Ok(answer) => self.conflict_with(&answer),
-            Err(error) if error.says_that_nobody_listens() => None,
+            Err(error) if error.is_connection_refused() => None,
             Err(_) => return,
         };
         let has_changed = known.is_some() != reason.is_some();

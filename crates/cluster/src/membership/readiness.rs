@@ -12,14 +12,14 @@ use super::voters::wanted_voters;
 use crate::base::protocol::since;
 use crate::shard::Slot;
 
-const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Membership {
     /// Whether this node is up to date: it has applied the meta group's log up to the granted lease
     /// and up to the other members' latest announcements of routes, the others know its settings,
     /// and each replica here has caught up and votes.
     pub(crate) async fn catch_up(&self, meta_index: LogIndex) -> bool {
-        self.meta.wait_applied(meta_index, CATCH_UP_WITHIN).await
+        self.meta.wait_applied(meta_index, CATCH_UP_TIMEOUT).await
             && self.meta.declare_settings().await
             && self.exchange_routes().await
             && self.replicas_caught_up().await
@@ -36,7 +36,7 @@ impl Membership {
                 meta_index: self.meta.applied_index().0,
                 announced: true,
             });
-            peers.call(node, Channel::Data, body, CATCH_UP_WITHIN)
+            peers.call(node, Channel::Data, body, CATCH_UP_TIMEOUT)
         });
         for answer in join_all(asking).await {
             let Ok(call_response::Body::Barrier(answer)) = answer else {
@@ -44,7 +44,7 @@ impl Membership {
             };
             if !self
                 .meta
-                .wait_applied(LogIndex(answer.meta_index), CATCH_UP_WITHIN)
+                .wait_applied(LogIndex(answer.meta_index), CATCH_UP_TIMEOUT)
                 .await
             {
                 return false;
@@ -62,10 +62,10 @@ impl Membership {
             let Some(replica) = slot.replica() else {
                 return false;
             };
-            let Ok(index) = self.shards.read_index(slot.id, CATCH_UP_WITHIN).await else {
+            let Ok(index) = self.shards.read_index(slot.id, CATCH_UP_TIMEOUT).await else {
                 return false;
             };
-            replica.wait_applied(index, CATCH_UP_WITHIN).await
+            replica.wait_applied(index, CATCH_UP_TIMEOUT).await
         };
         let slots = self.shards.slots.iter();
         let placed = slots.filter(|slot| self.meta.is_placed_here(slot.id));

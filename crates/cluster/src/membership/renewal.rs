@@ -16,19 +16,19 @@ use transport::Channel;
 
 use super::Membership;
 use crate::base::simulation_env;
-use crate::local::{Delivery, KnowsLeader, first_life};
+use crate::local::{Delivery, KnowsLeader, first_series};
 
-const RENEW_EVERY: Duration = Duration::from_millis(500);
+const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after a failed renewal. Short, so that a new leader is found before the lease expires.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
-const RENEW_WITHIN: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-const JOIN_WITHIN: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+const RENEW_TIMEOUT: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Membership {
     /// Renews the lease for as long as the node runs.
     pub(crate) async fn run_lease(&self) {
-        let mut renew = interval(RENEW_EVERY);
+        let mut renew = interval(RENEW_INTERVAL);
         renew.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -46,14 +46,15 @@ impl Membership {
             }
             let asked = Instant::now();
             let Some(lease) = self.ask_lease().await else {
-                self.look_for_leader();
-                renew.reset_after(ASK_AGAIN_AFTER);
+                self.pick_leader_hint();
+                renew.reset_after(RETRY_DELAY);
                 continue;
             };
             self.compare_clocks(&lease, asked);
-            self.expired.hear(asked, NodeId::decode_all(&lease.expired));
-            if self.health.hear(&lease, self.local.lease.is_ready()) == Restriction::Service {
-                if self.step_out() {
+            self.expired
+                .apply_lease(asked, NodeId::decode_all(&lease.expired));
+            if self.health.apply_lease(&lease, self.local.lease.is_ready()) == Restriction::Service {
+                if self.withdraw_from_service() {
                     // The leader declares this node down when it hears that it has stopped serving.
                     renew.reset_immediately();
                 }
@@ -68,7 +69,7 @@ impl Membership {
     }
 
     /// Stops serving for the rest of this incarnation. False: it has done so before.
-    fn step_out(&self) -> bool {
+    fn withdraw_from_service(&self) -> bool {
         self.local.lease.give_up();
         if self.local.lease.set_ready(false) {
             self.fence("this node is sick");
@@ -83,7 +84,7 @@ impl Membership {
             warn!("the data directory is an older copy of this node's: starting another incarnation");
             return self.begin_incarnation().await;
         }
-        self.draining.hear(&lease);
+        self.draining.apply_lease(&lease);
         self.compare_volumes(self.local.id, &lease.marks);
         let length = self
             .local
@@ -116,7 +117,7 @@ impl Membership {
             incarnation = self.local.identity.incarnation().0,
             "this node is ready"
         );
-        self.follow_durability();
+        self.update_log_sync();
         self.wake_outboxes();
     }
 
@@ -132,7 +133,7 @@ impl Membership {
     /// it.
     pub(crate) async fn run_fence(&self) {
         loop {
-            let pause = self.local.lease.left().clamp(LOOK_EVERY, RENEW_EVERY);
+            let pause = self.local.lease.left().clamp(CHECK_INTERVAL, RENEW_INTERVAL);
             tokio::select! {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return,
@@ -168,12 +169,12 @@ impl Membership {
             ..RenewLease::default()
         };
         self.local.clock.add_own_clocks(&mut request);
-        if let Some(lease) = self.judge_lease(&request) {
+        if let Some(lease) = self.decide_lease(&request) {
             return Some(lease);
         }
         let delivery = Delivery {
             channel: Channel::Raft,
-            within: RENEW_WITHIN,
+            within: RENEW_TIMEOUT,
         };
         let body = call_request::Body::RenewLease(request);
         let accept = |answer| match answer {
@@ -191,7 +192,7 @@ impl Membership {
     }
 
     /// Asks any peer next if the leader is unknown: it may know the leader.
-    fn look_for_leader(&self) {
+    fn pick_leader_hint(&self) {
         if self.meta.leader().is_some() {
             return;
         }
@@ -214,11 +215,11 @@ impl Membership {
         if over {
             self.begin_incarnation().await;
         }
-        match self.ask_join(self.myself()).await {
+        match self.ask_join(self.own_member()).await {
             Some(answer) if answer.accepted => {
                 self.has_joined.store(true, Ordering::Release);
                 self.meta
-                    .wait_applied(LogIndex(answer.meta_index), JOIN_WITHIN)
+                    .wait_applied(LogIndex(answer.meta_index), JOIN_TIMEOUT)
                     .await;
             }
             // This node was declared down and has not applied that yet.
@@ -230,7 +231,7 @@ impl Membership {
     }
 
     fn log_rejection(&self, reason: &str) {
-        if self.rejections.lock().is_news(reason) {
+        if self.rejections.lock().should_log(reason) {
             let name = &self.local.config.name;
             warn!(name, reason, "the cluster rejects this node");
         }
@@ -274,9 +275,9 @@ impl Membership {
         let begun = simulation_env::blocking(move || identity.begin_incarnation()).await;
         match begun.map_err(io::Error::other).and_then(|begun| Ok(begun?)) {
             Ok(incarnation) => {
-                let life = first_life(incarnation);
+                let series = first_series(incarnation);
                 let slots = self.shards.slots.iter();
-                slots.for_each(|slot| slot.proposer.begin_life(life));
+                slots.for_each(|slot| slot.proposer.begin_series(series));
             }
             Err(error) => {
                 return error!(%error, "writing the node's incarnation failed: it cannot rejoin the cluster");
@@ -291,7 +292,7 @@ impl Membership {
         }
         let delivery = Delivery {
             channel: Channel::Data,
-            within: JOIN_WITHIN,
+            within: JOIN_TIMEOUT,
         };
         let body = call_request::Body::JoinCluster(JoinCluster { member: Some(member) });
         let accept = |answer| match answer {

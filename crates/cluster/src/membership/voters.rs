@@ -15,7 +15,7 @@ pub(crate) fn wanted_voters(
     voters_max: usize,
 ) -> BTreeSet<NodeId> {
     let mut staying: Vec<&Member> = members.iter().filter(|member| !member.leaving).collect();
-    let count = first_voters(staying.len(), voters_max);
+    let count = voter_count(staying.len(), voters_max);
     staying.retain(|member| !member.down || voting.contains(&member.node_id()));
     staying.sort_by_key(|member| {
         (
@@ -32,7 +32,7 @@ pub(crate) fn wanted_voters(
 
 /// Number of voters in the meta group. With two nodes a single voter decides, so that losing the
 /// other one does no harm. Larger clusters have an odd number.
-pub(crate) fn first_voters(nodes: usize, most: usize) -> usize {
+pub(crate) fn voter_count(nodes: usize, most: usize) -> usize {
     match nodes.min(most) {
         0..=2 => 1,
         3..=4 => 3,

@@ -24,7 +24,7 @@ use crate::local::{Delivery, KnowsLeader, LocalNode, retry};
 use crate::raft::{Group, META_GROUP, Machine, Payload};
 
 /// Time limit for one command of the meta group.
-pub(crate) const META_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const META_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Pause between two attempts to commit a command of the meta group.
 const META_PAUSE: Duration = Duration::from_millis(50);
@@ -182,7 +182,7 @@ impl MetaGroup {
         });
         let delivery = Delivery {
             channel: Channel::Data,
-            within: META_WITHIN,
+            within: META_TIMEOUT,
         };
         let accept = |answer| match answer {
             call_response::Body::Proposed(proposed) => Some((LogIndex(proposed.index), proposed.meta?)),
@@ -203,7 +203,7 @@ impl MetaGroup {
             leader: leader.map_or(0, |leader| leader.0),
             detail: String::new(),
         };
-        match timeout(META_WITHIN, write).await {
+        match timeout(META_TIMEOUT, write).await {
             Ok(Ok(response)) => Ok((
                 LogIndex(response.log_id.index),
                 response.data.meta.unwrap_or_default(),

@@ -26,14 +26,14 @@ use crate::raft::{Applied, Machine, Responses};
 pub(crate) const APPLIED: &[u8] = b"a";
 
 /// Number of routes encoded or removed while the state is locked, which takes about a millisecond.
-const ROUTES_AT_ONCE: usize = 1_000;
+const ROUTES_PER_BATCH: usize = 1_000;
 /// Number of changed routes that makes a checkpoint due immediately.
 const UNSAVED_MAX: usize = 50_000;
 
 /// State machine of the meta group.
 pub(crate) struct Meta {
     node: NodeId,
-    memory: RwLock<Memory>,
+    memory: RwLock<AppliedState>,
     checkpointed: Mutex<Option<proto::Applied>>,
     store: Mutex<StateStore>,
     kv: SharedKv,
@@ -55,7 +55,7 @@ pub(crate) struct Meta {
     telling: Mutex<()>,
 }
 
-struct Memory {
+struct AppliedState {
     state: MetaState,
     applied: proto::Applied,
 }
@@ -71,7 +71,7 @@ impl Meta {
     ) -> Result<Self, StorageError> {
         let store = StateStore::open(kv.clone(), group)?;
         let checkpointed = read_applied(&store)?;
-        let memory = Memory {
+        let memory = AppliedState {
             state: restore(&store)?,
             applied: checkpointed.clone().unwrap_or_default(),
         };
@@ -119,8 +119,8 @@ impl Meta {
             .memory
             .write()
             .state
-            .remove_gone(ROUTES_AT_ONCE, &mut effects);
-        self.tell(effects);
+            .remove_gone(ROUTES_PER_BATCH, &mut effects);
+        self.apply_effects(effects);
         any_left
     }
 
@@ -134,7 +134,7 @@ impl Meta {
             if self.remove_gone() {
                 continue;
             }
-            routes_max += ROUTES_AT_ONCE;
+            routes_max += ROUTES_PER_BATCH;
             let mut memory = self.memory.write();
             let part = memory.state.take_dirty_part(routes_max);
             let applied = part.is_last.then(|| memory.applied.clone());
@@ -187,14 +187,14 @@ impl Meta {
         self.applied.subscribe()
     }
 
-    fn tell(&self, effects: Vec<MetaEffect>) {
+    fn apply_effects(&self, effects: Vec<MetaEffect>) {
         let mut changed = false;
         for effect in effects {
             match effect {
                 MetaEffect::RoutesChanged { .. } => {
                     self.routes_generation.fetch_add(1, Ordering::AcqRel);
                 }
-                MetaEffect::AccessChanged => self.tell_access_changed(),
+                MetaEffect::AccessChanged => self.notify_access_changed(),
                 MetaEffect::ShareMember {
                     filter,
                     member,
@@ -212,14 +212,14 @@ impl Meta {
         }
     }
 
-    fn tell_access_changed(&self) {
+    fn notify_access_changed(&self) {
         self.access_generation.fetch_add(1, Ordering::AcqRel);
         self.access_changed.notify_one();
     }
 
     /// Tells the observer the difference between the members of shared subscriptions before and
     /// after the state was replaced.
-    fn tell_replaced(&self, before: Vec<(String, ShareMember)>) {
+    fn notify_replaced(&self, before: Vec<(String, ShareMember)>) {
         let after = self.read(members_of_shares);
         let kept: HashMap<(&str, &str), ()> = after
             .iter()
@@ -234,7 +234,7 @@ impl Meta {
             self.observer.share_member(filter, member, true);
         }
         self.routes_generation.fetch_add(1, Ordering::AcqRel);
-        self.tell_access_changed();
+        self.notify_access_changed();
         self.changed.notify_waiters();
     }
 }
@@ -294,7 +294,7 @@ impl Machine for Meta {
         if has_gone {
             self.has_gone.notify_one();
         }
-        self.tell(effects);
+        self.apply_effects(effects);
         drop(in_order);
         // The index is published last: tasks that wait for it must find the effects of the entry.
         self.applied.send_replace(index);
@@ -340,7 +340,7 @@ impl Machine for Meta {
         while self.remove_gone() {}
         let in_order = self.telling.lock();
         let before = self.read(members_of_shares);
-        let memory = Memory {
+        let memory = AppliedState {
             state: restore(&store)?,
             applied: applied.clone(),
         };
@@ -349,7 +349,7 @@ impl Machine for Meta {
         let index = index_of(&applied);
         *self.checkpointed.lock() = Some(applied);
         drop(store);
-        self.tell_replaced(before);
+        self.notify_replaced(before);
         drop(in_order);
         self.applied.send_replace(index);
         Ok(())

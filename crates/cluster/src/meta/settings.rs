@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster_proto::{DeclareSettings, NodeSettings, meta_command::Command};
 
-use super::group::{META_WITHIN, MetaGroup};
+use super::group::{META_TIMEOUT, MetaGroup};
 use crate::base::protocol::since;
 use crate::base::{AckLevel, Config};
 
@@ -77,8 +77,8 @@ impl MetaGroup {
             incarnation: self.local.identity.incarnation().0,
             settings: Some(self.settings.clone()),
         });
-        match self.propose(declare, META_WITHIN).await {
-            Ok((index, response)) => response.accepted && self.wait_applied(index, META_WITHIN).await,
+        match self.propose(declare, META_TIMEOUT).await {
+            Ok((index, response)) => response.accepted && self.wait_applied(index, META_TIMEOUT).await,
             Err(_) => false,
         }
     }

@@ -23,11 +23,11 @@ use crate::raft::convert::{self, rpc};
 use crate::raft::{Group, META_GROUP, Machine, received_snapshot};
 
 /// Time limit for a barrier. The node that asks repeats its request.
-const BARRIER_WITHIN: Duration = Duration::from_millis(900);
+const BARRIER_TIMEOUT: Duration = Duration::from_millis(900);
 /// Interval for checking whether all routes of a node that was alone are announced.
 const GROWN_PAUSE: Duration = Duration::from_millis(10);
 /// Time limit for closing a kicked connection.
-const KICK_WITHIN: Duration = Duration::from_secs(1);
+const KICK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The service for peers. It refuses requests once the node stops.
 pub(super) struct Service(pub(super) Weak<Node>);
@@ -66,7 +66,7 @@ impl Node {
     /// Checks a peer's certificate. It must be valid for the host at which the members know the
     /// peer, and for the one that it announces. A stolen certificate is thus of use for its own
     /// node only. The operator can confirm a move to another host by changing the seeds.
-    fn judge_proof(&self, from: &Introduction, proof: &Proof) -> Result<(), Failed> {
+    fn check_certificate(&self, from: &Introduction, proof: &Proof) -> Result<(), Failed> {
         let known = self.meta.read(|state| {
             let member = state.member(from.node);
             member.map(|member| member.address.clone())
@@ -84,7 +84,7 @@ impl Node {
             .links
             .refused_certificates
             .lock()
-            .is_news("a certificate of another node")
+            .should_log("a certificate of another node")
         {
             warn!(
                 target: "audit",
@@ -113,7 +113,7 @@ impl Node {
     }
 
     /// Remembers a caller whose cluster may have a member in this node's place.
-    fn note_stranger(&self, from: &Introduction, proof: &Proof) {
+    fn record_foreign_caller(&self, from: &Introduction, proof: &Proof) {
         let is_foreign = !self.meta.is_founded() || from.cluster_id != self.local.identity.cluster_id();
         if from.founded
             && is_foreign
@@ -135,9 +135,9 @@ impl PeerService for Service {
             let mut refill_refusal = None;
             if let Some(other) = request.introduction {
                 debug!(address = other.address, name = other.name, "hello");
-                node.note_stranger(&other, &proof);
-                if node.membership.is_peer(&other) && node.judge_proof(&other, &proof).is_ok() {
-                    node.membership.meet(&other);
+                node.record_foreign_caller(&other, &proof);
+                if node.membership.is_peer(&other) && node.check_certificate(&other, &proof).is_ok() {
+                    node.membership.record_introduction(&other);
                     if request.asks_to_refill {
                         refill_refusal = Some(node.ops.refill_refusal(other.node_id()).await);
                     }
@@ -163,7 +163,7 @@ impl PeerService for Service {
                     Some(founder) if !proof.covers(&founder.address) => {
                         Err("the founding node's certificate is not valid for its host".to_owned())
                     }
-                    _ => node.membership.judge_adoption(&request),
+                    _ => node.membership.check_adoption(&request),
                 },
                 Err(_) => Err("this node is stopping".to_owned()),
             };
@@ -180,7 +180,7 @@ impl PeerService for Service {
             .from
             .as_ref()
             .ok_or_else(|| refused("the request does not name its node"))?;
-        node.note_stranger(from, proof);
+        node.record_foreign_caller(from, proof);
         if NodeId(opening.to) != node.local.id {
             return Err(refused(format!(
                 "the request is for node {:016x}, but this is node {}",
@@ -209,8 +209,8 @@ impl PeerService for Service {
                     .to_owned(),
             });
         }
-        node.judge_proof(from, proof)?;
-        node.membership.meet(from);
+        node.check_certificate(from, proof)?;
+        node.membership.record_introduction(from);
         match node.membership.cannot_catch_up() {
             true => Err(refused(CANNOT_CATCH_UP)),
             false => Ok(()),
@@ -310,7 +310,7 @@ impl Node {
             }
             Body::Propose(propose) if propose.group != META_GROUP => {
                 match self.shards.slot_of_group(propose.group) {
-                    Some(slot) => slot.propose_foreign(propose.entry, reply),
+                    Some(slot) => slot.propose_forwarded(propose.entry, reply),
                     None => reply.send(failed(Reason::NoReplica, None)),
                 }
             }
@@ -369,7 +369,7 @@ impl Node {
     }
 
     /// Closes a client's connection on this node. Answers once it has ended and its last commands
-    /// are committed, or after `KICK_WITHIN`.
+    /// are committed, or after `KICK_TIMEOUT`.
     fn answer_kick(self: Arc<Self>, kick: Kick, reply: Reply) {
         let is_told = kick.by.is_some();
         let by = match kick.by {
@@ -390,7 +390,7 @@ impl Node {
                 }
             };
             // The answer is the same after a timeout: the caller does not wait longer either.
-            let _ = tokio::time::timeout(KICK_WITHIN, gone).await;
+            let _ = tokio::time::timeout(KICK_TIMEOUT, gone).await;
             let address = kicked.map(|kicked| kicked.address).unwrap_or_default();
             reply.send(match is_told {
                 true => call_response::Body::Kicked(Kicked { address }),
@@ -407,7 +407,7 @@ impl Node {
         let heartbeats = &self.membership.heartbeats;
         heartbeats.note_protocol(from.node_id(), from.protocol_max);
         self.health.count_renewal(from.node_id());
-        match self.membership.judge_lease(request) {
+        match self.membership.decide_lease(request) {
             Some(lease) => call_response::Body::Lease(lease),
             None => failed(Reason::NotLeader, self.meta.group.leader()),
         }
@@ -433,7 +433,7 @@ impl Node {
         }
         if !self
             .meta
-            .wait_applied(LogIndex(barrier.meta_index), BARRIER_WITHIN)
+            .wait_applied(LogIndex(barrier.meta_index), BARRIER_TIMEOUT)
             .await
         {
             return failed(Reason::Unknown, None);
@@ -449,7 +449,7 @@ impl Node {
             }
             self.routes.announcer.announced().await
         };
-        match tokio::time::timeout(BARRIER_WITHIN, announced).await {
+        match tokio::time::timeout(BARRIER_TIMEOUT, announced).await {
             Ok(index) => answer(index.max(LogIndex(barrier.meta_index)).0),
             Err(_) => failed(Reason::Unknown, None),
         }

@@ -19,16 +19,16 @@ use crate::base::{
 };
 use crate::duties::damage;
 use crate::local::{
-    Disk, Lease, Lifecycle, Links, LocalNode, NodeIdentity, Volume, first_life, open_data_dir,
+    Disk, Lease, Lifecycle, Links, LocalNode, NodeIdentity, Volume, first_series, open_data_dir,
 };
 use crate::membership::{OtherCluster, other_cluster};
 use crate::meta::{Meta, MetaGroup};
 use crate::raft::{Group, META_GROUP, Proposer};
-use crate::shard::{Bodies, FarOwners, Foreign, ShardContext, Shards, Slot, run_foreign};
+use crate::shard::{Bodies, ForwardedEntry, RemoteOwners, ShardContext, Shards, Slot, run_forwarded};
 use crate::time::{Clock, ClockRecord, ClusterClock, record};
 
 /// Time limit for telling another node that queues of its sessions grew.
-const NOTICE_WITHIN: Duration = Duration::from_secs(1);
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The opened files of a node.
 struct Files {
@@ -43,7 +43,7 @@ struct Files {
 }
 
 /// Entries that other nodes send for the shards led here.
-type ForeignEntries = Vec<(Arc<Slot>, mpsc::Receiver<Foreign>)>;
+type ForwardedEntries = Vec<(Arc<Slot>, mpsc::Receiver<ForwardedEntry>)>;
 
 impl Cluster {
     /// Opens or creates the data directory and starts the node. The node is ready when this returns
@@ -98,7 +98,7 @@ impl Cluster {
         }
         for (slot, received) in foreign {
             let stop = node.local.lifecycle.stop.clone();
-            let proposing = run_foreign(slot, node.local.clock.clone(), received, stop);
+            let proposing = run_forwarded(slot, node.local.clock.clone(), received, stop);
             node.local.lifecycle.spawn(proposing);
         }
         let cluster = Cluster(node.clone());
@@ -191,7 +191,7 @@ async fn assemble(
     config: Config,
     clock: Arc<ClusterClock>,
     observer: Arc<dyn Observer>,
-) -> Result<(Arc<Node>, ForeignEntries), StartError> {
+) -> Result<(Arc<Node>, ForwardedEntries), StartError> {
     let late = Arc::new(LateNode::default());
     let introducing = late.clone();
     let peers = config.peers.as_ref().map(|peers| {
@@ -228,7 +228,7 @@ async fn assemble(
     .await
     .map_err(|error| caused_by_damage(&files.log, error))?;
     files.log.force_sync(true);
-    let (slots, foreign) = make_slots(&config, node_id, first_life(incarnation));
+    let (slots, foreign) = make_slots(&config, node_id, first_series(incarnation));
     let local = Arc::new(LocalNode {
         id: node_id,
         identity: Arc::new(NodeIdentity::new(files.identity, files.data_dir)),
@@ -268,11 +268,11 @@ fn open_meta(context: &ShardContext, protocol: u32) -> Result<Arc<Meta>, StartEr
     Ok(machine)
 }
 
-fn make_slots(config: &Config, node_id: NodeId, life: u64) -> (Vec<Arc<Slot>>, ForeignEntries) {
+fn make_slots(config: &Config, node_id: NodeId, series: u64) -> (Vec<Arc<Slot>>, ForwardedEntries) {
     let mut foreign = Vec::new();
     let slots = (0..config.shards).map(|id| {
         let bytes_max = config.proposal_queue_bytes as usize;
-        let proposer = Proposer::new(node_id, life, bytes_max, config.propose_timeout, config.faults);
+        let proposer = Proposer::new(node_id, series, bytes_max, config.propose_timeout, config.faults);
         let (slot, received) = Slot::new(ShardId(id), proposer, config.faults);
         let slot = Arc::new(slot);
         foreign.push((slot.clone(), received));
@@ -312,7 +312,7 @@ impl Node {
         let is_alone = self.meta.group.is_only_replica().await?;
         self.spawn_proposers();
         if is_alone {
-            self.begin_alone().await?;
+            self.start_single_node().await?;
         } else {
             for slot in self
                 .shards
@@ -351,7 +351,7 @@ impl LateNode {
     }
 }
 
-impl FarOwners for LateNode {
+impl RemoteOwners for LateNode {
     fn leads(&self, shard: ShardId) -> bool {
         let node = self.get();
         node.is_some_and(|node| {
@@ -377,7 +377,7 @@ impl FarOwners for LateNode {
                 shard: u32::from(shard),
                 clients,
             });
-            let call = peers.call(owner, Channel::Data, grew, NOTICE_WITHIN);
+            let call = peers.call(owner, Channel::Data, grew, NOTICE_TIMEOUT);
             // A lost notice is harmless: `run_remote_queues` polls every session.
             tokio::spawn(async move { drop(call.await) });
         }

@@ -11,8 +11,8 @@ use crate::base::protocol::since;
 use crate::time::Clock;
 
 /// Time for a cluster that was just started or upgraded to raise its protocol version.
-const PROTOCOL_WITHIN: Duration = Duration::from_secs(5);
-const COMMIT_WITHIN: Duration = Duration::from_secs(10);
+const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason why a change is not in force on all nodes.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ impl Ops {
         let mut applied = self.meta.group.machine.watch_applied();
         let raised =
             async { while self.meta.protocol() < since::ACCESS && applied.changed().await.is_ok() {} };
-        timeout(PROTOCOL_WITHIN, raised)
+        timeout(PROTOCOL_TIMEOUT, raised)
             .await
             .map_err(|_| ChangeError::OlderMembers)?;
         // Access can still be taken away on a full disk.
@@ -55,7 +55,7 @@ impl Ops {
         change.now_ms = self.local.clock.now_ms();
         let (index, response) = self
             .meta
-            .propose(Command::ChangeAccess(change), COMMIT_WITHIN)
+            .propose(Command::ChangeAccess(change), COMMIT_TIMEOUT)
             .await?;
         if !response.accepted {
             return Err(ChangeError::Refused(response.reason));

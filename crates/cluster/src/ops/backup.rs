@@ -8,7 +8,7 @@ use cluster_proto::{
 use super::Ops;
 use crate::base::{ProposeError, simulation_env};
 use crate::local::{failed, retry};
-use crate::shard::{PAUSE, READ, READ_WITHIN, Slot};
+use crate::shard::{PAUSE, READ, READ_TIMEOUT, Slot};
 use crate::time::Clock;
 
 impl Ops {
@@ -24,10 +24,10 @@ impl Ops {
     ) -> Result<SessionCopies, ProposeError> {
         let slot = self.shards.slot(shard).ok_or(ProposeError::NoQuorum)?;
         let Some(replica) = slot.replica() else {
-            return self.read_sessions_there(slot, from).await;
+            return self.read_sessions_remote(slot, from).await;
         };
-        let index = self.shards.read_index(shard, READ_WITHIN).await?;
-        if !replica.wait_applied(index, READ_WITHIN).await {
+        let index = self.shards.read_index(shard, READ_TIMEOUT).await?;
+        if !replica.wait_applied(index, READ_TIMEOUT).await {
             return Err(ProposeError::NoQuorum);
         }
         let now_ms = self.local.clock.now_ms();
@@ -36,12 +36,12 @@ impl Ops {
         copies.map_err(|error| ProposeError::Storage(error.to_string()))
     }
 
-    async fn read_sessions_there(
+    async fn read_sessions_remote(
         &self,
         slot: &Slot,
         from: SessionPlace,
     ) -> Result<SessionCopies, ProposeError> {
-        let read = retry(READ_WITHIN, PAUSE, || async {
+        let read = retry(READ_TIMEOUT, PAUSE, || async {
             let body = call_request::Body::ReadSessions(ReadSessions {
                 shard: u32::from(slot.id),
                 from: Some(from.clone()),

@@ -26,7 +26,7 @@ use crate::base::{NodeRoute, sum};
 pub use refusals::ClusterRefusals;
 
 /// Time limit for another node to answer. A node that does not is reported as silent.
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Items from several shards.
 #[derive(Clone, Debug, Default)]
@@ -267,7 +267,7 @@ impl Ops {
 
     async fn ask(&self, node: NodeId, body: call_request::Body) -> Option<call_response::Body> {
         let peers = self.local.links.peers.as_ref()?;
-        peers.call(node, Channel::Data, body, ASK_WITHIN).await.ok()
+        peers.call(node, Channel::Data, body, REQUEST_TIMEOUT).await.ok()
     }
 }
 

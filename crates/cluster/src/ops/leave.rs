@@ -35,7 +35,7 @@ impl Ops {
     pub async fn leave(&self, node: NodeId, terms: LeaveTerms) -> Result<(), String> {
         let factor = self.meta.agreed().replication_factor;
         match check_leave(&self.status(), node, factor, terms)? {
-            LeaveState::Staying => self.send_away(node).await,
+            LeaveState::Staying => self.request_leave(node).await,
             LeaveState::Leaving | LeaveState::Left => Ok(()),
         }
     }

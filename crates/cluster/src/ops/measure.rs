@@ -15,10 +15,10 @@ use crate::base::simulation_env;
 use crate::health::symptom_name;
 
 /// Interval at which the gauges are updated.
-const EVERY: Duration = Duration::from_secs(2);
+const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The size of the state store is measured once in this many updates.
-const LOOKS_PER_STORE: u64 = 5;
+const UPDATES_PER_STORE_SIZE: u64 = 5;
 
 struct Handles {
     members: [(&'static str, Gauge); 3],
@@ -107,14 +107,14 @@ impl Ops {
             let status = self.status();
             self.measure(&status, &handles, &mut leaders);
             self.measure_agreement(&status, &handles);
-            if look % LOOKS_PER_STORE == 0 {
+            if look % UPDATES_PER_STORE_SIZE == 0 {
                 self.measure_store(&handles).await;
             }
             self.measure_links(&status.members, &mut links);
             measure_health(&status.members, &mut symptoms);
             tokio::select! {
                 () = self.local.lifecycle.stop.cancelled() => return,
-                () = tokio::time::sleep(EVERY) => {}
+                () = tokio::time::sleep(UPDATE_INTERVAL) => {}
             }
         }
     }

@@ -18,7 +18,7 @@ use storage::{
 };
 
 use crate::base::STATE_CACHE_BYTES;
-use crate::membership::draw_cluster_id;
+use crate::membership::random_cluster_id;
 use crate::meta::restore;
 use crate::raft::{META_GROUP, group_of};
 
@@ -129,7 +129,7 @@ impl SurvivingDisk {
         for shard in 0..self.identity.shards {
             self.append(&self.log.group(group_of(ShardId(shard)))?, None)?;
         }
-        let cluster_id = draw_cluster_id();
+        let cluster_id = random_cluster_id();
         let alone = MetaCommand {
             command: Some(Command::Recover(Recover {
                 node: self.identity.node_id,

@@ -62,7 +62,7 @@ impl Ops {
         let next = found.going.first().map(|member| member.node);
         match (found.state, next) {
             (ScaleInState::Ready, Some(node)) => {
-                self.send_away(node).await?;
+                self.request_leave(node).await?;
                 self.scale_in(to, fewer_copies)
             }
             _ => Ok(found),
@@ -92,7 +92,7 @@ fn plan(status: &Status, to: usize, copies: usize) -> Result<ScaleIn, String> {
             "only {staying} nodes stay: the others are already leaving, and that cannot be undone"
         ));
     }
-    let going = going(status, to);
+    let going = leave_order(status, to);
     let is_leaving = going.iter().any(|member| member.leaving);
     let silent = status.members.iter().find(|member| match is_leaving {
         // Wait for a node that is leaving, unless it is down and cannot finish.
@@ -132,7 +132,7 @@ pub(crate) fn too_few_copies(copies: usize, nodes: usize) -> String {
 /// Nodes that are already leaving come first, then the highest ordinals, as in a StatefulSet, or
 /// the last names in natural order. The node that is asked comes last, because it learns nothing
 /// about the cluster after it has left.
-fn going(status: &Status, to: usize) -> Vec<MemberStatus> {
+fn leave_order(status: &Status, to: usize) -> Vec<MemberStatus> {
     let ordinals = status
         .members
         .iter()

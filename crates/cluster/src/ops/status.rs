@@ -13,7 +13,7 @@ use crate::membership::Hold;
 use crate::raft::{Machine, group_of};
 use crate::shard::Slot;
 
-const WITHIN: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// State of the cluster.
 #[derive(Clone, Debug, Default)]
@@ -233,7 +233,7 @@ impl Ops {
         Ok(())
     }
 
-    pub(crate) async fn send_away(&self, node: NodeId) -> Result<(), String> {
+    pub(crate) async fn request_leave(&self, node: NodeId) -> Result<(), String> {
         self.can_replace(node).await?;
         self.change(Command::Leave(Leave { node: node.0 })).await?;
         info!(
@@ -246,10 +246,10 @@ impl Ops {
     }
 
     pub(crate) async fn change(&self, command: Command) -> Result<(), String> {
-        match self.meta.propose(command, WITHIN).await {
+        match self.meta.propose(command, CHANGE_TIMEOUT).await {
             Ok((index, response)) if response.accepted => {
                 // Wait, so that this node's status includes the change.
-                self.meta.wait_applied(index, WITHIN).await;
+                self.meta.wait_applied(index, CHANGE_TIMEOUT).await;
                 Ok(())
             }
             Ok((_, response)) => Err(response.reason),

@@ -27,7 +27,7 @@ use super::log_store::LogStore;
 use super::machine::{Machine, StateMachine};
 use super::network::Network;
 use super::types::TypeConfig;
-use super::vote_pause::{VotePause, brings_all_committed};
+use super::vote_pause::{VotePause, includes_all_committed};
 use crate::base::{FaultInjection, StartError, storage_failed};
 use crate::local::Volume;
 use crate::raft::convert::rpc;
@@ -38,7 +38,7 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 const CHANGE_MAX: Duration = Duration::from_secs(20);
 /// A replica counts as caught up if it lacks at most this many entries. Only then it may become a
 /// voter or the leader.
-const NEARLY: u64 = 64;
+const CAUGHT_UP_LAG_MAX: u64 = 64;
 
 /// Time for which a heartbeat waits for the disk.
 const HEARTBEAT_WAIT: Duration = Duration::from_millis(100);
@@ -117,7 +117,7 @@ impl<M: Machine> Group<M> {
             false => VotePause::begin(&log, Duration::from_millis(ELECTION_MAX_MS)),
         });
         let kept_log = Arc::new(match faults.keeps_no_log() {
-            true => KeptLog::nothing(id, log.clone()),
+            true => KeptLog::disabled(id, log.clone()),
             false => KeptLog::new(id, log.clone()),
         });
         let heartbeats = Arc::new(HeartbeatAnswers::new(Duration::from_millis(ELECTION_MAX_MS)));
@@ -209,7 +209,7 @@ impl<M: Machine> Group<M> {
         if self.has_diverged.load(Ordering::Acquire) {
             return Err(DIVERGED.to_owned());
         }
-        let has_all_committed = brings_all_committed(&request);
+        let has_all_committed = includes_all_committed(&request);
         let (is_heartbeat, end) = (request.entries.is_empty(), end_of(&request));
         let heartbeats = self.heartbeats.as_ref().zip(end);
         let request = rpc::append(request).map_err(|error| error.to_string())?;
@@ -332,7 +332,7 @@ impl<M: Machine> Group<M> {
 
     /// Whether this node leads and has applied an entry of its own term, and thereby everything
     /// committed before.
-    pub(crate) fn leads_surely(&self) -> bool {
+    pub(crate) fn is_established_leader(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let applied = metrics.last_applied.as_ref();
@@ -426,7 +426,7 @@ impl<M: Machine> Group<M> {
             .and_then(|replication| replication.get(&node));
         matched
             .and_then(Option::as_ref)
-            .is_some_and(|id| id.index + NEARLY >= last && id.index >= membership_index(&metrics))
+            .is_some_and(|id| id.index + CAUGHT_UP_LAG_MAX >= last && id.index >= membership_index(&metrics))
     }
 
     /// The highest index that this replica knows to be committed.

@@ -18,13 +18,13 @@ const KEPT_BYTES_MAX: u64 = 256 << 20;
 pub(crate) struct KeptLog {
     group: u64,
     log: GroupLog,
-    followers: Mutex<BTreeMap<NodeId, Kept>>,
+    followers: Mutex<BTreeMap<NodeId, KeptEntries>>,
     sendings: AtomicU64,
     bytes_max: u64,
 }
 
 /// Log entries kept for one follower.
-struct Kept {
+struct KeptEntries {
     /// Entries after this index are kept.
     behind: u64,
     /// Last entry of the log when the snapshot arrived. The follower has caught up when it has this
@@ -56,7 +56,7 @@ impl KeptLog {
     }
 
     /// Fault injection: keeps nothing.
-    pub(crate) fn nothing(group: u64, log: GroupLog) -> Self {
+    pub(crate) fn disabled(group: u64, log: GroupLog) -> Self {
         Self {
             bytes_max: 0,
             ..Self::new(group, log)
@@ -66,7 +66,7 @@ impl KeptLog {
     /// Records that a snapshot is being sent which contains the log up to `index` or further.
     pub(crate) fn send(self: &Arc<Self>, follower: NodeId, index: u64) -> Sending {
         let number = self.sendings.fetch_add(1, Ordering::Relaxed);
-        let kept = Kept {
+        let kept = KeptEntries {
             behind: index,
             until: None,
             appended_before: self.log.appended_bytes(),

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::convert;
 use super::log_store::LogStore;
-use super::snapshot_metric::{Snapshotting, record_snapshot_step};
+use super::snapshot_metric::{SnapshotStep, record_snapshot_step};
 use super::types::{LogId, Payload, Responses, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::base::simulation_env;
 
@@ -203,7 +203,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let began = Instant::now();
         self.blocking(move |machine| machine.install(snapshot.read()?))
             .await?;
-        record_snapshot_step(Snapshotting::Install, began.elapsed());
+        record_snapshot_step(SnapshotStep::Install, began.elapsed());
         Ok(())
     }
 
@@ -222,7 +222,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
         }
         let began = Instant::now();
         let applied = self.blocking(move |machine| machine.checkpoint()).await?;
-        record_snapshot_step(Snapshotting::Write, began.elapsed());
+        record_snapshot_step(SnapshotStep::Write, began.elapsed());
         Ok(self.snapshot(&applied))
     }
 }

@@ -21,20 +21,20 @@ use tokio::time::Instant;
 use transport::{Channel, PeerError, Peers};
 
 use super::convert::{self, rpc};
-use super::snapshot_metric::{Snapshotting, record_snapshot_step};
+use super::snapshot_metric::{SnapshotStep, record_snapshot_step};
 use super::types::{Snapshot, TypeConfig, VoteOf};
 use super::{HeartbeatAnswers, KeptLog, SnapshotData, VotePause};
 use crate::base::{FaultInjection, simulation_env};
 use crate::local::Volume;
 
 /// Time limit for heartbeats and votes. Later answers are useless: leases and elections end before.
-const SIGNAL_WITHIN: Duration = Duration::from_millis(800);
+const SIGNAL_TIMEOUT: Duration = Duration::from_millis(800);
 /// Larger batches of entries are bulk data, which must not delay heartbeats.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 /// Time limit for sending entries. Longer than for heartbeats, because a disk may be slow.
-const APPEND_WITHIN: Duration = Duration::from_secs(3);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for a snapshot to arrive and be installed.
-const SNAPSHOT_WITHIN: Duration = Duration::from_secs(300);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Creates the connections of one group.
 #[derive(Clone)]
@@ -59,7 +59,7 @@ impl Network {
         faults: FaultInjection,
     ) -> Self {
         Self {
-            signal_within: SIGNAL_WITHIN / if faults.short_deadlines() { 4 } else { 1 },
+            signal_within: SIGNAL_TIMEOUT / if faults.short_deadlines() { 4 } else { 1 },
             group,
             peers,
             vote_pause,
@@ -100,7 +100,7 @@ impl Replica {
         loop {
             let (part, bytes) = split_first(&mut rest, peers.bulk_bytes(self.target));
             let body = call_request::Body::AppendEntries(part);
-            let answer = peers.call_bulk(self.target, body, bytes, APPEND_WITHIN).await;
+            let answer = peers.call_bulk(self.target, body, bytes, APPEND_TIMEOUT).await;
             let answer = answer.map_err(rpc_error)?;
             let is_accepted = matches!(&answer, call_response::Body::AppendEntries(appended)
                 if matches!(appended.answer, Some(Answer::Success(_))));
@@ -193,7 +193,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         let call = |request, within| self.call(call_request::Body::AppendEntries(request), within);
         let answer = match bytes {
             0 => call(request, self.network.signal_within).await,
-            1..=SMALL_BYTES_MAX => call(request, APPEND_WITHIN).await,
+            1..=SMALL_BYTES_MAX => call(request, APPEND_TIMEOUT).await,
             _ => self.append_in_parts(request).await,
         };
         match answer? {
@@ -264,10 +264,10 @@ impl RaftNetworkV2<TypeConfig> for Replica {
                 };
                 Ok((header, data))
             };
-            let sent = peers.snapshot(target, read, SNAPSHOT_WITHIN).await;
+            let sent = peers.snapshot(target, read, SNAPSHOT_TIMEOUT).await;
             let sent = sent.map_err(|error| error.to_string())?;
             sending.arrived();
-            record_snapshot_step(Snapshotting::Send, began.elapsed());
+            record_snapshot_step(SnapshotStep::Send, began.elapsed());
             Ok::<_, String>(sent)
         };
         tokio::select! {

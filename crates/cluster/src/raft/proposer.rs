@@ -33,7 +33,7 @@ const IN_FLIGHT_MAX: usize = 4;
 /// Pause after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(30);
 /// When the node stops, proposals that are not complete within this time are abandoned.
-const STOP_WITHIN: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Called once with the responses of a batch, after it is committed and applied.
 pub type BatchDone = Box<dyn FnOnce(Result<Vec<ShardResponse>, ProposeError>) + Send>;
@@ -44,18 +44,18 @@ pub(crate) trait Target: Send + Sync + 'static {
     fn send(
         self: Arc<Self>,
         proposer: Arc<Proposer>,
-        number: Number,
+        number: EntryNumber,
         entry: Bytes,
     ) -> impl Future<Output = ()> + Send;
 }
 
 /// The number of an entry, unique for this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Number {
+pub(crate) struct EntryNumber {
     /// Increases with each start of the node, and whenever pending entries are abandoned. The shard
-    /// no longer applies entries of an earlier life.
-    life: u64,
-    /// Starts at 1 in each life, without gaps.
+    /// no longer applies entries of an earlier series.
+    series: u64,
+    /// Starts at 1 in each series, without gaps.
     sequence: u64,
     /// A connection reads the effect of this entry from the local replica right after the answer,
     /// so the replica has to apply the entry first.
@@ -79,8 +79,8 @@ impl Proposal {
 }
 
 /// An entry that is proposed, but not known to be applied yet.
-struct Flight {
-    number: Number,
+struct InFlightEntry {
+    number: EntryNumber,
     entry: Bytes,
     bytes: usize,
     waiting: Vec<(usize, BatchDone)>,
@@ -96,14 +96,14 @@ struct Queue {
     /// Bytes of all proposals that are not complete.
     bytes: usize,
     /// Entries in the order of their numbers.
-    flights: VecDeque<Flight>,
+    flights: VecDeque<InFlightEntry>,
     /// Number of entries that are sent and not finished.
     under_way: usize,
     /// An entry has failed. Once none is under way any more, the remaining ones are sent again one
     /// by one.
     failed: bool,
     retry_at: Option<Instant>,
-    life: u64,
+    series: u64,
     sequence: u64,
     stopping: bool,
 }
@@ -115,14 +115,14 @@ impl Queue {
         oldest.map_or(Next::Wait, |flight| Next::WaitUntil(flight.give_up))
     }
 
-    /// Abandons all entries and proposals, and starts a new life. A single entry cannot be skipped,
+    /// Abandons all entries and proposals, and starts a new series. A single entry cannot be skipped,
     /// because the shard accepts no gaps in the numbers. Proposals that are still waiting are
     /// abandoned, too: they would overtake the lost messages when the publisher repeats these.
     ///
-    /// The ends of connections are proposed again in the new life, if `keeps_ends` is set. No
+    /// The ends of connections are proposed again in the new series, if `keeps_ends` is set. No
     /// client repeats them, and without them wills are not published and sessions do not expire.
     /// The shard ignores one that it has applied. Returns the callbacks, in order.
-    fn begin_new_life(&mut self, keeps_ends: bool) -> Vec<BatchDone> {
+    fn begin_next_series(&mut self, keeps_ends: bool) -> Vec<BatchDone> {
         let (mut commands, mut callbacks) = (Vec::new(), Vec::new());
         for flight in std::mem::take(&mut self.flights) {
             let entry = ShardEntry::decode(flight.entry).expect("this proposer has encoded the entry");
@@ -139,7 +139,7 @@ impl Queue {
             due: waiting.front().map(|_| Instant::now()),
             bytes: waiting.iter().map(|proposal| proposal.bytes).sum(),
             waiting,
-            life: self.life + 1,
+            series: self.series + 1,
             stopping: self.stopping,
             ..Self::default()
         };
@@ -159,16 +159,16 @@ pub(crate) struct Proposer {
 }
 
 impl Proposer {
-    /// `life` is the first one of the node's incarnation, as returned by `identity::first_life`.
+    /// `series` is the first one of the node's incarnation, as returned by `identity::first_series`.
     pub(crate) fn new(
         node: NodeId,
-        life: u64,
+        series: u64,
         bytes_max: usize,
         give_up_after: Duration,
         faults: FaultInjection,
     ) -> Self {
         let queue = Queue {
-            life,
+            series,
             ..Queue::default()
         };
         Self {
@@ -256,7 +256,7 @@ impl Proposer {
     pub(crate) fn stop(&self) {
         let mut queue = self.queue.lock();
         queue.stopping = true;
-        let give_up = Instant::now() + STOP_WITHIN;
+        let give_up = Instant::now() + STOP_TIMEOUT;
         for flight in &mut queue.flights {
             flight.give_up = flight.give_up.min(give_up);
         }
@@ -275,16 +275,16 @@ impl Proposer {
     /// Abandons all pending proposals, because this node is cut off. Its clients connect to other
     /// nodes, and their old commands must not be applied after new ones.
     pub(crate) fn give_up(&self) {
-        self.begin_new_life(self.queue.lock());
+        self.begin_next_series(self.queue.lock());
         self.changed.notify_one();
     }
 
-    /// Abandons all pending proposals, and continues with the given life or the one after the
-    /// present life, whichever is higher.
-    pub(crate) fn begin_life(&self, life: u64) {
+    /// Abandons all pending proposals, and continues with the given series or the one after the
+    /// present series, whichever is higher.
+    pub(crate) fn begin_series(&self, series: u64) {
         let mut queue = self.queue.lock();
-        queue.life = queue.life.max(life.saturating_sub(1));
-        self.begin_new_life(queue);
+        queue.series = queue.series.max(series.saturating_sub(1));
+        self.begin_next_series(queue);
         self.changed.notify_one();
     }
 
@@ -311,7 +311,7 @@ impl Proposer {
             if self.faults.waits_for_ever() && queue.under_way > 0 {
                 return Next::Wait;
             }
-            self.begin_new_life(queue);
+            self.begin_next_series(queue);
             return self.next();
         }
         if queue.failed {
@@ -348,7 +348,7 @@ impl Proposer {
         Next::Entry(number, entry)
     }
 
-    fn make_entry(&self, queue: &mut Queue, now: Instant) -> (Number, Bytes) {
+    fn make_entry(&self, queue: &mut Queue, now: Instant) -> (EntryNumber, Bytes) {
         let (mut count, mut bytes, mut commands, mut waiting) = (0, 0, Vec::new(), Vec::new());
         if self.faults.newest_first() {
             queue.waiting.make_contiguous().reverse();
@@ -370,14 +370,14 @@ impl Proposer {
             queue.due = None;
         }
         queue.sequence += 1;
-        let number = Number {
-            life: queue.life,
+        let number = EntryNumber {
+            series: queue.series,
             sequence: queue.sequence,
             is_read_back: commands.iter().any(is_read_back),
         };
         let origin = Origin {
             node: self.node.0,
-            life: number.life,
+            series: number.series,
             sequence: number.sequence,
         };
         let entry = ShardEntry {
@@ -387,11 +387,11 @@ impl Proposer {
         };
         let entry = Bytes::from(entry.encode_to_vec());
         let give_up_after = if queue.stopping {
-            STOP_WITHIN
+            STOP_TIMEOUT
         } else {
             self.give_up_after
         };
-        queue.flights.push_back(Flight {
+        queue.flights.push_back(InFlightEntry {
             number,
             entry: entry.clone(),
             bytes,
@@ -403,9 +403,9 @@ impl Proposer {
     }
 
     /// Records the outcome of an entry. It is sent again unless it succeeded.
-    pub(crate) fn finished(&self, number: Number, result: Result<Vec<ShardResponse>, ()>) {
+    pub(crate) fn finished(&self, number: EntryNumber, result: Result<Vec<ShardResponse>, ()>) {
         let mut queue = self.queue.lock();
-        if number.life != queue.life {
+        if number.series != queue.series {
             // The entry was abandoned earlier, and its callers were notified then.
             return;
         }
@@ -432,8 +432,8 @@ impl Proposer {
     }
 
     /// Abandons the pending proposals. The callbacks run after the lock is released.
-    fn begin_new_life(&self, mut queue: MutexGuard<'_, Queue>) {
-        let given_up = queue.begin_new_life(!self.faults.drops_ends());
+    fn begin_next_series(&self, mut queue: MutexGuard<'_, Queue>) {
+        let given_up = queue.begin_next_series(!self.faults.drops_ends());
         drop(queue);
         given_up
             .into_iter()
@@ -457,7 +457,7 @@ fn is_read_back(command: &ShardCommand) -> bool {
 }
 
 enum Next {
-    Entry(Number, Bytes),
+    Entry(EntryNumber, Bytes),
     Wait,
     WaitUntil(Instant),
     Stop,

@@ -50,7 +50,7 @@ impl AsyncRuntime for Runtime {
     /// once for each group.
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
         let wait = deadline.saturating_duration_since(Self::Instant::now());
-        TokioRuntime::sleep(simulation_env::together(wait, TICK))
+        TokioRuntime::sleep(simulation_env::align_wait(wait, TICK))
     }
 
     /// openraft uses this for its calls. It would drop the answer to a heartbeat after one

@@ -6,7 +6,7 @@ use metrics::histogram;
 
 /// Steps of handling a snapshot, as labelled in the metric.
 #[derive(Clone, Copy)]
-pub(crate) enum Snapshotting {
+pub(crate) enum SnapshotStep {
     /// Writing a checkpoint.
     Write,
     /// Sending a snapshot to a peer, until the peer has installed it.
@@ -16,11 +16,11 @@ pub(crate) enum Snapshotting {
 }
 
 /// Records the duration of a step. Snapshots are rare, so the metric's handle is not cached.
-pub(crate) fn record_snapshot_step(what: Snapshotting, took: Duration) {
+pub(crate) fn record_snapshot_step(what: SnapshotStep, took: Duration) {
     let step = match what {
-        Snapshotting::Write => "write",
-        Snapshotting::Send => "send",
-        Snapshotting::Install => "install",
+        SnapshotStep::Write => "write",
+        SnapshotStep::Send => "send",
+        SnapshotStep::Install => "install",
     };
     histogram!("flotilla_snapshot_duration_seconds", "step" => step).record(took);
 }

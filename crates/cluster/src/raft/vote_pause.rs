@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 /// Longest pause of a replica that may have lost entries. It ends earlier if the leader sends them
 /// again. If the leader has failed, too, the group has to elect a new one without them.
-const LOST_ENTRIES_WITHIN: Duration = Duration::from_secs(5);
+const LOST_ENTRIES_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The vote pause of one replica.
 pub(crate) struct VotePause {
@@ -35,7 +35,7 @@ impl VotePause {
         let may_lack_entries = !log.syncs_entries();
         let length = match log.state().last {
             None => Duration::ZERO,
-            Some(_) if may_lack_entries => LOST_ENTRIES_WITHIN.max(lease),
+            Some(_) if may_lack_entries => LOST_ENTRIES_PAUSE_MAX.max(lease),
             Some(_) => lease,
         };
         Self {
@@ -76,7 +76,7 @@ impl VotePause {
 
 /// Whether a replica that accepts these entries has everything that is committed. That is known
 /// only after the leader has committed an entry of its own term.
-pub(crate) fn brings_all_committed(request: &AppendEntries) -> bool {
+pub(crate) fn includes_all_committed(request: &AppendEntries) -> bool {
     let last = request.entries.last().and_then(|entry| entry.log_id);
     let Some((last, committed)) = last.or(request.previous).zip(request.leader_commit) else {
         return false;
@@ -156,7 +156,7 @@ mod tests {
         assert!(!restored.is_on());
 
         assert!(left_alone.is_on());
-        tokio::time::advance(LOST_ENTRIES_WITHIN - LEASE).await;
+        tokio::time::advance(LOST_ENTRIES_PAUSE_MAX - LEASE).await;
         assert!(!left_alone.is_on());
     }
 
@@ -177,9 +177,9 @@ mod tests {
             payload: None,
         };
 
-        assert!(brings_all_committed(&request(id(3, 8), id(3, 8), vec![])));
-        assert!(brings_all_committed(&request(id(3, 9), id(3, 8), vec![entry])));
-        assert!(!brings_all_committed(&request(id(3, 9), id(3, 8), vec![])));
-        assert!(!brings_all_committed(&request(id(2, 7), id(3, 8), vec![])));
+        assert!(includes_all_committed(&request(id(3, 8), id(3, 8), vec![])));
+        assert!(includes_all_committed(&request(id(3, 9), id(3, 8), vec![entry])));
+        assert!(!includes_all_committed(&request(id(3, 9), id(3, 8), vec![])));
+        assert!(!includes_all_committed(&request(id(2, 7), id(3, 8), vec![])));
     }
 }

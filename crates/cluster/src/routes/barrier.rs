@@ -18,7 +18,7 @@ use crate::meta::MetaGroup;
 
 /// Time limit for one request. After it, a node that was declared down meanwhile is not asked
 /// again.
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for the barrier. Longer than it takes to declare a silent node down.
 const WAIT_MAX: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(20);
@@ -94,7 +94,7 @@ async fn ask(meta: &MetaGroup, links: &Links, node: NodeId, index: LogIndex) -> 
     };
     let body = call_request::Body::Barrier(barrier);
     let peers = links.peers.as_ref()?;
-    match peers.call(node, Channel::Data, body, ASK_WITHIN).await {
+    match peers.call(node, Channel::Data, body, REQUEST_TIMEOUT).await {
         Ok(call_response::Body::Barrier(answer)) => Some(LogIndex(answer.meta_index)),
         _ => None,
     }

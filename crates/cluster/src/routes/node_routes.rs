@@ -10,9 +10,9 @@ use super::announcer::Batch;
 use crate::raft::Machine;
 
 /// Time limit for a change of this node's routes.
-const ANNOUNCE_WITHIN: Duration = Duration::from_secs(30);
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause before a failed announcement is repeated.
-const ANNOUNCE_AGAIN_AFTER: Duration = Duration::from_millis(200);
+const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Shortest and longest pause of the announcer.
 const ANNOUNCER_PAUSE: Duration = Duration::from_millis(50);
 const ANNOUNCER_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -62,7 +62,7 @@ impl Routes {
             };
             if let Some(batch) = batch {
                 let is_announced = self.announce(batch).await;
-                let pause = sleep(ANNOUNCE_AGAIN_AFTER);
+                let pause = sleep(ANNOUNCE_RETRY_DELAY);
                 if !is_announced
                     && self
                         .local
@@ -109,7 +109,7 @@ impl Routes {
             incarnation: self.local.identity.incarnation().0,
         };
         let change = meta_command::Command::ChangeRoutes(change);
-        match self.meta.propose(change, ANNOUNCE_WITHIN).await {
+        match self.meta.propose(change, ANNOUNCE_TIMEOUT).await {
             Ok((index, response)) if response.accepted => {
                 self.announcer.committed(batch, index);
                 true

@@ -20,14 +20,14 @@ const ROUTES_MAX: usize = 512;
 /// Announced routes of a shard that are compared with the shard's subscriptions in one round.
 const COMPARED_MAX: usize = 2_000;
 /// Time limit for a change of a shard's routes.
-const CHANGE_WITHIN: Duration = Duration::from_secs(5);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The command that marks a shard's routes as announced may wait this long, to share a log entry
 /// with other commands.
-const NOTE_WITHIN: Duration = Duration::from_millis(50);
+const ANNOUNCE_COMMAND_DELAY_MAX: Duration = Duration::from_millis(50);
 
 /// Progress of comparing the table with the subscriptions of the shards led here.
 #[derive(Default)]
-pub(crate) struct Compared {
+pub(crate) struct RouteComparison {
     /// The last route of each shard that was compared.
     last: HashMap<ShardId, String>,
     /// Filters without a subscription in the previous round. Their routes are removed if they have
@@ -36,7 +36,7 @@ pub(crate) struct Compared {
     idle_next: BTreeSet<(ShardId, String)>,
 }
 
-impl Compared {
+impl RouteComparison {
     pub(crate) fn end_round(&mut self) {
         self.idle = std::mem::take(&mut self.idle_next);
     }
@@ -45,7 +45,12 @@ impl Compared {
 impl Routes {
     /// Announces filters that have gained subscriptions, and removes routes to filters that have
     /// none left.
-    pub(crate) async fn tend_routes(&self, slot: &Slot, group: &Group<Shard>, compared: &mut Compared) {
+    pub(crate) async fn reconcile_routes(
+        &self,
+        slot: &Slot,
+        group: &Group<Shard>,
+        compared: &mut RouteComparison,
+    ) {
         let (version, wanting, unused) = group.machine.read_applied(|state, index| {
             (
                 index,
@@ -74,12 +79,12 @@ impl Routes {
         if !unused.is_empty() {
             self.unannounce(slot, unused.into_iter().collect()).await;
         }
-        self.tend_shares(slot, group).await;
+        self.reconcile_shares(slot, group).await;
     }
 
     /// Announced routes to compare with the shard's subscriptions: the ones that were idle in the
     /// previous round, and the next ones of the table.
-    fn next_routes(&self, shard: ShardId, compared: &mut Compared) -> Vec<String> {
+    fn next_routes(&self, shard: ShardId, compared: &mut RouteComparison) -> Vec<String> {
         let behind = compared.last.remove(&shard).unwrap_or_default();
         let next: Vec<String> = self.meta.read(|state| {
             let routed = state.routes_to(RouteTarget::Shard(shard.0), &behind);
@@ -104,11 +109,11 @@ impl Routes {
                 .read_applied(|state, index| (index, state.unannounced_routes(usize::MAX)));
             for filters in wanting.chunks(ROUTES_MAX) {
                 match self.announce_shard(slot.id, filters.to_vec(), version).await {
-                    Ok(index) if self.meta.wait_applied(index, CHANGE_WITHIN).await => {}
+                    Ok(index) if self.meta.wait_applied(index, CHANGE_TIMEOUT).await => {}
                     _ => return false,
                 }
             }
-            self.tend_shares(slot, &group).await;
+            self.reconcile_shares(slot, &group).await;
         }
         true
     }
@@ -133,7 +138,8 @@ impl Routes {
             version: version.0,
         });
         if let Some(slot) = self.shards.slot(shard) {
-            slot.proposer.propose_soon(command(announce), NOTE_WITHIN);
+            slot.proposer
+                .propose_soon(command(announce), ANNOUNCE_COMMAND_DELAY_MAX);
         }
         Ok(index)
     }
@@ -155,7 +161,7 @@ impl Routes {
 
     /// Corrects the table where it differs from the members of shared subscriptions that this shard
     /// keeps.
-    async fn tend_shares(&self, slot: &Slot, group: &Group<Shard>) {
+    async fn reconcile_shares(&self, slot: &Slot, group: &Group<Shard>) {
         let (version, kept) = group.machine.read_applied(|state, index| {
             let members: BTreeMap<(String, String), ShareMember> = state
                 .shared_members(slot.id.0)
@@ -194,7 +200,7 @@ impl Routes {
             incarnation: 0,
         };
         let change = meta_command::Command::ChangeRoutes(change);
-        let (index, response) = self.meta.propose(change, CHANGE_WITHIN).await?;
+        let (index, response) = self.meta.propose(change, CHANGE_TIMEOUT).await?;
         Ok((index, response.accepted))
     }
 }

@@ -11,17 +11,17 @@ use crate::shard::command;
 
 /// Number of subscriptions and deliveries that one command releases. Applying it takes one or two
 /// milliseconds.
-const RELEASED_AT_ONCE: u32 = 1_000;
-/// Every so many parts, their size grows by `RELEASED_AT_ONCE`, so that a client does not wait long
+const RELEASED_PER_BATCH: u32 = 1_000;
+/// Every so many parts, their size grows by `RELEASED_PER_BATCH`, so that a client does not wait long
 /// for the end of a very large old session.
-const PARTS_OF_A_SIZE: u32 = 20;
+const PARTS_PER_SIZE_STEP: u32 = 20;
 
 impl Sessions {
     /// Maximum number of subscriptions and deliveries that the next command may release. 0: no
     /// limit, because a member runs a version that cannot end a session in parts.
     pub(crate) fn release_max(&self, parts_before: u32) -> u32 {
         match self.meta.protocol() >= since::RELEASE_MAX {
-            true => RELEASED_AT_ONCE * (1 + parts_before / PARTS_OF_A_SIZE),
+            true => RELEASED_PER_BATCH * (1 + parts_before / PARTS_PER_SIZE_STEP),
             false => 0,
         }
     }

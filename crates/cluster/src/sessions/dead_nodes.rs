@@ -11,25 +11,28 @@ use crate::shard::{Shard, Slot, command};
 
 /// Number of sessions that expire or lose their connection in one entry. Applying it takes about
 /// two milliseconds.
-pub(crate) const SESSIONS_AT_ONCE: usize = 256;
+pub(crate) const SESSIONS_PER_BATCH: usize = 256;
 
 impl Sessions {
     /// Proposes to end connections to nodes that have restarted, failed or left. False: there are
     /// none.
-    pub(crate) fn give_up_dead(&self, slot: &Slot, group: &Group<Shard>) -> bool {
+    pub(crate) fn end_dead_connections(&self, slot: &Slot, group: &Group<Shard>) -> bool {
         let connected: Vec<(u64, u64)> = group.machine.read(|state| state.connected_nodes().collect());
-        let Some(over) = connected.into_iter().find_map(|connected| self.over(connected)) else {
+        let Some(over) = connected
+            .into_iter()
+            .find_map(|connected| self.ended_incarnations(connected))
+        else {
             return false;
         };
-        if let Some(piece) = slot.begin_piece() {
-            let commands = self.giving_up(slot, group, over);
+        if let Some(piece) = slot.try_catch_up_permit() {
+            let commands = self.disconnect_commands(slot, group, over);
             slot.proposer.propose(commands, Box::new(move |_| drop(piece)));
         }
         true
     }
 
     /// The ended incarnations of a connection's node, if the connection belongs to one of them.
-    fn over(&self, (node, incarnation): (u64, u64)) -> Option<NodeDown> {
+    fn ended_incarnations(&self, (node, incarnation): (u64, u64)) -> Option<NodeDown> {
         let last = self.meta.read(|state| match state.member(node) {
             Some(member) if member.down => Some(member.incarnation),
             Some(member) => Some(member.incarnation.saturating_sub(1)),
@@ -44,12 +47,17 @@ impl Sessions {
 
     /// The next commands that end connections of a node's ended incarnations: one command for each
     /// connection, or a single command for the last few.
-    pub(crate) fn giving_up(&self, slot: &Slot, group: &Group<Shard>, over: NodeDown) -> Vec<ShardCommand> {
+    pub(crate) fn disconnect_commands(
+        &self,
+        slot: &Slot,
+        group: &Group<Shard>,
+        over: NodeDown,
+    ) -> Vec<ShardCommand> {
         let (node, incarnation) = (over.node, over.incarnation);
         let connections = group
             .machine
-            .read(|state| state.connections_of(node, incarnation, SESSIONS_AT_ONCE));
-        let is_rest = connections.len() < SESSIONS_AT_ONCE;
+            .read(|state| state.connections_of(node, incarnation, SESSIONS_PER_BATCH));
+        let is_rest = connections.len() < SESSIONS_PER_BATCH;
         // Looking for these shares goes through all filters on this node, so do it only if
         // necessary.
         let hand_over = match is_rest || connections.iter().any(|session| !session.shares.is_empty()) {

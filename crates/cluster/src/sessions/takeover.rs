@@ -11,11 +11,11 @@ use crate::base::KickedBy;
 use crate::base::protocol::since;
 
 /// Time limit for one request to the previous owner's node.
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two requests to a node that cannot be reached.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Margin for a node to stop serving after its lease has expired.
-const FENCED_WITHIN: Duration = Duration::from_millis(200);
+const FENCE_MARGIN: Duration = Duration::from_millis(200);
 
 /// The state of a client's previous connection after a request to close it.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,11 +51,11 @@ impl Sessions {
         let (begun, agreed) = (Instant::now(), self.meta.agreed());
         loop {
             let has_expired = match self.meta.protocol() >= since::EXPIRED_LEASES {
-                _ if self.local.config.faults.no_lease_wait() => begun.elapsed() >= ASK_WITHIN,
+                _ if self.local.config.faults.no_lease_wait() => begun.elapsed() >= REQUEST_TIMEOUT,
                 true if !self.local.config.faults.assumes_lease_ends() => {
                     self.membership.expired.since(node, begun)
                 }
-                _ => begun.elapsed() >= ASK_WITHIN + agreed.lease + FENCED_WITHIN,
+                _ => begun.elapsed() >= REQUEST_TIMEOUT + agreed.lease + FENCE_MARGIN,
             };
             if !self.meta.is_live(node) {
                 return PreviousConnection::Closed(String::new());
@@ -64,7 +64,7 @@ impl Sessions {
             } else if begun.elapsed() >= 2 * agreed.down_after || !self.local.lease.is_held() {
                 return PreviousConnection::MayBeOpen;
             }
-            sleep(ASK_AGAIN_AFTER).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -73,12 +73,12 @@ impl Sessions {
 async fn ask(peers: &Peers, node: NodeId, question: Kick) -> String {
     loop {
         let body = call_request::Body::Kick(question.clone());
-        match peers.call(node, Channel::Data, body, ASK_WITHIN).await {
+        match peers.call(node, Channel::Data, body, REQUEST_TIMEOUT).await {
             Ok(call_response::Body::Kicked(kicked)) => return kicked.address,
             Ok(_) => return String::new(),
             // The process has exited, and its connections with it.
-            Err(error) if error.says_that_nobody_listens() => return String::new(),
-            Err(_) => sleep(ASK_AGAIN_AFTER).await,
+            Err(error) if error.is_connection_refused() => return String::new(),
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     }
 }

@@ -22,10 +22,10 @@ pub(crate) struct Bodies {
     index_bytes: AtomicU64,
     /// Present limit, lowered while the node is short of memory.
     bytes_now_max: AtomicU64,
-    kept: Mutex<Kept>,
+    kept: Mutex<CachedBodies>,
 }
 
-struct Kept {
+struct CachedBodies {
     bodies: HashMap<Key, Arc<Publication>>,
     /// Insertion order. It contains released bodies until the next sweep.
     order: VecDeque<Key>,
@@ -34,7 +34,7 @@ struct Kept {
 
 impl Bodies {
     pub(crate) fn new(bytes_max: u64, elsewhere: Arc<AtomicU64>) -> Self {
-        let kept = Kept {
+        let kept = CachedBodies {
             bodies: HashMap::new(),
             order: VecDeque::new(),
             bytes: 0,
@@ -55,7 +55,7 @@ impl Bodies {
 
     /// Limits the bodies to `bytes`, in addition to the budget, of which `index_bytes` are reserved
     /// for the index of the queues. Evicts the oldest bodies at once.
-    pub(crate) fn keep_to(&self, bytes: u64, index_bytes: u64) {
+    pub(crate) fn limit_to(&self, bytes: u64, index_bytes: u64) {
         self.bytes_now_max.store(bytes, Ordering::Relaxed);
         self.index_bytes.store(index_bytes, Ordering::Relaxed);
         self.evict(&mut self.kept.lock());
@@ -79,7 +79,7 @@ impl Bodies {
         self.evict(&mut kept);
     }
 
-    fn evict(&self, kept: &mut Kept) {
+    fn evict(&self, kept: &mut CachedBodies) {
         let others = [&self.elsewhere, &self.index_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
         let left = self.bytes_max.saturating_sub(others.iter().sum());
         let bytes_max = left.max(self.bytes_max / 4);
@@ -98,7 +98,7 @@ impl Bodies {
             kept.remove(&(shard, id));
         }
         if kept.order.len() > 1024 + 2 * kept.bodies.len() {
-            let Kept { bodies, order, .. } = &mut *kept;
+            let CachedBodies { bodies, order, .. } = &mut *kept;
             order.retain(|key| bodies.contains_key(key));
         }
     }
@@ -128,7 +128,7 @@ impl Bodies {
     }
 }
 
-impl Kept {
+impl CachedBodies {
     fn remove(&mut self, key: &Key) {
         if let Some(body) = self.bodies.remove(key) {
             self.bytes -= size(&body);
@@ -201,7 +201,7 @@ mod tests {
         );
 
         elsewhere.store(1200, Ordering::Relaxed);
-        bodies.keep_to(u64::MAX, 1200);
+        bodies.limit_to(u64::MAX, 1200);
         for index in 12..16 {
             bodies.insert(ShardId(0), [(id(index), body(1000))]);
         }
@@ -219,11 +219,11 @@ mod tests {
             bodies.insert(ShardId(0), [(id(index), body(1000))]);
         }
         assert_eq!(bodies.bytes(), 10 * 1200);
-        bodies.keep_to(3 * 1200, 0);
+        bodies.limit_to(3 * 1200, 0);
         assert_eq!(present(&bodies, 0..10), [7, 8, 9]);
         bodies.insert(ShardId(0), [(id(10), body(1000))]);
         assert_eq!(present(&bodies, 0..11), [8, 9, 10]);
-        bodies.keep_to(u64::MAX, 0);
+        bodies.limit_to(u64::MAX, 0);
         bodies.insert(ShardId(0), [(id(11), body(1000))]);
         assert_eq!(present(&bodies, 0..12), [8, 9, 10, 11]);
     }

@@ -28,12 +28,11 @@ impl Shards {
 
     /// Limits the cache to `bytes`, in addition to the configured limits. Evicted data is read from
     /// disk when it is needed.
-    pub fn keep_cached_to(&self, bytes: u64) {
+    pub fn limit_cache(&self, bytes: u64) {
         let log = bytes / LOG_PART;
-        self.log
-            .keep_cached_to(usize::try_from(log).unwrap_or(usize::MAX));
+        self.log.limit_cache(usize::try_from(log).unwrap_or(usize::MAX));
         let logged = self.log.cached_bytes() as u64;
         let bodies = &self.context.bodies;
-        bodies.keep_to(bytes - logged.min(log), self.index_bytes());
+        bodies.limit_to(bytes - logged.min(log), self.index_bytes());
     }
 }

@@ -8,32 +8,32 @@ use crate::base::sum;
 
 impl Shards {
     /// Number of shards with a replica on this node.
-    pub fn shards_held(&self) -> usize {
+    pub fn local_replica_count(&self) -> usize {
         self.slots.iter().filter(|slot| slot.replica().is_some()).count()
     }
 
     /// Totals of the shards with a replica on this node.
-    pub fn totals_held(&self) -> Totals {
+    pub fn local_totals(&self) -> Totals {
         let held = self.replicas();
         sum(held.map(|replica| replica.machine.totals()))
     }
 
     /// Extrapolates a count from the shards with a replica on this node to all shards.
-    pub fn of_all_shards(&self, counted: u64) -> u64 {
-        let (held, shards) = (self.shards_held() as u64, u64::from(self.count()));
+    pub fn extrapolate(&self, counted: u64) -> u64 {
+        let (held, shards) = (self.local_replica_count() as u64, u64::from(self.count()));
         counted.saturating_mul(shards) / held.max(1)
     }
 
     /// Number of a tenant's sessions in the shards with a replica on this node. `tenant` is the
     /// prefix of its client ids.
-    pub fn sessions_held(&self, tenant: &str) -> u64 {
+    pub fn local_sessions(&self, tenant: &str) -> u64 {
         let replicas = self.replicas();
         let sessions = replicas.map(|replica| replica.machine.read(|state| state.sessions_in(tenant)));
         sessions.sum()
     }
 
     /// Number and bytes of an owner's retained messages in the shards with a replica on this node.
-    pub fn retained_held(&self, owner: &str) -> (u64, u64) {
+    pub fn local_retained(&self, owner: &str) -> (u64, u64) {
         let replicas = self.replicas();
         replicas.fold((0, 0), |(messages, bytes), replica| {
             let (more, larger) = replica.machine.read(|state| state.retained_of(owner));

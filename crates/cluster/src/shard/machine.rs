@@ -54,7 +54,7 @@ pub(crate) struct ShardContext {
     pub(crate) routes_generation: Arc<AtomicU64>,
     pub(crate) kv: SharedKv,
     /// Receives notices for sessions that are connected to nodes without a replica.
-    pub(crate) far: Arc<dyn FarOwners>,
+    pub(crate) far: Arc<dyn RemoteOwners>,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) faults: FaultInjection,
 }
@@ -63,7 +63,7 @@ pub(crate) struct ShardContext {
 pub(crate) struct Shard {
     id: ShardId,
     node: ShardContext,
-    memory: Mutex<Memory>,
+    memory: Mutex<AppliedState>,
     /// Held while a snapshot is read or written. Only threads that may block take it.
     disk: Mutex<Disk>,
     /// The log may be purged up to this index.
@@ -92,7 +92,7 @@ pub(crate) struct Shard {
 
 /// Notified by a shard's leader when queues grow whose sessions are connected to nodes without a
 /// replica.
-pub(crate) trait FarOwners: Send + Sync {
+pub(crate) trait RemoteOwners: Send + Sync {
     /// Whether this node leads the shard's group, as the group itself knows it.
     fn leads(&self, shard: ShardId) -> bool;
     fn queues_grew(&self, shard: ShardId, sessions: Vec<(NodeId, Arc<str>)>);
@@ -101,11 +101,11 @@ pub(crate) trait FarOwners: Send + Sync {
 }
 
 /// Number of retained topics checked while the state is locked, which takes half a millisecond.
-const TOPICS_AT_ONCE: usize = 1_000;
+const TOPICS_PER_BATCH: usize = 1_000;
 /// A refused tick is proposed again after this time.
-const TICK_AGAIN_MS: u64 = 1000;
+const TICK_RETRY_DELAY_MS: u64 = 1000;
 
-struct Memory {
+struct AppliedState {
     state: ShardState,
     applied: proto::Applied,
 }
@@ -123,7 +123,7 @@ impl Shard {
         let checkpointed = crate::meta::read_applied(&store)?;
         let (state, disk) = Disk::restore(store, spilled)?;
         disk.check_log(&state, &log)?;
-        let memory = Memory {
+        let memory = AppliedState {
             state,
             applied: checkpointed.clone().unwrap_or_default(),
         };
@@ -161,9 +161,9 @@ impl Shard {
 
     fn note_outbox(&self, passed: u64) {
         self.outbox_passed.send_if_modified(|known| {
-            let is_news = *known != passed;
+            let should_log = *known != passed;
             *known = passed;
-            is_news
+            should_log
         });
     }
 
@@ -186,7 +186,7 @@ impl Shard {
 
     /// Starts to notify the broker of effects. On a node that is alone, the shard also reports the
     /// members of shared subscriptions; otherwise the meta group does.
-    pub(crate) fn go_live(&self, alone: bool) {
+    pub(crate) fn enable_effects(&self, alone: bool) {
         self.live.store(true, Ordering::Release);
         if alone {
             let members: Vec<_> = self.read(|state| {
@@ -216,7 +216,7 @@ impl Shard {
     pub(crate) fn tick_due(&self, now_ms: u64) -> bool {
         let last = self.ticked_ms.load(Ordering::Relaxed);
         // The clock may go back after it was wrong.
-        let due = now_ms < last || now_ms >= last + TICK_AGAIN_MS;
+        let due = now_ms < last || now_ms >= last + TICK_RETRY_DELAY_MS;
         if due {
             self.ticked_ms.store(now_ms, Ordering::Relaxed);
         }
@@ -276,7 +276,7 @@ impl Shard {
     }
 
     /// Adds matching retained messages that sort at or after `from`, at most `limit`. Looks at no
-    /// more than `TOPICS_AT_ONCE` topics. Returns the topic to continue from, if there may be more.
+    /// more than `TOPICS_PER_BATCH` topics. Returns the topic to continue from, if there may be more.
     pub(crate) fn retained_part(
         &self,
         filter: &str,
@@ -293,7 +293,7 @@ impl Shard {
                 false => ControlFlow::Break(()),
             }
         };
-        self.read(|state| state.retained_part(filter, from, now_ms, TOPICS_AT_ONCE, &mut visit))
+        self.read(|state| state.retained_part(filter, from, now_ms, TOPICS_PER_BATCH, &mut visit))
     }
 
     pub(crate) fn session_info(&self, client: &str) -> Option<SessionInfo> {
@@ -374,13 +374,13 @@ impl Shard {
                 None => far.push(client),
             }
         }
-        self.tell_far_owners(far);
+        self.notify_remote_owners(far);
         if outbox && self.leads() {
             self.node.observer.outbox_ready(self.id);
         }
     }
 
-    fn tell_far_owners(&self, clients: Vec<Arc<str>>) {
+    fn notify_remote_owners(&self, clients: Vec<Arc<str>>) {
         // Ask the group itself: `self.leads` is set slightly after the election, and no other node
         // sends these notices.
         if clients.is_empty() || !self.node.far.leads(self.id) {

@@ -16,9 +16,9 @@ use super::reads::PAUSE;
 use crate::local::{Delivery, failed, retry};
 
 /// Time limit for a forwarded message. Longer than the time until a silent node is declared down.
-const PUBLISH_WITHIN: Duration = Duration::from_secs(20);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Waiting ends if an outbox makes no progress for this long. Electing a new leader takes less.
-const OUTBOX_WITHIN: Duration = Duration::from_secs(10);
+const OUTBOX_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of forwarding retained messages.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub enum ForwardedRetained {
 /// long.
 async fn reaches(mut passed: watch::Receiver<u64>, number: u64) -> bool {
     while *passed.borrow_and_update() < number {
-        if !matches!(timeout(OUTBOX_WITHIN, passed.changed()).await, Ok(Ok(()))) {
+        if !matches!(timeout(OUTBOX_TIMEOUT, passed.changed()).await, Ok(Ok(()))) {
             return false;
         }
     }
@@ -61,7 +61,7 @@ impl Shards {
         let Some(peers) = &self.local.links.peers else {
             return ForwardedRetained::NotDone;
         };
-        match peers.call(node, Channel::Waiting, body, PUBLISH_WITHIN).await {
+        match peers.call(node, Channel::Waiting, body, PUBLISH_TIMEOUT).await {
             Ok(call_response::Body::RetainedPublished(published)) if published.answers.len() == count => {
                 ForwardedRetained::Done(published.answers)
             }
@@ -83,9 +83,9 @@ impl Shards {
         }
         let delivery = Delivery {
             channel: Channel::Waiting,
-            within: OUTBOX_WITHIN,
+            within: OUTBOX_TIMEOUT,
         };
-        let passed = retry(OUTBOX_WITHIN, PAUSE, || async {
+        let passed = retry(OUTBOX_TIMEOUT, PAUSE, || async {
             if slot.leader().is_none() || self.local.links.peers.is_none() {
                 return Some(false);
             }

@@ -7,7 +7,7 @@ use cluster_state::source_number;
 
 use super::Shards;
 use crate::base::protocol::since;
-use crate::base::{Fetch, Outboxed, ProposeError, SessionWaker};
+use crate::base::{Fetch, OutboxMessage, ProposeError, SessionWaker};
 
 /// Most messages of an outbox that are sent before the first of them is marked as done.
 pub const OUTBOX_BATCH_MAX: usize = 256;
@@ -51,7 +51,7 @@ impl Shards {
                 .machine
                 .fetch(client, epoch, from_sequence, messages_max, bytes_max);
             if !matches!(fetched, Fetch::Gone)
-                || replica.leads_surely()
+                || replica.is_established_leader()
                 || !self.remote_queues.has(client, epoch)
             {
                 return fetched;
@@ -94,7 +94,7 @@ impl Shards {
     ///
     /// # Errors
     /// The oldest message cannot be read.
-    pub fn outbox(&self, shard: ShardId, max: usize) -> Result<Vec<Outboxed>, ProposeError> {
+    pub fn outbox(&self, shard: ShardId, max: usize) -> Result<Vec<OutboxMessage>, ProposeError> {
         if !self.local.lease.serves() {
             return Ok(Vec::new());
         }

@@ -20,16 +20,16 @@ use crate::local::{Delivery, failed, retry};
 use crate::raft::{Group, group_of};
 
 /// Time limit for a short request to a leader, and for applying the log before a leader answers.
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const ASK: Delivery = Delivery {
     channel: Channel::Data,
-    within: ASK_WITHIN,
+    within: REQUEST_TIMEOUT,
 };
 /// Time limit for a read, with all its retries.
-pub(crate) const READ_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const READ: Delivery = Delivery {
     channel: Channel::Data,
-    within: READ_WITHIN,
+    within: READ_TIMEOUT,
 };
 /// Pause between two requests to a leader.
 pub(crate) const PAUSE: Duration = Duration::from_millis(30);
@@ -94,7 +94,7 @@ impl Shards {
         };
         let index = group.read_index().await;
         let index = index.map_err(|leader| failed(Reason::NotLeader, leader))?;
-        match group.wait_applied(index, ASK_WITHIN).await {
+        match group.wait_applied(index, REQUEST_TIMEOUT).await {
             true => Ok(group),
             false => Err(failed(Reason::NoQuorum, None)),
         }
@@ -121,7 +121,7 @@ impl Shards {
                 Fetch::Gone if is_sure => return call_response::Body::Fetched(Fetched::default()),
                 // A new leader may not have applied the owner's CONNECT yet.
                 Fetch::Gone => match group.read_index().await {
-                    Ok(index) => is_sure = group.wait_applied(index, ASK_WITHIN).await,
+                    Ok(index) => is_sure = group.wait_applied(index, REQUEST_TIMEOUT).await,
                     Err(leader) => return failed(Reason::NotLeader, leader),
                 },
                 Fetch::Ready {
@@ -134,7 +134,7 @@ impl Shards {
                         next_sequence,
                     });
                 }
-                Fetch::Loading if begun.elapsed() > ASK_WITHIN => return failed(Reason::Busy, None),
+                Fetch::Loading if begun.elapsed() > REQUEST_TIMEOUT => return failed(Reason::Busy, None),
                 Fetch::Loading => sleep(Duration::from_millis(5)).await,
             }
         }

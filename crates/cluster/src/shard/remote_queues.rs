@@ -20,10 +20,10 @@ const FETCH: Delivery = Delivery {
     within: Duration::from_secs(3),
 };
 /// Pause after a request without an answer.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Each session is woken once in this many seconds, in case a notice from the leader was lost.
 const PARTS: usize = 8;
-const WAKE_EVERY: Duration = Duration::from_secs(1);
+const WAKE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The connected sessions without a replica here, by client id.
 #[derive(Default)]
@@ -34,10 +34,10 @@ pub(crate) struct RemoteQueues {
 struct Session {
     epoch: Epoch,
     waker: Arc<dyn SessionWaker>,
-    reading: Reading,
+    reading: FetchState,
 }
 
-enum Reading {
+enum FetchState {
     Idle,
     Asked,
     /// Messages from this sequence number on.
@@ -49,7 +49,7 @@ impl RemoteQueues {
         let session = Session {
             epoch,
             waker,
-            reading: Reading::Idle,
+            reading: FetchState::Idle,
         };
         self.sessions.lock().insert(client.to_owned(), session);
     }
@@ -114,7 +114,7 @@ impl Shards {
             tokio::select! {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return,
-                () = sleep(WAKE_EVERY) => self.remote_queues.wake_part(part),
+                () = sleep(WAKE_INTERVAL) => self.remote_queues.wake_part(part),
             }
         }
     }
@@ -129,14 +129,14 @@ impl Shards {
         else {
             return Fetch::Gone;
         };
-        match std::mem::replace(&mut session.reading, Reading::Asked) {
-            Reading::Asked => Fetch::Loading,
-            Reading::Answered(from, fetched) if from == request.from_sequence => {
-                session.reading = Reading::Idle;
+        match std::mem::replace(&mut session.reading, FetchState::Asked) {
+            FetchState::Asked => Fetch::Loading,
+            FetchState::Answered(from, fetched) if from == request.from_sequence => {
+                session.reading = FetchState::Idle;
                 drop(sessions);
                 ready(fetched)
             }
-            Reading::Idle | Reading::Answered(..) => {
+            FetchState::Idle | FetchState::Answered(..) => {
                 drop(sessions);
                 tokio::spawn(self.clone().ask_queue(slot.clone(), request));
                 Fetch::Loading
@@ -157,8 +157,8 @@ impl Shards {
             .ask_leader(slot.as_ref(), FETCH, body, accept)
             .await;
         // An empty answer is kept, too: the next notice asks again.
-        let reading = answer.map_or(Reading::Idle, |fetched| Reading::Answered(from, fetched));
-        let is_answered = matches!(reading, Reading::Answered(..));
+        let reading = answer.map_or(FetchState::Idle, |fetched| FetchState::Answered(from, fetched));
+        let is_answered = matches!(reading, FetchState::Answered(..));
         let waker = {
             let mut sessions = self.remote_queues.sessions.lock();
             let Some(session) = sessions
@@ -171,7 +171,7 @@ impl Shards {
             session.waker.clone()
         };
         if !is_answered {
-            sleep(ASK_AGAIN_AFTER).await;
+            sleep(RETRY_DELAY).await;
         }
         waker.queue_grew();
     }

@@ -5,7 +5,7 @@ use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 use super::Shards;
-use super::reads::{PAUSE, READ, READ_WITHIN};
+use super::reads::{PAUSE, READ, READ_TIMEOUT};
 use super::slot::Slot;
 use crate::base::ProposeError;
 use crate::local::retry;
@@ -88,16 +88,16 @@ impl Shards {
         limit: usize,
     ) -> Result<Vec<Publication>, ProposeError> {
         let slot = self.slot(shard).ok_or(ProposeError::NoQuorum)?;
-        let index = self.read_index(shard, READ_WITHIN).await?;
+        let index = self.read_index(shard, READ_TIMEOUT).await?;
         let Some(replica) = slot.replica() else {
-            return self.read_retained_there(slot, filter, behind, limit).await;
+            return self.read_retained_remote(slot, filter, behind, limit).await;
         };
-        if !replica.wait_applied(index, READ_WITHIN).await {
+        if !replica.wait_applied(index, READ_TIMEOUT).await {
             return Err(ProposeError::NoQuorum);
         }
         let mut found: Vec<Publication> = Vec::new();
         let now_ms = self.local.clock.now_ms();
-        let mut next = Some(behind_topic(behind));
+        let mut next = Some(topic_after(behind));
         while let Some(from) = next.take_if(|_| found.len() < limit) {
             let room = limit - found.len();
             let machine = &replica.machine;
@@ -108,7 +108,7 @@ impl Shards {
     }
 
     /// Reads retained messages from the leader of a shard that has no replica here, page by page.
-    async fn read_retained_there(
+    async fn read_retained_remote(
         &self,
         slot: &Slot,
         filter: &str,
@@ -124,7 +124,7 @@ impl Shards {
                 limit: (limit - found.len()) as u64,
                 after_topic: found.last().map_or(behind, |last| &last.topic).to_owned(),
             };
-            let left = READ_WITHIN.saturating_sub(begun.elapsed());
+            let left = READ_TIMEOUT.saturating_sub(begun.elapsed());
             let page = retry(left, PAUSE, || async {
                 let body = call_request::Body::ReadRetained(request.clone());
                 let accept = |answer| match answer {
@@ -138,7 +138,7 @@ impl Shards {
             if !page.more || found.len() >= limit {
                 return Ok(found);
             }
-            if begun.elapsed() > READ_WITHIN {
+            if begun.elapsed() > READ_TIMEOUT {
                 return Err(ProposeError::NoQuorum);
             }
         }
@@ -153,7 +153,7 @@ impl Shards {
         let mut page: Vec<Publication> = Vec::new();
         let limit = SLICE.min(usize::try_from(request.limit).unwrap_or(SLICE));
         let now_ms = self.local.clock.now_ms();
-        let mut next = Some(behind_topic(&request.after_topic));
+        let mut next = Some(topic_after(&request.after_topic));
         // The caller continues after the last message of a page, so only the last page may be
         // empty.
         while let Some(from) = next.take_if(|_| page.is_empty()) {
@@ -181,7 +181,7 @@ impl Shards {
 }
 
 /// The first possible topic after a given one. No topic contains U+0000.
-fn behind_topic(topic: &str) -> String {
+fn topic_after(topic: &str) -> String {
     match topic {
         "" => String::new(),
         topic => format!("{topic}\0"),

@@ -7,7 +7,7 @@ use cluster_proto::{Publication, ShardId};
 use futures_util::future::join_all;
 
 use super::Shards;
-use super::reads::READ_WITHIN;
+use super::reads::READ_TIMEOUT;
 use crate::base::ProposeError;
 use crate::time::Clock;
 
@@ -38,10 +38,10 @@ impl Shards {
     async fn read_topics(&self, shard: ShardId, topics: Vec<(usize, String)>) -> Vec<(usize, Found)> {
         let replica = self.slot(shard).and_then(|slot| slot.replica());
         let Some(replica) = replica else {
-            return self.read_topics_there(shard, topics).await;
+            return self.read_topics_remote(shard, topics).await;
         };
-        let is_current = match self.read_index(shard, READ_WITHIN).await {
-            Ok(index) => replica.wait_applied(index, READ_WITHIN).await,
+        let is_current = match self.read_index(shard, READ_TIMEOUT).await {
+            Ok(index) => replica.wait_applied(index, READ_TIMEOUT).await,
             Err(_) => false,
         };
         let mut found = Vec::with_capacity(topics.len());
@@ -63,7 +63,7 @@ impl Shards {
     }
 
     /// Asks the leader of a shard that has no replica on this node.
-    async fn read_topics_there(&self, shard: ShardId, topics: Vec<(usize, String)>) -> Vec<(usize, Found)> {
+    async fn read_topics_remote(&self, shard: ShardId, topics: Vec<(usize, String)>) -> Vec<(usize, Found)> {
         let mut found = Vec::with_capacity(topics.len());
         for slice in topics.chunks(SLICE / 10) {
             let reading = slice.iter().map(|(place, topic)| async move {

@@ -20,17 +20,17 @@ use super::machine::Shard;
 use crate::base::FaultInjection;
 use crate::local::{KnowsLeader, failed};
 use crate::raft::{
-    Callback, Group, Number, Payload, Proposer, Responses, Target, TypeConfig, group_of, stamped,
+    Callback, EntryNumber, Group, Payload, Proposer, Responses, Target, TypeConfig, group_of, stamped,
 };
 use crate::time::{Clock, ClusterClock};
 
 /// Time limit for the leader to answer an entry. Then the entry is proposed again.
-const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for this node's replica to catch up with an entry whose effects a connection reads
 /// back.
-const APPLY_WITHIN: Duration = Duration::from_secs(2);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of other nodes' entries that wait to be proposed here.
-const FOREIGN_MAX: usize = 256;
+const FORWARDED_MAX: usize = 256;
 
 /// A shard.
 pub(crate) struct Slot {
@@ -43,7 +43,7 @@ pub(crate) struct Slot {
     /// Other live nodes with a replica. They are asked in turn while the leader is unknown.
     others: Mutex<Vec<NodeId>>,
     turn: AtomicUsize,
-    foreign: mpsc::Sender<Foreign>,
+    foreign: mpsc::Sender<ForwardedEntry>,
     /// Whether an entry with a part of long work is proposed but not applied yet.
     piece: Arc<AtomicBool>,
     /// Number of ticks proposed so far for the present backlog of deadlines.
@@ -53,16 +53,16 @@ pub(crate) struct Slot {
 
 /// Permit to propose an entry with a part of long work. The next one is available when this is
 /// dropped, after the entry was applied.
-pub(crate) struct Piece(Arc<AtomicBool>);
+pub(crate) struct CatchUpPermit(Arc<AtomicBool>);
 
-impl Drop for Piece {
+impl Drop for CatchUpPermit {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
 }
 
 /// An entry that another node has sent.
-pub(crate) struct Foreign {
+pub(crate) struct ForwardedEntry {
     entry: Bytes,
     reply: Reply,
 }
@@ -72,8 +72,8 @@ impl Slot {
         id: ShardId,
         proposer: Proposer,
         faults: FaultInjection,
-    ) -> (Self, mpsc::Receiver<Foreign>) {
-        let (foreign, received) = mpsc::channel(FOREIGN_MAX);
+    ) -> (Self, mpsc::Receiver<ForwardedEntry>) {
+        let (foreign, received) = mpsc::channel(FORWARDED_MAX);
         let slot = Self {
             id,
             proposer: Arc::new(proposer),
@@ -90,9 +90,9 @@ impl Slot {
     }
 
     /// Takes the permit for the next part of long work, unless one is being applied.
-    pub(crate) fn begin_piece(&self) -> Option<Piece> {
+    pub(crate) fn try_catch_up_permit(&self) -> Option<CatchUpPermit> {
         let is_under_way = self.piece.swap(true, Ordering::AcqRel);
-        (!is_under_way).then(|| Piece(self.piece.clone()))
+        (!is_under_way).then(|| CatchUpPermit(self.piece.clone()))
     }
 
     pub(crate) fn replica(&self) -> Option<Arc<Group<Shard>>> {
@@ -120,7 +120,7 @@ impl Slot {
     pub(crate) fn leader(&self) -> Option<NodeId> {
         let known = self.replica().and_then(|group| group.leader());
         known.or_else(|| match self.hint.load(Ordering::Relaxed) {
-            0 => self.somebody(),
+            0 => self.next_candidate(),
             hint => Some(NodeId(hint)),
         })
     }
@@ -134,7 +134,7 @@ impl Slot {
         }
     }
 
-    fn somebody(&self) -> Option<NodeId> {
+    fn next_candidate(&self) -> Option<NodeId> {
         let others = self.others.lock();
         let turn = self.turn.load(Ordering::Relaxed);
         others.get(turn.checked_rem(others.len())?).copied()
@@ -168,8 +168,8 @@ impl Slot {
     }
 
     /// Queues another node's entry after the ones that it sent before.
-    pub(crate) fn propose_foreign(&self, entry: Bytes, reply: Reply) {
-        if let Err(refused) = self.foreign.try_send(Foreign { entry, reply }) {
+    pub(crate) fn propose_forwarded(&self, entry: Bytes, reply: Reply) {
+        if let Err(refused) = self.foreign.try_send(ForwardedEntry { entry, reply }) {
             refused.into_inner().reply.send(failed(Reason::Busy, None));
         }
     }
@@ -186,13 +186,13 @@ impl KnowsLeader for Slot {
 }
 
 /// Proposes other nodes' entries in the order of their arrival.
-pub(crate) async fn run_foreign(
+pub(crate) async fn run_forwarded(
     slot: Arc<Slot>,
     clock: Arc<ClusterClock>,
-    mut received: mpsc::Receiver<Foreign>,
+    mut received: mpsc::Receiver<ForwardedEntry>,
     stop: CancellationToken,
 ) {
-    while let Some(Some(Foreign { entry, reply })) = stop.run_until_cancelled(received.recv()).await {
+    while let Some(Some(ForwardedEntry { entry, reply })) = stop.run_until_cancelled(received.recv()).await {
         let Some(group) = slot.replica() else {
             reply.send(slot.refusal(Reason::NoReplica));
             continue;
@@ -271,7 +271,7 @@ pub(crate) struct ShardTarget {
 }
 
 impl Target for ShardTarget {
-    async fn send(self: Arc<Self>, proposer: Arc<Proposer>, number: Number, entry: Bytes) {
+    async fn send(self: Arc<Self>, proposer: Arc<Proposer>, number: EntryNumber, entry: Bytes) {
         if let Some(group) = self.slot.led_here() {
             // Do not propose while the disk is full: entries would pile up in the log's memory.
             if !self.clock.is_known() || self.reserve.is_waited_for() {
@@ -298,7 +298,7 @@ impl Target for ShardTarget {
         };
         let body = call_request::Body::Propose(propose);
         // `call` has queued the request when it returns, so entries arrive in order.
-        let call = peers.call(leader, Channel::Data, body, PROPOSE_WITHIN);
+        let call = peers.call(leader, Channel::Data, body, PROPOSE_TIMEOUT);
         let slot = self.slot.clone();
         tokio::spawn(async move {
             let result = match call.await {
@@ -306,7 +306,9 @@ impl Target for ShardTarget {
                     if number.is_read_back
                         && let Some(replica) = slot.replica()
                     {
-                        replica.wait_applied(LogIndex(proposed.index), APPLY_WITHIN).await;
+                        replica
+                            .wait_applied(LogIndex(proposed.index), APPLY_TIMEOUT)
+                            .await;
                     }
                     Ok(proposed.responses)
                 }

@@ -19,21 +19,21 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::clock::{Clock, SinceBoot};
-use super::record::{ClockRecord, RECORD_EVERY};
+use super::record::{ClockRecord, RECORD_INTERVAL};
 
 /// Clocks agree if they differ by at most this. It covers the duration of a call between nodes.
 pub(crate) const TOLERANCE_MS: i64 = 2_000;
 /// A node's report of its clocks is used for this long.
-const HEARD_WITHIN: Duration = Duration::from_secs(5);
+const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 /// A node that needs the time to stamp entries waits this long for the leader. Then it uses its own
 /// clock.
-const UNDECIDED_FOR: Duration = Duration::from_secs(10);
+const LEADER_TIME_TIMEOUT: Duration = Duration::from_secs(10);
 /// A leader without a known time waits this long for a majority of the members.
-const UNHEARD_FOR: Duration = Duration::from_secs(5);
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// A clock must be wrong for this long before it is logged.
-const OFF_FOR: Duration = Duration::from_secs(3);
+const SKEW_LOG_DELAY: Duration = Duration::from_secs(3);
 /// Interval at which a wrong clock is logged again.
-const SAY_AFTER: Duration = Duration::from_secs(300);
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(300);
 /// The record on disk is renewed this long before it reaches its maximum age.
 const RECORD_MARGIN_MS: u64 = 30_000;
 /// If the wall clock is set by at least this much, a new record is written at once.
@@ -43,8 +43,8 @@ const RECORD_MOVED_MS: i64 = 1_000;
 pub struct ClusterClock {
     own: Arc<dyn Clock>,
     started: Instant,
-    course: ArcSwap<Course>,
-    /// The time resumed after a restart, as a base; see [`Course`].
+    course: ArcSwap<TimeBase>,
+    /// The time resumed after a restart, as a base; see [`TimeBase`].
     resumed_ms: Mutex<Option<i64>>,
     /// The time may be used to stamp entries.
     is_known: AtomicBool,
@@ -64,7 +64,7 @@ pub struct ClusterClock {
 
 /// The time as a function of the monotonic clock.
 #[derive(Clone, Copy, Default, Debug)]
-struct Course {
+struct TimeBase {
     /// Milliseconds since the Unix epoch at which the monotonic clock started.
     base_ms: i64,
     /// The time was ahead of `base_ms` by this much at `since_ms` of the monotonic clock. It runs
@@ -73,7 +73,7 @@ struct Course {
     since_ms: i64,
 }
 
-impl Course {
+impl TimeBase {
     fn at(&self, steady_ms: i64) -> i64 {
         let made_up_ms = (steady_ms - self.since_ms) / 2;
         self.base_ms + steady_ms + (self.excess_ms - made_up_ms).max(0)
@@ -87,7 +87,7 @@ struct Reports {
     nodes: BTreeMap<NodeId, ReportedClocks>,
 }
 
-/// A node's clocks as it reported them, as bases; see [`Course`]. `None`: the node runs an older
+/// A node's clocks as it reported them, as bases; see [`TimeBase`]. `None`: the node runs an older
 /// version that does not report them.
 #[derive(Clone, Copy)]
 struct ReportedClocks {
@@ -145,15 +145,15 @@ impl ClusterClock {
         // Do not wait for ever: a node without a connection to the meta group's leader may still
         // lead a shard with a quorum.
         let needed = *self.needed.lock().get_or_insert_with(Instant::now);
-        let gives_up = needed.elapsed() >= UNDECIDED_FOR;
+        let gives_up = needed.elapsed() >= LEADER_TIME_TIMEOUT;
         if gives_up {
-            self.go_by_own();
+            self.use_own_clock();
         }
         gives_up
     }
 
     /// Uses this node's own clock, because there is no other node to compare it with.
-    pub(crate) fn go_by_own(&self) {
+    pub(crate) fn use_own_clock(&self) {
         if !self.is_known.load(Ordering::Acquire) {
             self.set_base(self.own_base_ms());
         }
@@ -185,7 +185,7 @@ impl ClusterClock {
         if let Some(last) = &*recorded {
             let moved_ms = now.wall_ahead_ms() - last.wall_ahead_ms();
             let age_ms = now.time_ms.saturating_sub(last.time_ms);
-            let is_fresh = age_ms + RECORD_MARGIN_MS < RECORD_EVERY.as_millis() as u64;
+            let is_fresh = age_ms + RECORD_MARGIN_MS < RECORD_INTERVAL.as_millis() as u64;
             if moved_ms.abs() < RECORD_MOVED_MS && is_fresh {
                 return None;
             }
@@ -220,7 +220,7 @@ impl ClusterClock {
     fn set_base(&self, base_ms: i64) {
         let since_ms = self.steady_ms();
         let latest_ms = self.latest_ms.load(Ordering::Relaxed) as i64;
-        self.course.store(Arc::new(Course {
+        self.course.store(Arc::new(TimeBase {
             base_ms,
             excess_ms: (latest_ms - base_ms - since_ms).max(0),
             since_ms,
@@ -257,7 +257,7 @@ impl ClusterClock {
     pub(crate) fn add_time(&self, live: &BTreeSet<NodeId>, lease: &mut Lease) {
         let told: BTreeMap<NodeId, ReportedClocks> = {
             let mut heard = self.heard.lock();
-            heard.nodes.retain(|_, told| told.at.elapsed() < HEARD_WITHIN);
+            heard.nodes.retain(|_, told| told.at.elapsed() < REPORT_AGE_MAX);
             let live = live.iter();
             live.filter_map(|node| Some((*node, *heard.nodes.get(node)?)))
                 .collect()
@@ -283,7 +283,7 @@ impl ClusterClock {
         lease.clocks = clocks.collect();
     }
 
-    /// Adopts the time that a majority of `of` nodes reports. After `UNHEARD_FOR` without a
+    /// Adopts the time that a majority of `of` nodes reports. After `MAJORITY_TIMEOUT` without a
     /// majority, adopts the earliest one.
     fn find_time(&self, times: Vec<Option<i64>>, of: usize) {
         let earliest_ms = times.iter().flatten().min().copied();
@@ -293,7 +293,7 @@ impl ClusterClock {
         }
         let since = *self.heard.lock().unknown_since.get_or_insert_with(Instant::now);
         if let Some(earliest_ms) = earliest_ms
-            && since.elapsed() >= UNHEARD_FOR
+            && since.elapsed() >= MAJORITY_TIMEOUT
         {
             self.agree_on(earliest_ms);
         }
@@ -303,7 +303,7 @@ impl ClusterClock {
     pub(crate) fn follow(&self, lease: &Lease, asked: Instant) {
         let Some(time_ms) = lease.time_ms else {
             // The leader runs an older version that does not report the cluster's time.
-            return self.go_by_own();
+            return self.use_own_clock();
         };
         if time_ms == 0 {
             return;
@@ -371,8 +371,8 @@ impl Deviation {
             return self.said.take().map(|_| ClockChange::IsRight);
         }
         let since = *self.since.get_or_insert_with(Instant::now);
-        let is_new = self.said.is_none_or(|said| said.elapsed() >= SAY_AFTER);
-        if since.elapsed() < OFF_FOR || !is_new {
+        let is_new = self.said.is_none_or(|said| said.elapsed() >= LOG_REPEAT_INTERVAL);
+        if since.elapsed() < SKEW_LOG_DELAY || !is_new {
             return None;
         }
         self.said = Some(Instant::now());
@@ -547,7 +547,7 @@ mod tests {
     async fn setting_the_wall_clock_of_a_single_node_does_not_change_its_time() {
         for jump_ms in [-100 * DAY_MS, 100 * DAY_MS] {
             let (hand, alone) = at(200 * DAY_MS);
-            alone.go_by_own();
+            alone.use_own_clock();
             hand.set(200 * DAY_MS + jump_ms);
             let lease = told(&alone, &[], &[1]);
             alone.follow(&lease, Instant::now());
@@ -562,7 +562,7 @@ mod tests {
     async fn a_restarted_leader_adopts_the_known_time_not_the_wall_clocks() {
         let time_ms = 200 * DAY_MS;
         let (_, knows) = at(time_ms);
-        knows.go_by_own();
+        knows.use_own_clock();
         let (_, leader) = at(time_ms + 100 * DAY_MS);
         let others = [2, 3].map(|node| RenewLease {
             wall_ms: Some((time_ms + 100 * DAY_MS) as u64),
@@ -575,7 +575,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn time_runs_at_half_speed_instead_of_going_back() {
         let (_, clock) = at(DAY_MS);
-        clock.go_by_own();
+        clock.use_own_clock();
         assert_eq!(clock.now_ms() as i64, DAY_MS);
         let behind = Lease {
             time_ms: Some((DAY_MS - 10_000) as u64),
@@ -594,14 +594,14 @@ mod tests {
     async fn a_restart_resumes_the_recorded_time() {
         let began_ms = 20_500 * DAY_MS;
         let (hand, before) = at(began_ms);
-        before.go_by_own();
+        before.use_own_clock();
         hand.set(began_ms + 10 * DAY_MS);
         let record = before.record_due().unwrap();
         assert_eq!(before.record_due(), None, "the record is new");
 
         let (_, after) = at(began_ms + 10 * DAY_MS + HOUR_MS);
         after.resume(&record);
-        after.go_by_own();
+        after.use_own_clock();
         assert_eq!(after.now_ms() as i64, began_ms + HOUR_MS);
     }
 
@@ -609,7 +609,7 @@ mod tests {
     async fn a_record_is_due_before_it_is_old_and_when_the_wall_clock_is_set() {
         let (hand, clock) = at(DAY_MS);
         assert_eq!(clock.record_due(), None, "the time is not known");
-        clock.go_by_own();
+        clock.use_own_clock();
         assert!(clock.record_due().is_some());
         for seconds in [100, 100, 100] {
             tokio::time::advance(seconds * SECOND).await;
@@ -640,7 +640,7 @@ mod tests {
         let (_, leader) = at(HOUR_MS);
         told(&leader, &[(2, HOUR_MS / 2)], &[1, 2]);
         assert!(!leader.is_known());
-        tokio::time::advance(UNHEARD_FOR).await;
+        tokio::time::advance(MAJORITY_TIMEOUT).await;
         let lease = told(&leader, &[(2, HOUR_MS / 2)], &[1, 2]);
 
         assert_eq!(lease.time_ms, Some(HOUR_MS as u64 / 2), "the earliest");
@@ -675,14 +675,14 @@ mod tests {
             news
         };
         assert_eq!(hear(HOUR_MS), [], "the deviation may be short");
-        tokio::time::advance(OFF_FOR).await;
+        tokio::time::advance(SKEW_LOG_DELAY).await;
         assert_eq!(
             hear(HOUR_MS),
             [(NodeId(2), ClockChange::IsOff { ahead_ms: HOUR_MS })]
         );
         tokio::time::advance(60 * SECOND).await;
         assert_eq!(hear(HOUR_MS), []);
-        tokio::time::advance(SAY_AFTER).await;
+        tokio::time::advance(LOG_REPEAT_INTERVAL).await;
         assert_eq!(
             hear(HOUR_MS),
             [(NodeId(2), ClockChange::IsOff { ahead_ms: HOUR_MS })]

@@ -10,7 +10,7 @@ use super::clock::{Clock, SinceBoot};
 /// File name in the data directory.
 pub(crate) const FILE: &str = "CLOCK";
 /// Maximum time between two records.
-pub(crate) const RECORD_EVERY: Duration = Duration::from_secs(300);
+pub(crate) const RECORD_INTERVAL: Duration = Duration::from_secs(300);
 /// Longest plausible downtime after a reboot. A wall clock that shows more is wrong.
 const AWAY_MAX_MS: u64 = 30 * 24 * 3600 * 1000;
 /// 2025-01-01. A wall clock that shows an earlier time was never set.
@@ -93,7 +93,7 @@ impl ClockRecord {
                  the time they had left; set the clock before the node starts (systemd: After=time-sync.target)"
             );
             // Entries may have been stamped up to this long after the record.
-            RECORD_EVERY.as_millis() as u64
+            RECORD_INTERVAL.as_millis() as u64
         });
         self.time_ms.saturating_add(elapsed_ms)
     }
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn an_implausible_wall_clock_is_ignored() {
-        let unknown = NOON_MS + RECORD_EVERY.as_millis() as u64;
+        let unknown = NOON_MS + RECORD_INTERVAL.as_millis() as u64;
         for (before_ms, after_ms, what) in [
             (NOON_MS, 5_000, "the clock starts in 1970"),
             (

@@ -337,7 +337,7 @@ fn write_section(text: &mut String, section: &SectionReference) -> fmt::Result {
             .as_ref()
             .map_or(String::new(), |(min, max)| format!("{min} to {max}"));
         let mark = match (section.name, key.name) {
-            (section, key) if Config::counts_at_once(section, key) => " ↻",
+            (section, key) if Config::is_reloadable(section, key) => " ↻",
             (section, key) if Config::must_agree(section, key) => " ≡",
             _ => "",
         };

@@ -22,7 +22,7 @@ pub(super) enum Login {
 }
 
 /// A missing protection, and the command or setting that adds it.
-pub(super) struct Gap {
+pub(super) struct SecurityGap {
     pub(super) problem: String,
     pub(super) remedy: String,
 }
@@ -45,7 +45,7 @@ impl ClusterAccess {
     }
 
     /// All gaps, for the first screen. `ctl` is the command that reaches this node.
-    pub(super) fn gaps(self, config: &Config, ctl: &str, has_tokens: bool) -> Vec<Gap> {
+    pub(super) fn gaps(self, config: &Config, ctl: &str, has_tokens: bool) -> Vec<SecurityGap> {
         let mut gaps = Vec::new();
         let mut add = |problem: &str, remedy: &str, applies: &dyn Fn(&Listener) -> bool| {
             gaps.extend(listener_gap(config, problem, remedy, applies));
@@ -149,7 +149,7 @@ fn listener_gap(
     problem: &str,
     remedy: &str,
     applies: &dyn Fn(&Listener) -> bool,
-) -> Option<Gap> {
+) -> Option<SecurityGap> {
     let listeners = config.listeners.iter().filter(|listener| applies(listener));
     let names: Vec<&str> = listeners.map(|listener| listener.name.as_str()).collect();
     let problem = match names.len() {
@@ -157,13 +157,13 @@ fn listener_gap(
         count if count == config.listeners.len() => problem.to_owned(),
         _ => format!("{problem} ({})", names.join(", ")),
     };
-    Some(Gap {
+    Some(SecurityGap {
         problem,
         remedy: remedy.to_owned(),
     })
 }
 
-fn node_gaps(config: &Config, has_tokens: bool) -> impl Iterator<Item = Gap> {
+fn node_gaps(config: &Config, has_tokens: bool) -> impl Iterator<Item = SecurityGap> {
     let is_exposed = !config.admin.bind.ip().is_loopback();
     let gaps = [
         (
@@ -194,7 +194,7 @@ fn node_gaps(config: &Config, has_tokens: bool) -> impl Iterator<Item = Gap> {
     ];
     gaps.into_iter()
         .filter(|(applies, ..)| *applies)
-        .map(|(_, problem, remedy)| Gap {
+        .map(|(_, problem, remedy)| SecurityGap {
             problem: problem.to_owned(),
             remedy: remedy.to_owned(),
         })

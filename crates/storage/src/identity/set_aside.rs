@@ -7,7 +7,7 @@ use crate::StorageError;
 /// The directories of the Raft log and the state store.
 const PARTS: [&str; 2] = ["log", "state"];
 /// The directory with the files that were set aside last.
-const ASIDE: &str = "damaged";
+const SET_ASIDE_DIRECTORY: &str = "damaged";
 /// This file has text while the files are moved. A start completes the move.
 const MOVING: &str = "SETTING_ASIDE";
 
@@ -16,10 +16,11 @@ impl DataDir {
     /// and draws a new node id. `reason` is kept with them.
     pub fn set_aside(&self, reason: &str) -> Result<(), StorageError> {
         self.remove_set_aside()?;
-        self.files.create_directory(&self.path.join(ASIDE))?;
+        self.files
+            .create_directory(&self.path.join(SET_ASIDE_DIRECTORY))?;
         let identity = self.read_text("IDENTITY")?.unwrap_or_default();
-        self.write_text(&format!("{ASIDE}/IDENTITY"), &identity)?;
-        self.write_text(&format!("{ASIDE}/REASON"), reason)?;
+        self.write_text(&format!("{SET_ASIDE_DIRECTORY}/IDENTITY"), &identity)?;
+        self.write_text(&format!("{SET_ASIDE_DIRECTORY}/REASON"), reason)?;
         self.write_text(MOVING, reason)?;
         self.finish_setting_aside()
     }
@@ -30,7 +31,7 @@ impl DataDir {
             return Ok(());
         }
         for part in PARTS {
-            let aside = self.path.join(ASIDE).join(part);
+            let aside = self.path.join(SET_ASIDE_DIRECTORY).join(part);
             self.files.move_directory(&self.path.join(part), Some(&aside))?;
         }
         self.change(None, |identity| {
@@ -46,12 +47,13 @@ impl DataDir {
 
     /// Whether files that were set aside still exist.
     pub fn has_set_aside(&self) -> bool {
-        self.files.exists(&self.path.join(ASIDE))
+        self.files.exists(&self.path.join(SET_ASIDE_DIRECTORY))
     }
 
     /// Removes the files that were set aside.
     pub fn remove_set_aside(&self) -> Result<(), StorageError> {
-        self.files.move_directory(&self.path.join(ASIDE), None)
+        self.files
+            .move_directory(&self.path.join(SET_ASIDE_DIRECTORY), None)
     }
 
     /// Drops the log and the state store from the system's page cache.

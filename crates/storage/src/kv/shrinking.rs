@@ -53,9 +53,9 @@ const VERIFIED_BYTES_MAX: u64 = 512 << 20;
 /// twice the space at which a node calls its disk nearly full.
 const VERIFY_MARGIN_BYTES_MAX: u64 = 512 << 20;
 /// The longest wait for sled's threads to let go of a closed store.
-const CLOSED_WITHIN: Duration = Duration::from_secs(2);
+const CLOSED_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest wait for a moment without readers. Checkpoints wait meanwhile.
-const UNREAD_WITHIN: Duration = Duration::from_secs(5);
+const READERS_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSED_POLL: Duration = Duration::from_millis(1);
 
 /// The state store of a node on a real disk.
@@ -236,7 +236,7 @@ impl ShrinkingKv {
 
     /// Swaps the store and its copy. Readers wait meanwhile.
     fn replace_by(&self, copy: &Path) -> Result<Option<GivenUp>, StorageError> {
-        let Some(mut store) = self.store.try_write_for(UNREAD_WITHIN) else {
+        let Some(mut store) = self.store.try_write_for(READERS_TIMEOUT) else {
             return Ok(Some(GivenUp::InUse));
         };
         let begun = Instant::now();
@@ -336,7 +336,7 @@ fn wait_until_closed(store: &Path) -> Result<(), StorageError> {
     let begun = Instant::now();
     let file = std::fs::File::open(store.join(super::sled::DB_FILE)).map_err(files::failed(store))?;
     while let Err(error) = file.try_lock() {
-        if begun.elapsed() > CLOSED_WITHIN {
+        if begun.elapsed() > CLOSED_TIMEOUT {
             return Err(files::failed(store)(io::Error::from(error)));
         }
         std::thread::sleep(CLOSED_POLL);

@@ -24,10 +24,10 @@ const CHECKPOINTS: &str = "CHECKPOINTS";
 const COUNT_TREE: &[u8] = b"checkpoints";
 const COUNT: &[u8] = b"count";
 /// After this many writes of a batch, there is an extra read, which makes sled free memory.
-const WRITES_PER_LOOK: usize = 2;
+const WRITES_PER_EXTRA_READ: usize = 2;
 /// The same for bytes that are written or scanned. sled frees memory by the number of operations,
 /// whatever their size.
-const BYTES_PER_LOOK: usize = 2 << 10;
+const BYTES_PER_EXTRA_READ: usize = 2 << 10;
 
 /// The state store of a node in one sled database.
 pub struct SledKv {
@@ -87,7 +87,7 @@ impl SledKv {
     /// operation frees four old ones on average. A batch counts as one operation, however many
     /// writes it has.
     fn collect(&self, writes: usize, bytes: usize) -> Result<(), StorageError> {
-        for _ in 0..writes / WRITES_PER_LOOK + bytes / BYTES_PER_LOOK {
+        for _ in 0..writes / WRITES_PER_EXTRA_READ + bytes / BYTES_PER_EXTRA_READ {
             self.counted.contains_key(COUNT)?;
         }
         Ok(())
@@ -242,10 +242,10 @@ impl Kv for SledKv {
             // Each of the 256 parts of sled's cache evicts only after 64 accesses. A scan alone
             // would leave thousands of pages in memory, however large they are.
             bytes += key.len() + value.len();
-            for _ in 0..bytes / BYTES_PER_LOOK {
+            for _ in 0..bytes / BYTES_PER_EXTRA_READ {
                 tree.contains_key(&key)?;
             }
-            bytes %= BYTES_PER_LOOK;
+            bytes %= BYTES_PER_EXTRA_READ;
             if visit(&key, &value).is_break() {
                 break;
             }

@@ -59,11 +59,11 @@ pub(super) struct Group {
     id: GroupId,
     /// The current limit for each group.
     cache_bytes_max: Arc<AtomicUsize>,
-    memory: Mutex<Memory>,
+    memory: Mutex<GroupState>,
 }
 
 #[derive(Default)]
-struct Memory {
+struct GroupState {
     vote: Option<Vote>,
     state: LogState,
     /// The index of the first entry ever appended. Once entries were purged, the log starts after
@@ -136,7 +136,7 @@ impl GroupLog {
         );
     }
 
-    fn put(&self, memory: MutexGuard<'_, Memory>, key: &'static [u8], value: Vec<u8>, flushed: Flushed) {
+    fn put(&self, memory: MutexGuard<'_, GroupState>, key: &'static [u8], value: Vec<u8>, flushed: Flushed) {
         let group = self.group.id;
         self.push(memory, Kind::Put { group, key, value }, flushed);
     }
@@ -323,7 +323,7 @@ impl GroupLog {
             )?;
             Ok::<_, StorageError>(found)
         };
-        let found = apart(self.writer.is_simulated(), read)?;
+        let found = read_on_own_thread(self.writer.is_simulated(), read)?;
         let least = match bytes_max {
             Some(_) => 1,
             None => range.end - range.start,
@@ -340,7 +340,7 @@ impl GroupLog {
         found.into_iter().map(payload::decode).collect()
     }
 
-    fn push(&self, memory: MutexGuard<'_, Memory>, kind: Kind, flushed: Flushed) {
+    fn push(&self, memory: MutexGuard<'_, GroupState>, kind: Kind, flushed: Flushed) {
         let queued = match memory.removed {
             true => Queued::Refused(flushed, "the group was removed from this node"),
             false => self.writer.push(Operation { kind, flushed }),
@@ -372,17 +372,17 @@ impl Group {
         let next = read_end(engine, id, first)?;
         let last = match next > first {
             true => {
-                let read = || apart(is_simulated, || last_log_id(engine, id, next - 1));
+                let read = || read_on_own_thread(is_simulated, || last_log_id(engine, id, next - 1));
                 Some(read_repeatedly(id, read)?)
             }
             false => purged,
         };
-        let memory = Memory {
+        let memory = GroupState {
             vote,
             flushed_next: last.as_ref().map_or(0, |last| last.index + 1),
             begins_at: engine.first_index(id).unwrap_or(0),
             state: LogState { purged, last },
-            ..Memory::default()
+            ..GroupState::default()
         };
         Ok(Self {
             id,
@@ -397,9 +397,9 @@ impl Group {
 
     /// Clears the group. Later operations on it fail.
     pub(super) fn remove(&self) {
-        *self.memory.lock() = Memory {
+        *self.memory.lock() = GroupState {
             removed: true,
-            ..Memory::default()
+            ..GroupState::default()
         };
     }
 
@@ -430,7 +430,7 @@ impl LogState {
     }
 }
 
-impl Memory {
+impl GroupState {
     fn first_index(&self) -> u64 {
         let purged = self.state.purged.as_ref();
         purged.map_or(self.begins_at, |purged| purged.index + 1)
@@ -508,7 +508,7 @@ fn read_repeatedly<T>(
 /// Runs a read on a thread of its own in simulations. The engine caches the last block of entries
 /// that a thread has read, by its position in a file. Simulated nodes share one thread, and their
 /// files have blocks at the same positions.
-fn apart<T: Send>(is_simulated: bool, read: impl FnOnce() -> T + Send) -> T {
+fn read_on_own_thread<T: Send>(is_simulated: bool, read: impl FnOnce() -> T + Send) -> T {
     if !is_simulated {
         return read();
     }

@@ -97,7 +97,7 @@ async fn a_restarted_receiver_gets_all_unacknowledged_messages() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_removed_and_added_again_starts_a_new_life() {
+async fn a_node_that_is_removed_and_added_again_starts_a_new_series() {
     let (one, two, address) = networks()[0].clone();
     let fake = Fake::new(NodeId(2));
     let _server = Running::start(&*two, address, &fake, &Received::new()).await;
@@ -112,7 +112,7 @@ async fn a_node_that_is_removed_and_added_again_starts_a_new_life() {
     assert_eq!(
         fake.forwarded().len(),
         30,
-        "messages of a later life were taken for repeated ones"
+        "messages of a later series were taken for repeated ones"
     );
     assert!(done.all_ok());
 }

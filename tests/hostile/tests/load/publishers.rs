@@ -25,7 +25,7 @@ const WINDOW: usize = 32;
 /// Pause of a publisher that is ahead of its rate.
 const PAUSE: Duration = Duration::from_millis(2);
 /// Time after the load in which messages in flight must be acknowledged.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(20);
+const ANSWERED_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// All publishers.
 pub(crate) struct Publishers {
@@ -168,7 +168,7 @@ impl Publisher {
             }
             anyhow::Ok(())
         };
-        let answered = timeout_at(end + ANSWERED_WITHIN, answered).await;
+        let answered = timeout_at(end + ANSWERED_TIMEOUT, answered).await;
         answered.with_context(|| format!("publisher {publisher} waits for PUBACK"))??;
         Ok(self.sent)
     }

@@ -14,16 +14,16 @@ use turmoil::net::TcpStream;
 use crate::World;
 use crate::machine::{MQTT_PORT, name};
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time in which a node serves clients again after a partition. It must reconnect, renew its lease
 /// and catch up.
-const SERVES_WITHIN: Duration = Duration::from_secs(30);
+const SERVES_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Opens a connection to a node and sends nothing.
 pub async fn open(node: usize) -> Result<Client> {
     let connecting = TcpStream::connect((name(node), MQTT_PORT));
-    let stream = timeout(CONNECT_WITHIN, connecting)
+    let stream = timeout(CONNECT_TIMEOUT, connecting)
         .await
         .context("connecting timed out")?;
     // A stream without a listener counts as one that requires authentication, so the client names a
@@ -65,8 +65,8 @@ async fn at_last<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
         let text = format!("{error:#}");
         ensure!(!text.contains("no packet came"), text);
         ensure!(
-            begun.elapsed() < SERVES_WITHIN,
-            "the node did not accept a client for {SERVES_WITHIN:?}: {text}"
+            begun.elapsed() < SERVES_TIMEOUT,
+            "the node did not accept a client for {SERVES_TIMEOUT:?}: {text}"
         );
         sleep(PAUSE).await;
     }

@@ -20,7 +20,7 @@ use backlog::Backlog;
 use expiry::Expiry;
 use twins::Twins;
 use visits::Visits;
-pub(crate) use visits::{STEP_WITHIN, visit_all};
+pub(crate) use visits::{STEP_TIMEOUT, visit_all};
 use wills::Wills;
 use workers::Workers;
 

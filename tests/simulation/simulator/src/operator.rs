@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 
 pub use sickness::Sickness;
 
-use crate::load::{STEP_WITHIN, visit_all};
+use crate::load::{STEP_TIMEOUT, visit_all};
 use crate::{Fault, Load, World, connect_at_last, trouble, wait_until};
 
 /// Time limit for each wait of the operator.
@@ -226,7 +226,7 @@ impl Operator {
     /// after its return, and then has to serve after its probation.
     async fn visit_all(&self) -> Result<()> {
         let nodes = self.world.installed();
-        let served = visit_all(&self.world, &nodes, STEP_WITHIN).await;
+        let served = visit_all(&self.world, &nodes, STEP_TIMEOUT).await;
         let mut members = nodes.iter().flat_map(|node| self.status(*node).members);
         let is_out = |finding: Finding| {
             (finding.symptom(), finding.restriction()) == (Symptom::Unreachable, Restriction::Service)
@@ -235,7 +235,7 @@ impl Operator {
             return served;
         }
         self.wait_healthy().await?;
-        visit_all(&self.world, &nodes, STEP_WITHIN).await
+        visit_all(&self.world, &nodes, STEP_TIMEOUT).await
     }
 
     /// Starts the load with new sessions.

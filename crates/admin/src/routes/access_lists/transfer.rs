@@ -22,7 +22,7 @@ use crate::error::AdminError;
 use crate::http::{BODY_BYTES_MAX, Json, Query, Reply};
 
 /// Users or bans in one log entry. Applying them takes about a millisecond.
-const ENTRIES_AT_ONCE: usize = 1000;
+const ENTRIES_PER_BATCH: usize = 1000;
 /// Plain passwords in one import. Hashing them takes up to half a minute.
 const PASSWORDS_MAX: usize = 1000;
 
@@ -82,7 +82,7 @@ fn import_users(text: &str, fast_hash: bool) -> Import {
     );
     let hashed = |mut user| users::hash_password(&mut user, fast_hash).map(|()| users::change(user, None));
     let all: Vec<_> = read.into_iter().map(hashed).collect::<Result<_, _>>()?;
-    let changes = all.chunks(ENTRIES_AT_ONCE).map(|users| ChangeAccess {
+    let changes = all.chunks(ENTRIES_PER_BATCH).map(|users| ChangeAccess {
         users: users.to_vec(),
         ..ChangeAccess::default()
     });
@@ -102,7 +102,7 @@ fn import_bans(text: &str, now_ms: u64) -> Import {
     let mut all = Vec::new();
     bans::read(text, now_ms, |ban, _| all.push(ban))?;
     all.retain(|ban| ban.until_ms.is_none_or(|end| end > now_ms));
-    let changes = all.chunks(ENTRIES_AT_ONCE).map(|bans| ChangeAccess {
+    let changes = all.chunks(ENTRIES_PER_BATCH).map(|bans| ChangeAccess {
         bans: bans.to_vec(),
         ..ChangeAccess::default()
     });

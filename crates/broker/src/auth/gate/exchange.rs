@@ -8,11 +8,11 @@ use bytes::Bytes;
 use mqtt_codec::ReasonCode;
 
 use super::login_queue::LoginKeys;
-use super::{Inner, LoginResult, Refusal};
+use super::{GateState, LoginResult, Refusal};
 use crate::auth::{Admission, Exchange, Login, Step};
 
 pub(super) struct ScramExchange {
-    gate: Arc<Inner>,
+    gate: Arc<GateState>,
     login: Login,
     server: Server,
     /// User name that the client claims, known from its first message.
@@ -22,7 +22,7 @@ pub(super) struct ScramExchange {
 }
 
 impl ScramExchange {
-    pub(super) fn new(gate: Arc<Inner>, login: Login) -> Self {
+    pub(super) fn new(gate: Arc<GateState>, login: Login) -> Self {
         let mut nonce = [0; 18];
         rand::fill(&mut nonce);
         Self {

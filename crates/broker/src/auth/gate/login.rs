@@ -14,7 +14,7 @@ use super::login_queue::LoginKeys;
 use super::policy::{Policy, Tokens};
 use super::service::ServiceError;
 use super::sources::Passwords;
-use super::{BackendVerdict, Inner, LoginResult, Refusal};
+use super::{BackendVerdict, GateState, LoginResult, Refusal};
 use crate::auth::{Admission, Judgement, Login, Secret};
 
 /// Decision of one authentication method.
@@ -34,7 +34,7 @@ impl Decision {
     }
 }
 
-impl Inner {
+impl GateState {
     pub(super) async fn login(&self, login: Login) -> Judgement {
         let user = login.username.clone();
         let mut result = self.authenticate(&login).await;

@@ -16,7 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Time in which the shared budget of an address or a user name regains one failure.
-const FORGIVEN_AFTER: Duration = Duration::from_secs(1);
+const BUDGET_REFILL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The login was refused because of recent failures.
 pub(super) struct TooSoon;
@@ -53,11 +53,11 @@ impl LoginKeys {
 }
 
 pub(super) struct LoginQueue {
-    inner: Mutex<Inner>,
+    inner: Mutex<QueueState>,
     clock: Arc<dyn Clock>,
 }
 
-struct Inner {
+struct QueueState {
     /// Exponential back-off for `Key::Login` and `Key::Credentials`.
     backoff: Backoff,
     /// Failure budgets for `Key::Address` and `Key::User`.
@@ -69,7 +69,7 @@ struct Inner {
     queues: HashMap<Key, KeyQueue>,
 }
 
-impl Inner {
+impl QueueState {
     fn wait(&self, key: &Key, now: Duration) -> Duration {
         match key {
             Key::Login(..) | Key::Credentials(_) => self.backoff.wait(key, now),
@@ -119,7 +119,7 @@ pub(super) struct QueueSlot<'a> {
 
 /// Locked access to the counts of failures, for checks that need no waiting.
 pub(super) struct LockedFailures<'a> {
-    inner: MutexGuard<'a, Inner>,
+    inner: MutexGuard<'a, QueueState>,
     now: Duration,
 }
 
@@ -127,10 +127,10 @@ impl LoginQueue {
     /// `failures_max` is the shared budget of each address and each user name.
     pub(super) fn new(patience: BackoffPolicy, failures_max: u32, clock: Arc<dyn Clock>) -> Self {
         Self {
-            inner: Mutex::new(Inner {
+            inner: Mutex::new(QueueState {
                 shared_concurrent_max: patience.free_failures.saturating_add(1),
                 backoff: Backoff::new(patience),
-                budget: FailureBudget::new(failures_max, FORGIVEN_AFTER, patience.keys_max),
+                budget: FailureBudget::new(failures_max, BUDGET_REFILL_INTERVAL, patience.keys_max),
                 proven: KnownLogins::new(patience.keys_max),
                 queues: HashMap::new(),
             }),

@@ -54,10 +54,10 @@ pub use by_listener::{Gates, file_problems};
 /// Authenticator for all listeners with the same users and rules.
 #[derive(Clone)]
 pub struct Gate {
-    inner: Arc<Inner>,
+    inner: Arc<GateState>,
 }
 
-struct Inner {
+struct GateState {
     auth: Auth,
     access: config::Access,
     policy: ArcSwap<Policy>,
@@ -171,7 +171,7 @@ impl Gate {
             keys_max: FAILING_KEYS_MAX,
         };
         let metrics = Metrics::new();
-        let inner = Inner {
+        let inner = GateState {
             policy: ArcSwap::from_pointee(policy),
             stored: other.map(|other| Arc::clone(&other.stored)).unwrap_or_default(),
             scope,
@@ -313,7 +313,7 @@ impl Authenticator for Gate {
     }
 }
 
-impl Inner {
+impl GateState {
     /// The wall clock, for comparison with the times in tokens.
     fn wall_clock(&self) -> Duration {
         Duration::from_millis(self.clock.wall_ms())

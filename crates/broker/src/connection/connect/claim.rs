@@ -22,15 +22,15 @@ use crate::auth::author;
 use crate::auth::client_access::{ClientAccess, Denied};
 use crate::limits::refusal::{Rejected, SHORT_OF_DISK};
 use crate::net::Stream;
-use crate::node::{Live, Node};
+use crate::node::{Node, ReloadableSettings};
 use crate::observe::trace::Event;
 use crate::routing::mailbox::{LiveMessage, Mailbox};
 use crate::routing::message::{qos_of, to_owned};
-use crate::routing::registry::{Claim, Connected as Registered, Facts};
+use crate::routing::registry::{Claim, Connected as Registered, ConnectionInfo};
 
-use super::super::FILTERS_AT_ONCE;
+use super::super::FILTERS_PER_BATCH;
 use super::super::attachment::Attachment;
-use super::{Accepted, Arrival, CheckedConnect, Refusal, SHORT_OF_MEMORY};
+use super::{Accepted, CheckedConnect, PendingConnection, Refusal, SHORT_OF_MEMORY};
 
 /// Time for the client's previous connection on this node to end.
 const TAKEOVER_WAIT: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ const TAKEOVER_WAIT: Duration = Duration::from_secs(1);
 /// client may have given up, and opened that one.
 const OVERTAKEN_AFTER: Duration = Duration::from_secs(2);
 /// How long an unreachable node is notified that its connection has lost the session.
-const NOTIFY_WITHIN: Duration = Duration::from_secs(30);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two such attempts.
 const NOTIFY_PAUSE: Duration = Duration::from_millis(250);
 /// Maximum number of previous connections on other nodes that are asked to close. After that, the
@@ -55,7 +55,7 @@ enum Claimed {
     OwnedBy(proto::Owner),
 }
 
-impl<S: Stream> Arrival<'_, S> {
+impl<S: Stream> PendingConnection<'_, S> {
     /// Takes the client id and its session over from the connection that has them.
     pub(super) async fn claim(&mut self, mut connect: CheckedConnect) -> Result<Box<Accepted<S>>, Refusal> {
         let node = self.node;
@@ -82,7 +82,7 @@ impl<S: Stream> Arrival<'_, S> {
             attachment.mailbox.recheck();
         }
         self.report_connected(client, access, connected.session_present);
-        self.hand_out(connect, attachment, facts, &connected)
+        self.into_accepted(connect, attachment, facts, &connected)
     }
 
     /// Closes the previous connection with this client id on this node. Returns whether there was
@@ -106,7 +106,7 @@ impl<S: Stream> Arrival<'_, S> {
         connect: &mut CheckedConnect,
         epoch: Epoch,
         durable: bool,
-    ) -> Result<(Attachment, Arc<Facts>), Refusal> {
+    ) -> Result<(Attachment, Arc<ConnectionInfo>), Refusal> {
         let (node, queues) = (self.node, &self.live.queues);
         let CheckedConnect {
             client,
@@ -122,7 +122,7 @@ impl<S: Stream> Arrival<'_, S> {
             &node.quotas.memory,
         );
         let has_rules = node.authenticator.has_rules();
-        let facts = Arc::new(Facts {
+        let facts = Arc::new(ConnectionInfo {
             peer: self.origin.peer,
             listener: Arc::clone(&self.origin.listener),
             transport: self.origin.transport,
@@ -179,15 +179,15 @@ impl<S: Stream> Arrival<'_, S> {
             address: origin.peer,
             listener: Arc::clone(&origin.listener),
         };
-        node.audit.traces.tell(client, node.clock.now_ms(), event);
+        node.audit.traces.record_event(client, node.clock.now_ms(), event);
     }
 
     /// The accepted connection, with its CONNACK waiting to be written.
-    fn hand_out(
+    fn into_accepted(
         &mut self,
         connect: CheckedConnect,
         attachment: Attachment,
-        facts: Arc<Facts>,
+        facts: Arc<ConnectionInfo>,
         connected: &Connected,
     ) -> Result<Box<Accepted<S>>, Refusal> {
         let handshake = &connect.handshake;
@@ -253,7 +253,7 @@ impl<S: Stream> Arrival<'_, S> {
             cluster,
             limits,
             tenant,
-            self.node.keeps_no_more().filter(|_| is_kept),
+            self.node.refuses_persistence().filter(|_| is_kept),
         );
         let mut owner = cluster.sessions().owner_elsewhere(client);
         // Epoch of the latest connection whose node has answered.
@@ -277,11 +277,11 @@ impl<S: Stream> Arrival<'_, S> {
                 return Err(unavailable(handshake.version, OVERTAKEN));
             }
             let asked = owner.as_ref().map_or(0, |owner| owner.epoch);
-            let heard_out = (tried < KICKS_MAX).then_some(asked);
+            let closed_epoch = (tried < KICKS_MAX).then_some(asked);
             // The session of a closed connection may have ended with it, which frees its place in
             // the quota.
             let refused = coming.as_ref().err().filter(|_| !takes_over);
-            let claimed = self.request(connect, heard_out, refused.copied());
+            let claimed = self.request(connect, closed_epoch, refused.copied());
             match claimed.await? {
                 Claimed::Taken(connected) => {
                     let unheard = connected.previous.filter(|previous| previous.epoch > answered);
@@ -321,17 +321,17 @@ impl<S: Stream> Arrival<'_, S> {
         }
     }
 
-    /// Asks the shard for the session. `heard_out`: epoch of the latest connection that was asked
+    /// Asks the shard for the session. `closed_epoch`: epoch of the latest connection that was asked
     /// to close; `None` takes the session without asking. `refused`: a quota is used up, so only an
     /// existing session may be taken.
     async fn request(
         &self,
         connect: &CheckedConnect,
-        heard_out: Option<u64>,
+        closed_epoch: Option<u64>,
         refused: Option<Rejected>,
     ) -> Result<Claimed, Refusal> {
         let client = &connect.client;
-        let command = self.connect_command(connect, heard_out, refused.is_some());
+        let command = self.connect_command(connect, closed_epoch, refused.is_some());
         let answer = self.node.cluster.sessions().connect(command).await;
         let version = connect.handshake.version;
         match answer.map(|answer| answer.response) {
@@ -358,7 +358,7 @@ impl<S: Stream> Arrival<'_, S> {
     fn connect_command(
         &self,
         connect: &CheckedConnect,
-        heard_out: Option<u64>,
+        closed_epoch: Option<u64>,
         existing_only: bool,
     ) -> proto::Connect {
         let CheckedConnect {
@@ -381,7 +381,7 @@ impl<S: Stream> Arrival<'_, S> {
             queue_messages_max: queues.queue_messages_max as u64,
             queue_bytes_max: queues.queue_bytes_max as u64,
             drop_oldest: queues.drop_oldest,
-            heard_out,
+            closed_epoch,
             existing_only,
             release_max: 0,
             window: handshake.window.into(),
@@ -390,9 +390,9 @@ impl<S: Stream> Arrival<'_, S> {
 }
 
 /// Notifies an unreachable node that its connection has lost its session. Epochs already fence that
-/// connection, so the attempts end after `NOTIFY_WITHIN`.
+/// connection, so the attempts end after `NOTIFY_TIMEOUT`.
 async fn notify(node: Arc<Node>, previous: proto::Owner, client: ByteString, by: KickedBy) {
-    let until = Instant::now() + NOTIFY_WITHIN;
+    let until = Instant::now() + NOTIFY_TIMEOUT;
     let attempt = async || node.cluster.sessions().kick(&previous, &client, by.clone()).await;
     while Instant::now() < until && !matches!(attempt().await, PreviousConnection::Closed(_)) {
         tokio::select! {
@@ -421,7 +421,12 @@ fn unopened(version: ProtocolVersion) -> Refusal {
     )
 }
 
-fn to_stored_will(will: &Will, client: &str, access: &ClientAccess, live: &Live) -> proto::Will {
+fn to_stored_will(
+    will: &Will,
+    client: &str,
+    access: &ClientAccess,
+    live: &ReloadableSettings,
+) -> proto::Will {
     let message = LiveMessage {
         publication: will.publication.clone(),
         qos: will.qos,
@@ -460,7 +465,7 @@ impl Attachment {
     ) {
         let (mut denied, mut hand_over) = (Vec::new(), Vec::new());
         for (number, stored) in (1..).zip(subscriptions) {
-            if number % FILTERS_AT_ONCE == 0 {
+            if number % FILTERS_PER_BATCH == 0 {
                 tokio::task::yield_now().await;
             }
             let Ok(filter) = SubscriptionFilter::parse(stored.filter.as_str().into()) else {

@@ -12,7 +12,7 @@ use super::usage::Usage;
 const ALLOWED_TENTHS: u64 = 9;
 /// Number of checks after which the limits are read again, since they can change while the process
 /// runs.
-const LOOKS_PER_LIMITS: u64 = 100;
+const CHECKS_PER_LIMITS: u64 = 100;
 
 /// Kind of memory that is compared with the budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,11 +73,11 @@ impl Accountant {
     /// The account that is closest to its budget, or `None` if resident memory cannot be read.
     /// `memory_max` is 0 if it is not configured; `held` is the memory of queues and retained
     /// messages.
-    pub(crate) fn look(&mut self, memory_max: u64, held: u64) -> Option<Account> {
+    pub(crate) fn update(&mut self, memory_max: u64, held: u64) -> Option<Account> {
         let resident = resident_bytes()?;
         let in_use = self.usage.in_use(resident, held);
         let free = resident - in_use;
-        if self.looks.is_multiple_of(LOOKS_PER_LIMITS) {
+        if self.looks.is_multiple_of(CHECKS_PER_LIMITS) {
             self.machine = machine_bytes();
             self.groups = limited_groups(self.machine.unwrap_or(u64::MAX));
         }

@@ -20,7 +20,7 @@ pub(crate) struct Surplus {
 impl Surplus {
     /// Updates the surplus from the memory in use, the part of it used by queue entries, and the
     /// budget.
-    pub(crate) fn look(&self, in_use: u64, references: u64, budget: u64) {
+    pub(crate) fn update(&self, in_use: u64, references: u64, budget: u64) {
         let surplus = thousandths(in_use, references, budget);
         self.thousandths.store(surplus, Ordering::Relaxed);
         self.kept_bytes

@@ -73,7 +73,7 @@ impl ProxyCheck {
 
     /// Reads the header if one is expected. `Ok(None)`: the connection was closed first, as TCP
     /// health checks do.
-    pub(crate) async fn meet(
+    pub(crate) async fn read_proxy_header(
         &self,
         listener: &Listener,
         stream: &mut TcpStream,

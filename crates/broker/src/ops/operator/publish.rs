@@ -19,7 +19,7 @@ use crate::routing::message::{expires_at, to_stored};
 use crate::routing::retained_order::{self, RetainedPublish};
 
 /// Time limit for the results; longer than it takes to declare a silent node down.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+const RESULTS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Publisher name of these messages. No client has it, since an empty client id is replaced.
 const PUBLISHER: &str = "";
 
@@ -67,7 +67,7 @@ impl Operator {
                     batch.push(message);
                 }
             }
-            let results = tokio::time::timeout(ANSWERS_WITHIN, self.send(batch, retain)).await;
+            let results = tokio::time::timeout(RESULTS_TIMEOUT, self.send(batch, retain)).await;
             for (position, index) in indexes.into_iter().enumerate() {
                 outcomes[index] = match &results {
                     Ok(results) => results.get(position).map_or_else(unanswered, outcome_of),

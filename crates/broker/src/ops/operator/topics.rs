@@ -27,7 +27,7 @@ pub struct Explained {
     /// Other nodes with connected subscribers.
     pub nodes: Vec<NodeRoute>,
     /// Shards with persistent sessions that match.
-    pub shards: Vec<Keeper>,
+    pub shards: Vec<MatchingShard>,
     /// Matching shared subscriptions; one member of each receives the message.
     pub groups: Vec<Group>,
     /// Strategy that selects the member.
@@ -51,7 +51,7 @@ pub struct Receiver {
 
 /// A shard with matching persistent sessions.
 #[derive(Clone, Debug)]
-pub struct Keeper {
+pub struct MatchingShard {
     /// Shard number.
     pub shard: ShardId,
     /// Whether the message is stored there; QoS 0 messages are not.
@@ -83,7 +83,7 @@ pub struct Member {
 
 /// Publisher whose permission is checked.
 #[derive(Clone, Copy, Debug)]
-pub enum Who<'a> {
+pub enum PublisherIdentity<'a> {
     /// A client id in the cluster's view.
     Client(&'a str),
     /// A user name, without any client.
@@ -92,7 +92,7 @@ pub enum Who<'a> {
 
 /// Decision of the bans and access rules on a publish.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Ruling {
+pub struct AccessDecision {
     /// Whether publishing is allowed.
     pub is_allowed: bool,
     /// Line number of the rule that decided; `None` if no rule matched, or there are none.
@@ -104,8 +104,8 @@ pub struct Ruling {
     pub reason: String,
 }
 
-fn without_rules() -> Ruling {
-    Ruling {
+fn without_rules() -> AccessDecision {
+    AccessDecision {
         is_allowed: true,
         line: None,
         is_exact: true,
@@ -115,14 +115,14 @@ fn without_rules() -> Ruling {
 
 impl Operator {
     /// Describes the ban of a user, of a client id, or of the user of that client's session.
-    async fn ban_of(&self, who: Who<'_>) -> Option<String> {
+    async fn ban_of(&self, who: PublisherIdentity<'_>) -> Option<String> {
         let cluster = &self.node.cluster;
         if cluster.read_access(|state| state.bans().is_empty()) {
             return None;
         }
         match who {
-            Who::User(user) => bans::find(cluster, None, Some(user), None),
-            Who::Client(client) => {
+            PublisherIdentity::User(user) => bans::find(cluster, None, Some(user), None),
+            PublisherIdentity::Client(client) => {
                 let session = cluster.ops().session(client, 0).await.ok().flatten();
                 let user = session.map(|session| session.facts.user);
                 bans::find(cluster, None, user.as_deref(), Some(client))
@@ -135,11 +135,11 @@ impl Operator {
     /// # Errors
     /// A description of the problem: the topic is invalid, the client does not exist, or no node
     /// that knows it answered.
-    pub async fn ruling(&self, topic: &str, who: Who<'_>) -> Result<Ruling, String> {
+    pub async fn ruling(&self, topic: &str, who: PublisherIdentity<'_>) -> Result<AccessDecision, String> {
         let node = &self.node;
         let name = TopicName::parse(topic.into()).map_err(|error| error.to_string())?;
         if let Some(reason) = self.ban_of(who).await {
-            return Ok(Ruling {
+            return Ok(AccessDecision {
                 is_allowed: false,
                 line: None,
                 is_exact: true,
@@ -151,11 +151,11 @@ impl Operator {
         }
         let unspecified = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
         let (principal, is_exact, name) = match who {
-            Who::User(user) => (Principal::named(user, "", unspecified), false, name),
-            Who::Client(client) => {
+            PublisherIdentity::User(user) => (Principal::named(user, "", unspecified), false, name),
+            PublisherIdentity::Client(client) => {
                 let (tenant, client_id, seen) = node.tenants().as_written(client, name);
                 if tenant.is_none() && node.tenants().is_of_a_tenant(client) {
-                    return Ok(Ruling {
+                    return Ok(AccessDecision {
                         is_allowed: false,
                         line: None,
                         is_exact: true,
@@ -189,7 +189,7 @@ impl Operator {
             return Ok(without_rules());
         };
         let verdict = permissions.publish(&name);
-        Ok(Ruling {
+        Ok(AccessDecision {
             is_allowed: verdict.is_allowed,
             line: verdict.line,
             is_exact,
@@ -221,7 +221,7 @@ impl Operator {
             qos: qos.min(subscriber.grant.qos as u8),
             persistent: subscriber.durable,
         });
-        let keeper = async |shard: &ShardId| Keeper {
+        let keeper = async |shard: &ShardId| MatchingShard {
             shard: *shard,
             takes: is_stored,
             sessions: node.cluster.ops().keepers(*shard, topic, LISTED_MAX).await,

@@ -111,8 +111,8 @@ impl Trace {
     }
 
     /// Number of lines dropped after the last one.
-    pub fn lost_last(&self) -> u64 {
-        self.tracer.lost_last()
+    pub fn dropped_since_last(&self) -> u64 {
+        self.tracer.dropped_since_last()
     }
 
     /// A line with the client's current node, if it has changed.

@@ -20,20 +20,20 @@ const SLICE: usize = 1000;
 const ITEMS_MAX: usize = 10_000;
 const PAGE_BYTES: usize = 2 << 20;
 
-fn at_the_most(limit: u64) -> usize {
+fn clamp_items(limit: u64) -> usize {
     ITEMS_MAX.min(usize::try_from(limit).unwrap_or(ITEMS_MAX))
 }
 
 /// Remaining room in a page.
-struct Room {
+struct PageBudget {
     items: usize,
     bytes: usize,
 }
 
-impl Room {
+impl PageBudget {
     fn new(limit: u64) -> Self {
         Self {
-            items: at_the_most(limit),
+            items: clamp_items(limit),
             bytes: PAGE_BYTES,
         }
     }
@@ -142,7 +142,7 @@ impl Ops {
 }
 
 async fn sessions(slot: &Slot, query: &SessionQuery) -> Option<Inspected> {
-    let (mut found, mut room) = (Inspected::default(), Room::new(query.limit));
+    let (mut found, mut room) = (Inspected::default(), PageBudget::new(query.limit));
     let mut behind = query.behind.clone();
     loop {
         let replica = slot.replica()?;
@@ -184,7 +184,7 @@ async fn session(slot: &Slot, of: &SessionOf) -> Option<Inspected> {
     let replica = slot.replica()?;
     let found = replica.machine.read(|state| {
         let view = state.session(&of.client)?;
-        let (queue, _) = state.queue_from(&of.client, 0, at_the_most(of.queue_max), usize::MAX);
+        let (queue, _) = state.queue_from(&of.client, 0, clamp_items(of.queue_max), usize::MAX);
         Some((view, state.subscriptions(&of.client), queue))
     });
     let Some((view, subscriptions, queue)) = found else {
@@ -209,7 +209,7 @@ async fn session(slot: &Slot, of: &SessionOf) -> Option<Inspected> {
 }
 
 async fn subscriptions(slot: &Slot, query: &SubscriptionQuery) -> Option<Inspected> {
-    let (mut found, mut room) = (Inspected::default(), Room::new(query.limit));
+    let (mut found, mut room) = (Inspected::default(), PageBudget::new(query.limit));
     // The last page may have ended in the middle of a session.
     let mut behind = query.behind_client.clone();
     add_subscriptions(slot, &behind, query, &mut found, &mut room)?;
@@ -235,7 +235,7 @@ fn add_subscriptions(
     client: &str,
     query: &SubscriptionQuery,
     found: &mut Inspected,
-    room: &mut Room,
+    room: &mut PageBudget,
 ) -> Option<()> {
     if !client.contains(&query.client_part) {
         return Some(());
@@ -287,7 +287,7 @@ fn keepers(slot: &Slot, of: &KeepersOf) -> Option<Inspected> {
             clients.insert(client.clone());
         });
     });
-    let listed = at_the_most(of.listed_max);
+    let listed = clamp_items(of.listed_max);
     Some(Inspected {
         keepers: Some(Keepers {
             count: clients.len() as u64,

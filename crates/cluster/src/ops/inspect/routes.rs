@@ -13,7 +13,7 @@ use super::share_members::ShareMembers;
 use crate::base::NodeRoute;
 
 /// Number of routes read before other tasks may run.
-const NAMES_AT_ONCE: usize = 1_000;
+const NAMES_PER_BATCH: usize = 1_000;
 
 /// A page of a sorted list of filters.
 struct Page<'a, F> {
@@ -24,12 +24,12 @@ struct Page<'a, F> {
 
 impl<F: Fn(&str) -> bool> Page<'_, F> {
     /// The first entries of a sorted list. `read` returns the next entries after a name; fewer than
-    /// `NAMES_AT_ONCE` mean the end.
+    /// `NAMES_PER_BATCH` mean the end.
     async fn first_of<T>(&self, read: impl Fn(&str) -> Vec<(String, T)>) -> Vec<(String, T)> {
         let (mut found, mut behind) = (Vec::new(), self.behind.to_owned());
         while found.len() < self.limit {
             let names = read(&behind);
-            let is_last = names.len() < NAMES_AT_ONCE;
+            let is_last = names.len() < NAMES_PER_BATCH;
             if let Some((last, _)) = names.last() {
                 behind.clone_from(last);
             }
@@ -44,8 +44,8 @@ impl<F: Fn(&str) -> bool> Page<'_, F> {
     }
 }
 
-fn some<T>(names: impl Iterator<Item = (impl ToString, T)>) -> Vec<(String, T)> {
-    let names = names.take(NAMES_AT_ONCE);
+fn next_batch<T>(names: impl Iterator<Item = (impl ToString, T)>) -> Vec<(String, T)> {
+    let names = names.take(NAMES_PER_BATCH);
     names.map(|(name, value)| (name.to_string(), value)).collect()
 }
 
@@ -105,7 +105,7 @@ impl Ops {
         routes: &mut BTreeMap<String, RouteView>,
     ) {
         let announcer = &self.routes.announcer;
-        let found = page.first_of(|behind| announcer.wanted_after(behind, NAMES_AT_ONCE));
+        let found = page.first_of(|behind| announcer.wanted_after(behind, NAMES_PER_BATCH));
         for (filter, connections) in found.await {
             // A node that is alone has no routes to itself in the routing table.
             let own = self.local.is_alone().then(|| NodeRoute {
@@ -124,12 +124,12 @@ impl Ops {
             let Some(replica) = slot.replica() else { continue };
             let shard = &replica.machine;
             let routes = page.first_of(|behind| {
-                shard.read(|state| some(state.routes_after(behind).map(|filter| (filter, ()))))
+                shard.read(|state| next_batch(state.routes_after(behind).map(|filter| (filter, ()))))
             });
             for (filter, ()) in routes.await {
                 found.entry(filter).or_default().shards.push(slot.id);
             }
-            let shares = page.first_of(|behind| shard.read(|state| some(state.shares_after(behind))));
+            let shares = page.first_of(|behind| shard.read(|state| next_batch(state.shares_after(behind))));
             for (filter, members) in shares.await {
                 let route = found.entry(filter).or_default();
                 route.members += members;
@@ -146,7 +146,7 @@ impl Ops {
         let mut found = BTreeMap::new();
         for target in targets {
             let routes = page.first_of(|behind| {
-                meta.read(|state| some(state.routes_to(target, behind).map(|filter| (filter, ()))))
+                meta.read(|state| next_batch(state.routes_to(target, behind).map(|filter| (filter, ()))))
             });
             let routes = routes.await.into_iter();
             found.extend(routes.map(|(filter, ())| (filter, RouteView::default())));

@@ -4,7 +4,7 @@ use cluster_proto::ShareMember;
 
 use super::super::Ops;
 
-const MEMBERS_AT_ONCE: usize = 1_000;
+const MEMBERS_PER_BATCH: usize = 1_000;
 
 /// A cursor over the members of shared subscriptions, sorted by filter and client id. On a node
 /// that is alone, it finds only the connected ones.
@@ -43,14 +43,14 @@ impl<'a> ShareMembers<'a> {
                 .ops
                 .routes
                 .announcer
-                .members_after(&self.behind, MEMBERS_AT_ONCE);
+                .members_after(&self.behind, MEMBERS_PER_BATCH);
         }
         self.ops.meta.read(|state| {
             let names = state.share_members_after(&self.behind.0, &self.behind.1);
             let members = names.filter_map(|(filter, client)| {
                 Some((filter.to_owned(), state.share_member(filter, client)?))
             });
-            members.take(MEMBERS_AT_ONCE).collect()
+            members.take(MEMBERS_PER_BATCH).collect()
         })
     }
 }

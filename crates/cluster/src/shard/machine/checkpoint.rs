@@ -24,9 +24,9 @@ use crate::meta::{APPLIED, read_records, replace_records};
 /// Limits for one batch of bodies, by size and number. The store keeps the replaced data of a batch
 /// in memory until the batch is written.
 const SPILL_BATCH_BYTES: usize = 4 << 20;
-const BODIES_AT_ONCE: usize = 256;
+const BODIES_PER_BATCH: usize = 256;
 /// Number of records that are encoded while the state is locked, which takes about a millisecond.
-const RECORDS_AT_ONCE: usize = 2_000;
+const RECORDS_PER_BATCH: usize = 2_000;
 
 /// The two stores of a shard, and the message bodies that they contain.
 pub(super) struct Disk {
@@ -102,7 +102,7 @@ impl Disk {
     /// them.
     fn remove_loose(&mut self) -> Result<(), StorageError> {
         let loose: Vec<MessageId> = std::mem::take(&mut self.record.loose).into_iter().collect();
-        for part in loose.chunks(BODIES_AT_ONCE) {
+        for part in loose.chunks(BODIES_PER_BATCH) {
             self.bodies.apply(part.iter().map(|id| (body_key(*id), None)))?;
         }
         Ok(())
@@ -169,7 +169,7 @@ impl Shard {
         let mut changes = Changes::new();
         let mut records_max = 0;
         loop {
-            records_max += RECORDS_AT_ONCE;
+            records_max += RECORDS_PER_BATCH;
             let mut memory = self.memory.lock();
             let part = memory.state.take_dirty_part(records_max);
             if !part.is_last {
@@ -256,7 +256,7 @@ impl Shard {
             bytes += body.len();
             batch.push((body_key(*id), Some(body)));
             disk.spilled.insert(*id);
-            if bytes >= SPILL_BATCH_BYTES || batch.len() >= BODIES_AT_ONCE {
+            if bytes >= SPILL_BATCH_BYTES || batch.len() >= BODIES_PER_BATCH {
                 disk.bodies.apply(std::mem::take(&mut batch))?;
                 bytes = 0;
             }
@@ -397,7 +397,7 @@ fn write_bodies(store: &mut StateStore, bodies: Vec<proto::Record>) -> Result<()
     for body in bodies {
         bytes += body.value.len();
         batch.push((body.key.to_vec(), Some(body.value.to_vec())));
-        if bytes >= SPILL_BATCH_BYTES || batch.len() >= BODIES_AT_ONCE {
+        if bytes >= SPILL_BATCH_BYTES || batch.len() >= BODIES_PER_BATCH {
             store.apply(std::mem::take(&mut batch))?;
             bytes = 0;
         }

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::super::body_cache::size;
 use super::Shard;
 use super::bodies::DecodedEntry;
-use crate::base::{Fetch, Outboxed, Queued, simulation_env};
+use crate::base::{Fetch, OutboxMessage, Queued, simulation_env};
 
 /// Maximum number of bodies read from disk at once for a session.
 const LOAD_MESSAGES_MAX: usize = 256;
@@ -22,7 +22,7 @@ const LOAD_MESSAGES_MAX: usize = 256;
 const DESCRIBED_BYTES_MAX: usize = 4 << 20;
 
 /// Pause before a message is read again after an error.
-const READ_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Bodies read from disk for a session.
 pub(super) enum Loading {
@@ -132,7 +132,7 @@ impl Shard {
     fn load_later(self: &Arc<Self>, client: Arc<str>) {
         let shard = Arc::downgrade(self);
         self.node.runtime.spawn(async move {
-            sleep(READ_AGAIN_AFTER).await;
+            sleep(READ_RETRY_DELAY).await;
             if let Some(shard) = shard.upgrade() {
                 shard.loaded(client, HashMap::default());
             }
@@ -175,7 +175,7 @@ impl Shard {
     ///
     /// # Errors
     /// The oldest message cannot be read.
-    pub(crate) fn outbox(&self, max: usize) -> Result<Vec<Outboxed>, StorageError> {
+    pub(crate) fn outbox(&self, max: usize) -> Result<Vec<OutboxMessage>, StorageError> {
         use cluster_state::OutboxBody;
         let items: Vec<_> = self.read(|state| state.outbox().take(max).collect());
         let mut entry = DecodedEntry::default();
@@ -202,7 +202,7 @@ impl Shard {
                 Ok(None) => continue,
                 Err(error) => return Err(error),
             };
-            messages.push(Outboxed {
+            messages.push(OutboxMessage {
                 number: item.number,
                 publication,
                 share,

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tempfile::TempDir;
 
-use super::{FarOwners, Shard, ShardContext};
+use super::{RemoteOwners, Shard, ShardContext};
 use crate::base::Config;
 use crate::node::Cluster;
 use crate::raft::conformance_tests::Nobody;
@@ -22,7 +22,7 @@ use crate::time::SystemClock;
 #[derive(Default)]
 struct Told(Mutex<Vec<(NodeId, Arc<str>)>>);
 
-impl FarOwners for Told {
+impl RemoteOwners for Told {
     fn leads(&self, _: ShardId) -> bool {
         true
     }
@@ -81,7 +81,7 @@ async fn a_leader_sends_notices_from_its_first_entry_on() {
         cluster.shards().log.group(group).unwrap(),
     )
     .unwrap();
-    shard.go_live(false);
+    shard.enable_effects(false);
     let connect = Command::Connect(Connect {
         client: "far".into(),
         node: 2,

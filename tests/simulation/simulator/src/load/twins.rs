@@ -13,7 +13,7 @@ use crate::{World, connect};
 
 const PAUSE: Duration = Duration::from_millis(500);
 /// Time in which an open connection answers a ping.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(50);
+const ANSWERED_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The task ends at the first violation.
 pub(super) struct Twins(JoinSet<Error>);
@@ -42,7 +42,7 @@ async fn take_over(world: Arc<World>, client_id: String) -> Error {
             continue;
         };
         if let Some((before, mut client)) = previous.replace((node, latest))
-            && let Ok(Ok(())) = timeout(ANSWERED_WITHIN, client.ping()).await
+            && let Ok(Ok(())) = timeout(ANSWERED_TIMEOUT, client.ping()).await
         {
             let now_ms = world.elapsed_ms();
             return anyhow!("at {now_ms} ms, node {before} serves a client that node {node} has taken over");

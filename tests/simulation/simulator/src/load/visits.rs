@@ -15,7 +15,7 @@ use crate::{World, connect};
 
 const PAUSE: Duration = Duration::from_millis(200);
 /// Time limit for each step of a visit.
-pub(crate) const STEP_WITHIN: Duration = Duration::from_secs(3);
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// A visit that takes longer is not normal service.
 const PROMPT_MS: u64 = 1000;
 /// The error of a visit whose message was acknowledged, and did not arrive on an open connection.
@@ -68,7 +68,7 @@ async fn visit_regularly(world: Arc<World>, troubled: Arc<Mutex<Vec<Troubled>>>)
         let (world, troubled) = (world.clone(), troubled.clone());
         visits.spawn(async move {
             let (nodes, begun_ms) = ([world.any_node(), world.any_node()], world.elapsed_ms());
-            let visited = visit(nodes, &format!("visitor {begun_ms}"), false, STEP_WITHIN).await;
+            let visited = visit(nodes, &format!("visitor {begun_ms}"), false, STEP_TIMEOUT).await;
             let ended_ms = world.elapsed_ms();
             if visited.is_err() || ended_ms > begun_ms + PROMPT_MS {
                 let error = visited.err().map(|error| format!("at {begun_ms} ms, {error:#}"));

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::balanced_run;
 use crate::{World, connect, wait_until};
 
-const SETTLED_WITHIN: Duration = Duration::from_secs(60);
+const SETTLED_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two devices, and the time for which each stays.
 const PAUSE: Duration = Duration::from_millis(200);
 const STAY: Duration = Duration::from_millis(700);
@@ -47,7 +47,7 @@ impl Wills {
 
     pub(super) async fn judge(mut self) -> Result<()> {
         self.devices.shutdown().await;
-        let arrived = wait_until("all wills arrive", SETTLED_WITHIN, || {
+        let arrived = wait_until("all wills arrive", SETTLED_TIMEOUT, || {
             self.run.history().missing() == 0
         })
         .await;

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::balanced_run;
 use crate::{World, wait_until};
 
-const SETTLED_WITHIN: Duration = Duration::from_secs(60);
+const SETTLED_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time in which a second copy would arrive.
 const MOMENT: Duration = Duration::from_secs(1);
 /// The workers' names, and whether they disconnect now and then.
@@ -55,9 +55,9 @@ impl Workers {
 
     pub(super) async fn judge(mut self) -> Result<()> {
         self.stop_publisher.send_replace(true);
-        let published = timeout(SETTLED_WITHIN, self.publisher.join_next()).await;
+        let published = timeout(SETTLED_TIMEOUT, self.publisher.join_next()).await;
         published.context("some jobs were never acknowledged")?;
-        let arrived = wait_until("all jobs arrive", SETTLED_WITHIN, || {
+        let arrived = wait_until("all jobs arrive", SETTLED_TIMEOUT, || {
             self.run.history().missing() == 0
         })
         .await;

@@ -36,7 +36,7 @@ fn check(world: &World) -> Result<()> {
             );
             let mut down = seen.members.iter().filter(|member| member.down);
             ensure!(
-                down.all(|member| (member.node, member.incarnation) != (own.node, incarnation)),
+                down.all(|member| (member.node, member.incarnation) != (own.node, *incarnation)),
                 "node {node} serves clients although node {other} knows it as down"
             );
         }

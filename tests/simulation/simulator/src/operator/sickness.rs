@@ -10,13 +10,13 @@ use rand::seq::SliceRandom;
 use tokio::time::sleep;
 
 use super::{Operator, PATIENCE};
-use crate::load::{STEP_WITHIN, visit_all};
+use crate::load::{STEP_TIMEOUT, visit_all};
 use crate::{Damage, Fault, wait_until};
 
 /// Time beyond `down_after` in which the others serve normally: ten seconds by default.
 const MARGIN: Duration = Duration::from_secs(5);
 /// Time limit for a return. It includes the longest probation.
-const RETURN_WITHIN: Duration = Duration::from_secs(400);
+const RETURN_TIMEOUT: Duration = Duration::from_secs(400);
 /// The latency in each direction of a slow link.
 const FAR: Duration = Duration::from_millis(150);
 const HANGING: Duration = Duration::from_secs(3600);
@@ -158,7 +158,7 @@ impl Operator {
                 "only nodes {serving:?} are ready"
             );
             // A new filter of a persistent session takes about ten round trips.
-            let within = STEP_WITHIN * if sickness == Sickness::AllLinksSlow { 2 } else { 1 };
+            let within = STEP_TIMEOUT * if sickness == Sickness::AllLinksSlow { 2 } else { 1 };
             visit_all(&self.world, &serving, within).await?;
             self.await_naming(serving[0], suspects).await?;
             Ok(serving)
@@ -229,7 +229,7 @@ impl Operator {
             self.world.is_ready(node) && members.all(|member| !member.down && member.finding.is_none())
         };
         let are_healthy = || self.world.installed().into_iter().all(is_healthy);
-        wait_until("all nodes are healthy again", RETURN_WITHIN, are_healthy).await
+        wait_until("all nodes are healthy again", RETURN_TIMEOUT, are_healthy).await
     }
 
     async fn starve(&self, node: usize) {
@@ -330,7 +330,7 @@ impl Operator {
             if damage == Damage::LostBodies {
                 self.await_verification().await;
             } else {
-                wait_until("the node has a new id", RETURN_WITHIN, || {
+                wait_until("the node has a new id", RETURN_TIMEOUT, || {
                     self.world.id(node) != id
                 })
                 .await?;

@@ -16,24 +16,24 @@ use crate::raft::META_GROUP;
 use crate::shard::{Slot, command};
 
 /// Time limit for each command of the meta group.
-const COMMAND_WITHIN: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Node {
     /// Founds or resumes the cluster, places all shards here, and ends the connections of the
     /// node's last run.
-    pub(crate) async fn begin_alone(self: &Arc<Self>) -> Result<(), StartError> {
+    pub(crate) async fn start_single_node(self: &Arc<Self>) -> Result<(), StartError> {
         self.meta.group.wait_for_lead().await?;
         if self.meta.read(|state| state.cluster_id().is_empty()) {
             let found = Found {
                 cluster_id: self.local.identity.cluster_id(),
                 shards: u32::from(self.local.config.shards),
             };
-            self.command_alone(Command::Found(found)).await?;
+            self.commit_at_start(Command::Found(found)).await?;
         }
         let join = Join {
-            member: Some(self.membership.myself()),
+            member: Some(self.membership.own_member()),
         };
-        self.command_alone(Command::Join(join)).await?;
+        self.commit_at_start(Command::Join(join)).await?;
         self.membership.has_joined.store(true, Ordering::Release);
         if !self.meta.declare_settings().await {
             return Err(StartError::Group {
@@ -51,16 +51,16 @@ impl Node {
                 shard: u32::from(slot.id),
                 nodes: vec![self.local.id.0],
             };
-            self.command_alone(Command::Place(place)).await?;
+            self.commit_at_start(Command::Place(place)).await?;
         }
         let members = self.meta.read(|state| state.members().count());
         self.local.lease.set_alone(members == 1);
-        self.local.clock.go_by_own();
+        self.local.clock.use_own_clock();
         let starting = self
             .shards
             .slots
             .iter()
-            .map(|slot| self.begin_replica_alone(slot));
+            .map(|slot| self.start_single_replica(slot));
         for started in join_all(starting).await {
             started?;
         }
@@ -72,15 +72,15 @@ impl Node {
         Ok(())
     }
 
-    async fn command_alone(&self, command: Command) -> Result<(), StartError> {
-        let proposed = self.meta.propose(command, COMMAND_WITHIN).await;
+    async fn commit_at_start(&self, command: Command) -> Result<(), StartError> {
+        let proposed = self.meta.propose(command, COMMAND_TIMEOUT).await;
         proposed.map(drop).map_err(|error| StartError::Group {
             group: META_GROUP,
             reason: error.to_string(),
         })
     }
 
-    async fn begin_replica_alone(&self, slot: &Arc<Slot>) -> Result<(), StartError> {
+    async fn start_single_replica(&self, slot: &Arc<Slot>) -> Result<(), StartError> {
         let group = self.shards.start_replica(slot).await?;
         if group.is_pristine().await? {
             let voters = [(self.local.id, String::new())].into_iter().collect();
@@ -151,7 +151,7 @@ impl Node {
         };
         while is_connected() {
             let (done, proposed) = oneshot::channel();
-            let commands = self.sessions.giving_up(slot, &group, earlier.clone());
+            let commands = self.sessions.disconnect_commands(slot, &group, earlier.clone());
             let answer = Box::new(move |result: Result<_, _>| {
                 // The receiver waits below.
                 let _ = done.send(result.is_ok());
