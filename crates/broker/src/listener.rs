@@ -296,7 +296,11 @@ impl AcceptedSocket {
     /// Reads the PROXY protocol header. Says whether the connection may continue.
     async fn ask_proxy(&mut self, stream: &mut TcpStream, deadline: Instant) -> bool {
         let peer = self.origin.peer;
-        match self.proxy.read_proxy_header(&self.listener, stream, peer, deadline).await {
+        match self
+            .proxy
+            .read_proxy_header(&self.listener, stream, peer, deadline)
+            .await
+        {
             Ok(Some(header)) => {
                 let name = header.certificate_name();
                 self.origin.certificate = name.map(|name| Arc::new(Certificate::from_proxy(name)));

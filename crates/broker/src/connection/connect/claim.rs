@@ -82,7 +82,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             attachment.mailbox.recheck();
         }
         self.report_connected(client, access, connected.session_present);
-        self.into_accepted(connect, attachment, facts, &connected)
+        self.finish_handshake(connect, attachment, facts, &connected)
     }
 
     /// Closes the previous connection with this client id on this node. Returns whether there was
@@ -183,7 +183,7 @@ impl<S: Stream> PendingConnection<'_, S> {
     }
 
     /// The accepted connection, with its CONNACK waiting to be written.
-    fn into_accepted(
+    fn finish_handshake(
         &mut self,
         connect: CheckedConnect,
         attachment: Attachment,
@@ -260,17 +260,10 @@ impl<S: Stream> PendingConnection<'_, S> {
         let (mut answered, begun) = (0, Instant::now());
         // Only the shard knows for certain who owns the session.
         for tried in 0..=KICKS_MAX {
-            if let Some(owner) = &owner {
-                match cluster.sessions().kick(owner, client, self.kicks()).await {
-                    PreviousConnection::Closed(address) => {
-                        (answered, takes_over) = (owner.epoch, true);
-                        if !address.is_empty() {
-                            self.audit_takeover(client, access, Some(&address), Some(owner.node_id()));
-                        }
-                    }
-                    PreviousConnection::LeaseExpired => {}
-                    PreviousConnection::MayBeOpen => return Err(unavailable(handshake.version, STILL_OWNED)),
-                }
+            if let Some(owner) = &owner
+                && self.close_remote(connect, owner).await?
+            {
+                (answered, takes_over) = (owner.epoch, true);
             }
             let has_waited = begun.elapsed() > OVERTAKEN_AFTER;
             if has_waited && claim.is_overtaken() {
@@ -286,12 +279,7 @@ impl<S: Stream> PendingConnection<'_, S> {
                 Claimed::Taken(connected) => {
                     let unheard = connected.previous.filter(|previous| previous.epoch > answered);
                     if let Some(previous) = unheard {
-                        if previous.node_id() != cluster.node_id() {
-                            self.audit_takeover(client, access, None, Some(previous.node_id()));
-                        }
-                        let notification =
-                            notify(Arc::clone(self.node), previous, client.clone(), self.kicks());
-                        tokio::spawn(notification);
+                        self.notify_later(connect, previous);
                     }
                     return Ok(connected);
                 }
@@ -300,6 +288,42 @@ impl<S: Stream> PendingConnection<'_, S> {
             }
         }
         Err(unopened(handshake.version))
+    }
+
+    /// Closes the client's connection on another node. False: that node has not answered, but has
+    /// lost its lease.
+    async fn close_remote(&self, connect: &CheckedConnect, owner: &proto::Owner) -> Result<bool, Refusal> {
+        let CheckedConnect { client, access, .. } = connect;
+        match self
+            .node
+            .cluster
+            .sessions()
+            .kick(owner, client, self.kicks())
+            .await
+        {
+            PreviousConnection::Closed(address) => {
+                if !address.is_empty() {
+                    self.audit_takeover(client, access, Some(&address), Some(owner.node_id()));
+                }
+                Ok(true)
+            }
+            PreviousConnection::LeaseExpired => Ok(false),
+            PreviousConnection::MayBeOpen => Err(unavailable(connect.handshake.version, STILL_OWNED)),
+        }
+    }
+
+    /// Tells the node of a connection that has lost its session without an answer.
+    fn notify_later(&self, connect: &CheckedConnect, previous: proto::Owner) {
+        let CheckedConnect { client, access, .. } = connect;
+        if previous.node_id() != self.node.cluster.node_id() {
+            self.audit_takeover(client, access, None, Some(previous.node_id()));
+        }
+        tokio::spawn(notify(
+            Arc::clone(self.node),
+            previous,
+            client.clone(),
+            self.kicks(),
+        ));
     }
 
     /// The reason given to the node of the previous connection.
