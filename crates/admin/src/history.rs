@@ -7,7 +7,6 @@ mod sample;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use api::{History, Overview, Sample};
@@ -16,8 +15,6 @@ use tokio::time::{MissedTickBehavior, timeout};
 use tracing::debug;
 
 use self::sample::Sampler;
-use crate::node::Node;
-use crate::routes::overview;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const RETENTION: Duration = Duration::from_secs(3600);
@@ -50,25 +47,31 @@ impl Recorder {
 
     /// Continues the history in `path`, until the future is dropped. A slow or full disk does not
     /// delay the samples in memory.
-    pub(crate) async fn record(self, node: Arc<Node>, path: PathBuf) {
+    pub(crate) async fn record<F, E>(self, overview: impl Fn() -> F, path: PathBuf)
+    where
+        F: Future<Output = Result<Overview, E>>,
+    {
         for sample in file::load(&path).await {
             self.0.send_modify(|samples| add(samples, sample));
         }
         self.0.send_modify(|samples| trim(samples, now_ms()));
         tokio::join!(
-            self.take_samples(&node),
+            self.take_samples(overview),
             file::save_changes(&path, self.0.subscribe())
         );
     }
 
-    async fn take_samples(&self, node: &Node) {
+    async fn take_samples<F, E>(&self, overview: impl Fn() -> F)
+    where
+        F: Future<Output = Result<Overview, E>>,
+    {
         let mut sampler = Sampler::new(!self.0.borrow().is_empty());
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let (at, at_ms) = (Instant::now(), now_ms());
-            match timeout(INTERVAL, overview::current(node)).await {
+            match timeout(INTERVAL, overview()).await {
                 Ok(Ok(overview)) if is_starting(&overview) => {}
                 Ok(Ok(overview)) => {
                     let sample = sampler.sample(overview, at, at_ms);

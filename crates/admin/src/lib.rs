@@ -158,7 +158,8 @@ impl Admin {
     pub fn serve(&self, node: Node) {
         let node = Arc::clone(self.node.get_or_init(|| Arc::new(node)));
         let file = node.config.node.data_dir.join("history.jsonl");
-        let recording = self.history.clone().record(node, file);
+        let history = self.history.clone();
+        let recording = async move { history.record(|| routes::overview::current(&node), file).await };
         let mut stopping = self.stop.subscribe();
         tokio::spawn(async move {
             tokio::select! {

@@ -21,7 +21,7 @@ use tracing::{info, warn};
 use crate::arguments::ConfigFlags;
 use crate::config::{self, Loaded};
 use crate::log::LogControl;
-use crate::{files_limit, start};
+use crate::{files_limit, tokens};
 use admin::SharedBroker;
 use admin::certificate_expiry_times;
 use stamps::{Stamps, files};
@@ -165,7 +165,7 @@ impl Reloader {
     ) -> Result<ReloadView, String> {
         let loaded = loaded?;
         let admin = loaded.config.admin.clone();
-        let access = tokio::task::spawn_blocking(move || start::access(&admin));
+        let access = tokio::task::spawn_blocking(move || tokens::read(&admin));
         let access = access.await.map_err(|error| error.to_string())?;
         let access = access.map_err(|error| format!("{error:#}"))?;
         if self.tokens.are_required() && !access.has_tokens() {

@@ -14,10 +14,10 @@ use std::process::Command;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use admin::{Access, Admin, Health, Node, Process, SharedBroker};
+use admin::{Admin, Health, Node, Process, SharedBroker};
 use anyhow::Context;
 use api::ListenerView;
-use broker::config::{self as broker_config, Config, Token};
+use broker::config::Config;
 use broker::{Broker, BrokerError};
 use cluster::StartError;
 use tokio::runtime::Runtime;
@@ -29,6 +29,7 @@ use crate::build::BUILD;
 use crate::log::LogControl;
 use crate::notify::Notifier;
 use crate::reload::Reloader;
+use crate::tokens;
 use crate::{config, files_limit, log, metrics};
 use report::StartReport;
 
@@ -234,7 +235,7 @@ async fn release_idle_hash_memory() {
 
 /// Starts the HTTP listener for health checks, metrics, API and dashboard.
 async fn start_admin(loaded: &config::Loaded, health: &Arc<Health>) -> anyhow::Result<Admin> {
-    let access = access(&loaded.config.admin)?;
+    let access = tokens::read(&loaded.config.admin)?;
     if access.has_tokens() {
         debug!(?access, "API and dashboard require a token");
     }
@@ -299,21 +300,6 @@ async fn stop_broker(shared: &SharedBroker) {
     if let Some(broker) = broker {
         broker.shutdown().await;
     }
-}
-
-/// Reads the API tokens from the configuration and its token files. Blocks.
-pub(crate) fn access(config: &broker_config::Admin) -> anyhow::Result<Access> {
-    let (read, write) = config.tokens().map_err(anyhow::Error::msg)?;
-    let secrets = |tokens: Vec<Token>| tokens.iter().map(|token| token.secret().to_owned()).collect();
-    let publishers = config.publishers().map_err(anyhow::Error::msg)?.into_iter();
-    let access = Access {
-        read: secrets(read),
-        write: secrets(write),
-        publish: publishers
-            .map(|publisher| (publisher.token.secret().to_owned(), publisher.filters))
-            .collect(),
-    };
-    Ok(access)
 }
 
 /// The signals that stop the node: SIGTERM and SIGINT.

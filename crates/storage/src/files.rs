@@ -6,15 +6,13 @@ use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::fs::{Advice, fadvise};
 use tracing::info;
 
-use crate::kv::ShrinkingKv;
+use crate::StorageError;
 use crate::simulated::{Mounted, SimulatedDisk, SimulatedLock};
-use crate::{MemoryKv, SharedKv, StorageError};
 
 /// Access for the node's own user only.
 const DIRECTORY_MODE: u32 = 0o700;
@@ -33,15 +31,6 @@ pub enum Files {
 }
 
 impl Files {
-    /// Opens or creates the state store in a directory of its own: sled on a real disk, a map on a
-    /// simulated one.
-    pub fn open_kv(&self, path: &Path, cache_bytes: u64) -> Result<SharedKv, StorageError> {
-        match self {
-            Self::Real => Ok(Arc::new(ShrinkingKv::open(path, cache_bytes)?)),
-            Self::Simulated(disk) => Ok(Arc::new(MemoryKv::open(disk, path)?)),
-        }
-    }
-
     /// Mounts the files until the next crash.
     pub(crate) fn mount(&self) -> Mount {
         match self {

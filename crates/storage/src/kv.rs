@@ -6,20 +6,16 @@ mod shrinking;
 mod sled;
 mod verify;
 
-use std::ops::ControlFlow;
+use std::path::Path;
 use std::sync::Arc;
 
 pub use memory::MemoryKv;
-pub(crate) use shrinking::ShrinkingKv;
+use shrinking::ShrinkingKv;
 pub use sled::SledKv;
+pub use verify::verify_records;
 
-use crate::StorageError;
-
-/// Receives a key and its value, and decides whether the scan continues.
-pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
-
-/// A change of one key: its new value, or `None` to remove it.
-pub(crate) type Write = (Vec<u8>, Option<Vec<u8>>);
+use crate::types::{Visit, Write};
+use crate::{Files, StorageError};
 
 /// The state store of a node: sled, or a map in simulations. Dynamic dispatch costs little compared
 /// to a store operation.
@@ -54,4 +50,15 @@ pub trait Kv: Send + Sync + 'static {
     }
     /// The size on disk, in bytes.
     fn size_on_disk(&self) -> Result<u64, StorageError>;
+}
+
+impl Files {
+    /// Opens or creates the state store in a directory of its own: sled on a real disk, a map on a
+    /// simulated one.
+    pub fn open_kv(&self, path: &Path, cache_bytes: u64) -> Result<SharedKv, StorageError> {
+        match self {
+            Self::Real => Ok(Arc::new(ShrinkingKv::open(path, cache_bytes)?)),
+            Self::Simulated(disk) => Ok(Arc::new(MemoryKv::open(disk, path)?)),
+        }
+    }
 }

@@ -10,14 +10,16 @@ mod log;
 mod reserve;
 mod simulated;
 mod state;
+mod types;
 
 pub use error::StorageError;
 pub use files::Files;
 pub use identity::{DataDir, Identity, LAYOUT};
-pub use kv::{Kv, MemoryKv, SharedKv, SledKv, Visit};
+pub use kv::{Kv, MemoryKv, SharedKv, SledKv, verify_records};
 pub use log::{
-    Flushed, GroupId, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, Turn, Writing, finish_removals,
+    Flushed, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, Turn, Writing, finish_removals,
 };
-pub use reserve::{DiskReserve, DiskSpace};
+pub use reserve::DiskReserve;
 pub use simulated::SimulatedDisk;
-pub use state::{Change, StateStore, VisitRecord, verify_records};
+pub use state::{Change, StateStore, VisitRecord};
+pub use types::{DiskSpace, GroupId, Visit};

@@ -35,10 +35,7 @@ use writer::{Kind, Operation, Writer};
 
 use crate::error::is_full;
 use crate::files::{failed, open_unlocked};
-use crate::{Files, StorageError};
-
-/// The number of a Raft group in a node's log and state store.
-pub type GroupId = u64;
+use crate::{Files, GroupId, StorageError};
 
 /// Called once a write is durable or has failed.
 pub type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;

@@ -14,22 +14,13 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::error::is_full;
 use crate::files::{FILE_MODE, Mount, failed};
-use crate::{Files, StorageError};
+use crate::{DiskSpace, Files, StorageError};
 
 const RESERVE_FILE: &str = "RESERVE";
 /// The log takes the reserve in parts of this size.
 const PART_BYTES: u64 = 1 << 20;
 /// The pause between two attempts to write on a full disk.
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// The size and the free space of a file system.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DiskSpace {
-    /// Bytes available to the node's user.
-    pub free_bytes: u64,
-    /// The size of the file system in bytes.
-    pub total_bytes: u64,
-}
 
 /// A file that reserves disk space. Each start releases all of it. While the node runs, the log may
 /// take half of it.

@@ -114,7 +114,7 @@ impl SimulatedDisk {
     /// Removes all message bodies from the state stores, durably.
     pub fn lose_bodies(&self) {
         for trees in self.0.lock().stores.values_mut() {
-            trees.lose(|tree| tree == crate::state::bodies_tree(tree));
+            trees.lose(|tree| tree == crate::types::bodies_tree(tree));
         }
     }
 

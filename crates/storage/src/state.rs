@@ -5,7 +5,8 @@ mod journal;
 
 use std::ops::ControlFlow;
 
-use crate::kv::Write;
+use crate::types::Write;
+use crate::types::bodies_tree;
 use crate::{GroupId, Kv, SharedKv, StorageError};
 
 /// A record's key and its new value, or `None` to remove it.
@@ -21,14 +22,6 @@ const VALUE_BYTES_MAX: usize = 64 << 10;
 const CONTINUATION: u8 = 0xFF;
 const WHOLE: u8 = 0;
 const CUT: u8 = 1;
-
-/// The bit that distinguishes a group's tree of message bodies from its tree of records.
-const BODIES: u64 = 1 << 63;
-
-/// The tree with the bodies of a group's messages.
-pub(crate) fn bodies_tree(group: GroupId) -> u64 {
-    group | BODIES
-}
 
 /// The most writes in one batch. The store keeps all replaced pages in memory until a batch is
 /// written.
@@ -150,12 +143,6 @@ impl StateStore {
         }
         self.write(writes.into_iter().collect())
     }
-}
-
-/// Reads the pages with a group's records, which verifies their checksums. It may be called while a
-/// checkpoint is written.
-pub fn verify_records(kv: &dyn Kv, group: GroupId) -> Result<(), StorageError> {
-    kv.range(group, &[], &mut |_, _| ControlFlow::Continue(()))
 }
 
 fn read_record(kv: &dyn Kv, tree: u64, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {

@@ -3,11 +3,12 @@
 
 use std::fs;
 use std::io;
+use std::ops::ControlFlow;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use super::SledKv;
-use crate::{StorageError, verify_records};
+use super::{Kv, SledKv};
+use crate::{GroupId, StorageError};
 
 /// Copies a directory with its subdirectories.
 pub(super) fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
@@ -27,4 +28,10 @@ pub(super) fn read_all(path: &Path, cache_bytes: u64) -> Result<(), StorageError
     let store = SledKv::open(path, cache_bytes)?;
     let mut trees = store.trees().into_iter();
     trees.try_for_each(|tree| verify_records(&store, tree))
+}
+
+/// Reads the pages with a group's records, which verifies their checksums. It may be called while a
+/// checkpoint is written.
+pub fn verify_records(kv: &dyn Kv, group: GroupId) -> Result<(), StorageError> {
+    kv.range(group, &[], &mut |_, _| ControlFlow::Continue(()))
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use raft_engine::{Command, LogBatch};
 
 use super::{GroupId, LogEngine, NODE, RaftLog};
-use crate::state::bodies_tree;
+use crate::types::bodies_tree;
 use crate::{Kv, StorageError};
 
 /// Values of the marks. Marks are overwritten instead of deleted, because the engine may restore

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::kv::Write;
+use crate::types::Write;
 
 type Tree = BTreeMap<Vec<u8>, Vec<u8>>;
 

@@ -5,7 +5,7 @@
 use std::ops::ControlFlow;
 
 use super::VALUE_BYTES_MAX;
-use crate::kv::Write;
+use crate::types::Write;
 use crate::{Kv, StorageError};
 
 /// The first byte of the journal's keys. Pieces have a number of four bytes after it, and the mark
