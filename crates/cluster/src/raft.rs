@@ -8,6 +8,7 @@ mod log_store;
 mod machine;
 mod network;
 mod proposer;
+pub(crate) mod rpc;
 mod runtime;
 mod snapshot_metric;
 mod types;

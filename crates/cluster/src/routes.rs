@@ -1,4 +1,5 @@
-//! The routing table in the meta group: its reads, its changes, and the wait until all nodes use them.
+//! The routing table in the meta group: its reads, its changes, and the wait until all nodes use
+//! them.
 
 mod announcer;
 mod barrier;

@@ -1,5 +1,5 @@
-//! Changes of all clocks at once. They expire nothing, even over a restart. Time for which all nodes
-//! were off does count.
+//! Changes of all clocks at once. They expire nothing, even over a restart. Time for which all
+//! nodes were off does count.
 
 use std::time::Duration;
 

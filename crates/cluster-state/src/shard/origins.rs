@@ -33,8 +33,8 @@ pub enum EntryKind {
     New,
     /// The entry was applied before.
     Repeated,
-    /// An earlier entry is missing, or the node has started a later series. The commands must not be
-    /// applied.
+    /// An earlier entry is missing, or the node has started a later series. The commands must not
+    /// be applied.
     Gap,
 }
 

@@ -1,9 +1,10 @@
 //! Fault injection for tests: each flag disables one safeguard, and a test has to notice that it is
 //! missing.
 //!
-//! The flags exist only with the Cargo feature `fault-injection`, which the simulator enables. It is
-//! no default member of the workspace, so in `cargo build` every flag reads as a constant `false`. A
-//! build with `--workspace` compiles the flags in, but no option of the server sets them.
+//! The flags exist only with the Cargo feature `fault-injection`, which the simulator enables. It
+//! is no default member of the workspace, so in `cargo build` every flag reads as a constant
+//! `false`. A build with `--workspace` compiles the flags in, but no option of the server sets
+//! them.
 
 /// Defines [`FaultInjection`] with a public field for each flag, and a method of the same name that
 /// reads it.

@@ -6,9 +6,9 @@ use super::errors::StartError;
 
 /// The latest version that this program supports. It supports all earlier ones, too.
 ///
-/// Add a version for each command or field that older nodes would ignore. Propose it only if
-/// [`Cluster::protocol`](crate::Cluster::protocol) has reached that version. Raise the program's version with it, and list
-/// both in `docs/upgrades.md`.
+/// Add a version for each command or field that older nodes would ignore. Propose it only if the
+/// cluster uses that version. Raise the program's version with it, and list both in
+/// `docs/upgrades.md`.
 pub const LATEST: u32 = 4;
 
 /// The first version that has each feature.

@@ -37,7 +37,7 @@ pub struct OutboxMessage {
     pub author: Option<Box<Author>>,
 }
 
-/// The result of `Cluster::fetch`.
+/// The result of `Shards::fetch`.
 #[derive(Clone, Debug)]
 pub enum Fetch {
     /// The available messages, possibly none.

@@ -1,5 +1,5 @@
-//! Deadlines of a shard, such as the expiry of sessions. A million may be due at once, so the work is
-//! split into short log entries.
+//! Deadlines of a shard, such as the expiry of sessions. A million may be due at once, so the work
+//! is split into short log entries.
 
 use std::sync::atomic::Ordering::Relaxed;
 

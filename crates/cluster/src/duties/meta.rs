@@ -44,7 +44,8 @@ impl MetaDuties<'_> {
             }
             self.membership.refresh_members();
             let leads = self.meta.group.leads();
-            // A leader that is cut off hears nobody. Its verdicts would be committed when it returns.
+            // A leader that is cut off hears nobody. Its verdicts would be committed when it
+            // returns.
             let has_quorum = self
                 .meta
                 .group

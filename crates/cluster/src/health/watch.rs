@@ -82,8 +82,8 @@ impl Watch {
         let (queued, written) = shards.log.operations();
         self.disk.observe(queued, written, limit);
         meta.is_stalled.store(self.disk.is_late(), Ordering::Relaxed);
-        // A replica without a vote is being filled or removed. One whose leader does not answer gets
-        // no entries: the link is at fault, and only one of its ends must be taken out.
+        // A replica without a vote is being filled or removed. One whose leader does not answer
+        // gets no entries: the link is at fault, and only one of its ends must be taken out.
         let late = self.peers(|link| link.lag.is_late());
         let voters = shards.replicas().filter(|replica| {
             replica.is_voter() && replica.leader().is_none_or(|node| !late.contains(&node))

@@ -14,8 +14,8 @@ use crate::base::ProposeError;
 pub(crate) trait KnowsLeader {
     /// The presumed leader, or another node that may know it.
     fn leader(&self) -> Option<NodeId>;
-    /// Records what an answer says about the leader. `None`: the node that was asked neither leads nor
-    /// knows the leader.
+    /// Records what an answer says about the leader. `None`: the node that was asked neither leads
+    /// nor knows the leader.
     fn learn_leader(&self, leader: Option<NodeId>);
 }
 

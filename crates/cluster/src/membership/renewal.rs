@@ -1,6 +1,6 @@
-//! This node's lease. The node renews its lease twice a second, joins when the cluster does not know
-//! it or has declared it down, and is ready once it has caught up. When the lease expires, it stops
-//! serving clients.
+//! This node's lease. The node renews its lease twice a second, joins when the cluster does not
+//! know it or has declared it down, and is ready once it has caught up. When the lease expires, it
+//! stops serving clients.
 
 use std::io;
 use std::sync::atomic::Ordering;

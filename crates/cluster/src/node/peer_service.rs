@@ -19,8 +19,8 @@ use transport::{PeerService, Proof, Reply};
 use super::Node;
 use crate::base::{KickedBy, simulation_env};
 use crate::local::{CANNOT_CATCH_UP, failed};
-use crate::raft::convert::{self, rpc};
 use crate::raft::{Group, META_GROUP, Machine, received_snapshot};
+use crate::raft::{convert, rpc};
 
 /// Time limit for a barrier. The node that asks repeats its request.
 const BARRIER_TIMEOUT: Duration = Duration::from_millis(900);

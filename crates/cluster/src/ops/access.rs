@@ -17,7 +17,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The reason why a change is not in force on all nodes.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// The state does not permit it. The text is one of [`refusal`](cluster_state::access::refusal).
+    /// The state does not permit it. The text is one of
+    /// [`refusal`](cluster_state::access::refusal).
     #[error("{0}")]
     Refused(String),
     /// A member may not know the command.

@@ -30,7 +30,7 @@ use super::types::TypeConfig;
 use super::vote_pause::{VotePause, includes_all_committed};
 use crate::base::{FaultInjection, StartError, storage_failed};
 use crate::local::Volume;
-use crate::raft::convert::rpc;
+use crate::raft::rpc;
 
 /// Time limit for a start or a checkpoint.
 const WAIT_MAX: Duration = Duration::from_secs(300);

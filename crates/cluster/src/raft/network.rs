@@ -20,10 +20,10 @@ use storage::GroupId;
 use tokio::time::Instant;
 use transport::{Channel, PeerError, Peers};
 
-use super::convert::{self, rpc};
 use super::snapshot_metric::{SnapshotStep, record_snapshot_step};
 use super::types::{Snapshot, TypeConfig, VoteOf};
 use super::{HeartbeatAnswers, KeptLog, SnapshotData, VotePause};
+use super::{convert, rpc};
 use crate::base::{FaultInjection, simulation_env};
 use crate::local::Volume;
 

@@ -115,9 +115,9 @@ impl Queue {
         oldest.map_or(Next::Wait, |flight| Next::WaitUntil(flight.give_up))
     }
 
-    /// Abandons all entries and proposals, and starts a new series. A single entry cannot be skipped,
-    /// because the shard accepts no gaps in the numbers. Proposals that are still waiting are
-    /// abandoned, too: they would overtake the lost messages when the publisher repeats these.
+    /// Abandons all entries and proposals, and starts a new series. A single entry cannot be
+    /// skipped, because the shard accepts no gaps in the numbers. Proposals that are still waiting
+    /// are abandoned, too: they would overtake the lost messages when the publisher repeats these.
     ///
     /// The ends of connections are proposed again in the new series, if `keeps_ends` is set. No
     /// client repeats them, and without them wills are not published and sessions do not expire.
@@ -159,7 +159,8 @@ pub(crate) struct Proposer {
 }
 
 impl Proposer {
-    /// `series` is the first one of the node's incarnation, as returned by `identity::first_series`.
+    /// `series` is the first one of the node's incarnation, as returned by
+    /// `identity::first_series`.
     pub(crate) fn new(
         node: NodeId,
         series: u64,

@@ -276,7 +276,8 @@ impl Shard {
     }
 
     /// Adds matching retained messages that sort at or after `from`, at most `limit`. Looks at no
-    /// more than `TOPICS_PER_BATCH` topics. Returns the topic to continue from, if there may be more.
+    /// more than `TOPICS_PER_BATCH` topics. Returns the topic to continue from, if there may be
+    /// more.
     pub(crate) fn retained_part(
         &self,
         filter: &str,

@@ -1,4 +1,4 @@
-//! Commands for shards.
+//! Proposals of commands to shards, whichever node leads them.
 
 use std::time::Duration;
 

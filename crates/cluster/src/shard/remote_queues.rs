@@ -119,7 +119,7 @@ impl Shards {
         }
     }
 
-    /// The part of a queue that `Cluster::fetch` returns. Asks the shard's leader in the background
+    /// The part of a queue that `Shards::fetch` returns. Asks the shard's leader in the background
     /// if there is no answer yet.
     pub(crate) fn fetch_remote(self: &Arc<Self>, slot: &Arc<Slot>, request: FetchQueue) -> Fetch {
         let mut sessions = self.remote_queues.sessions.lock();

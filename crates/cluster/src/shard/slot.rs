@@ -140,7 +140,8 @@ impl Slot {
         others.get(turn.checked_rem(others.len())?).copied()
     }
 
-    /// Records what a node answered about the leader. `None`: it neither leads nor knows the leader.
+    /// Records what a node answered about the leader. `None`: it neither leads nor knows the
+    /// leader.
     pub(crate) fn learn_leader(&self, leader: Option<NodeId>) {
         self.hint
             .store(leader.map_or(0, |leader| leader.0), Ordering::Relaxed);

@@ -56,8 +56,8 @@ fn listen() {
         .try_init();
 }
 
-/// Runs seeds: only `SIMULATION_SEED`, or `SIMULATION_SEEDS` of them on all cores, or as many as fit
-/// into this test's share of `SIMULATION_SECONDS`.
+/// Runs seeds: only `SIMULATION_SEED`, or `SIMULATION_SEEDS` of them on all cores, or as many as
+/// fit into this test's share of `SIMULATION_SECONDS`.
 ///
 /// # Panics
 /// A seed has failed. The message has the command that repeats it.

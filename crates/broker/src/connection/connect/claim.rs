@@ -345,9 +345,9 @@ impl<S: Stream> PendingConnection<'_, S> {
         }
     }
 
-    /// Asks the shard for the session. `closed_epoch`: epoch of the latest connection that was asked
-    /// to close; `None` takes the session without asking. `refused`: a quota is used up, so only an
-    /// existing session may be taken.
+    /// Asks the shard for the session. `closed_epoch`: epoch of the latest connection that was
+    /// asked to close; `None` takes the session without asking. `refused`: a quota is used up, so
+    /// only an existing session may be taken.
     async fn request(
         &self,
         connect: &CheckedConnect,

@@ -27,8 +27,8 @@ pub(super) struct Charge {
 struct Version {
     /// Folder below the root of all groups.
     folder: &'static str,
-    /// Files with a limit, of which the lowest counts. Above `memory.high`, the kernel throttles the
-    /// process instead of killing it, so a node would miss its heartbeats.
+    /// Files with a limit, of which the lowest counts. Above `memory.high`, the kernel throttles
+    /// the process instead of killing it, so a node would miss its heartbeats.
     limits: &'static [&'static str],
     usage: &'static str,
     /// Lines of `memory.stat` with file pages, which the kernel reclaims before it kills a process.

@@ -32,7 +32,7 @@ pub(super) enum Loading {
 }
 
 impl Shard {
-    /// The part of a queue that `Cluster::fetch` returns.
+    /// The part of a queue that `Shards::fetch` returns.
     pub(crate) fn fetch(
         self: &Arc<Self>,
         client: &str,
