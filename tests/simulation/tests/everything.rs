@@ -269,13 +269,6 @@ fn nodes_that_use_their_own_clocks_are_caught() {
 }
 
 #[test]
-fn a_takeover_from_a_node_that_renews_its_lease_is_caught() {
-    catches("has taken over", plain, &[Suffer(Firewalled); 3], |options| {
-        (options.features.twins, options.faults.assumes_lease_ends) = (true, true)
-    });
-}
-
-#[test]
 fn voters_from_an_old_placement_are_caught() {
     catches(
         "has given up a voter",

@@ -171,3 +171,45 @@ fn grants_after_a_transfer_are_caught() {
         run(&options, async |world| transfer_behind_firewall(&world).await)
     });
 }
+
+/// A client connects to a second node. Its first node cannot be called, but renews its lease, as
+/// long as nobody takes it out.
+async fn takeover_behind_firewall(world: &World) -> Result<()> {
+    world.settled(START).await?;
+    let leader = world
+        .cluster(1)
+        .and_then(|cluster| cluster.ops().status().meta_leader);
+    let followers: Vec<usize> = world.nodes().filter(|node| world.id(*node) != leader).collect();
+    let (mut first, _) = connect(followers[0], ConnectOptions::v5("twin")).await?;
+    // The firewall must not hide the first connection from the second node.
+    world.replicas_are_equal(START).await?;
+    world.fault(Fault::Firewall(followers[0]));
+    let second = connect(followers[1], ConnectOptions::v5("twin")).await;
+    first.ping().await.context("the first node has lost its lease")?;
+    ensure!(second.is_err(), "two nodes serve one client");
+    Ok(())
+}
+
+fn without_diagnosis(seed: u64) -> Options {
+    let mut options = sound(seed, 6300);
+    options.faults.ignores_symptoms = true;
+    options
+}
+
+#[test]
+fn a_node_that_renews_its_lease_keeps_its_clients() {
+    for_seeds("a_node_that_renews_its_lease_keeps_its_clients", |seed| {
+        run(&without_diagnosis(seed), async |world| {
+            takeover_behind_firewall(&world).await
+        })
+    });
+}
+
+#[test]
+fn a_takeover_from_a_node_that_renews_its_lease_is_caught() {
+    is_caught("two nodes serve one client", |seed| {
+        let mut options = without_diagnosis(seed);
+        options.faults.assumes_lease_ends = true;
+        run(&options, async |world| takeover_behind_firewall(&world).await)
+    });
+}
