@@ -75,6 +75,8 @@ impl<'a> Request<'a> {
         let agent = connection::agent(self.endpoint.connect()?);
         let response = match &self.body {
             Some(body) => agent.run(request.header("content-type", "application/json").body(body)?),
+            // `()` would be sent as a chunked body, which some proxies refuse.
+            None if matches!(self.method, "POST" | "PUT") => agent.run(request.body("")?),
             None => agent.run(request.body(())?),
         };
         let response = response.map_err(|error| match error {

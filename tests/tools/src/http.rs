@@ -31,6 +31,8 @@ pub fn open(
     }
     let agent = agent(4 * TIMEOUT);
     let response = match body {
+        // `()` would be sent as a chunked body, which Chromium refuses.
+        "" if matches!(method, "POST" | "PUT") => agent.run(request.body("").map_err(io::Error::other)?),
         "" => agent.run(request.body(()).map_err(io::Error::other)?),
         _ => {
             let request = request.header("content-type", "application/json");
