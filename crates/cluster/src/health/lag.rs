@@ -35,6 +35,8 @@ impl Lag {
             false => self.waited += INTERVAL,
         }
         let lateness_max = limit.saturating_sub(LATE_AFTER).max(LATE_AFTER);
+        // The limit falls when the lease is shortened.
+        self.lateness = self.lateness.min(lateness_max);
         self.lateness = match self.is_late() {
             true => (self.lateness + INTERVAL).min(lateness_max),
             false => self.lateness.saturating_sub(INTERVAL / LATENESS_DECAY),
@@ -117,5 +119,16 @@ mod tests {
         assert!(lag.is_lasting());
         lag.observe(1, 1, Duration::from_secs(3));
         assert!(!lag.is_late() && !lag.is_lasting());
+    }
+
+    #[test]
+    fn an_old_delay_does_not_become_lasting_when_the_limit_falls() {
+        let mut lag = Lag::default();
+        for _ in 0..30 {
+            lag.observe(1, 0, Duration::from_secs(9));
+        }
+        assert!(lag.is_lasting());
+        lag.observe(1, 1, Duration::from_secs(3));
+        assert!(!lag.is_lasting());
     }
 }
