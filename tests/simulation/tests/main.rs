@@ -8,6 +8,7 @@ mod everything;
 mod fence;
 mod founded_once;
 mod full_disk;
+mod joint_changes;
 mod lost_entries;
 mod one_owner;
 mod procedures;

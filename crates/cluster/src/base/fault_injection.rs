@@ -126,6 +126,8 @@ flags! {
     leads_unheard,
     /// The meta group's leader grants leases after it has begun to transfer its leadership.
     grants_after_transfer,
+    /// A leader does not finish a change of the voters that an earlier leader has begun.
+    leaves_changes_joint,
     /// A restarted leader of a shard changes its voters by the placement in its last checkpoint.
     trusts_old_placement,
 }

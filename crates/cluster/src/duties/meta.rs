@@ -59,6 +59,7 @@ impl MetaDuties<'_> {
             self.commit_founding().await;
             self.declare_down().await;
             self.raise_protocol().await;
+            self.meta.group.finish_abandoned_change().await;
             self.reconcile_voters().await;
             waited = self.place_shards(waited).await;
         }

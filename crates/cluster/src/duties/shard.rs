@@ -128,6 +128,7 @@ impl ShardDuties<'_> {
     async fn lead(&self, slot: &Slot, group: &Group<Shard>, routes: bool, memory: &mut RoundState) -> bool {
         let mut is_behind = self.sessions.end_dead_connections(slot, group);
         is_behind |= self.tick(slot, group).await;
+        group.finish_abandoned_change().await;
         self.reconcile_replicas(slot, group).await;
         self.record_voters(slot.id, group).await;
         self.leadership

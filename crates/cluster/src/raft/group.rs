@@ -493,6 +493,43 @@ impl<M: Machine> Group<M> {
         .await
     }
 
+    /// Completes a change of the voters that an earlier leader has left in its joint configuration.
+    /// openraft does not do that by itself, and no other change can follow. The change is undone if
+    /// it would remove this leader. The former voters stay as learners.
+    pub(crate) async fn finish_abandoned_change(&self) {
+        let Some(voters) = self
+            .abandoned_change()
+            .filter(|_| !self.faults.leaves_changes_joint())
+        else {
+            return;
+        };
+        tracing::info!(
+            group = self.id,
+            "finishing an earlier leader's change of the voters"
+        );
+        if let Err(error) = self.set_voters_retaining(voters).await {
+            tracing::warn!(
+                error,
+                group = self.id,
+                "finishing the change of the voters failed"
+            );
+        }
+    }
+
+    /// The voters that end a committed joint configuration, if this leader has a quorum in it.
+    fn abandoned_change(&self) -> Option<BTreeSet<NodeId>> {
+        self.since_quorum()
+            .filter(|since| since.as_millis() < ELECTION_MAX_MS.into())?;
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let is_committed = metrics.membership_config.log_id() == metrics.committed_membership_config.log_id();
+        match &metrics.membership_config.membership().get_joint_config()[..] {
+            [_, new] if is_committed && new.contains(&self.node) => Some(new.clone()),
+            [old, _] if is_committed => Some(old.clone()),
+            _ => None,
+        }
+    }
+
     /// The index committed now, once this leader has verified that it still leads. The error names
     /// the leader, if it is known.
     pub(crate) async fn read_index(&self) -> Result<LogIndex, Option<NodeId>> {
