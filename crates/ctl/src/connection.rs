@@ -68,8 +68,6 @@ impl Transport for Connection {
         let amount = loop {
             match self.stream.read(self.buffers.input_append_buf()) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                // Many proxies close a TLS connection without announcing it.
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => break 0,
                 read => break read?,
             }
         };
