@@ -26,7 +26,7 @@ pub struct Args {
     /// Number of publishers (fan-in).
     #[arg(long, default_value_t = 100)]
     pub publishers: usize,
-    /// Number of subscribers (fan-out, retained).
+    /// Number of subscribers (fan-out, retained, rollout).
     #[arg(long, default_value_t = 100)]
     pub subscribers: usize,
     /// Number of idle connections (idle), or of concurrent clients (connect-cycle, takeover,
@@ -134,6 +134,9 @@ pub enum Scenario {
     Offline,
     /// Retained messages that are stored, and then read by new subscribers.
     Retained,
+    /// One message for many persistent subscribers: while they are connected, while they are away,
+    /// and as a retained message.
+    Rollout,
 }
 
 impl fmt::Display for Scenario {
@@ -150,6 +153,7 @@ impl fmt::Display for Scenario {
             Self::Failover => "failover",
             Self::Offline => "offline",
             Self::Retained => "retained",
+            Self::Rollout => "rollout",
         })
     }
 }
@@ -212,6 +216,10 @@ impl Args {
         ensure!(
             !(self.scenario == Scenario::Offline && self.qos == 0),
             "the offline scenario needs --qos 1 or 2: QoS 0 messages are not queued"
+        );
+        ensure!(
+            self.scenario != Scenario::Rollout || self.qos == 1,
+            "the rollout scenario needs --qos 1"
         );
         ensure!(
             !self.prefix.is_empty() && !self.prefix.contains(['+', '#', '\0']),

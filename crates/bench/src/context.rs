@@ -72,7 +72,7 @@ impl Context {
             password: self.args.password.clone(),
             keep_alive: self.args.keep_alive,
             persistent,
-            read_size: if self.args.scenario == Scenario::Idle {
+            read_size: if matches!(self.args.scenario, Scenario::Idle | Scenario::Rollout) {
                 READ_SIZE_IDLE
             } else {
                 READ_SIZE
@@ -82,12 +82,20 @@ impl Context {
 
     /// Total resource use of the broker's processes, if --pid is given.
     pub(crate) fn sample_broker(&self) -> anyhow::Result<Option<ProcessSample>> {
-        let mut together = None;
+        let mut together: Option<ProcessSample> = None;
         for pid in &self.args.pid {
             let sample = process::sample(*pid)?;
-            let sum: &mut ProcessSample = together.get_or_insert_default();
+            let Some(sum) = &mut together else {
+                together = Some(sample);
+                continue;
+            };
             sum.cpu_seconds += sample.cpu_seconds;
             sum.resident_bytes += sample.resident_bytes;
+            sum.resident_bytes_peak += sample.resident_bytes_peak;
+            sum.written_bytes = sum
+                .written_bytes
+                .zip(sample.written_bytes)
+                .map(|(sum, more)| sum + more);
         }
         Ok(together)
     }
@@ -104,6 +112,11 @@ impl Context {
             },
             resident_bytes_before: before.resident_bytes,
             resident_bytes_after: after.resident_bytes,
+            resident_bytes_peak: after.resident_bytes_peak,
+            written_bytes: after
+                .written_bytes
+                .zip(before.written_bytes)
+                .map(|(after, before)| after - before),
         }
     }
 

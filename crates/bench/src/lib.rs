@@ -24,6 +24,7 @@ mod process;
 mod publisher;
 mod report;
 mod retained;
+mod rollout;
 mod rounds;
 mod smoke;
 mod stats;
@@ -69,6 +70,7 @@ pub fn measure(args: Args) -> anyhow::Result<Report> {
             Scenario::Failover => failover::run(&context).await,
             Scenario::Offline => offline::run(&context).await,
             Scenario::Retained => retained::run(&context).await,
+            Scenario::Rollout => rollout::run(&context).await,
         }
     });
     runtime.shutdown_timeout(Duration::from_millis(100));

@@ -14,6 +14,10 @@ pub(crate) struct ProcessSample {
     pub(crate) cpu_seconds: f64,
     /// Resident memory.
     pub(crate) resident_bytes: u64,
+    /// Highest resident memory since the start.
+    pub(crate) resident_bytes_peak: u64,
+    /// Bytes written to disks. `None`: the process belongs to another user.
+    pub(crate) written_bytes: Option<u64>,
 }
 
 /// Reads the resource use of a process.
@@ -25,7 +29,11 @@ pub(crate) fn sample(pid: u32) -> anyhow::Result<ProcessSample> {
     let cpu_seconds = cpu_seconds(&stat).with_context(|| format!("cannot parse /proc/{pid}/stat"))?;
     Ok(ProcessSample {
         cpu_seconds,
-        resident_bytes: resident_bytes(&status).unwrap_or(0),
+        resident_bytes: number(&status, "VmRSS:").unwrap_or(0) * 1024,
+        resident_bytes_peak: number(&status, "VmHWM:").unwrap_or(0) * 1024,
+        written_bytes: fs::read_to_string(format!("/proc/{pid}/io"))
+            .ok()
+            .and_then(|io| number(&io, "write_bytes:")),
     })
 }
 
@@ -37,10 +45,10 @@ fn cpu_seconds(stat: &str) -> Option<f64> {
     Some((user + system) / TICKS_PER_SECOND)
 }
 
-fn resident_bytes(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kibibytes: u64 = line.split_whitespace().next()?.parse().ok()?;
-    Some(kibibytes * 1024)
+/// The number in the line with this name.
+fn number(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -105,6 +105,10 @@ pub struct ProcessUse {
     pub resident_bytes_before: u64,
     /// Resident memory after the measurement.
     pub resident_bytes_after: u64,
+    /// Highest resident memory since the process started.
+    pub resident_bytes_peak: u64,
+    /// Bytes written to disks; absent for a process of another user.
+    pub written_bytes: Option<u64>,
 }
 
 impl Latency {
@@ -325,10 +329,15 @@ impl fmt::Display for ProcessUse {
         }
         write!(
             f,
-            "{:.1} MiB resident, then {:.1}",
+            "{:.1} MiB resident, then {:.1}, at most {:.1}",
             mebibytes(self.resident_bytes_before),
-            mebibytes(self.resident_bytes_after)
-        )
+            mebibytes(self.resident_bytes_after),
+            mebibytes(self.resident_bytes_peak)
+        )?;
+        match self.written_bytes {
+            Some(bytes @ 1..) => write!(f, ", {:.1} MiB written", mebibytes(bytes)),
+            _ => Ok(()),
+        }
     }
 }
 

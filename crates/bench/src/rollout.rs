@@ -1,0 +1,144 @@
+//! One message for a whole fleet of persistent sessions, in the three ways that it can reach them.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use bytes::Bytes;
+use mqtt_codec::{Acknowledgement, Packet, Publication, QoS, ReasonCode};
+use mqtt_topic::TopicName;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use crate::client::{Client, first_packet_id};
+use crate::context::Context;
+use crate::fleet::connect_all;
+use crate::process;
+use crate::report::{Phase, Report};
+use crate::smoke::Refused;
+
+/// Payloads that devices may be receiving at the same time. The generator holds each of them whole.
+const RECEIVING_BYTES_MAX: usize = 1 << 30;
+/// Time limit for a device to get its message, and for the acknowledgement of a publish.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Devices that connect at the same time.
+const OPENING_MAX: usize = 64;
+
+/// Sends one message in each way.
+pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
+    let (devices, mut report) = (context.args.subscribers, Report::new(&context.args));
+    let [command, firmware] = ["command", "firmware"].map(|name| format!("{}/{name}", context.root()));
+    let mut connected = connect_all(context, 's', true, vec![vec![command.clone()]; devices]).await?;
+    let (broker_before, own_before) = (context.sample_broker()?, process::sample(std::process::id())?);
+    let began = Instant::now();
+    for (number, name) in (1..).zip(["live", "queued", "retained"]) {
+        let (payload, began) = (Bytes::from(vec![number; context.args.payload]), Instant::now());
+        let filter = (name == "retained").then_some(&firmware);
+        publish(
+            context,
+            filter.unwrap_or(&command),
+            payload.clone(),
+            filter.is_some(),
+        )
+        .await?;
+        let failures = receive_all(context, std::mem::take(&mut connected), filter, &payload).await?;
+        let phase = Phase::new(name, (devices - failures.len()) as u64, began.elapsed());
+        context.progress(|| format!("{name}: {} devices in {:.1} s", phase.count, phase.seconds));
+        report.phases.push(phase);
+        report.failures.extend(failures);
+    }
+    report.lost = report.failures.len() as u64;
+    report.failures.truncate(10);
+    report.delivered_in_all = 3 * devices as u64 - report.lost;
+    report.set_throughput(began.elapsed(), 3, report.delivered_in_all);
+    (report.persistent, report.connections) = (true, devices);
+    let (broker_after, own_after) = (context.sample_broker()?, process::sample(std::process::id())?);
+    let used = |(before, after)| Context::process_use(before, after, report.delivered);
+    (report.broker, report.generator) = (
+        broker_before.zip(broker_after).map(used),
+        Some(used((own_before, own_after))),
+    );
+    publish(context, &firmware, Bytes::new(), true).await?;
+    context.forget_sessions('s', devices).await;
+    Ok(report)
+}
+
+async fn publish(context: &Context, topic: &str, payload: Bytes, retain: bool) -> anyhow::Result<()> {
+    let topic = TopicName::parse(topic.into()).map_err(|error| anyhow!("check --prefix: {error}"))?;
+    let mut client = Client::connect(&context.target(0), &context.identity('p', 0, false)).await?;
+    client.queue_publish(
+        &Publication::new(topic, payload),
+        QoS::AtLeastOnce,
+        retain,
+        Some(first_packet_id()),
+    );
+    client.flush().await?;
+    match timeout(TIMEOUT, client.receive())
+        .await
+        .context("timeout while waiting for PUBACK")??
+    {
+        Packet::PubAck(ack) => Refused::check("PUBLISH", ack.reason_code)?,
+        other => bail!("expected PUBACK, received {other:?}"),
+    }
+    client.disconnect().await
+}
+
+/// Lets each device take the message and leave. Those that are not `connected` connect first, and
+/// subscribe to the filter. Returns the errors of the devices.
+async fn receive_all(
+    context: &Context,
+    connected: Vec<Client>,
+    filter: Option<&String>,
+    payload: &Bytes,
+) -> anyhow::Result<Vec<String>> {
+    let receiving = Arc::new(Semaphore::new((RECEIVING_BYTES_MAX / payload.len()).max(1)));
+    let (opening, mut connected) = (Arc::new(Semaphore::new(OPENING_MAX)), connected.into_iter());
+    let device = |number| {
+        let (target, identity) = (context.target(number), context.identity('s', number, true));
+        let (receiving, opening) = (Arc::clone(&receiving), Arc::clone(&opening));
+        let (client, filter, payload) = (connected.next(), filter.cloned(), payload.clone());
+        context.workers.handle(number).spawn(async move {
+            let _receiving = receiving.acquire().await?;
+            let client = match client {
+                Some(client) => client,
+                None => {
+                    let _opening = opening.acquire().await?;
+                    Client::connect(&target, &identity).await?
+                }
+            };
+            timeout(TIMEOUT, take(client, filter, &payload))
+                .await
+                .context("the message has not arrived")?
+        })
+    };
+    let (tasks, mut failures): (Vec<_>, _) =
+        ((0..context.args.subscribers).map(device).collect(), Vec::new());
+    for task in tasks {
+        failures.extend(task.await?.err().map(|error| format!("{error:#}")));
+    }
+    Ok(failures)
+}
+
+/// Acknowledges messages up to the one with this payload. Earlier ones may be repeated.
+async fn take(mut client: Client, filter: Option<String>, payload: &Bytes) -> anyhow::Result<()> {
+    if let Some(filter) = filter {
+        client.queue_subscribe(&[filter], QoS::AtLeastOnce, first_packet_id())?;
+        client.flush().await?;
+    }
+    loop {
+        let Packet::Publish(publish) = client.receive().await? else {
+            continue;
+        };
+        let packet_id = publish.packet_id.context("QoS 1 message without a packet id")?;
+        client
+            .send(&Packet::PubAck(Acknowledgement::new(
+                packet_id,
+                ReasonCode::Success,
+            )))
+            .await?;
+        if publish.publication.payload_slice() == payload {
+            return client.disconnect().await;
+        }
+        ensure!(publish.dup, "a message has another payload than was published");
+    }
+}
