@@ -501,7 +501,7 @@ pub struct Origin {
 pub struct ShardCommand {
     #[prost(
         oneof = "shard_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
     )]
     pub command: ::core::option::Option<shard_command::Command>,
 }
@@ -549,6 +549,12 @@ pub mod shard_command {
         RewindSource(super::RewindSource),
         #[prost(message, tag = "20")]
         Assign(super::Assignments),
+        #[prost(message, tag = "21")]
+        KeepBody(super::KeepBody),
+        #[prost(message, tag = "22")]
+        QueueRetained(super::QueueRetained),
+        #[prost(message, tag = "23")]
+        TrackRetained(super::TrackRetained),
     }
 }
 /// Forgets the messages of another shard's outbox after this `source_number`. That shard has lost
@@ -785,6 +791,69 @@ pub struct Append {
     #[prost(uint64, optional, tag = "7")]
     pub source_floor: ::core::option::Option<u64>,
 }
+/// Stores a message that later commands name by its digest, so that the log and the disk have it
+/// once for all sessions. The shard keeps it for some minutes, or while a queue refers to it.
+/// Changes nothing but that time if the digest is known. Since protocol 4.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepBody {
+    /// A SHA-256 hash that identifies the publication.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub digest: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub publication: ::core::option::Option<Publication>,
+}
+/// Appends retained messages to a session's queue for one of its subscriptions, all or none.
+/// Rejected as NO_BODY if a digest is unknown, and as QUEUE_FULL if they do not fit. Since protocol
+/// 4.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueRetained {
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// The subscription, and where its remaining retained messages begin.
+    #[prost(message, optional, tag = "3")]
+    pub cursor: ::core::option::Option<RetainedCursor>,
+    #[prost(message, repeated, tag = "4")]
+    pub copies: ::prost::alloc::vec::Vec<RetainedCopy>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RetainedCopy {
+    /// The message, from `KeepBody`.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub digest: ::prost::bytes::Bytes,
+    /// The QoS of the delivery: 1 or 2.
+    #[prost(uint32, tag = "2")]
+    pub qos: u32,
+}
+/// Records that retained messages are still to be sent for these subscriptions. Since protocol 4.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrackRetained {
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub cursors: ::prost::alloc::vec::Vec<RetainedCursor>,
+}
+/// The retained messages that a subscription has not got yet.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RetainedCursor {
+    #[prost(string, tag = "1")]
+    pub filter: ::prost::alloc::string::String,
+    /// Absent: it has got all.
+    #[prost(message, optional, tag = "2")]
+    pub next: ::core::option::Option<RetainedPosition>,
+}
+/// Retained messages are read shard by shard, and by topic within a shard.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RetainedPosition {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// Empty: from the first topic.
+    #[prost(string, tag = "2")]
+    pub after_topic: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SequenceRange {
     #[prost(uint64, tag = "1")]
@@ -947,6 +1016,10 @@ pub struct RestoreMessage {
     /// The client has sent its PUBREC, so only the PUBREL is to be sent.
     #[prost(bool, tag = "9")]
     pub received: bool,
+    /// In place of `publication`: a message from `KeepBody`. Rejected as NO_BODY if it is unknown.
+    /// Since protocol 4.
+    #[prost(bytes = "bytes", tag = "10")]
+    pub digest: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardResponse {
@@ -1031,6 +1104,9 @@ pub struct Connected {
     /// An upper limit for the deliveries that earlier connections have left in flight. 0: unknown.
     #[prost(uint32, tag = "12")]
     pub window_before: u32,
+    /// Subscriptions that have not got all their retained messages.
+    #[prost(message, repeated, tag = "13")]
+    pub retained: ::prost::alloc::vec::Vec<RetainedCursor>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Subscribed {
@@ -1085,6 +1161,8 @@ pub mod rejected {
         PacketIdInUse = 3,
         Malformed = 4,
         SessionExists = 5,
+        NoBody = 6,
+        QueueFull = 7,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1099,6 +1177,8 @@ pub mod rejected {
                 Self::PacketIdInUse => "PACKET_ID_IN_USE",
                 Self::Malformed => "MALFORMED",
                 Self::SessionExists => "SESSION_EXISTS",
+                Self::NoBody => "NO_BODY",
+                Self::QueueFull => "QUEUE_FULL",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1110,6 +1190,8 @@ pub mod rejected {
                 "PACKET_ID_IN_USE" => Some(Self::PacketIdInUse),
                 "MALFORMED" => Some(Self::Malformed),
                 "SESSION_EXISTS" => Some(Self::SessionExists),
+                "NO_BODY" => Some(Self::NoBody),
+                "QUEUE_FULL" => Some(Self::QueueFull),
                 _ => None,
             }
         }
@@ -1480,7 +1562,7 @@ pub struct CallRequest {
     pub id: u64,
     #[prost(
         oneof = "call_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     pub body: ::core::option::Option<call_request::Body>,
 }
@@ -1530,6 +1612,10 @@ pub mod call_request {
         PublishRetained(super::PublishRetained),
         #[prost(message, tag = "22")]
         AwaitOutbox(super::AwaitOutbox),
+        #[prost(message, tag = "23")]
+        SnapshotChunk(super::SnapshotChunk),
+        #[prost(message, tag = "24")]
+        KeepBodies(super::KeepBodies),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1538,7 +1624,7 @@ pub struct CallResponse {
     pub id: u64,
     #[prost(
         oneof = "call_response::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     pub body: ::core::option::Option<call_response::Body>,
 }
@@ -1583,6 +1669,8 @@ pub mod call_response {
         Kicked(super::Kicked),
         #[prost(message, tag = "19")]
         RetainedPublished(super::RetainedPublished),
+        #[prost(message, tag = "20")]
+        SnapshotProgress(super::SnapshotProgress),
     }
 }
 /// Publishes retained messages through the leader of their topics' shards. It stores and routes them
@@ -1877,6 +1965,41 @@ pub struct SnapshotAnswer {
     #[prost(message, optional, tag = "1")]
     pub vote: ::core::option::Option<super::raft::v1::Vote>,
 }
+/// A part of a snapshot: first its message bodies in the order of their keys, then its records.
+/// Since protocol 4, which does not use `InstallSnapshot`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SnapshotChunk {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(message, optional, tag = "2")]
+    pub vote: ::core::option::Option<super::raft::v1::Vote>,
+    #[prost(message, optional, tag = "3")]
+    pub applied: ::core::option::Option<super::raft::v1::Applied>,
+    /// The receiver's progress that this part continues. The part is ignored if that has changed.
+    /// Absent: only asks for the progress.
+    #[prost(message, optional, tag = "4")]
+    pub after: ::core::option::Option<SnapshotProgress>,
+    #[prost(message, repeated, tag = "5")]
+    pub bodies: ::prost::alloc::vec::Vec<super::raft::v1::Record>,
+    #[prost(message, repeated, tag = "6")]
+    pub records: ::prost::alloc::vec::Vec<super::raft::v1::Record>,
+    /// The snapshot is complete: install it.
+    #[prost(bool, tag = "7")]
+    pub is_last: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotProgress {
+    /// The receiver has the snapshot's bodies up to this key: from its own checkpoint, or from parts
+    /// of this snapshot or an earlier one. Empty: it has none.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub last_body: ::prost::bytes::Bytes,
+    /// The number of records received.
+    #[prost(uint64, tag = "2")]
+    pub records: u64,
+    /// Set when the transfer is over. The snapshot was installed, unless this vote is a later one.
+    #[prost(message, optional, tag = "3")]
+    pub vote: ::core::option::Option<super::raft::v1::Vote>,
+}
 /// Proposes an entry to the leader of a group: an encoded `ShardEntry` without its time, or a
 /// `MetaCommand`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1973,6 +2096,15 @@ pub mod session_part {
         Message(super::RestoreMessage),
     }
 }
+/// Asks a shard's leader to store those of these messages that the shard lacks. So nodes that want
+/// the same message do not each write it to the log. Answered with `done`. Since protocol 4.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeepBodies {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub bodies: ::prost::alloc::vec::Vec<KeepBody>,
+}
 /// Reads retained messages from a shard's leader, for a node without a replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadRetained {
@@ -1985,6 +2117,10 @@ pub struct ReadRetained {
     /// Continue after this topic.
     #[prost(string, tag = "4")]
     pub after_topic: ::prost::alloc::string::String,
+    /// The memory that the caller has for the answer. A first message above it is not sent. 0:
+    /// unknown.
+    #[prost(uint64, tag = "5")]
+    pub reserved_bytes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Retained {
@@ -1993,6 +2129,9 @@ pub struct Retained {
     /// Whether more messages follow the last one.
     #[prost(bool, tag = "2")]
     pub more: bool,
+    /// The size of the first message that was left out for lack of room.
+    #[prost(uint64, tag = "3")]
+    pub withheld_bytes: u64,
 }
 /// Reads a session's queue from its shard's leader, for the node that owns the session and has no
 /// replica.
@@ -2010,6 +2149,10 @@ pub struct FetchQueue {
     pub messages_max: u32,
     #[prost(uint64, tag = "6")]
     pub bytes_max: u64,
+    /// The memory that the caller has for the answer. A first message above it is not sent. 0:
+    /// unknown.
+    #[prost(uint64, tag = "7")]
+    pub reserved_bytes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Fetched {
@@ -2020,6 +2163,9 @@ pub struct Fetched {
     pub messages: ::prost::alloc::vec::Vec<QueuedMessage>,
     #[prost(uint64, tag = "3")]
     pub next_sequence: u64,
+    /// The size of the messages that were left out for `reserved_bytes`.
+    #[prost(uint64, tag = "4")]
+    pub withheld_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueuedMessage {
@@ -2502,6 +2648,8 @@ pub struct QueueRecord {
     /// to them by position.
     #[prost(message, repeated, tag = "6")]
     pub subscription_ids: ::prost::alloc::vec::Vec<SubscriptionIds>,
+    #[prost(message, repeated, tag = "7")]
+    pub retained: ::prost::alloc::vec::Vec<RetainedCursor>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InboundRecord {
@@ -2543,6 +2691,15 @@ pub struct MessageRecord {
     /// 0: never.
     #[prost(uint64, tag = "2")]
     pub expires_at_ms: u64,
+}
+/// Key `d`, digest: a message from `KeepBody`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DigestRecord {
+    #[prost(message, optional, tag = "1")]
+    pub message: ::core::option::Option<MessageReference>,
+    /// The message is kept until this time even if no queue refers to it. 0: that time has passed.
+    #[prost(uint64, tag = "2")]
+    pub kept_until_ms: u64,
 }
 /// Key `o`, number: a message not yet delivered to all of its destinations.
 #[derive(Clone, PartialEq, ::prost::Message)]

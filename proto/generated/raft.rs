@@ -72,20 +72,37 @@ pub mod entry {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Blank {}
-/// Key `b` of a shard's store: the message bodies in the tree beside it. A body is identified by the
-/// index of its Raft entry and the position of its command in that entry.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+/// Key `b` of a shard's store: its message bodies outside the log. They are in segment files, or in
+/// the tree beside the store if layout 2 has put them there. A body is identified by the index of
+/// its Raft entry and the position of its command in that entry.
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Spilled {
-    /// The tree has the bodies of all messages that the state refers to, from entries up to this
-    /// index.
+    /// Segments and tree have the bodies of all messages that the state refers to, from entries up to
+    /// this index.
     #[prost(uint64, tag = "1")]
     pub up_to: u64,
-    /// Bodies that nothing refers to any more and that are still to be removed: the index and the
-    /// position of each.
+    /// Bodies that are still to be removed from the tree: the index and the position of each.
     #[prost(uint64, repeated, tag = "2")]
     pub loose_indexes: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint32, repeated, tag = "3")]
     pub loose_commands: ::prost::alloc::vec::Vec<u32>,
+    /// Since layout 3.
+    #[prost(message, repeated, tag = "4")]
+    pub segments: ::prost::alloc::vec::Vec<SegmentLength>,
+}
+/// A segment file, and how much of it belongs to the checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SegmentLength {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(uint32, tag = "2")]
+    pub length: u32,
+}
+/// The segment files with the long records of a store, in the order of their keys. Since layout 3.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SegmentList {
+    #[prost(message, repeated, tag = "1")]
+    pub segments: ::prost::alloc::vec::Vec<SegmentLength>,
 }
 /// The last log entry that a checkpoint includes, and the membership at that point.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -1,5 +1,6 @@
 //! `cargo xtask`: tasks for checking, testing, fuzzing, measuring and trying out the project.
 
+mod budget;
 mod cluster;
 mod compare;
 mod crash;
@@ -33,6 +34,9 @@ cargo xtask COMMAND
   crash [--rounds N]     kills a broker under load N times (default 100) and checks that all delivery guarantees hold
   hostile [--within MS]  runs the tests with hostile clients one by one; a well-behaved client must always be
                          served within MS milliseconds (default 250)
+  budget [--scale N] [--seed N] [--backlog MIB]
+                         checks the memory budget: random rollouts at N times the usual size (default 10), and a
+                         new node that copies a backlog (default 5120 MiB)
   storm [--clients N]    restarts a broker and reconnects N clients at once (default 20000)
   simulate [--seeds N] [--first N] [--only NAME]
                          runs every simulation of a cluster with N seeds (default 100) and prints a table
@@ -87,6 +91,7 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
         "tools" => tools::install().and_then(|()| judges::install()),
         "crash" => crash::run(rest),
         "hostile" => hostile::run(rest),
+        "budget" => budget::run(rest),
         "storm" => storm::run(rest),
         "simulate" => simulate::run(rest),
         "upgrade" => upgrade::run(rest),

@@ -39,6 +39,7 @@ use tracing::{debug, info};
 use crate::auth::Authenticator;
 use crate::auth::gate;
 use crate::auth::gate::Gates;
+use crate::limits::overload::account::Accountant;
 use crate::limits::queue_memory::QueueMemory;
 use crate::limits::quotas::Quotas;
 use crate::net::peer_net;
@@ -385,10 +386,12 @@ async fn open_node(
         node: Arc::clone(&late),
     });
     let opened = cluster_config(&config)?;
-    let memory = QueueMemory::new(
-        opened.queue_memory_bytes,
-        Arc::clone(&opened.queue_memory_elsewhere),
-    );
+    // Replaying the log needs memory before the first check.
+    let budget = Accountant::default().update(config.overload.memory_max.get(), 0);
+    opened
+        .memory
+        .set_budget(budget.map_or(u64::MAX, |account| account.budget));
+    let memory = QueueMemory::new(opened.queue_memory_bytes, Arc::clone(&opened.memory));
     let quotas = Quotas::new(&config, memory);
     let cluster = open(opened, clock, observer).await?;
     authenticator.attach(&cluster);

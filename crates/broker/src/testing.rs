@@ -59,7 +59,7 @@ pub(crate) fn subscribe(
         client.into(),
         10_000,
         100_000,
-        &node.quotas.memory,
+        &node.quotas.memory.holder(""),
     );
     let parsed = SubscriptionFilter::parse(filter.into()).unwrap();
     let (filter_part, grant) = (parsed.filter(), Arc::new(grant));

@@ -36,8 +36,9 @@ fn wholes() -> Vec<(&'static str, Recode)> {
     let logs = named!("flotilla.v1", cluster_proto: ShardEntry MetaCommand);
     let checkpoints = named!("flotilla.v1", cluster_proto:
         MetaRecord Member PlacementRecord RouteRecord ShareMemberRecord UserRecord RulesRecord AccessRecord Ban VolumeRecord
-        ShardRecord AnnouncedRecord SessionRecord Subscription QueueRecord QueueChunk MessageRecord OutboxRecord Publication);
-    let disk = named!("flotilla.raft.v1", cluster_proto::raft: Entry Vote LogId Applied Snapshot Spilled);
+        ShardRecord AnnouncedRecord SessionRecord Subscription QueueRecord QueueChunk MessageRecord OutboxRecord Publication
+        DigestRecord);
+    let disk = named!("flotilla.raft.v1", cluster_proto::raft: Entry Vote LogId Applied Snapshot Spilled SegmentList);
     [peers, logs, checkpoints, disk].concat()
 }
 

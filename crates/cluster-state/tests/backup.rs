@@ -70,6 +70,7 @@ fn backup(shard: &Shard) -> Vec<Command> {
         }));
         for copy in shard.state.message_copies(&behind, 0, usize::MAX, usize::MAX) {
             commands.push(Command::RestoreMessage(RestoreMessage {
+                digest: Default::default(),
                 backup: BACKUP,
                 client: behind.clone(),
                 sequence: copy.item.sequence,

@@ -20,6 +20,7 @@ const GOLDEN_MANY: &str = include_str!("golden/shard-2.txt");
 const GOLDEN_OWNED: &str = include_str!("golden/shard-3.txt");
 const GOLDEN_RESTORED: &str = include_str!("golden/shard-4.txt");
 const GOLDEN_WILLS: &str = include_str!("golden/shard-5.txt");
+const GOLDEN_COPIES: &str = include_str!("golden/shard-6.txt");
 const GOLDEN_META: &str = include_str!("golden/meta-1.txt");
 
 /// Records of a cluster with a single node.
@@ -88,6 +89,18 @@ fn records_of_wills_with_publisher_attributes_are_unchanged() {
     let state = ShardState::restore(from_text(GOLDEN_WILLS)).expect("can be read");
     state.check().expect("sound");
     assert_eq!(state.records(), from_text(GOLDEN_WILLS));
+}
+
+/// Messages with digests, and a subscription that has not got all its retained messages.
+#[test]
+fn records_of_retained_copies_are_unchanged() {
+    same_history_same_records(
+        &crate::retained_copies::with_copies().state.records(),
+        GOLDEN_COPIES,
+    );
+    let state = ShardState::restore(from_text(GOLDEN_COPIES)).expect("can be read");
+    state.check().expect("sound");
+    assert_eq!(state.records(), from_text(GOLDEN_COPIES));
 }
 
 #[test]
@@ -240,6 +253,7 @@ fn restored() -> Shard {
     }));
     for sequence in [299, 6] {
         shard.apply(Command::RestoreMessage(RestoreMessage {
+            digest: Default::default(),
             backup: 0xbac0,
             client: "away".into(),
             sequence,

@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::common::{NEVER_S, Shard, message, will, will_with_author};
+use crate::common::{NEVER_S, Shard, digest, message, will, will_with_author};
 use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{
-    Acknowledge, Announce, Append, Connect, Disconnect, EndSession, Inbound, NodeDown, Origin, OutboxDone,
-    Publication, Receive, Release, RestoreMessage, RestoreSession, Retain, SequenceRange, ShardCommand,
-    Subscribe, Subscription, Tick, Unannounce, Unsubscribe,
+    Acknowledge, Announce, Append, Connect, Disconnect, EndSession, Inbound, KeepBody, NodeDown, Origin,
+    OutboxDone, Publication, QueueRetained, Receive, Release, RestoreMessage, RestoreSession, Retain,
+    RetainedCopy, RetainedCursor, RetainedPosition, SequenceRange, ShardCommand, Subscribe, Subscription,
+    Tick, TrackRetained, Unannounce, Unsubscribe,
 };
 use cluster_state::{ApplyContext, ShardState};
 use proptest::prelude::*;
@@ -208,7 +209,14 @@ fn restore() -> impl Strategy<Value = Command> {
                 (qos, retain, received),
                 (subscription_ids, share_filter),
             )| {
+                let is_named = sequence % 3 == 0;
+                let publication = publication.filter(|_| !is_named);
                 Command::RestoreMessage(RestoreMessage {
+                    digest: if is_named {
+                        digest(sequence as u8 / 3)
+                    } else {
+                        Default::default()
+                    },
                     backup,
                     client,
                     sequence,
@@ -222,6 +230,47 @@ fn restore() -> impl Strategy<Value = Command> {
             },
         );
     prop_oneof![session, message]
+}
+
+/// Commands for the retained messages of new subscriptions, with a few digests.
+fn retained_copies() -> impl Strategy<Value = Command> {
+    let cursor = || {
+        let next = prop::option::of((0..2u32, select(vec!["", "t"])));
+        (filter(), next).prop_map(|(filter, next)| RetainedCursor {
+            filter,
+            next: next.map(|(shard, topic)| RetainedPosition {
+                shard,
+                after_topic: topic.to_owned(),
+            }),
+        })
+    };
+    let copy = (0..4u8, select(vec![0, 1, 1, 1, 2])).prop_map(|(number, qos)| RetainedCopy {
+        digest: digest(number),
+        qos,
+    });
+    prop_oneof![
+        (0..4u8, prop::option::weighted(0.98, publication())).prop_map(|(number, publication)| {
+            Command::KeepBody(KeepBody {
+                digest: digest(number),
+                publication,
+            })
+        }),
+        (client(), cursor(), prop::collection::vec(copy, 0..3)).prop_map(|(client, cursor, copies)| {
+            Command::QueueRetained(QueueRetained {
+                client,
+                epoch: 1,
+                cursor: Some(cursor),
+                copies,
+            })
+        }),
+        (client(), prop::collection::vec(cursor(), 0..3)).prop_map(|(client, cursors)| {
+            Command::TrackRetained(TrackRetained {
+                client,
+                epoch: 1,
+                cursors,
+            })
+        }),
+    ]
 }
 
 fn numbers() -> impl Strategy<Value = u64> {
@@ -288,6 +337,7 @@ fn command() -> impl Strategy<Value = Command> {
         2 => (prop::collection::vec(filter(), 0..3), 0..120u64)
             .prop_map(|(filters, version)| Command::Announce(Announce { filters, version })),
         5 => restore(),
+        8 => retained_copies(),
         1 => prop::collection::vec(filter(), 0..3)
             .prop_map(|filters| Command::Unannounce(Unannounce { filters })),
     ]
@@ -303,6 +353,8 @@ fn with_latest_epoch(command: &mut Command, epochs: &BTreeMap<String, u64>, drif
         Command::Receive(command) => (&command.client, &mut command.epoch),
         Command::Inbound(command) => (&command.client, &mut command.epoch),
         Command::Release(command) => (&command.client, &mut command.epoch),
+        Command::QueueRetained(command) => (&command.client, &mut command.epoch),
+        Command::TrackRetained(command) => (&command.client, &mut command.epoch),
         _ => return,
     };
     if let Some(latest) = epochs.get(client).filter(|_| !drift) {
@@ -316,6 +368,7 @@ fn with_expiry(command: &mut Command, now_ms: u64) {
         Command::Append(command) => &mut command.publication,
         Command::Inbound(command) => &mut command.publication,
         Command::Retain(command) => &mut command.publication,
+        Command::KeepBody(command) => &mut command.publication,
         Command::RestoreMessage(command) => &mut command.publication,
         _ => return,
     };

@@ -16,6 +16,7 @@ mod origins;
 mod pieces;
 mod queues;
 mod retained;
+mod retained_copies;
 mod settings;
 mod shares;
 mod sources;

@@ -46,6 +46,8 @@ pub use ops::{
 pub use raft::BatchDone;
 pub use routes::{ForwardDone, Routes, Unannounced};
 pub use sessions::{PreviousConnection, Sessions};
-pub use shard::{Done, ForwardedRetained, OUTBOX_BATCH_MAX, Shards};
+pub use shard::{
+    Done, ForwardedRetained, NamedBody, OUTBOX_BATCH_MAX, RetainedBarrier, RetainedRead, RetainedRoom, Shards,
+};
 pub use storage::LAYOUT;
 pub use time::{Clock, ClusterClock, SinceBoot, SystemClock};

@@ -17,7 +17,7 @@ use crate::base::{Config, Observer, PeerConfig};
 use crate::time::ClusterClock;
 
 pub(crate) use data_dir::open_data_dir;
-pub(crate) use disk::Disk;
+pub(crate) use disk::{CHECKPOINT_MARGIN_BYTES, Disk, kept_free};
 pub(crate) use identity::{NodeIdentity, first_series};
 pub(crate) use leader_call::{Delivery, KnowsLeader, failed, retry};
 pub(crate) use lease::Lease;

@@ -11,6 +11,8 @@ mod proposer;
 pub(crate) mod rpc;
 mod runtime;
 mod snapshot_metric;
+mod snapshot_receiver;
+mod snapshot_sender;
 mod types;
 mod vote_pause;
 
@@ -18,7 +20,7 @@ pub(crate) use group::{Group, META_GROUP, group_of};
 pub(crate) use heartbeat_answer::HeartbeatAnswers;
 pub(crate) use kept_log::KeptLog;
 pub(crate) use log_store::LogStore;
-pub(crate) use machine::{Applied, Machine, SnapshotData, received_snapshot};
+pub(crate) use machine::{Applied, Machine, OwnBodies, SnapshotBodies, SnapshotData};
 pub use proposer::BatchDone;
 pub(crate) use proposer::{EntryNumber, Proposer, Target, stamped};
 pub(crate) use types::{Callback, Payload, Responses, TypeConfig};

@@ -5,13 +5,14 @@ mod body_cache;
 mod cache;
 mod counts;
 mod machine;
+mod named_bodies;
 mod proposals;
 mod publish_order;
 mod queues;
 mod reads;
 mod remote_queues;
 mod retained;
-mod retained_topics;
+mod retained_pages;
 mod slot;
 
 use std::sync::Arc;
@@ -27,12 +28,14 @@ use crate::raft::{Group, Machine, group_of};
 
 pub(crate) use body_cache::Bodies;
 pub(crate) use machine::{RemoteOwners, Shard, ShardContext};
+pub use named_bodies::NamedBody;
 pub use proposals::Done;
 pub(crate) use proposals::command;
 pub use publish_order::ForwardedRetained;
 pub use queues::OUTBOX_BATCH_MAX;
 pub(crate) use reads::{PAUSE, READ, READ_TIMEOUT, voters_in};
 pub(crate) use remote_queues::RemoteQueues;
+pub use retained_pages::{RetainedBarrier, RetainedRead, RetainedRoom};
 pub(crate) use slot::{ForwardedEntry, ShardTarget, Slot, propose_here, run_forwarded};
 
 /// All shards of the cluster.
@@ -45,6 +48,7 @@ pub struct Shards {
     pub(crate) log: Arc<RaftLog>,
     pub(crate) context: ShardContext,
     pub(crate) remote_queues: RemoteQueues,
+    named_bodies: named_bodies::NamedBodies,
 }
 
 impl Shards {
@@ -62,6 +66,7 @@ impl Shards {
             log: Arc::new(log),
             context,
             remote_queues: RemoteQueues::default(),
+            named_bodies: named_bodies::NamedBodies::default(),
         }
     }
 

@@ -17,7 +17,6 @@ use cluster::{
     ShardId, StartError, SystemClock,
 };
 use common::{connect, request, subscribe, wait_for};
-use storage::{Files, SharedKv, StateStore};
 
 #[derive(Default)]
 struct Notes {
@@ -56,6 +55,7 @@ fn config(dir: &Path) -> Config {
         data_dir: dir.to_path_buf(),
         shards: 2,
         checkpoint_interval: Duration::from_secs(3600),
+        segment_bytes: 1 << 20,
         ..Config::default()
     }
 }
@@ -279,61 +279,42 @@ async fn checkpoints_and_purges_keep_queues_and_bodies_over_a_restart() {
     );
     assert!(
         loads > 0,
-        "the log of the oldest messages is purged, so they come from the state store"
+        "the log of the oldest messages is purged, so they come from segments"
     );
     assert_eq!(notes.shared_members.load(Ordering::Relaxed), 1);
 }
 
-/// Opens the state store of a stopped node, once its last tasks have released it.
-async fn open_state(dir: &Path) -> SharedKv {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
-    loop {
-        match Files::Real.open_kv(&dir.join("state"), 1 << 20) {
-            Ok(kv) => return kv,
-            Err(error) => assert!(tokio::time::Instant::now() < deadline, "{error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-/// Number of message bodies in the state store of a shard.
-async fn bodies_on_disk(dir: &Path, shard: u16) -> usize {
-    let kv = open_state(dir).await;
-    let mut bodies = 0;
-    let store = StateStore::open_bodies(kv, u64::from(shard) + 1).unwrap();
-    store
-        .scan(b"m", &mut |_, _| {
-            bodies += 1;
-            Ok(())
-        })
-        .unwrap();
-    bodies
+/// The segment files with message bodies.
+fn body_files(dir: &Path) -> Vec<std::path::PathBuf> {
+    let files = std::fs::read_dir(dir.join("segments"))
+        .unwrap()
+        .map(|file| file.unwrap().path());
+    files
+        .filter(|file| file.to_string_lossy().contains("-bodies-"))
+        .collect()
 }
 
 /// Publishes messages and stops after two checkpoints, which spill the bodies of queued messages to
-/// the state store.
-async fn spilled(dir: &Path, messages: usize) -> u16 {
+/// segments.
+async fn spilled(dir: &Path, messages: usize) {
     let cluster = start(config(dir)).await;
     let epoch = connect(&cluster, "durable").await.epoch;
     subscribe(&cluster, "durable", Epoch(epoch), "t").await;
     publish(&cluster, "durable", "t", 0..messages, 1000).await;
-    let shard = cluster.shards().shard_of_client("durable");
     cluster.shutdown().await;
     drop(cluster);
     // A start with a shutdown writes the second checkpoint.
     start(config(dir)).await.shutdown().await;
-    shard.0
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_reads_the_index_and_no_bodies() {
     let dir = tempfile::tempdir().unwrap();
-    let shard = spilled(dir.path(), 300).await;
-    assert_eq!(bodies_on_disk(dir.path(), shard).await, 300);
-    let kv = open_state(dir.path()).await;
-    kv.remove_tree((u64::from(shard) + 1) | 1 << 63).unwrap();
-    kv.checkpoint().unwrap();
-    drop(kv);
+    spilled(dir.path(), 300).await;
+    let file = &body_files(dir.path())[0];
+    let mut bytes = std::fs::read(file).unwrap();
+    bytes[..300_000].fill(0);
+    std::fs::write(file, bytes).unwrap();
 
     let cluster = start(config(dir.path())).await;
 
@@ -351,7 +332,7 @@ async fn a_start_reads_the_index_and_no_bodies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restarts_do_not_keep_bodies_of_finished_messages_on_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let shard = spilled(dir.path(), 300).await;
+    spilled(dir.path(), 300).await;
     let cluster = start(config(dir.path())).await;
     let epoch = connect(&cluster, "durable").await.epoch;
     let (queued, loads) = fetch_all(&cluster, "durable", Epoch(epoch)).await;
@@ -360,7 +341,10 @@ async fn restarts_do_not_keep_bodies_of_finished_messages_on_disk() {
     cluster.shutdown().await;
     drop(cluster);
 
-    assert_eq!(bodies_on_disk(dir.path(), shard).await, 50);
+    assert!(
+        bytes_in(&dir.path().join("segments")) < 60_000,
+        "50 of 300 bodies are needed"
+    );
     let cluster = start(config(dir.path())).await;
     let epoch = connect(&cluster, "durable").await.epoch;
     let (queued, _) = fetch_all(&cluster, "durable", Epoch(epoch)).await;

@@ -231,9 +231,9 @@ section! {
         bytes_max: ByteSize = ByteSize::from_mib(64), ByteSize::from_kib(1) => ByteSize::from_gib(1024);
         /// Memory for the waiting messages of all sessions of this node. Payloads of persistent
         /// sessions beyond it stay on disk only; their queue entries stay in memory with 17 bytes
-        /// each. Sessions that end with their connection can use three quarters of it; messages
-        /// beyond that are dropped and counted. Queues get less while memory is short, see
-        /// `[overload]`.
+        /// each. Messages that are only in memory can use three quarters of it; beyond that, the
+        /// sessions that hold most lose messages, which are counted. A message counts once for all
+        /// its receivers. Queues get less while memory is short, see `[overload]`.
         node_bytes_max: ByteSize = ByteSize::from_mib(256), ByteSize::from_mib(1) => ByteSize::from_gib(1024);
         /// Message that is dropped when a session's queue is full: the oldest or the new one. Both
         /// are counted. With `drop-new`, an MQTT 5.0 publisher gets 0x97 (quota exceeded) if no

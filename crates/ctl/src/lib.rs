@@ -4,6 +4,7 @@ mod arguments;
 mod backup;
 mod backup_lines;
 mod backup_output;
+mod backup_payloads;
 mod bans;
 mod clients;
 mod cluster;

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::arguments::{ClientFlags, Noun, SessionsCommand};
 use super::backup_lines::{BackupLine, BackupLines};
 use super::backup_output::BackupOutput;
+use super::backup_payloads::{Earlier, Written};
 use super::http::escaped;
 use super::progress::Progress;
 use super::publish::send;
@@ -19,8 +20,8 @@ use super::{Ctl, exit_code};
 use super::{clients, items};
 use terminal::plain;
 
-/// Version of the backup format.
-const VERSION: u64 = 1;
+/// Version of the backup format. Version 1 repeats all payloads.
+const VERSION: u64 = 2;
 /// Maximum number and size of the lines in one request, well below the limits of the API.
 const BATCH: usize = 500;
 const BATCH_BYTES: usize = 2 * 1024 * 1024;
@@ -80,11 +81,13 @@ fn back_up(ctl: &Ctl<'_>, file: Option<&Path>, mut progress: Progress) -> anyhow
         "taken_at_s": taken_ms / 1000,
     });
     lines.write_line(&json!({ "flotilla_sessions": head }))?;
-    let (mut count, mut after) = (Count::default(), String::new());
+    let (mut count, mut after, mut written) = (Count::default(), String::new(), Written::default());
     loop {
         let part: Value = ctl.get(&format!("/api/v1/sessions?after={}", escaped(&after)))?;
         for line in items(&part) {
-            lines.write_line(line)?;
+            let mut line = line.clone();
+            written.shorten(&mut line);
+            lines.write_line(&line)?;
             count.add(line["session"].is_object());
         }
         progress.update(|| format!("writing {}", count.summary()));
@@ -113,11 +116,15 @@ fn restore(
     let head = lines.next_line()?.context("the backup is empty")?;
     let mut restoring = Restoring::new(ctl, rate, backup_of(&head)?);
     let (mut batch, mut bytes, mut end) = (Vec::new(), 0, None);
-    while let Some(line) = lines.next_line()? {
-        let value: Value = line.parse()?;
+    let mut earlier = Earlier::new(file)?;
+    while let Some(mut line) = lines.next_line()? {
+        let mut value: Value = line.parse()?;
         if value["end"].is_object() {
             end = Some(value["end"].clone());
             break;
+        }
+        if earlier.complete(&line, &mut value)? {
+            line.text = value.to_string();
         }
         // Validated here, so that the error can name the line.
         line.parse::<SessionLine>()?;
@@ -154,9 +161,9 @@ fn backup_of(line: &BackupLine) -> anyhow::Result<String> {
     ensure!(head.is_object(), line.wrong("this is not a backup of sessions"));
     let version = &head["version"];
     ensure!(
-        version.as_u64() == Some(VERSION),
+        matches!(version.as_u64(), Some(1..=VERSION)),
         line.wrong(&format!(
-            "unsupported version {version} of the format, only {VERSION} is supported"
+            "unsupported version {version} of the format, only 1 to {VERSION} are supported"
         ))
     );
     let backup = head["backup"].as_str();
@@ -291,8 +298,8 @@ mod tests {
         for (head, reason) in [
             (r#"{"topic":"a"}"#, "not a backup of sessions"),
             (
-                r#"{"flotilla_sessions":{"version":2,"backup":"00ff"}}"#,
-                "unsupported version 2 of",
+                r#"{"flotilla_sessions":{"version":3,"backup":"00ff"}}"#,
+                "unsupported version 3 of",
             ),
             (r#"{"flotilla_sessions":{"version":1}}"#, "`backup` is missing"),
             ("", "line 1"),

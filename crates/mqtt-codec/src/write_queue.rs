@@ -45,6 +45,11 @@ impl WriteQueue {
         self.len
     }
 
+    /// The part of `len` that was copied into the queue, and not queued by reference.
+    pub fn copied_len(&self) -> usize {
+        self.gathered.len() - self.read
+    }
+
     /// Whether everything has been written.
     pub fn is_empty(&self) -> bool {
         self.len == 0

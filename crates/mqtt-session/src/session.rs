@@ -514,6 +514,7 @@ impl Session {
     }
 
     /// Queues a message with QoS 1 or 2 of a session in memory, even if the send quota has room.
+    /// The caller passes a compact copy, so that it does not keep a read buffer alive.
     pub fn deliver_later(&mut self, delivery: Delivery) -> DeliveryOutcome {
         let mut dropped = 0;
         while self.has_no_room_for(&delivery) {
@@ -523,12 +524,7 @@ impl Session {
             }
             dropped += 1;
         }
-        // A queued message must not keep its read buffer alive.
-        let publication = delivery.publication.compact();
-        self.outbound.enqueue(Delivery {
-            publication,
-            ..delivery
-        });
+        self.outbound.enqueue(delivery);
         match dropped {
             0 => DeliveryOutcome::Queued,
             dropped => DeliveryOutcome::QueueFull(dropped),

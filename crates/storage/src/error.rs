@@ -104,7 +104,7 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    /// Whether stored data of the log or the state store is missing or unreadable.
+    /// Whether stored data of the log, the state store or a segment is missing or unreadable.
     pub fn is_damage(&self) -> bool {
         use raft_engine::Error as Log;
         match self {
@@ -112,9 +112,7 @@ impl StorageError {
             | Self::Damaged { .. }
             | Self::Log(Log::Corruption(_) | Log::Codec(_) | Log::Protobuf(_))
             | Self::State(sled::Error::Corruption { .. }) => true,
-            Self::Log(Log::Io(error)) | Self::State(sled::Error::Io(error)) => {
-                error.kind() == io::ErrorKind::UnexpectedEof || error.raw_os_error() == Some(INPUT_OUTPUT)
-            }
+            Self::Log(Log::Io(error)) | Self::State(sled::Error::Io(error)) => is_unreadable(error),
             _ => false,
         }
     }
@@ -127,6 +125,11 @@ impl StorageError {
             false => Self::File { path, source },
         }
     }
+}
+
+/// Whether a read failed because the data is not on the disk.
+pub(crate) fn is_unreadable(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::UnexpectedEof || error.raw_os_error() == Some(INPUT_OUTPUT)
 }
 
 /// Whether a write failed because the disk is full or the user's disk quota is exhausted.

@@ -8,11 +8,11 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, fadvise, statvfs};
 use tracing::info;
 
-use crate::StorageError;
 use crate::simulated::{Mounted, SimulatedDisk, SimulatedLock};
+use crate::{DiskSpace, StorageError};
 
 /// Access for the node's own user only.
 const DIRECTORY_MODE: u32 = 0o700;
@@ -103,16 +103,40 @@ impl Mount {
         }
     }
 
+    /// Removes a file. It need not exist.
+    pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
+        let removed = match self {
+            Self::Real => fs::remove_file(path),
+            Self::Simulated(disk) => disk.remove(path),
+        };
+        removed.or_else(|error| match error.kind() {
+            io::ErrorKind::NotFound => Ok(()),
+            _ => Err(error),
+        })
+    }
+
+    /// The space of the file system that a directory is on.
+    pub(crate) fn space(&self, directory: &Path) -> Result<DiskSpace, StorageError> {
+        let Self::Simulated(disk) = self else {
+            let found = statvfs(directory)
+                .map_err(io::Error::from)
+                .map_err(failed(directory))?;
+            return Ok(DiskSpace {
+                free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
+                total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
+            });
+        };
+        Ok(disk.space())
+    }
+
     /// Removes a file if it is empty. Returns whether it was.
     pub(crate) fn remove_if_empty(&self, path: &Path) -> io::Result<bool> {
         let is_empty = match self {
             Self::Real => fs::metadata(path)?.len() == 0,
             Self::Simulated(disk) => disk.read(path)?.is_empty(),
         };
-        match self {
-            _ if !is_empty => {}
-            Self::Real => fs::remove_file(path)?,
-            Self::Simulated(disk) => disk.remove(path)?,
+        if is_empty {
+            self.remove(path)?;
         }
         Ok(is_empty)
     }

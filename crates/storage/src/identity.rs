@@ -11,8 +11,11 @@ use parking_lot::Mutex;
 use crate::files::{Lock, Mount, failed};
 use crate::{Files, StorageError};
 
-/// The layout of the data directory. Layout 2 has separate trees for message bodies.
-pub const LAYOUT: u64 = 2;
+/// The latest layout of the data directory. Layout 3 has segment files.
+pub const LAYOUT: u64 = 3;
+/// The layout with message bodies in the state store. A directory has it until its cluster's
+/// protocol is raised, so that a node can go back to an older version.
+const FIRST_LAYOUT: u64 = 2;
 
 /// A data directory, locked against other processes.
 #[derive(Debug)]
@@ -27,6 +30,8 @@ pub struct DataDir {
 /// The identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
+    /// The layout of the data directory.
+    pub layout: u64,
     /// A random number, drawn for an empty data directory.
     pub node_id: u64,
     /// The node's cluster. Absent until the node has joined one.
@@ -62,6 +67,18 @@ impl DataDir {
     /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    pub(crate) fn mount(&self) -> &Mount {
+        &self.files
+    }
+
+    /// Marks the directory as one of the latest layout. The change is durable when this returns.
+    pub(crate) fn raise_layout(&self) -> Result<Identity, StorageError> {
+        self.change(None, |identity| {
+            identity.layout = LAYOUT;
+            Ok(())
+        })
     }
 
     /// Reads the identity, or creates one with `shards` shard groups and no cluster. Counts this
@@ -156,7 +173,7 @@ impl DataDir {
         };
         let text = String::from_utf8_lossy(&text);
         let found = layout_of(&text).map_err(damaged)?;
-        if found != LAYOUT {
+        if !(FIRST_LAYOUT..=LAYOUT).contains(&found) {
             return Err(StorageError::Layout {
                 path: self.path.clone(),
                 found,
@@ -172,6 +189,7 @@ impl Identity {
         // Zero means "no node" in the protocol.
         let node_id = (files.random() as u64).max(1);
         Self {
+            layout: FIRST_LAYOUT,
             node_id,
             cluster_id: None,
             shards,
@@ -181,6 +199,7 @@ impl Identity {
 
     fn to_text(&self) -> String {
         let Self {
+            layout,
             node_id,
             cluster_id,
             shards,
@@ -191,7 +210,7 @@ impl Identity {
             .map(|cluster_id| format!("cluster = {cluster_id}\n"))
             .unwrap_or_default();
         format!(
-            "layout = {LAYOUT}\nnode = {node_id:016x}\n{cluster}shards = {shards}\nincarnation = {incarnation}\n"
+            "layout = {layout}\nnode = {node_id:016x}\n{cluster}shards = {shards}\nincarnation = {incarnation}\n"
         )
     }
 
@@ -206,6 +225,7 @@ impl Identity {
         let node_id = u64::from_str_radix(field("node")?, 16).map_err(|error| format!("`node`: {error}"))?;
         let shards = u16::try_from(number("shards")?).map_err(|error| format!("`shards`: {error}"))?;
         Ok(Self {
+            layout: layout_of(text)?,
             node_id,
             cluster_id: find("cluster").map(str::to_owned),
             shards,
@@ -265,6 +285,7 @@ mod tests {
         let text = "layout = 2\nnode = 00000000000000ab\ncluster = one\nshards = 16\nincarnation = 7\n";
         let identity = Identity {
             node_id: 0xab,
+            layout: 2,
             cluster_id: Some("one".to_owned()),
             shards: 16,
             incarnation: 7,
@@ -324,7 +345,7 @@ mod tests {
 
     #[test]
     fn data_of_an_older_or_a_newer_layout_is_refused_and_left_as_it_is() {
-        for (layout, found) in [("", 1), ("layout = 3\n", 3)] {
+        for (layout, found) in [("", 1), ("layout = 4\n", 4)] {
             let dir = tempfile::tempdir().unwrap();
             let text = format!("{layout}node = 00000000000000ab\nshards = 16\nincarnation = 7\n");
             let path = dir.path().join("IDENTITY");
@@ -335,7 +356,7 @@ mod tests {
             assert!(
                 refused
                     .to_string()
-                    .contains(&format!("has layout {found} and this version reads layout 2"))
+                    .contains(&format!("has layout {found} and this version reads layout"))
             );
             assert_eq!(std::fs::read_to_string(path).unwrap(), text);
         }

@@ -1,6 +1,6 @@
-//! A node's data on disk: its identity, the Raft log of all its groups (raft-engine), and
-//! checkpoints of their state machines (sled). The crates that use this one define what the records
-//! contain.
+//! A node's data on disk: its identity, the Raft log of all its groups (raft-engine), checkpoints
+//! of their state machines (sled), and message bodies (segment files). The crates that use this one
+//! define what the records contain.
 
 mod error;
 mod files;
@@ -8,6 +8,7 @@ mod identity;
 mod kv;
 mod log;
 mod reserve;
+mod segments;
 mod simulated;
 mod state;
 mod types;
@@ -20,6 +21,7 @@ pub use log::{
     Flushed, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, Turn, Writing, finish_removals,
 };
 pub use reserve::DiskReserve;
+pub use segments::{SegmentDir, SegmentKey, SegmentWriter, Segments};
 pub use simulated::SimulatedDisk;
 pub use state::{Change, StateStore, VisitRecord};
 pub use types::{DiskSpace, GroupId, Visit};

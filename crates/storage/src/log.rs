@@ -118,8 +118,7 @@ impl RaftLog {
         let group = match groups.open.get(&id) {
             Some(group) => group.clone(),
             None => {
-                let simulated = self.writer.is_simulated();
-                let open = || Group::open(&self.engine, id, &self.cache_bytes_max, simulated);
+                let open = || Group::open(&self.engine, id, &self.cache_bytes_max, &self.writer);
                 let group = self
                     .writer
                     .guard(open)

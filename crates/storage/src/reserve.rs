@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::error::is_full;
 use crate::files::{FILE_MODE, Mount, failed};
@@ -40,15 +40,6 @@ struct Reserve {
     gave_up: AtomicBool,
 }
 
-/// The space of the file system that a directory is on.
-pub(crate) fn space_of(directory: &Path) -> io::Result<DiskSpace> {
-    let found = statvfs(directory)?;
-    Ok(DiskSpace {
-        free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
-        total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
-    })
-}
-
 impl DiskReserve {
     /// The reserve of a data directory. The file may not exist yet.
     pub fn new(files: &Files, data_dir: &Path) -> Self {
@@ -66,11 +57,7 @@ impl DiskReserve {
     /// Returns the free space of the disk, without the reserve.
     pub fn space(&self) -> Result<DiskSpace, StorageError> {
         let directory = self.0.path.parent().unwrap_or(Path::new("."));
-        let found = match &self.0.mount {
-            Mount::Real => space_of(directory),
-            Mount::Simulated(disk) => Ok(disk.space()),
-        };
-        found.map_err(failed(directory))
+        self.0.mount.space(directory)
     }
 
     /// Reserves this many bytes, or as many as are free.

@@ -111,10 +111,19 @@ impl SimulatedDisk {
         self.0.lock().cut(path, length)
     }
 
-    /// Removes all message bodies from the state stores, durably.
+    /// Removes all message bodies from the state stores, and damages those in segments, durably.
     pub fn lose_bodies(&self) {
-        for trees in self.0.lock().stores.values_mut() {
+        let mut disk = self.0.lock();
+        for trees in disk.stores.values_mut() {
             trees.lose(|tree| tree == crate::types::bodies_tree(tree));
+        }
+        for path in disk.names.below(Path::new("")) {
+            if path.to_string_lossy().contains("-bodies-") {
+                let file = disk.read(&path).expect("the file was just listed");
+                for offset in crate::segments::record_offsets(&file) {
+                    disk.damage(&path, offset).expect("the file was just read");
+                }
+            }
         }
     }
 

@@ -1,13 +1,17 @@
-//! Checkpoints of state machines in a `Kv`. Records of any size are split, so that no value is
-//! large.
+//! Checkpoints of state machines in a `Kv`. No value there is large: long records go to segment
+//! files, or are split if the store has none.
 
 mod journal;
+mod long_values;
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+
+use long_values::LongValues;
 
 use crate::types::Write;
 use crate::types::bodies_tree;
-use crate::{GroupId, Kv, SharedKv, StorageError};
+use crate::{GroupId, Kv, SegmentDir, SegmentKey, Segments, SharedKv, StorageError};
 
 /// A record's key and its new value, or `None` to remove it.
 pub type Change = (Vec<u8>, Option<Vec<u8>>);
@@ -15,13 +19,16 @@ pub type Change = (Vec<u8>, Option<Vec<u8>>);
 /// Receives a record's key and value. An error ends the scan.
 pub type VisitRecord<'a> = &'a mut dyn FnMut(&[u8], Vec<u8>) -> Result<(), StorageError>;
 
-/// The longest value. sled stores pages above 128 KiB in separate files.
-const VALUE_BYTES_MAX: usize = 64 << 10;
+/// The longest value. A page of sled has up to 17 keys and values. Pages above 128 KiB get files of
+/// their own, which do not survive a power failure reliably.
+const VALUE_BYTES_MAX: usize = 6 << 10;
 /// The first byte of the keys that hold the further pieces of long records. Scans of a prefix do
 /// not see them.
 const CONTINUATION: u8 = 0xFF;
 const WHOLE: u8 = 0;
 const CUT: u8 = 1;
+/// The value is in a segment, under the key that follows.
+const IN_SEGMENT: u8 = 2;
 
 /// The most writes in one batch. The store keeps all replaced pages in memory until a batch is
 /// written.
@@ -31,6 +38,7 @@ const WRITES_PER_BATCH: usize = 1024;
 pub struct StateStore {
     kv: SharedKv,
     tree: u64,
+    long: Option<LongValues>,
 }
 
 impl StateStore {
@@ -40,14 +48,25 @@ impl StateStore {
         Self::of_tree(kv, group)
     }
 
-    /// Opens the bodies of one group's messages. They have a tree of their own, so that reading the
-    /// state does not read them.
+    /// Like `open`. Long records are written to segment files, once those are enabled.
+    pub fn open_with_segments(
+        kv: SharedKv,
+        group: GroupId,
+        segments: &SegmentDir,
+    ) -> Result<Self, StorageError> {
+        let mut store = Self::of_tree(kv, group)?;
+        store.long = Some(LongValues::open(store.kv.as_ref(), group, segments)?);
+        Ok(store)
+    }
+
+    /// Opens the bodies of one group's messages, as layout 2 stores them. They have a tree of their
+    /// own, so that reading the state does not read them.
     pub fn open_bodies(kv: SharedKv, group: GroupId) -> Result<Self, StorageError> {
         Self::of_tree(kv, bodies_tree(group))
     }
 
     fn of_tree(kv: SharedKv, tree: u64) -> Result<Self, StorageError> {
-        let store = Self { kv, tree };
+        let store = Self { kv, tree, long: None };
         for part in journal::read(store.kv.as_ref(), tree)?.chunks(WRITES_PER_BATCH) {
             store.kv.apply_batch(tree, part.to_vec())?;
         }
@@ -57,10 +76,19 @@ impl StateStore {
 
     /// A record's value.
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        read_record(self.kv.as_ref(), self.tree, key)
+        let head = self.kv.get(self.tree, key)?;
+        head.map(|head| self.value(key, &head)).transpose()
     }
 
-    /// Returns a function that reads records. It may be used while checkpoints are written.
+    fn value(&self, key: &[u8], head: &[u8]) -> Result<Vec<u8>, StorageError> {
+        match (head.split_first(), &self.long) {
+            (Some((&IN_SEGMENT, place)), Some(long)) => long.read(place),
+            _ => join(self.kv.as_ref(), self.tree, key, head),
+        }
+    }
+
+    /// Returns a function that reads records outside of segments. It may be used while checkpoints
+    /// are written.
     pub fn reader(&self) -> impl Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError> + Send + Sync + 'static {
         let (kv, tree) = (self.kv.clone(), self.tree);
         move |key| read_record(kv.as_ref(), tree, key)
@@ -70,10 +98,10 @@ impl StateStore {
     pub fn scan(&self, prefix: &[u8], visit: VisitRecord<'_>) -> Result<(), StorageError> {
         let mut failed = None;
         self.kv.range(self.tree, prefix, &mut |key, value| {
-            if key.first() == Some(&CONTINUATION) {
+            if key.first() >= Some(&long_values::PREFIX) {
                 return ControlFlow::Break(());
             }
-            let visited = join(self.kv.as_ref(), self.tree, key, value).and_then(|value| visit(key, value));
+            let visited = self.value(key, value).and_then(|value| visit(key, value));
             match visited {
                 Ok(()) => ControlFlow::Continue(()),
                 Err(error) => {
@@ -85,20 +113,93 @@ impl StateStore {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Writes a checkpoint atomically. Each key may occur once.
+    /// Writes a checkpoint atomically. Of several changes of a key, the last one counts.
     pub fn apply(&mut self, changes: impl IntoIterator<Item = Change>) -> Result<(), StorageError> {
-        let mut writes = Vec::new();
-        for (key, value) in changes {
-            let continuations = value.as_ref().map_or(0, |value| continuations(value.len()));
-            for number in continuations..self.continuations_now(&key)? {
-                writes.push((continuation_key(&key, number), None));
-            }
+        let (mut writes, mut records) = (Vec::new(), Vec::new());
+        for (key, value) in BTreeMap::from_iter(changes) {
+            self.remove_pieces(&key, &mut writes)?;
             match value {
                 None => writes.push((key, None)),
-                Some(value) => cut(key, &value, &mut writes),
+                Some(value) => records.push((key, value)),
             }
         }
-        self.write(writes)
+        self.write_records(writes, records)
+    }
+
+    /// Makes all checkpoints durable, and gives up the segments that they no longer name.
+    pub fn sync(&mut self) -> Result<(), StorageError> {
+        self.kv.checkpoint()?;
+        if let Some(long) = &mut self.long {
+            long.release_replaced();
+        }
+        Ok(())
+    }
+
+    /// The segments with the long records, and their keys there, for verification.
+    pub fn long_values(&self) -> Option<(Segments, Vec<SegmentKey>)> {
+        self.long.as_ref().map(LongValues::keys)
+    }
+
+    /// Whether long records may still be in the `Kv`, although segments are enabled.
+    pub fn has_unmoved(&self) -> bool {
+        self.long.as_ref().is_some_and(LongValues::has_unmoved)
+    }
+
+    /// Moves long records that were written without segments there, about `bytes_max` of them.
+    pub fn move_to_segments(&mut self, bytes_max: usize) -> Result<(), StorageError> {
+        if !self.has_unmoved() {
+            return Ok(());
+        }
+        let (mut keys, mut changes, mut bytes) = (Vec::new(), Vec::new(), 0);
+        self.kv.range(self.tree, &[], &mut |key, head| {
+            if key.first() >= Some(&long_values::PREFIX) || keys.len() * VALUE_BYTES_MAX >= bytes_max {
+                return ControlFlow::Break(());
+            }
+            if head.len() > 1 + VALUE_BYTES_MAX {
+                keys.push(key.to_vec());
+            }
+            ControlFlow::Continue(())
+        })?;
+        while let Some(key) = keys.pop_if(|_| bytes < bytes_max) {
+            let value = self.get(&key)?;
+            bytes += value.as_ref().map_or(0, Vec::len);
+            changes.push((key, value));
+        }
+        if let Some(long) = &mut self.long {
+            long.are_all_moved = changes.is_empty();
+        }
+        self.apply(changes)
+    }
+
+    /// Adds the removal of everything that a record has outside its first piece.
+    fn remove_pieces(&mut self, key: &[u8], writes: &mut Vec<Write>) -> Result<(), StorageError> {
+        let head = self.kv.get(self.tree, key)?;
+        match (head.as_deref().and_then(<[u8]>::split_first), &mut self.long) {
+            (Some((&CUT, rest)), _) => {
+                let count = rest.first_chunk().map_or(0, |count| u32::from_be_bytes(*count));
+                writes.extend((0..count).map(|number| (continuation_key(key, number), None)));
+            }
+            (Some((&IN_SEGMENT, place)), Some(long)) => long.remove(place, writes),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Applies removals and new records atomically.
+    fn write_records(
+        &mut self,
+        mut writes: Vec<Write>,
+        mut records: Vec<(Vec<u8>, Vec<u8>)>,
+    ) -> Result<(), StorageError> {
+        if let Some(long) = self.long.as_mut().filter(|long| long.is_enabled()) {
+            let is_long = |(_, value): &mut (Vec<u8>, Vec<u8>)| value.len() > VALUE_BYTES_MAX;
+            long.write(records.extract_if(.., is_long), &mut writes)?;
+        }
+        for (key, value) in records {
+            cut(key, &value, &mut writes);
+        }
+        // Of several writes of a key, the last one counts.
+        self.write(BTreeMap::from_iter(writes).into_iter().collect())
     }
 
     /// Applies writes atomically. If they do not fit into one batch, they are written to a journal
@@ -117,31 +218,20 @@ impl StateStore {
         journal::remove(kv, self.tree)
     }
 
-    /// The number of continuations that a record has in the store.
-    fn continuations_now(&self, key: &[u8]) -> Result<u32, StorageError> {
-        let head = self.kv.get(self.tree, key)?;
-        Ok(match head.as_deref().and_then(<[u8]>::split_first) {
-            Some((&CUT, rest)) => rest.first_chunk().map_or(0, |count| u32::from_be_bytes(*count)),
-            _ => 0,
-        })
-    }
-
     /// Replaces all records, for a snapshot from a peer.
     pub fn replace(
         &mut self,
         records: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>,
     ) -> Result<(), StorageError> {
-        let mut writes = std::collections::BTreeMap::new();
+        let mut writes = Vec::new();
         self.kv.range(self.tree, &[], &mut |key, _| {
-            writes.insert(key.to_vec(), None);
+            writes.push((key.to_vec(), None));
             ControlFlow::Continue(())
         })?;
-        for (key, value) in records {
-            let mut pieces = Vec::new();
-            cut(key, &value, &mut pieces);
-            writes.extend(pieces);
+        if let Some(long) = &mut self.long {
+            long.remove_all();
         }
-        self.write(writes.into_iter().collect())
+        self.write_records(writes, records.into_iter().collect())
     }
 }
 
@@ -254,7 +344,7 @@ mod tests {
         let mut writes = Vec::new();
         cut(b"k".to_vec(), b"v", &mut writes);
         cut(b"k".to_vec(), &vec![7; VALUE_BYTES_MAX + 1], &mut writes);
-        let head = [&[1, 0, 0, 0, 1][..], &[7; 64 << 10]].concat();
+        let head = [&[1, 0, 0, 0, 1][..], &[7; VALUE_BYTES_MAX]].concat();
         let expected = [
             (b"k".to_vec(), Some(b"\0v".to_vec())),
             (b"\xffk\0\0\0\0".to_vec(), Some(vec![7])),

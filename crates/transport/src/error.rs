@@ -25,9 +25,6 @@ pub enum PeerError {
     /// The request exceeds the size limit. Nothing was sent.
     #[error("the message has {0} bytes, which exceeds the limit")]
     TooLarge(usize),
-    /// The snapshot could not be read from disk. Nothing was sent.
-    #[error("cannot read the snapshot: {0}")]
-    Unreadable(String),
     /// The node is unknown, or was removed while the request waited.
     #[error("the node is unknown or was removed")]
     Gone,
@@ -48,7 +45,6 @@ impl PeerError {
             PeerError::Unreachable(_)
             | PeerError::NotRunning(_)
             | PeerError::Busy
-            | PeerError::Unreadable(_)
             | PeerError::TooLarge(_) => true,
             PeerError::Lost(_) | PeerError::Late | PeerError::Gone => false,
             PeerError::Failed(failed) => matches!(

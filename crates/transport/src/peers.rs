@@ -12,7 +12,7 @@ use cluster_proto::{
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -106,7 +106,7 @@ struct Node {
     round_trip_us: AtomicU64,
     lanes: Vec<Arc<Lane>>,
     /// Permit to send a snapshot, one at a time.
-    snapshots: Semaphore,
+    snapshots: Arc<Semaphore>,
 }
 
 /// The data of a node that its streams share.
@@ -287,24 +287,28 @@ impl Peers {
         answer
     }
 
-    /// Sends a snapshot of a group's state. Each node gets one snapshot at a time. `read` runs
-    /// after earlier snapshots have arrived, so that only one is in memory. `header.opening` is set
-    /// here.
+    /// Waits until no other snapshot is being sent to a node, so that only one is in memory.
     ///
     /// # Errors
-    /// `read` failed, or the peer did not install the snapshot in time.
+    /// The node is gone.
+    pub async fn snapshot_turn(&self, node: NodeId) -> Result<OwnedSemaphorePermit, PeerError> {
+        let snapshots = self.node(node).ok_or(PeerError::Gone)?.snapshots.clone();
+        snapshots.acquire_owned().await.map_err(|_| PeerError::Gone)
+    }
+
+    /// Sends a snapshot of a group's state in one piece. `header.opening` is set here.
+    ///
+    /// # Errors
+    /// The peer did not install the snapshot in time.
     pub async fn snapshot(
         &self,
         node: NodeId,
-        read: impl Future<Output = Result<(SnapshotHeader, Bytes), PeerError>>,
+        header: SnapshotHeader,
+        data: Bytes,
         within: Duration,
     ) -> Result<SnapshotAnswer, PeerError> {
         let node = self.node(node).ok_or(PeerError::Gone)?;
-        let send = async {
-            let _one = node.snapshots.acquire().await.map_err(|_| PeerError::Gone)?;
-            let (header, data) = read.await?;
-            snapshot::send(&node.peer, header, data).await
-        };
+        let send = snapshot::send(&node.peer, header, data);
         tokio::select! {
             biased;
             () = node.peer.gone.cancelled() => Err(PeerError::Gone),
@@ -398,7 +402,7 @@ impl Node {
             window: Window::new(),
             round_trip_us: AtomicU64::new(0),
             lanes: (0..LANES).map(Lane::new).collect(),
-            snapshots: Semaphore::new(1),
+            snapshots: Arc::new(Semaphore::new(1)),
         }
     }
 

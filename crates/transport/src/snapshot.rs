@@ -1,4 +1,5 @@
-//! Sends and receives snapshots of a group's state, in parts.
+//! Sends and receives whole snapshots of a group's state, as protocols before 4 do. Later ones send
+//! chunks in calls.
 
 use std::sync::Arc;
 

@@ -83,6 +83,12 @@ fn pub_sub_runs() -> Result<()> {
 
 #[test]
 #[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
+fn rollouts_run() -> Result<()> {
+    run("docs/rollouts.md")
+}
+
+#[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn refusals_run() -> Result<()> {
     run("docs/refusals.md")
 }

@@ -120,3 +120,41 @@ fn backup_file(cluster: &Cluster) -> String {
     let directory = directory.parent().map(PathBuf::from).unwrap_or_default();
     directory.join("sessions.jsonl").display().to_string()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_for_many_sessions_is_saved_and_restored_once() -> Result<()> {
+    let single = || ClusterOptions {
+        nodes: 1,
+        config: "[storage]\nshards = 2\n".to_owned(),
+        ..ClusterOptions::default()
+    };
+    let (lost, found) =
+        block_in_place(|| anyhow::Ok((Cluster::start(single())?, Cluster::start(single())?)))?;
+    let (names, image) = (
+        (0..40).map(|number| format!("device-{number}")),
+        "firmware".repeat(1 << 15),
+    );
+    for name in names.clone() {
+        let mut device = persistent(&lost, 0, &name).await?;
+        subscribe(&mut device, "firmware", 1).await?;
+        device.disconnect().await?;
+    }
+    let message = Message::new("firmware", &image).qos(1).expiry(86_400);
+    client(&lost, 0, "sender").await?.publish(message).await?;
+
+    let file = backup_file(&lost);
+    for (cluster, command) in [(&lost, "backup"), (&found, "restore")] {
+        let done = ctl(cluster, 0, &["sessions", command, &file])?;
+        ensure!(done.status.success(), "{done:?}");
+    }
+    ensure!(std::fs::read_to_string(&file)?.matches(&image).count() == 1);
+    let files = std::fs::read_dir(found.data_dir(0).join("log"))?;
+    let logged: Result<Vec<_>> = files.map(|file| Ok(std::fs::read(file?.path())?)).collect();
+    let copies = String::from_utf8_lossy(&logged?.concat()).matches(&image).count();
+    // One for each shard, and again if the rounded expiry changes during the restore.
+    ensure!((2..=4).contains(&copies), "{copies} copies in the log");
+    for name in names {
+        expect_text(&mut persistent(&found, 0, &name).await?, &image).await?;
+    }
+    Ok(())
+}

@@ -23,6 +23,7 @@ mod rules;
 mod scale_in;
 mod shared;
 mod sick;
+mod snapshots;
 mod standing_still;
 mod stored_access;
 mod strangers;

@@ -53,11 +53,8 @@ async fn a_message_is_refused_with_quota_exceeded_if_all_queues_are_full() -> Re
 }
 
 #[tokio::test]
-async fn retained_messages_respect_the_queue_limits_of_a_persistent_session() -> Result<()> {
-    for (config, fit) in [
-        ("[queues]\nmessages_max = 5", 5),
-        ("[queues]\nbytes_max = \"1KiB\"", 3),
-    ] {
+async fn all_retained_messages_pass_the_small_queue_of_a_persistent_session() -> Result<()> {
+    for config in ["[queues]\nmessages_max = 5", "[queues]\nbytes_max = \"1KiB\""] {
         let broker = with_config(config)?;
         let mut publisher = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("p")).await?;
         for number in 0..8 {
@@ -69,11 +66,16 @@ async fn retained_messages_respect_the_queue_limits_of_a_persistent_session() ->
         let options = ConnectOptions::v5("kept").persistent();
         let mut kept = Client::connect(broker.mqtt_addr(), options).await?;
         kept.subscribe("r/#", 1).await?;
-        for _ in 0..fit {
-            ensure!(kept.receive().await?.retain, "{config}");
+        let mut topics = std::collections::BTreeSet::new();
+        while topics.len() < 8 {
+            let publish = kept.receive().await?;
+            ensure!(
+                publish.retain && topics.insert(publish.publication.topic().to_string()),
+                "{config}"
+            );
         }
         kept.expect_no_publish(MOMENT).await?;
-        expect_dropped(&broker, "queue_full", 8 - fit).await?;
+        expect_dropped(&broker, "queue_full", 0).await?;
     }
     Ok(())
 }
@@ -102,23 +104,28 @@ async fn queues_of_sessions_in_memory_respect_the_nodes_memory_limit() -> Result
     for name in ["a", "b", "c", "d"] {
         let options = ConnectOptions::v5(name).receive_maximum(1);
         let mut client = Client::connect(broker.mqtt_addr(), options).await?;
-        client.subscribe("t", 1).await?;
+        client.subscribe("all", 1).await?;
+        client.subscribe(name, 1).await?;
         clients.push(client);
     }
     let mut publisher = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("p")).await?;
+    let message = |topic| Message::new(topic, "x".repeat(50_000)).qos(1);
     for _ in 0..10 {
-        publisher
-            .publish(Message::new("t", "x".repeat(50_000)).qos(1))
-            .await?;
+        publisher.publish(message("all")).await?;
     }
-    // One message is in flight to each client. Of 36 messages, 15 fit into three quarters of a MiB,
-    // or a few more if they arrive at the same moment. A client that reads its messages makes room
-    // for others.
+    for client in &mut clients {
+        ensure!(client.receive_all().await?.len() == 10, "a message counts once");
+    }
+    for topic in ["a", "b", "c", "d"].repeat(10) {
+        publisher.publish(message(topic)).await?;
+    }
+    // One message is in flight to each client. Of 36 messages, 15 fit into three quarters of a MiB.
+    // Up to 21 wait until the node sheds them, and a few less afterwards.
     let mut received = 0;
     for client in &mut clients {
         received += client.receive_all().await?.len() as u64;
     }
-    ensure!((4 + 15..=4 + 18).contains(&received), "{received}");
+    ensure!((4 + 8..=4 + 21).contains(&received), "{received}");
     expect_dropped(&broker, "queue_full", 40 - received).await
 }
 

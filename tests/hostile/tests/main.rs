@@ -2,6 +2,7 @@
 
 mod admin;
 mod arriving;
+mod budget;
 mod bursts;
 mod descriptors;
 mod load;

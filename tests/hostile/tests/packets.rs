@@ -128,8 +128,8 @@ async fn nonsense_after_connect_ends_the_connection() -> Result<()> {
     scene.ends_well().await
 }
 
-/// Clients begin packets of the maximum size and never finish them. The node must close them before
-/// its memory is full.
+/// Clients begin packets of the maximum size and never finish them. They take turns, and the node
+/// closes those that stall in theirs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_packets_that_are_never_finished_do_not_fill_the_memory() -> Result<()> {
     const CLIENTS: usize = 60;
@@ -141,9 +141,9 @@ async fn large_packets_that_are_never_finished_do_not_fill_the_memory() -> Resul
     for number in 0..CLIENTS {
         cameras.push(connected(&scene, &format!("camera-{number}")).await?);
     }
-    let mut senders = Vec::new();
+    let mut senders = tokio::task::JoinSet::new();
     for mut stream in cameras {
-        senders.push(tokio::spawn(async move {
+        senders.spawn(async move {
             // Start of a 15 MiB PUBLISH to the topic `t`.
             stream
                 .write_all(&[0x30, 0x80, 0x80, 0xc0, 0x07, 0, 1, b't'])
@@ -153,12 +153,14 @@ async fn large_packets_that_are_never_finished_do_not_fill_the_memory() -> Resul
                 stream.write_all(&part).await?;
             }
             std::io::Result::Ok(stream)
-        }));
+        });
     }
-    let mut unfinished = Vec::new();
-    for sender in senders {
-        unfinished.extend(sender.await?);
-    }
+    let closed = || scene.metric("flotilla_rate_limited_total{kind=\"overload\"}");
+    harness::wait_for(
+        async || closed().is_ok_and(|closed| closed > 0.0),
+        3 * CLOSED_TIMEOUT,
+    )
+    .await?;
     let peak = scene.resident_peak()?;
     ensure!(
         peak < budget,
@@ -166,8 +168,7 @@ async fn large_packets_that_are_never_finished_do_not_fill_the_memory() -> Resul
         peak >> 20,
         budget >> 20
     );
-    ensure!(scene.metric("flotilla_rate_limited_total{kind=\"overload\"}")? > 0.0);
     scene.serve_on().await?;
-    drop(unfinished);
+    senders.shutdown().await;
     scene.ends_well().await
 }

@@ -14,13 +14,16 @@ use simulator::{Damage, Features, Options, for_seeds, is_caught, operate, run};
 
 use crate::common::sound;
 
-/// Three nodes under a load with all features.
+/// Three nodes under a load with all features but the rollout, which takes long.
 fn three(seed: u64) -> Options {
     Options {
         nodes: 3,
         replace_after: Duration::from_secs(15),
         verify_interval: Duration::from_secs(5),
-        features: Features::ALL,
+        features: Features {
+            rollout: false,
+            ..Features::ALL
+        },
         ..sound(seed, 22_000)
     }
 }
@@ -40,6 +43,7 @@ fn everything(seed: u64) -> Result<()> {
             visits: random.random_bool(0.6),
             twins: random.random_bool(0.6),
             expiry: random.random_bool(0.6),
+            rollout: !seed.is_multiple_of(3),
         },
         // A quiet cluster has faults of its own: nothing repeats a lost wake-up.
         pause: Duration::from_millis([40, 150, 150, 600, 600][random.random_range(0..5)]),
@@ -58,7 +62,7 @@ fn follow(options: &Options, procedures: &[Procedure]) -> Result<()> {
     run(options, |world| operate(world, procedures.to_vec(), false))
 }
 
-/// Frequent checkpoints, which soon move the bodies of the backlog to the state store.
+/// Frequent checkpoints, which soon move the bodies of the backlog to segments.
 fn spilling(seed: u64) -> Options {
     Options {
         checkpoint_interval: Duration::from_millis(200),
@@ -72,6 +76,22 @@ fn plain(seed: u64) -> Options {
         features: Features::default(),
         ..three(seed)
     }
+}
+
+/// The backlog begins in the state store of layout 2, and ends in segments on a new disk.
+#[test]
+fn power_failures_during_the_migration_lose_nothing() {
+    for_seeds("power_failures_during_the_migration_lose_nothing", |seed| {
+        let mut options = spilling(seed);
+        (options.protocol, options.features) = (
+            3,
+            Features {
+                backlog: true,
+                ..Features::default()
+            },
+        );
+        follow(&options, &[Procedure::Upgrade, Suffer(Damaged(Damage::CutLog))])
+    });
 }
 
 /// Two consecutive seeds together have every sickness.
@@ -173,6 +193,13 @@ fn skipping_a_missing_body_is_caught() {
         &[Suffer(Damaged(Damage::LostBodies))],
         |options| options.faults.skips_missing_bodies = true,
     );
+}
+
+#[test]
+fn forgetting_the_rest_of_the_retained_messages_is_caught() {
+    catches("the rollout lacks", plain, &[], |options| {
+        (options.features.rollout, options.faults.forgets_retained) = (true, true)
+    });
 }
 
 #[test]

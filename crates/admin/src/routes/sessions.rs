@@ -225,7 +225,6 @@ fn message_of(message: SavedMessage, now_ms: u64) -> Result<RestoreMessage, Stri
         owner: String::new(),
     };
     Ok(RestoreMessage {
-        backup: 0,
         client: message.client_id,
         sequence: message.sequence,
         publication: Some(publication),
@@ -234,6 +233,7 @@ fn message_of(message: SavedMessage, now_ms: u64) -> Result<RestoreMessage, Stri
         subscription_ids: message.subscription_ids,
         share_filter: message.share.unwrap_or_default(),
         received: message.received,
+        ..RestoreMessage::default()
     })
 }
 
@@ -316,6 +316,7 @@ mod tests {
             ..RestoreSession::default()
         });
         let message = Part::Message(RestoreMessage {
+            digest: Default::default(),
             client: "c".to_owned(),
             sequence: 5,
             publication: Some(Publication {

@@ -1,6 +1,7 @@
 //! Delivery: from the mailbox, the replicated queue and retained messages to the client's socket.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use cluster::Fetch;
@@ -9,7 +10,8 @@ use mqtt_session::{Delivery, DeliveryOutcome, DeliveryRef};
 use smallvec::SmallVec;
 
 use crate::auth::client_access::Denied;
-use crate::routing::mailbox::{Batch, Close, DeliveryOptions, Event, LiveMessage};
+use crate::limits::queue_memory::LARGE_BYTES;
+use crate::routing::mailbox::{Batch, Close, DeliveryOptions, Event, Flags, LiveMessage};
 use crate::routing::message::{from_stored, qos_of};
 
 use super::refused_messages::Failure;
@@ -25,13 +27,8 @@ impl<S: Stream> Connection<S> {
         let out_max = self.out_max();
         if self.out.len() >= out_max {
             let flags = self.attachment.mailbox.peek(cx.waker());
-            if let Some(close) = flags.close {
-                return Err(End::Closed(close));
-            }
-            if flags.recheck {
-                self.recheck()?;
-            }
-            return Ok(false);
+            self.follow(flags)?;
+            return self.take_answers(now);
         }
         let mut events = std::mem::take(&mut self.events);
         let flags = self.attachment.mailbox.take(&mut events, cx.waker());
@@ -49,16 +46,38 @@ impl<S: Stream> Connection<S> {
             drop(waiting);
         }
         self.events = events;
+        if failed && flags.close.is_none() {
+            return Err(End::Unavailable);
+        }
+        self.follow(flags)?;
+        self.pull |= flags.queue_grew;
+        Ok(any)
+    }
+
+    fn follow(&mut self, flags: Flags) -> Result<(), End> {
         if let Some(close) = flags.close {
             return Err(End::Closed(close));
         }
-        if failed {
-            return Err(End::Unavailable);
+        if let Some(kept) = flags.shed_to {
+            self.shed(kept);
         }
-        if flags.recheck {
-            self.recheck()?;
+        match flags.recheck {
+            true => self.recheck(),
+            false => Ok(()),
         }
-        self.pull |= flags.queue_grew;
+    }
+
+    /// Handles the answers to large publishes although the socket is full, because other
+    /// connections may wait for their memory.
+    fn take_answers(&mut self, now: u64) -> Result<bool, End> {
+        if self.upload.is_none() || self.batches_under_way + self.releases_under_way == 0 {
+            return Ok(false);
+        }
+        let answers = self.attachment.mailbox.take_answers();
+        let any = !answers.is_empty();
+        for answer in answers {
+            self.event(answer, now).map_err(|()| End::Unavailable)?;
+        }
         Ok(any)
     }
 
@@ -78,7 +97,10 @@ impl<S: Stream> Connection<S> {
                     self.node.metrics.delivery_duration.record(from.elapsed());
                 }
             }
-            Event::DeliverOne(delivery) => {
+            Event::DeliverOne(mut delivery) => {
+                if self.has_to_wait(delivery.qos) || delivery.publication.payload_len() >= LARGE_BYTES {
+                    delivery.publication = self.queued.keep(&delivery.publication);
+                }
                 self.deliver(*delivery, now);
             }
             Event::Committed {
@@ -118,6 +140,11 @@ impl<S: Stream> Connection<S> {
                 Poll::Ready(Ok(0)) | Poll::Ready(Err(_)) => return Err(End::Lost),
                 Poll::Ready(Ok(written)) => {
                     self.tally.bytes_sent += written as u64;
+                    self.sent_bytes.add(written);
+                    if self.out.len() + written >= OUT_MAX {
+                        // Reading waits for this download.
+                        self.received_bytes.add(written);
+                    }
                     any = true;
                 }
                 Poll::Pending => {
@@ -149,16 +176,16 @@ impl<S: Stream> Connection<S> {
         }
     }
 
-    pub(super) fn deliver_batch(&mut self, batch: &Batch, grant: &DeliveryOptions, now: u64) {
+    pub(super) fn deliver_batch(&mut self, batch: &Arc<Batch>, grant: &DeliveryOptions, now: u64) {
         let goes_as_it_is =
             self.access.tenant.is_none() && self.delivery_limiter.is_none() && !self.access.judges_each;
-        for LiveMessage {
-            publication,
-            qos,
-            retain,
-            expires_at,
-        } in &batch.messages
-        {
+        for (number, message) in batch.messages.iter().enumerate() {
+            let LiveMessage {
+                publication,
+                qos,
+                retain,
+                expires_at,
+            } = message;
             let qos = (*qos).min(grant.qos);
             // A durable session gets messages above QoS 0 from its replicated queue.
             if self.session.is_durable() && qos > QoS::AtMostOnce {
@@ -184,8 +211,13 @@ impl<S: Stream> Connection<S> {
                 }
                 continue;
             }
+            let kept = if self.has_to_wait(qos) {
+                batch.compact(&self.queued)
+            } else {
+                batch
+            };
             let delivery = Delivery {
-                publication: publication.clone(),
+                publication: kept.messages[number].publication.clone(),
                 qos,
                 retain,
                 subscription_ids: grant.subscription_ids.clone(),
@@ -204,7 +236,13 @@ impl<S: Stream> Connection<S> {
         self.superseded.may_have_copies() || !self.retained.is_empty()
     }
 
-    /// Sends or queues a message. False: the client does not get it.
+    /// Whether a message of this QoS would be queued in the session.
+    fn has_to_wait(&self, qos: QoS) -> bool {
+        qos > QoS::AtMostOnce && (self.paced_until().is_some() || !self.session.may_send(qos))
+    }
+
+    /// Sends or queues a message. One that has to wait comes from `HeldMemory::keep`. False: the
+    /// client does not get it.
     pub(super) fn deliver(&mut self, delivery: Delivery, now: u64) -> bool {
         let Some(delivery) = self.seen(delivery) else {
             return false;
@@ -215,13 +253,16 @@ impl<S: Stream> Connection<S> {
         }
         let (qos, publication) = (delivery.qos, &delivery.publication);
         let (payload, size) = (publication.payload_len(), publication.size());
-        let is_paced = self.paced_until().is_some();
-        if qos == QoS::AtMostOnce && is_paced {
+        if qos == QoS::AtMostOnce && self.paced_until().is_some() {
             self.node.metrics.dropped_rate_limited.increment(1);
             return false;
         }
-        let waits = is_paced || !self.session.may_send(qos);
-        if waits && !self.queued.try_add(size) {
+        let (waits, caused_shortage) = (self.has_to_wait(qos), self.attachment.mailbox.caused_shortage());
+        if waits
+            && !self
+                .queued
+                .has_room(self.session.queued().1 + size, qos, caused_shortage)
+        {
             // The queue memory of the node is used up.
             self.node.metrics.dropped_queue_full.increment(1);
             return false;
@@ -294,6 +335,7 @@ impl<S: Stream> Connection<S> {
         }
         while self.out.len() < out_max && self.session.queued().0 == 0 && self.paced_until().is_none() {
             let Some(next) = self.retained.front() else {
+                self.retained.shrink_to_fit();
                 self.superseded.clear();
                 return;
             };
@@ -340,8 +382,9 @@ impl<S: Stream> Connection<S> {
                 Fetch::Loading => self.pull = false,
                 Fetch::Ready { messages, .. } if messages.is_empty() => {
                     self.pull = false;
-                    // A SUBSCRIBE under way may still add copies.
-                    self.superseded.in_queue &= self.operation.is_some();
+                    self.copies_fetched(usize::MAX);
+                    // A SUBSCRIBE under way, or a further page, may still add copies.
+                    self.superseded.in_queue &= self.operation.is_some() || self.cursors.is_some();
                 }
                 Fetch::Ready {
                     messages,
@@ -372,6 +415,7 @@ impl<S: Stream> Connection<S> {
         let qos = qos_of(u32::from(queued.qos));
         // Only a copy of a retained message has RETAIN in the queue but not in the message.
         let is_copy = queued.retain && !message.retain;
+        self.copies_fetched(usize::from(is_copy));
         let topic = queued.publication.topic.as_str();
         if is_copy && self.superseded.replaces(topic, &queued.publication.payload) {
             return self.session.skip_durable(queued.sequence);
@@ -427,7 +471,6 @@ mod tests {
     use tokio::io::DuplexStream;
 
     use super::*;
-    use crate::connection::retained::Retained;
     use crate::connection::testing::connect;
     use crate::testing::{grant, message, node};
 
@@ -477,14 +520,11 @@ mod tests {
             .retained
             .extend([copy("t/1", "old"), copy("t/2", "old"), copy("t/3", "old")]);
         let live = [value("t/1", "new", true), value("t/2", "event", false)];
-        let batch = Batch::new(live.into_iter().collect(), None);
+        let batch = Arc::new(Batch::new(live.into_iter().collect(), None));
 
         connection.deliver_batch(&batch, &grant(QoS::AtMostOnce), 0);
         connection.superseded.begin_reading();
-        connection.superseded.read_anew(&Retained {
-            deliveries: vec![copy("t/3", "newest")],
-            appends: Vec::new(),
-        });
+        connection.superseded.read_anew("t/3", 1);
         connection.send_waiting(0);
 
         let expected = [("t/1", "new"), ("t/2", "event"), ("t/2", "old"), ("t/3", "old")];
@@ -498,17 +538,16 @@ mod tests {
         connection
             .retained
             .extend([copy("t/1", "old"), copy("t/2", "old")]);
-        let batch = Batch::new([value("t/2", "new", true)].into_iter().collect(), None);
+        let batch = Arc::new(Batch::new(
+            [value("t/2", "new", true)].into_iter().collect(),
+            None,
+        ));
         connection.deliver_batch(&batch, &grant(QoS::AtMostOnce), 0);
 
-        let read = Retained {
-            deliveries: vec![copy("t/2", "new")],
-            appends: Vec::new(),
-        };
         connection.superseded.begin_reading();
-        connection.superseded.read_anew(&read);
+        connection.superseded.read_anew("t/2", 1);
         connection.superseded.end_reading();
-        connection.retained.extend(read.deliveries);
+        connection.retained.push_back(copy("t/2", "new"));
         connection.send_waiting(0);
 
         let sent = sent(&mut connection);

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::{debug, info};
 
 use crate::limits::rate_limit_carryover::Carryover;
+use crate::node::Node;
 use crate::observe::cause::LOGIN_REQUIRED;
 use crate::routing::handover::{self, Handover};
 use crate::routing::mailbox::{Close, Event};
@@ -110,7 +111,9 @@ impl<S: Stream> Connection<S> {
         }
         if !end.handles_buffered_packets() {
             self.input.clear();
+            self.upload = None;
         }
+        self.cursors = None;
         self.left_over = self.attachment.mailbox.close_and_take_messages();
         let mut rest = DrainState {
             // A write may fail while received data is still waiting to be read.
@@ -182,7 +185,8 @@ impl<S: Stream> Connection<S> {
             if let Some(deadline) = throttled {
                 return self.sleep_until(cx, deadline).map(|_| ());
             }
-            return match self.operation.is_some() || self.is_publishing() || self.batches_under_way > 0 {
+            let waits = self.operation.is_some() || self.waits_for_memory();
+            return match waits || self.is_publishing() || self.batches_under_way > 0 {
                 true => Poll::Pending,
                 false => Poll::Ready(()),
             };
@@ -193,6 +197,7 @@ impl<S: Stream> Connection<S> {
         let mut progress = self.poll_operation(cx, now)?;
         progress |= self.poll_answers(cx, now, &mut rest.is_taken_over)?;
         progress |= self.poll_held(cx)?;
+        progress |= self.poll_upload(cx);
         if rest.reads && self.poll_input(cx, now)? {
             return Ok(true);
         }
@@ -260,11 +265,7 @@ impl<S: Stream> Connection<S> {
         node.farewells.fetch_add(1, Relaxed);
         // Frees the client id before the last packet is written.
         drop(attachment);
-        if !shared_messages.is_empty() {
-            let dispatcher = Arc::clone(&node.dispatcher);
-            // The number of messages is bounded by the client's window and queue.
-            tokio::spawn(async move { handover::all(&dispatcher, shared_messages).await });
-        }
+        hand_over(&node, shared_messages);
         let farewell = write_rest(&mut stream, &mut out, committed);
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, farewell).await;
         node.farewells.fetch_sub(1, Relaxed);
@@ -367,23 +368,23 @@ impl<S: Stream> Connection<S> {
             next = next.map(tracing::field::display), left_out);
     }
 
+    /// Translates messages of the session, which have topics as the client sees them.
+    pub(super) fn in_cluster_view(&mut self, messages: Vec<Delivery>) -> Vec<Delivery> {
+        let enter = |delivery: Delivery| {
+            let publication = self.enter(delivery.publication).ok()?;
+            Some(Delivery {
+                publication,
+                ..delivery
+            })
+        };
+        messages.into_iter().filter_map(enter).collect()
+    }
+
     /// Undelivered messages of shared subscriptions, for other members. [MQTT-4.8.2-5]
     fn undelivered_shared(&mut self) -> Vec<Handover> {
         let waiting = self.session.in_flight() + self.session.queued().0 + self.retained.len();
-        let mut messages: Vec<Delivery> = self.session.take_shared();
-        // The session's messages have topics as the client sees them.
-        if self.access.tenant.is_some() {
-            messages = messages
-                .into_iter()
-                .filter_map(|delivery| {
-                    let publication = self.enter(delivery.publication).ok()?;
-                    Some(Delivery {
-                        publication,
-                        ..delivery
-                    })
-                })
-                .collect();
-        }
+        let messages = self.session.take_shared();
+        let mut messages = self.in_cluster_view(messages);
         let mut lost = waiting.saturating_sub(messages.len());
         let left_over = std::mem::take(&mut self.left_over);
         for event in left_over.into_iter().chain(self.attachment.mailbox.drain()) {
@@ -398,6 +399,15 @@ impl<S: Stream> Connection<S> {
             self.node.metrics.dropped_session_ended.increment(lost as u64);
         }
         messages.into_iter().filter_map(Handover::left_behind).collect()
+    }
+}
+
+/// Passes messages of shared subscriptions on to other members.
+pub(super) fn hand_over(node: &Node, messages: Vec<Handover>) {
+    if !messages.is_empty() {
+        let dispatcher = Arc::clone(&node.dispatcher);
+        // The number of messages is bounded by the client's window and queue.
+        tokio::spawn(async move { handover::all(&dispatcher, messages).await });
     }
 }
 

@@ -5,6 +5,7 @@ mod attachment;
 mod connect;
 mod deliver;
 mod ending;
+mod first_page;
 mod publish;
 mod read;
 mod reauthentication;
@@ -12,6 +13,9 @@ mod recheck;
 mod refused;
 mod refused_messages;
 mod retained;
+mod retained_page;
+mod shed;
+mod stall;
 mod stored_filters;
 mod subscribe;
 mod superseded_topics;
@@ -19,6 +23,7 @@ mod superseded_topics;
 mod testing;
 mod throttle;
 mod traced;
+mod upload;
 mod withdrawal;
 
 use std::collections::VecDeque;
@@ -30,6 +35,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster::ProposeError;
 use cluster::proto::{self, shard_command::Command, shard_response::Response};
 use mqtt_codec::{Decoder, PacketCounts, PacketId, ReasonCode, Unsubscribe, WriteQueue};
 use mqtt_session::{Action, Delivery, Session, SubscribeRequest};
@@ -43,19 +49,24 @@ use crate::auth::client_access::ClientAccess;
 use crate::limits::queue_memory::HeldMemory;
 use crate::net::{Origin, Stream};
 use crate::node::Node;
-use crate::routing::mailbox::{Close, Event};
+use crate::routing::mailbox::{BUFFER_OVERHEAD, Close, Event};
 use crate::routing::publisher::Publisher;
 use crate::routing::registry::ConnectionInfo;
 
 use attachment::Attachment;
 pub(crate) use connect::{Accepted, accept};
 use ending::End;
+use first_page::AnnounceResult;
 use publish::{HeldPublish, PartialAck, RetainedRun};
 use refused_messages::Repeats;
-use subscribe::{AnnounceResult, PendingSubscribe, Stored, SubscribeCheck};
+use retained::Cursors;
+use retained_page::Part;
+use stall::Progress;
+use subscribe::{PendingSubscribe, Stored, SubscribeCheck};
 use superseded_topics::SupersededTopics;
 use throttle::{DeliveryLimiter, Throttle};
 use traced::Traced;
+use upload::Upload;
 
 /// Bytes that may wait for the socket. Beyond that nothing is encoded for the client, and nothing
 /// is read.
@@ -89,10 +100,10 @@ enum Answer {
     Subscribe(SubscribeRequest, Option<proto::Subscribed>),
     /// The first filters of a SUBSCRIBE are in the router.
     Stored(Box<Stored>),
-    /// All nodes route by a SUBSCRIBE, and the retained messages are read.
+    /// All nodes route by a SUBSCRIBE, and its first retained messages are read.
     Announced(PendingSubscribe, AnnounceResult),
-    /// Retained messages are in the session's queue.
-    Appended,
+    /// The session's shard has stored the first retained messages of a SUBSCRIBE.
+    Queued(PendingSubscribe, Result<Vec<Part>, ProposeError>),
     /// The session's shard has removed the filters of an UNSUBSCRIBE. The error is the number of
     /// filters that it removed before it failed.
     Unsubscribe(Unsubscribe, Result<(), usize>),
@@ -109,7 +120,11 @@ struct Connection<S> {
     decoder: Decoder,
     /// Read and not decoded yet.
     input: Bytes,
+    /// `None`: no packet holds memory of the node's account.
+    upload: Option<Box<Upload>>,
     out: WriteQueue,
+    received_bytes: Progress,
+    sent_bytes: Progress,
     attachment: Attachment,
     facts: Arc<ConnectionInfo>,
     publisher: Publisher<PacketId>,
@@ -136,11 +151,14 @@ struct Connection<S> {
     delivery_limiter: Option<Box<DeliveryLimiter>>,
     /// The session's replicated queue may have messages.
     pull: bool,
-    /// False while an UNSUBSCRIBE may remove messages from that queue.
+    /// False while an UNSUBSCRIBE may remove messages from that queue, or a SUBACK has to come
+    /// first.
     may_pull: bool,
     fetch_from: u64,
-    /// Retained messages for new subscriptions.
+    /// The current page of retained messages for new subscriptions.
     retained: VecDeque<Delivery>,
+    /// `None`: no further pages follow.
+    cursors: Option<Box<Cursors>>,
     superseded: SupersededTopics,
     received: SmallVec<[u64; 4]>,
     acknowledge_at: Option<u64>,
@@ -244,12 +262,13 @@ impl<S: Stream> Connection<S> {
             method,
             read,
             outbox_number,
+            cursors,
         } = *accepted;
         let publisher = Publisher::new((&*attachment.client).into());
         let (throttle, delivery_limiter) = limiters(&node, &attachment.client, &access);
         let mut connection = Box::new(Self {
             fetch_from: session.next_sequence(),
-            queued: HeldMemory::new(&node.quotas.memory),
+            queued: attachment.mailbox.memory(),
             left_over: Vec::new(),
             pull: session.is_durable(),
             may_pull: true,
@@ -258,7 +277,10 @@ impl<S: Stream> Connection<S> {
             session,
             decoder,
             input,
+            upload: None,
             out,
+            received_bytes: Progress::default(),
+            sent_bytes: Progress::default(),
             attachment,
             facts,
             publisher,
@@ -276,6 +298,7 @@ impl<S: Stream> Connection<S> {
             throttle,
             delivery_limiter,
             retained: VecDeque::new(),
+            cursors: None,
             superseded: SupersededTopics::default(),
             received: SmallVec::new(),
             acknowledge_at: None,
@@ -301,6 +324,7 @@ impl<S: Stream> Connection<S> {
             connection.refresh_traces(0);
         }
         connection.follow_outbox(outbox_number);
+        connection.continue_retained(cursors);
         connection
     }
 
@@ -349,10 +373,11 @@ impl<S: Stream> Connection<S> {
                 Ok(any) => progress |= any,
                 Err(end) => return Poll::Ready(end),
             }
-            if let Err(end) = self.pull(now) {
-                return Poll::Ready(end);
+            match self.poll_deliveries(cx, now) {
+                Ok(any) => progress |= any,
+                Err(end) => return Poll::Ready(end),
             }
-            self.send_waiting(now);
+            progress |= self.poll_upload(cx);
             let read = match self.poll_input(cx, now) {
                 Ok(any) => any,
                 Err(end) => {
@@ -385,6 +410,13 @@ impl<S: Stream> Connection<S> {
         }
     }
 
+    /// Sends what waits for the client, and reads the next retained messages.
+    fn poll_deliveries(&mut self, cx: &mut Context<'_>, now: u64) -> Result<bool, End> {
+        self.pull(now)?;
+        self.send_waiting(now);
+        self.poll_retained(cx)
+    }
+
     /// Handles what the client had sent before another connection took over: acknowledgements, or a
     /// DISCONNECT.
     fn handle_remaining_input(&mut self, cx: &mut Context<'_>, now: u64) -> End {
@@ -408,8 +440,8 @@ impl<S: Stream> Connection<S> {
             Answer::Checking(judged) => self.check_filters(judged, now),
             Answer::Subscribe(request, result) => self.subscribe_stored(request, result, now),
             Answer::Stored(stored) => self.enter_stored(*stored, now),
-            Answer::Announced(entering, told) => self.finish_subscribe(entering, told, now),
-            Answer::Appended => self.pull = true,
+            Answer::Announced(entering, told) => self.subscribe_announced(entering, told, now),
+            Answer::Queued(entering, parts) => self.finish_subscribe(entering, parts, now),
             Answer::Unsubscribe(packet, result) => self.finish_unsubscribe(packet, result)?,
             Answer::Forgotten(packet, codes) => self.forget_next(packet, codes),
             Answer::CaughtUp(action) => self.act(*action, now)?,
@@ -423,11 +455,14 @@ impl<S: Stream> Connection<S> {
             && self.out.len() < OUT_MAX
             && self.session.unacknowledged() < UNACKNOWLEDGED_MAX
             && !self.is_held_up()
+            && !self.waits_for_memory()
     }
 
     /// Whether reading pauses because destinations are behind.
     fn is_held_up(&self) -> bool {
+        let has_to_yield = self.upload.as_deref().is_some_and(Upload::has_to_yield);
         self.congested && self.batches_under_way > 0
+            || has_to_yield && (self.batches_under_way > 0 || self.is_publishing())
     }
 
     /// After every read: sends messages to their receivers and commands to their shards.
@@ -456,11 +491,23 @@ impl<S: Stream> Connection<S> {
         if keep_alive.is_some_and(|deadline| deadline <= steady) {
             return Poll::Ready(End::KeepAlive);
         }
+        let progress = match self.check_progress(is_read) {
+            Ok(progress) => progress,
+            Err(end) => return Poll::Ready(end),
+        };
         let expiry = self.access.admission.expires_at_ms;
         let expiry = expiry.map(|at| steady + at.saturating_sub(now).min(LONGEST_SLEEP_MS));
         let paced = self.paced_until().filter(|_| self.has_waiting());
         let report = self.repeats.as_ref().map(|repeats| repeats.report_at);
-        let deadlines = [keep_alive, self.acknowledge_at, expiry, throttled, paced, report];
+        let deadlines = [
+            keep_alive,
+            self.acknowledge_at,
+            expiry,
+            throttled,
+            paced,
+            report,
+            progress,
+        ];
         let Some(deadline) = deadlines.into_iter().flatten().min() else {
             return Poll::Pending;
         };
@@ -485,7 +532,7 @@ impl<S: Stream> Connection<S> {
     fn count(&mut self) {
         let tally = std::mem::take(&mut self.tally);
         self.count_sent();
-        self.queued.set(self.session.queued().1 + self.out.len());
+        self.count_queued();
         let (metrics, totals) = (&self.node.metrics, &self.node.sys.totals);
         // Not every read completes a packet.
         if !tally.packets.is_empty() || tally.bytes_received > 0 {
@@ -524,6 +571,15 @@ impl<S: Stream> Connection<S> {
             totals.publishes_sent.fetch_add(sent, Relaxed);
             totals.payload_bytes_sent.fetch_add(tally.payload_sent, Relaxed);
         }
+    }
+
+    /// Counts the memory of waiting messages beyond their buffers, which count themselves.
+    fn count_queued(&mut self) {
+        let (messages, bytes) = self.session.queued();
+        let slots = messages * (size_of::<Delivery>() * 3 / 2 + BUFFER_OVERHEAD);
+        self.queued.set(slots + self.out.copied_len());
+        let is_caught_up = messages == 0 && self.out.is_empty();
+        self.attachment.mailbox.note_session(bytes, is_caught_up);
     }
 
     fn count_sent(&mut self) {

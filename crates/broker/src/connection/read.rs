@@ -5,16 +5,16 @@ use std::cell::RefCell;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use bytes::{Bytes, BytesMut};
-use mqtt_codec::{Disconnect, Packet, ReasonCode};
+use bytes::{BufMut, Bytes, BytesMut};
+use memory::SESSION_READ_BYTES;
+use mqtt_codec::{Disconnect, Packet};
 use mqtt_session::{Action, ProtocolError};
 use tokio::io::AsyncRead;
 use tokio::sync::oneshot;
 use tokio_util::io::poll_read_buf;
 
+use super::upload::{self, Upload};
 use super::{Answer, Connection, End, OUT_MAX, Stream};
-use crate::limits::overload::Level;
-use crate::limits::refusal::Limited;
 use crate::net::arrivals;
 
 /// Most bytes that one read takes.
@@ -24,11 +24,6 @@ const READ_MIN: usize = 16 * 1024;
 /// An unfinished packet up to this size moves to the front of the shared buffer; a larger one grows
 /// where it is.
 const CARRY_MAX: usize = 4 * 1024;
-
-/// Largest unfinished packet while memory is short.
-const UNFINISHED_WHILE_SHORT: usize = 1024 * 1024;
-/// The same when the memory for unfinished packets is used up.
-const UNFINISHED_WITHOUT_ROOM: usize = 64 * 1024;
 
 thread_local! {
     static BUFFER: RefCell<BytesMut> = RefCell::new(BytesMut::new());
@@ -49,11 +44,13 @@ impl<S: Stream> Connection<S> {
                 return Ok(true);
             }
         }
-        if !self.may_grow()? {
-            return Ok(false);
-        }
+        let size = self.input.len() + self.decoder.needed();
+        let Some(room) = self.room_for(size) else {
+            // The next turn registers the wait.
+            return Ok(true);
+        };
         let (read, has_arrived) = arrivals::during(|| {
-            self.contained(|this| poll_read(&mut this.stream, cx, &mut this.input, this.decoder.needed()))
+            self.contained(|this| poll_read(&mut this.stream, cx, &mut this.input, room))
         });
         if has_arrived || read.is_ready() {
             self.session.data_received(self.steady);
@@ -67,49 +64,54 @@ impl<S: Stream> Connection<S> {
             }
             Poll::Ready(Ok(read)) => {
                 self.tally.bytes_received += read as u64;
-                self.decode(now)?;
-                if self.input.len() > CARRY_MAX {
-                    self.node.overload.take_unfinished_room(read);
+                self.received_bytes.add(read);
+                if let Some(upload) = self.upload.as_mut().filter(|_| self.input.len() >= size) {
+                    upload.complete(&self.node.quotas.memory.account, size);
                 }
+                self.decode(now)?;
                 Ok(true)
             }
         }
     }
 
-    /// Whether there is memory for more of an unfinished packet. If not, the connection waits, or
-    /// ends if the packet is large.
-    fn may_grow(&mut self) -> Result<bool, End> {
-        if self.input.len() <= CARRY_MAX {
-            return Ok(true);
+    /// Number of bytes that the next read may add to a packet of this size. None: it has to wait
+    /// for memory.
+    fn room_for(&mut self, size: usize) -> Option<usize> {
+        let (account, read) = (&self.node.quotas.memory.account, self.input.len());
+        if read <= CARRY_MAX {
+            return Some(if upload::is_busy(account) {
+                SESSION_READ_BYTES - read
+            } else {
+                READ_MAX
+            });
         }
-        let overload = &self.node.overload;
-        let has_room = overload.has_unfinished_room();
-        match (overload.level(), has_room) {
-            (Level::Normal, _) | (Level::Slow, true) => {}
-            (Level::Slow, false) | (_, true) => self.check_partial_packet(UNFINISHED_WHILE_SHORT)?,
-            (_, false) => self.check_partial_packet(UNFINISHED_WITHOUT_ROOM)?,
+        if size <= SESSION_READ_BYTES {
+            return Some(size - read);
         }
-        if !has_room {
-            self.throttle.wait_for_memory(self.steady);
+        let capacity = self.upload.get_or_insert_default().capacity(account, read, size);
+        if capacity.is_none() && !self.input.is_unique() {
+            self.input = Bytes::copy_from_slice(&self.input);
         }
-        Ok(has_room)
+        capacity.map(|capacity| capacity - read)
     }
 
-    /// Ends the connection if its large unfinished packet would fill the memory.
-    pub(super) fn end_large_unfinished(&self) -> Result<(), End> {
-        match self.node.overload.refuses() {
-            true => self.check_partial_packet(UNFINISHED_WHILE_SHORT),
-            false => Ok(()),
+    /// Takes memory that was granted, and releases that of finished packets.
+    pub(super) fn poll_upload(&mut self, cx: &mut Context<'_>) -> bool {
+        let is_routed = self.batches_under_way == 0 && !self.is_publishing();
+        let Some(upload) = &mut self.upload else {
+            return false;
+        };
+        // A packet that has got its turn is decoded before the next call.
+        if is_routed {
+            upload.routed();
         }
+        let is_granted = upload.poll_turn(cx);
+        self.upload.take_if(|upload| upload.is_idle());
+        is_granted
     }
 
-    fn check_partial_packet(&self, size_max: usize) -> Result<(), End> {
-        if self.input.is_empty() || self.input.len() + self.decoder.needed() <= size_max {
-            return Ok(());
-        }
-        self.node.metrics.limited(Limited::Overload);
-        let detail = "this node is short of memory: large packets have to wait";
-        Err(End::Protocol(ProtocolError::new(ReasonCode::ServerBusy, detail)))
+    pub(super) fn waits_for_memory(&self) -> bool {
+        self.upload.as_deref().is_some_and(Upload::waits)
     }
 
     /// Handles complete packets, up to one that later packets have to wait for. The output is
@@ -118,6 +120,7 @@ impl<S: Stream> Connection<S> {
     pub(super) fn decode(&mut self, now: u64) -> Result<(), End> {
         while self.operation.is_none()
             && !self.input.is_empty()
+            && !self.waits_for_memory()
             && self.out.len() < OUT_MAX
             && self.throttle.waits_until(self.steady).is_none()
         {
@@ -214,20 +217,16 @@ impl<S: Stream> Connection<S> {
     }
 }
 
-/// Reads behind `input`, an unfinished packet that may be empty.
+/// Reads at most `room` bytes behind `input`, an unfinished packet that may be empty.
 fn poll_read<S: AsyncRead + Unpin>(
     stream: &mut S,
     cx: &mut Context<'_>,
     input: &mut Bytes,
-    needed: usize,
+    room: usize,
 ) -> Poll<std::io::Result<usize>> {
     if input.len() > CARRY_MAX {
-        let unfinished = std::mem::take(input);
-        let mut own = unfinished
-            .try_into_mut()
-            .unwrap_or_else(|pinned| BytesMut::from(&pinned[..]));
-        own.reserve(needed.clamp(CARRY_MAX, 1024 * 1024));
-        let result = poll_read_buf(Pin::new(stream), cx, &mut own);
+        let mut own = with_room(std::mem::take(input), room);
+        let result = poll_read_buf(Pin::new(stream), cx, &mut (&mut own).limit(room));
         *input = own.freeze();
         return result;
     }
@@ -236,7 +235,7 @@ fn poll_read<S: AsyncRead + Unpin>(
             buffer.reserve(READ_MAX);
         }
         buffer.extend_from_slice(input);
-        match poll_read_buf(Pin::new(stream), cx, buffer) {
+        match poll_read_buf(Pin::new(stream), cx, &mut buffer.limit(room)) {
             Poll::Ready(Ok(read)) => {
                 *input = buffer.split().freeze();
                 Poll::Ready(Ok(read))
@@ -252,4 +251,16 @@ fn poll_read<S: AsyncRead + Unpin>(
             }
         }
     })
+}
+
+/// The bytes in a buffer of their own. A new one has exactly this much room behind them.
+fn with_room(bytes: Bytes, room: usize) -> BytesMut {
+    let bytes = match bytes.try_into_mut() {
+        Ok(own) if own.capacity() - own.len() >= room => return own,
+        Ok(own) => own.freeze(),
+        Err(shared) => shared,
+    };
+    let mut own = BytesMut::with_capacity(bytes.len() + room);
+    own.extend_from_slice(&bytes);
+    own
 }

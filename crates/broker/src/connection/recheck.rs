@@ -16,7 +16,6 @@ impl<S: Stream> Connection<S> {
         let (messages, bytes) = deliver_rates(&self.node);
         DeliveryLimiter::change(&mut self.delivery_limiter, messages, bytes, self.steady);
         self.check_admission()?;
-        self.end_large_unfinished()?;
         self.renew_permissions()
     }
 

@@ -1,266 +1,246 @@
-//! Reads retained messages for new subscriptions, in slices between which other tasks run.
+//! Retained messages for new subscriptions. The next page is read when the client has taken the
+//! previous one, so any number of them can match.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::task::{Context, Poll};
+use std::time::Duration;
 
-use cluster::proto::{self, Publication, ShardCommand, shard_command::Command};
-use cluster::{ProposeError, Unannounced};
-use mqtt_codec::QoS;
-use mqtt_session::{Delivery, Subscription};
-use smallvec::SmallVec;
+use bytestring::ByteString;
+use cluster::proto::RetainedPosition;
+use cluster::{ProposeError, RetainedRoom};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use mqtt_session::Subscription;
 
-use crate::node::Node;
-use crate::routing::mailbox::{LiveMessage, Mailbox};
-use crate::routing::message::{from_stored, to_stored};
+use super::retained_page::{Cursor, Part, Reader};
+use super::{Connection, End, FILTERS_PER_BATCH, Stream};
 
-use super::attachment::Attachment;
-use super::subscribe::{AnnounceResult, PendingSubscribe};
+/// Messages and bytes of a page that the connection holds.
+const PAGE: (usize, usize) = (64, 64 << 10);
+/// The same for a page that goes to a replicated queue, which takes a log entry.
+const QUEUED_PAGE: (usize, usize) = (256, 512 << 10);
+/// Messages of a page for a client whose window is smaller.
+const PAGE_MESSAGES_MIN: usize = 4;
+/// Pause before a page is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Most retained messages that one subscription gets.
-const RETAINED_MAX: usize = 1_000_000;
-/// Retained messages that may wait for the client. Beyond that, they are dropped and counted.
-const WAITING_MAX: usize = 100_000;
-/// Retained messages and topics examined within a connection's turn. A filter with wildcards may
-/// examine all of them.
-const EXAMINED_PER_TURN_MAX: u64 = 10_000;
-/// Messages that are prepared before other tasks run.
-const SLICE: usize = 1_000;
-
-/// The retained messages of one subscription.
+/// The subscriptions whose further pages follow.
 #[derive(Default)]
-pub(super) struct Retained {
-    /// To be sent by the connection.
-    pub(super) deliveries: Vec<Delivery>,
-    /// Commands that add to the replicated queue of a durable session.
-    pub(super) appends: Vec<ShardCommand>,
+pub(super) struct Cursors {
+    by_name: BTreeMap<ByteString, Cursor>,
+    step: Option<BoxFuture<'static, Step>>,
+    /// Copies in the replicated queue that the connection has not fetched.
+    unfetched: usize,
+    /// The last page failed, or the queue had no room for it.
+    is_retry: bool,
 }
 
-impl Retained {
-    fn len(&self) -> usize {
-        self.deliveries.len() + self.appends.len()
-    }
+enum Step {
+    Read(Vec<Part>),
+    Stored(Vec<Part>),
+    /// Nothing has changed.
+    Failed,
+    /// It is unknown whether the queue has the page. The next connection will know.
+    Unknown,
 }
 
-/// Messages and bytes that a session's queue has room for, as far as this node knows. The shard
-/// decides.
-fn queue_room(node: &Node, client: &str) -> (usize, u64) {
-    let limits = Arc::clone(&node.live().session);
-    let waiting = node.cluster.sessions().session_info(client);
-    let (messages, bytes) = waiting.map_or((0, 0), |info| (info.queued_messages, info.queued_bytes));
-    (
-        limits.queue_messages_max.saturating_sub(messages as usize),
-        (limits.queue_bytes_max as u64).saturating_sub(bytes),
-    )
-}
-
-/// Reads retained messages for one client.
-pub(super) struct Reader {
-    node: Arc<Node>,
-    client: String,
-    mailbox: Arc<Mailbox>,
-    durable: bool,
-    /// Retained messages that wait for the client, including those just read.
-    waiting: usize,
-    /// Messages and bytes that the queue of a durable session has room for.
-    queue_room: (usize, u64),
-}
-
-impl Reader {
-    /// `waiting`: retained messages of earlier subscriptions that the client has not been sent.
-    pub(super) fn new(node: &Arc<Node>, attachment: &Attachment, durable: bool, waiting: usize) -> Self {
-        Self {
-            node: Arc::clone(node),
-            client: attachment.client.to_string(),
-            mailbox: Arc::clone(&attachment.mailbox),
-            durable,
-            waiting,
-            queue_room: queue_room(node, &attachment.client),
+impl<S: Stream> Connection<S> {
+    /// A cursor at the first retained message of a subscription, or at a stored position.
+    pub(super) fn cursor(&self, subscription: Subscription, position: Option<RetainedPosition>) -> Cursor {
+        let filter = subscription.filter.filter();
+        Cursor {
+            lacks_sys: position.is_none() && filter.is_reserved(),
+            read: self
+                .node
+                .cluster
+                .shards()
+                .retained_read(filter.as_str(), position),
+            reading: self.superseded.reading(),
+            barrier: None,
+            subscription,
         }
     }
 
-    /// Whether all retained messages can be read within this turn.
-    pub(super) fn may_read_at_once(&self, entering: &PendingSubscribe) -> bool {
-        let cluster = &self.node.cluster;
-        if !cluster.is_alone() {
-            return false;
-        }
-        let (mut all, mut with_wildcards) = (0, 0);
-        for (_, subscription) in entering.wanted() {
-            all += 1;
-            with_wildcards += u64::from(subscription.filter.filter().has_wildcards());
-        }
-        let looked_at = match with_wildcards {
-            0 => all,
-            _ => all + with_wildcards * cluster.shards().totals().retained_messages,
+    /// Continues the retained messages that the session's previous connection has not queued.
+    pub(super) fn continue_retained(&mut self, stored: Vec<(Subscription, RetainedPosition)>) {
+        let cursors = stored
+            .into_iter()
+            .map(|(subscription, position)| self.cursor(subscription, Some(position)));
+        let parts = cursors.map(Part::empty).collect();
+        self.take_page(parts);
+    }
+
+    /// The room for the next page. `waits`: it may wait for memory.
+    pub(super) fn page_room(&self, waits: bool) -> RetainedRoom {
+        let limits = &self.node.live().session;
+        let (messages, bytes) = match self.session.is_durable() {
+            // The other half of the queue stays for live messages.
+            true => (
+                QUEUED_PAGE.0.min(limits.queue_messages_max.div_ceil(2)),
+                QUEUED_PAGE.1.min(limits.queue_bytes_max.div_ceil(2)),
+            ),
+            false => (self.session.send_quota().clamp(PAGE_MESSAGES_MIN, PAGE.0), PAGE.1),
         };
-        looked_at <= EXAMINED_PER_TURN_MAX
-    }
-
-    /// Reads the retained messages of a single-node cluster.
-    pub(super) fn read_here(&mut self, subscription: &Subscription) -> Retained {
-        let mut found = self.latest_of_this_node(subscription);
-        let (room, mut without_room) = (self.room(), 0);
-        let mut queue_room = self.queue_room;
-        let filter = subscription.filter.filter().as_str();
-        self.node
-            .cluster
-            .shards()
-            .retained_local(filter, RETAINED_MAX, &mut |stored| {
-                if found.len() >= room || !self.add(subscription, stored, &mut found, &mut queue_room) {
-                    without_room += 1;
-                }
-            });
-        self.queue_room = queue_room;
-        self.finish(found, without_room)
-    }
-
-    /// Waits until every node routes by the subscriptions, then reads retained messages, so
-    /// that no message is missed.
-    pub(super) async fn announce_and_read(
-        &mut self,
-        unannounced: Option<Unannounced>,
-        entering: &PendingSubscribe,
-    ) -> AnnounceResult {
-        let cluster = &self.node.cluster;
-        let announced = cluster.routes().announced(unannounced).await;
-        if !cluster.is_alone() {
-            self.node.metrics.announced(announced.is_ok());
+        let messages = messages.saturating_sub(self.retained.len());
+        RetainedRoom {
+            messages,
+            bytes,
+            waits,
         }
-        announced?;
-        let mut read = Vec::new();
-        let (mut places, mut topics) = (Vec::new(), Vec::new());
-        for (place, subscription) in entering.wanted() {
-            let filter = subscription.filter.filter();
-            if filter.has_wildcards() {
-                let stored = self
-                    .node
-                    .cluster
-                    .shards()
-                    .retained(filter.as_str(), RETAINED_MAX)
-                    .await;
-                read.push((place, self.prepare(subscription, stored).await));
-            } else {
-                places.push((place, subscription));
-                topics.push(filter.to_string());
+    }
+
+    /// Prepares for the copies of a page, before the client can get any of them.
+    pub(super) fn note_page(&mut self, parts: &[Part]) {
+        for part in parts {
+            part.topics()
+                .for_each(|topic| self.superseded.read_anew(topic, part.cursor.reading));
+            self.superseded.in_queue |= !part.copies.is_empty();
+        }
+    }
+
+    /// Takes the first page of a SUBSCRIBE, whose copies have not been fetched.
+    pub(super) fn take_first_page(&mut self, parts: Vec<Part>) {
+        let copies: usize = parts.iter().map(|part| part.copies.len()).sum();
+        self.take_page(parts);
+        if let Some(cursors) = &mut self.cursors {
+            cursors.unfetched += copies;
+        }
+    }
+
+    /// Takes the messages of a page that is read and stored, and the cursors behind it.
+    fn take_page(&mut self, parts: Vec<Part>) {
+        for part in parts {
+            let name = part.cursor.subscription.name.clone();
+            self.retained.extend(part.deliveries);
+            self.pull |= !part.copies.is_empty();
+            if part.cursor.is_done() {
+                self.drop_cursor(&name);
+                continue;
             }
+            let cursors = self.cursors.get_or_insert_default();
+            cursors.is_retry |= part.is_refused;
+            cursors.by_name.insert(name, part.cursor);
+            self.superseded.has_pages = true;
         }
-        let found = self.node.cluster.shards().retained_of_topics(topics).await;
-        for ((place, subscription), found) in places.into_iter().zip(found) {
-            let stored = found.map(|found| found.into_iter().collect());
-            read.push((place, self.prepare(subscription, stored).await));
-        }
-        Ok(read)
     }
 
-    /// Converts the retained messages of a subscription into deliveries.
-    async fn prepare(
-        &mut self,
-        subscription: &Subscription,
-        stored: Result<Vec<Publication>, ProposeError>,
-    ) -> Result<Retained, ProposeError> {
-        let mut stored = stored?;
-        let mut found = self.latest_of_this_node(subscription);
-        let room = self.room().saturating_sub(found.len());
-        let mut without_room = stored.len().saturating_sub(room);
-        let mut queue_room = self.queue_room;
-        stored.truncate(room);
-        for slice in stored.chunks(SLICE) {
-            for stored in slice {
-                let added = self.add(subscription, stored, &mut found, &mut queue_room);
-                without_room += usize::from(!added);
+    /// Ends the retained messages of a subscription.
+    pub(super) fn drop_cursor(&mut self, name: &ByteString) {
+        if let Some(cursors) = &mut self.cursors {
+            cursors.by_name.remove(name);
+        }
+    }
+
+    /// Records that copies were fetched from the replicated queue.
+    pub(super) fn copies_fetched(&mut self, count: usize) {
+        if let Some(cursors) = &mut self.cursors {
+            cursors.unfetched = cursors.unfetched.saturating_sub(count);
+        }
+    }
+
+    /// Reads and stores the next page. Ok(true): something was done.
+    pub(super) fn poll_retained(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+        let Some(cursors) = &mut self.cursors else {
+            return Ok(false);
+        };
+        let Some(step) = &mut cursors.step else {
+            return Ok(self.begin_page());
+        };
+        let Poll::Ready(step) = step.as_mut().poll(cx) else {
+            return Ok(false);
+        };
+        cursors.step = None;
+        match step {
+            Step::Read(parts) => self.store_page(parts),
+            Step::Stored(parts) => {
+                let parts = self.still_wanted(parts);
+                self.take_page(parts);
+                // Resets the count if the copies were refused, or fetched already.
+                self.pull = self.session.is_durable();
             }
-            if slice.len() == SLICE {
-                tokio::task::yield_now().await;
-            }
+            Step::Failed => (cursors.is_retry, cursors.unfetched) = (true, 0),
+            Step::Unknown => return Err(End::Unavailable),
         }
-        self.queue_room = queue_room;
-        Ok(self.finish(found, without_room as u64))
+        Ok(true)
     }
 
-    /// Number of further messages that may wait for the client. Limited, because a client can
-    /// request all retained messages again and again.
-    fn room(&self) -> usize {
-        match self.waiting {
-            0 => RETAINED_MAX,
-            waiting => WAITING_MAX.saturating_sub(waiting),
-        }
-    }
-
-    fn finish(&mut self, found: Retained, without_room: u64) -> Retained {
-        self.waiting += found.len();
-        if without_room > 0 {
-            self.node.metrics.dropped_queue_full.increment(without_room);
-        }
-        found
-    }
-
-    fn latest_of_this_node(&self, subscription: &Subscription) -> Retained {
-        let mut found = Retained::default();
-        for message in self.node.sys.matching(subscription.filter.filter()) {
-            if self.may_receive(&message) {
-                self.add_message(subscription, message, &mut found);
-            }
-        }
-        found
-    }
-
-    /// Whether the access rules allow this topic. A subscription may be wider than the rules.
-    fn may_receive(&self, message: &LiveMessage) -> bool {
-        let topic = message.publication.topic();
-        self.mailbox.receive_filter.admits(topic)
-    }
-
-    /// False: the queue of a durable session has no room for it.
-    fn add(
-        &self,
-        subscription: &Subscription,
-        stored: &Publication,
-        found: &mut Retained,
-        queue_room: &mut (usize, u64),
-    ) -> bool {
-        let Some(message) = from_stored(stored).filter(|message| self.may_receive(message)) else {
+    /// Begins to read a page, if the client has taken the previous one.
+    fn begin_page(&mut self) -> bool {
+        let mut room = self.page_room(true);
+        let is_taken = self.retained.is_empty() && self.out.len() < self.out_max();
+        let Some(cursors) = self.cursors.as_mut() else {
+            return false;
+        };
+        let Some(reading) = cursors.by_name.values().next().map(|first| first.reading) else {
+            (self.cursors, self.superseded.has_pages) = (None, false);
             return true;
         };
-        if self.durable && message.qos.min(subscription.options.qos) > QoS::AtMostOnce {
-            let size = (stored.topic.len() + stored.properties.len() + stored.payload.len()) as u64;
-            let (messages, bytes) = queue_room;
-            let (Some(fewer), Some(less)) = (messages.checked_sub(1), bytes.checked_sub(size)) else {
-                return false;
-            };
-            (*messages, *bytes) = (fewer, less);
+        if !is_taken || cursors.unfetched > 0 {
+            return false;
         }
-        self.add_message(subscription, message, found);
+        let next = cursors.by_name.values().take(FILTERS_PER_BATCH);
+        let next = next.take_while(|cursor| cursor.reading == reading);
+        let parts = next.cloned().map(Part::empty).collect();
+        let is_retry = std::mem::take(&mut cursors.is_retry);
+        if is_retry {
+            // An empty queue takes one message of any size.
+            room.messages = 1;
+        }
+        let reader = Reader::new(&self.attachment);
+        let step = async move {
+            if is_retry {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            read(&reader, parts, room).await.map_or(Step::Failed, Step::Read)
+        };
+        cursors.step = Some(step.boxed());
         true
     }
 
-    fn add_message(&self, subscription: &Subscription, message: LiveMessage, found: &mut Retained) {
-        let qos = message.qos.min(subscription.options.qos);
-        if self.durable && qos > QoS::AtMostOnce {
-            // The packet id comes from the session's sequence. RETAIN is set on the delivery only,
-            // which tells copies from new values.
-            let message = LiveMessage {
-                retain: false,
-                ..message
-            };
-            let append = proto::Append {
-                publication: Some(to_stored(&message, "")),
-                only_client: self.client.clone(),
-                share_filter: subscription.name.to_string(),
-                retained: true,
-                ..proto::Append::default()
-            };
-            found.appends.push(ShardCommand {
-                command: Some(Command::Append(append)),
-            });
-            return;
-        }
-        let identifier = (subscription.subscription_id != 0).then_some(subscription.subscription_id);
-        found.deliveries.push(Delivery {
-            publication: message.publication,
-            qos,
-            retain: true,
-            subscription_ids: SmallVec::from_iter(identifier),
-            expires_at: message.expires_at,
-            share: None,
-        });
+    fn store_page(&mut self, parts: Vec<Part>) {
+        let (mut parts, reader) = (self.still_wanted(parts), Reader::new(&self.attachment));
+        self.note_page(&parts);
+        let has_to_store = parts.iter().any(|part| reader.has_to_store(part, false));
+        let Some(cursors) = self.cursors.as_mut().filter(|_| has_to_store) else {
+            return self.take_page(parts);
+        };
+        cursors.unfetched = parts.iter().map(|part| part.copies.len()).sum();
+        let step = async move {
+            match reader.store(&mut parts, false).await {
+                Ok(()) => Step::Stored(parts),
+                Err(ProposeError::Busy) => Step::Failed,
+                Err(_) => Step::Unknown,
+            }
+        };
+        cursors.step = Some(step.boxed());
     }
+
+    /// Leaves out the parts of subscriptions that were removed or replaced meanwhile.
+    fn still_wanted(&self, mut parts: Vec<Part>) -> Vec<Part> {
+        let current = |name| {
+            self.cursors
+                .as_ref()?
+                .by_name
+                .get(&name)
+                .map(|cursor| cursor.reading)
+        };
+        parts.retain(|part| current(part.cursor.subscription.name.clone()) == Some(part.cursor.reading));
+        parts
+    }
+}
+
+/// Reads a further page of subscriptions from the same SUBSCRIBE, or the same earlier connection.
+async fn read(reader: &Reader, mut parts: Vec<Part>, room: RetainedRoom) -> Result<Vec<Part>, ProposeError> {
+    let barriers = parts.iter().map(|part| part.cursor.barrier.as_ref());
+    let reads: Vec<_> = parts.iter().map(|part| part.cursor.read.clone()).collect();
+    let known = barriers
+        .collect::<Option<Vec<_>>>()
+        .and_then(|all| all.last().copied().cloned());
+    let barrier = match known {
+        Some(barrier) => barrier,
+        None => reader.shards().retained_barrier(&reads).await,
+    };
+    reads.iter().try_for_each(|read| barrier.check(read))?;
+    reader.read(&barrier, &mut parts, room).await?;
+    Ok(parts)
 }

@@ -11,11 +11,11 @@ use cluster::proto::{self, ShardCommand, shard_command::Command};
 use cluster::{LogIndex, ProposeError, Unannounced};
 use config::Limits;
 use foldhash::HashSet;
+use futures_util::FutureExt;
 use mqtt_codec::{Limit, PacketId, ProtocolVersion, QoS, ReasonCode, RetainHandling, Unsubscribe};
 use mqtt_session::{SubscribeRequest, Subscription};
 use mqtt_topic::SubscriptionFilter;
 use smallvec::SmallVec;
-use tokio::sync::oneshot;
 use tracing::debug;
 
 use crate::auth::client_access::Denied;
@@ -27,12 +27,10 @@ use crate::routing::router::Subscriber;
 use crate::routing::share::{Leaving, LocalMember};
 
 use super::attachment::{Attachment, RoutedSubscription};
+use super::first_page::{AnnounceResult, announce, store_first};
 use super::refused::unconfirmed;
-use super::retained::{Reader, Retained};
+use super::retained_page::{Part, Reader};
 use super::{Answer, Connection, End, FILTERS_PER_BATCH, Stream};
-
-/// Retained messages that one command adds to a session's queue.
-const APPENDS_PER_BATCH: usize = 256;
 
 /// A SUBSCRIBE whose filters are in the router, and which other nodes may not know yet.
 pub(super) struct PendingSubscribe {
@@ -64,9 +62,6 @@ pub(super) struct Stored {
     entering: PendingSubscribe,
 }
 
-/// Whether every node routes by a SUBSCRIBE, and the retained messages of its entries, by index.
-pub(super) type AnnounceResult = Result<Vec<(usize, Result<Retained, ProposeError>)>, ProposeError>;
-
 impl Entry {
     fn refused(code: ReasonCode) -> Self {
         Self {
@@ -80,7 +75,7 @@ impl Entry {
 
 impl PendingSubscribe {
     /// The subscriptions that want retained messages.
-    pub(super) fn wanted(&self) -> impl Iterator<Item = (usize, &Subscription)> {
+    fn wanted(&self) -> impl Iterator<Item = (usize, &Subscription)> {
         let wanting = self
             .entries
             .iter()
@@ -269,19 +264,15 @@ impl<S: Stream> Connection<S> {
             unannounced,
             ..
         } = stored;
-        let (durable, waiting) = (self.session.is_durable(), self.retained.len());
-        let mut reader = Reader::new(&self.node, &self.attachment, durable, waiting);
-        if unannounced.is_none() && reader.may_read_at_once(&entering) {
-            let retained = entering
-                .wanted()
-                .map(|(place, wanted)| (place, Ok(reader.read_here(wanted))));
-            let told = Ok(retained.collect());
-            return self.finish_subscribe(entering, told, now);
+        let cursors = entering.wanted();
+        let cursors = cursors.map(|(place, wanted)| (place, self.cursor(wanted.clone(), None)));
+        let (reader, room) = (Reader::new(&self.attachment), self.page_room(false));
+        let mut announcing = announce(reader, unannounced, cursors.collect(), room).boxed();
+        // A node that is alone seldom has to wait.
+        match (&mut announcing).now_or_never() {
+            Some(told) => self.subscribe_announced(entering, told, now),
+            None => self.operation = Some(Box::pin(announcing.map(|told| Answer::Announced(entering, told)))),
         }
-        self.operation = Some(Box::pin(async move {
-            let told = reader.announce_and_read(unannounced, &entering).await;
-            Answer::Announced(entering, told)
-        }));
     }
 
     /// Enters a subscription into the router. `existed`: whether the session's shard had it before.
@@ -301,28 +292,50 @@ impl<S: Stream> Connection<S> {
         }
     }
 
-    /// Answers a SUBSCRIBE after it was announced, and queues its retained messages.
-    pub(super) fn finish_subscribe(
+    /// Continues with a SUBSCRIBE that was announced. A durable session stores its first retained
+    /// messages before the SUBACK, so that they all arrive even if the connection ends.
+    pub(super) fn subscribe_announced(
         &mut self,
         mut entering: PendingSubscribe,
         told: AnnounceResult,
         now: u64,
     ) {
-        let mut retained = Vec::new();
-        match told {
-            Ok(read) => {
-                for (place, result) in read {
-                    match result {
-                        Ok(found) => retained.push(found),
-                        Err(error) => self.take_back(&mut entering.entries[place], &error),
-                    }
-                }
-            }
+        let (mut parts, unreadable) = match told {
+            Ok(told) => told,
             Err(error) => {
-                for entry in &mut entering.entries {
-                    self.take_back(entry, &error);
-                }
+                entering
+                    .entries
+                    .iter_mut()
+                    .for_each(|entry| self.take_back(entry, &error));
+                return self.finish_subscribe(entering, Ok(Vec::new()), now);
             }
+        };
+        for (place, error) in unreadable {
+            self.take_back(&mut entering.entries[place], &error);
+        }
+        self.note_page(&parts);
+        let reader = Reader::new(&self.attachment);
+        if !parts.iter().any(|part| reader.has_to_store(part, true)) {
+            return self.finish_subscribe(entering, Ok(parts), now);
+        }
+        self.may_pull = false;
+        self.operation = Some(Box::pin(async move {
+            let stored = store_first(&reader, &mut parts).await;
+            Answer::Queued(entering, stored.map(|()| parts))
+        }));
+    }
+
+    /// Answers a SUBSCRIBE, and sends its first retained messages.
+    pub(super) fn finish_subscribe(
+        &mut self,
+        mut entering: PendingSubscribe,
+        page: Result<Vec<Part>, ProposeError>,
+        now: u64,
+    ) {
+        self.may_pull = true;
+        if let Err(error) = &page {
+            let wanting = entering.entries.iter_mut().filter(|entry| entry.wants_retained);
+            wanting.for_each(|entry| self.take_back(entry, error));
         }
         let mut entered = entering
             .entries
@@ -334,13 +347,7 @@ impl<S: Stream> Connection<S> {
         }
         let codes = entering.entries.iter().map(|entry| entry.code).collect();
         self.session.subscribed(entering.packet_id, codes, &mut self.out);
-        let mut appends = Vec::new();
-        for found in retained {
-            self.superseded.read_anew(&found);
-            self.retained.extend(found.deliveries);
-            appends.extend(found.appends);
-        }
-        self.append(appends);
+        self.take_first_page(page.unwrap_or_default());
         self.superseded.end_reading();
         self.send_waiting(now);
     }
@@ -386,33 +393,6 @@ impl<S: Stream> Connection<S> {
             .cluster
             .shards()
             .propose_soon(self.attachment.shard, command, Duration::ZERO);
-    }
-
-    /// Adds retained messages above QoS 0 to the queue of a durable session, which assigns their
-    /// packet ids.
-    fn append(&mut self, mut appends: Vec<ShardCommand>) {
-        if appends.is_empty() {
-            return;
-        }
-        self.superseded.in_queue = true;
-        let (cluster, shard) = (self.node.cluster.clone(), self.attachment.shard);
-        let metrics = Arc::clone(&self.node.metrics);
-        self.operation = Some(Box::pin(async move {
-            while !appends.is_empty() {
-                let rest = appends.split_off(appends.len().min(APPENDS_PER_BATCH));
-                let part = std::mem::replace(&mut appends, rest);
-                let (count, (done, stored)) = (part.len() as u64, oneshot::channel());
-                let report = move |result: Result<_, _>| {
-                    // The connection may have ended meanwhile.
-                    let _ = done.send(result.is_ok());
-                };
-                cluster.shards().propose_batch(shard, part, Box::new(report));
-                if !stored.await.unwrap_or(false) {
-                    metrics.dropped_queue_full.increment(count);
-                }
-            }
-            Answer::Appended
-        }));
     }
 
     /// Handles all filters of an UNSUBSCRIBE: `filters_per_packet_max` does not apply, since
@@ -499,6 +479,7 @@ impl<S: Stream> Connection<S> {
         let Some(entered) = self.attachment.subscriptions.remove(name) else {
             return ReasonCode::NoSubscriptionExisted;
         };
+        self.drop_cursor(name);
         self.attachment
             .withdrawal(Leaving::Unsubscribed)
             .withdraw(name, &entered);

@@ -3,11 +3,8 @@
 
 use std::hash::BuildHasher;
 
-use cluster::proto::{Append, shard_command::Command};
 use foldhash::HashMap;
 use foldhash::fast::FixedState;
-
-use super::retained::Retained;
 
 /// Limit of remembered topics. Beyond it a client may get an old value after a new one.
 const TOPICS_MAX: usize = 100_000;
@@ -20,15 +17,17 @@ pub(super) struct SupersededTopics {
     pub(super) in_queue: bool,
     /// Copies are being read for a SUBSCRIBE.
     is_reading: bool,
+    /// Further pages of copies follow.
+    pub(super) has_pages: bool,
     /// Number of the current SUBSCRIBE.
-    reading: u32,
+    reading: u64,
 }
 
 /// The last value of a topic that the client was sent.
 struct SentValue {
     digest: u64,
     /// Number of the SUBSCRIBE at that time.
-    reading: u32,
+    reading: u64,
 }
 
 fn digest(payload: &[u8]) -> u64 {
@@ -39,17 +38,17 @@ impl SupersededTopics {
     /// Begins to read copies. Values that are sent meanwhile may be newer.
     pub(super) fn begin_reading(&mut self) {
         self.is_reading = true;
-        self.reading = self.reading.wrapping_add(1);
+        self.reading += 1;
     }
 
-    /// Ends reading: all copies are queued.
+    /// Ends reading: the first page of copies is queued.
     pub(super) fn end_reading(&mut self) {
         self.is_reading = false;
     }
 
     /// Whether copies may be waiting for the client.
     pub(super) fn may_have_copies(&self) -> bool {
-        self.in_queue || self.is_reading
+        self.in_queue || self.is_reading || self.has_pages
     }
 
     /// Remembers a value that was sent to the client.
@@ -71,28 +70,14 @@ impl SupersededTopics {
         sent.is_some_and(|sent| sent.digest != digest(copy))
     }
 
-    /// Forgets values that were sent before these copies were read: the copies are newer.
-    pub(super) fn read_anew(&mut self, copies: &Retained) {
-        if self.topics.is_empty() {
-            return;
-        }
-        for delivery in &copies.deliveries {
-            self.forget_before(delivery.publication.topic().as_str());
-        }
-        for command in &copies.appends {
-            if let Some(Command::Append(Append {
-                publication: Some(publication),
-                ..
-            })) = &command.command
-            {
-                self.forget_before(&publication.topic);
-            }
-        }
+    /// The number of the current SUBSCRIBE.
+    pub(super) fn reading(&self) -> u64 {
+        self.reading
     }
 
-    fn forget_before(&mut self, topic: &str) {
-        let reading = self.reading;
-        if self.topics.get(topic).is_some_and(|sent| sent.reading != reading) {
+    /// Forgets a value that was sent before the SUBSCRIBE with this number: its copy is newer.
+    pub(super) fn read_anew(&mut self, topic: &str, reading: u64) {
+        if self.topics.get(topic).is_some_and(|sent| sent.reading < reading) {
             self.topics.remove(topic);
         }
     }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::limits::overload::{Level, MEMORY_CHECK_INTERVAL};
+use crate::limits::overload::Level;
 use crate::limits::rate_limiter::RateLimiter;
 use crate::limits::refusal::Limited;
 use crate::limits::tenants::Tenant;
@@ -28,8 +28,6 @@ pub(super) struct Throttle {
     tenant: Option<Arc<Tenant>>,
     /// Time at which the tenant's limit allows the next message.
     tenant_allowed_at_ms: u64,
-    /// Next check of free memory, if the rest of a large packet is not read until there is enough.
-    memory_check_ms: u64,
 }
 
 impl Throttle {
@@ -42,13 +40,7 @@ impl Throttle {
             level: Level::Normal,
             tenant_allowed_at_ms: tenant.as_ref().map_or(0, |tenant| tenant.allowed_at_ms()),
             tenant,
-            memory_check_ms: 0,
         }
-    }
-
-    /// Pauses reading until the next check of free memory.
-    pub(super) fn wait_for_memory(&mut self, now_ms: u64) {
-        self.memory_check_ms = now_ms + MEMORY_CHECK_INTERVAL.as_millis() as u64;
     }
 
     /// State of the limiters for messages and bytes. It is carried over to the client's next
@@ -115,7 +107,7 @@ impl Throttle {
     pub(super) fn waits_until(&self, now_ms: u64) -> Option<u64> {
         let limiters = [&self.messages, &self.bytes, &self.overload];
         let own_ms = limiters.into_iter().map(RateLimiter::allowed_at_ms).max()?;
-        let allowed_at_ms = own_ms.max(self.tenant_allowed_at_ms).max(self.memory_check_ms);
+        let allowed_at_ms = own_ms.max(self.tenant_allowed_at_ms);
         (allowed_at_ms > now_ms).then_some(allowed_at_ms)
     }
 }

@@ -6,7 +6,7 @@ mod memory;
 mod surplus;
 mod usage;
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use surplus::Surplus;
@@ -87,44 +87,14 @@ impl Level {
 }
 
 /// Overload level of this node, with the limits that follow from the last memory check.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Overload {
     level: AtomicU8,
-    /// Bytes by which incomplete packets may grow until the next check.
-    unfinished_room: AtomicU64,
     /// Part of the disconnected clients' queue entries that has to be dropped.
     pub(crate) surplus: Surplus,
 }
 
-impl Default for Overload {
-    fn default() -> Self {
-        Self {
-            level: AtomicU8::default(),
-            unfinished_room: AtomicU64::new(u64::MAX),
-            surplus: Surplus::default(),
-        }
-    }
-}
-
 impl Overload {
-    /// Whether incomplete packets may grow. The limit applies to all connections together.
-    pub(crate) fn has_unfinished_room(&self) -> bool {
-        self.unfinished_room.load(Ordering::Relaxed) > 0
-    }
-
-    /// Records that an incomplete packet has grown.
-    pub(crate) fn take_unfinished_room(&self, bytes: usize) {
-        let take = |room: u64| Some(room.saturating_sub(bytes as u64));
-        // Always succeeds: `take` returns a value.
-        let _ = self
-            .unfinished_room
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
-    }
-
-    pub(crate) fn set_unfinished_room(&self, bytes: u64) {
-        self.unfinished_room.store(bytes, Ordering::Relaxed);
-    }
-
     pub(crate) fn level(&self) -> Level {
         Level::at(usize::from(self.level.load(Ordering::Relaxed)))
     }

@@ -1,191 +1,157 @@
-//! Limits the memory for the queues of sessions that end with their connection. Their messages are
-//! not on disk. All these queues of a node together may use three quarters of
-//! `queues.node_bytes_max`, and less while the node is short of memory. The remaining quarter is
-//! for cached payloads of persistent sessions, which are also on disk.
+//! Memory for messages that wait for connections and are not on disk. They may use three quarters
+//! of `queues.node_bytes_max`, and less while the node is short of memory. A message counts once,
+//! however many sessions wait for it. Above the limit, `ops::shedding` takes from the largest
+//! holders.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-/// Bytes that each session may have waiting even when the node's memory budget is exhausted.
-const OWN_BYTES: u64 = 64 * 1024;
-/// Size from which a session's queue is heavy, unless its client is reading. When memory runs
-/// short, heavy queues are the first that may not grow.
-const HEAVY_BYTES: u64 = 1024 * 1024;
+use bytes::Bytes;
+use foldhash::HashMap;
+use memory::{Account, Pool, Reservation, Use};
+use mqtt_codec::{Publication, QoS};
+use parking_lot::Mutex;
+
+/// Bytes that each session may have waiting, whatever other sessions hold.
+pub(crate) const SHARE_BYTES: u64 = 64 << 10;
+/// A payload of this size has a buffer of its own, so it is never copied.
+pub(crate) const LARGE_BYTES: usize = 64 << 10;
 
 /// Memory used by all sessions of a node together.
 #[derive(Debug)]
 pub(crate) struct QueueMemory {
-    used: Arc<AtomicU64>,
-    bytes_max: u64,
-    /// Limits on `used` until the next memory check: for normal queues, and for heavy ones.
-    bytes_now_max: [AtomicU64; 2],
+    pub(crate) account: Arc<Account>,
+    node_bytes_max: u64,
+    /// The guaranteed share of a session. Lower than `SHARE_BYTES` if there is not that much for
+    /// all.
+    share: AtomicU64,
+    /// Shedding has not ended a shortage, because sockets hold the memory.
+    is_blocked: AtomicBool,
+    /// The part of each tenant that has connections. Clients without a tenant have the empty name.
+    tenants: Mutex<HashMap<Box<str>, Arc<Pool>>>,
+}
+
+/// Memory of one holder, in its tenant's part; released on drop.
+#[derive(Debug)]
+pub(crate) struct HeldMemory {
+    memory: Arc<QueueMemory>,
+    reserved: Reservation,
 }
 
 impl QueueMemory {
-    /// Limits the total to three quarters of `node_bytes_max`. `used` is the counter of bytes in
-    /// use.
-    pub(crate) fn new(node_bytes_max: u64, used: Arc<AtomicU64>) -> Arc<Self> {
-        Arc::new(Self {
-            used,
-            bytes_max: node_bytes_max / 4 * 3,
-            bytes_now_max: [u64::MAX; 2].map(AtomicU64::new),
-        })
+    pub(crate) fn new(node_bytes_max: u64, account: Arc<Account>) -> Arc<Self> {
+        let memory = Self {
+            account,
+            node_bytes_max,
+            share: AtomicU64::new(SHARE_BYTES),
+            is_blocked: AtomicBool::new(false),
+            tenants: Mutex::default(),
+        };
+        memory.limit_to(u64::MAX);
+        Arc::new(memory)
     }
 
-    /// Creates a limit that is never reached, for tests.
-    #[cfg(test)]
-    pub(crate) fn unlimited() -> Arc<Self> {
-        Self::new(u64::MAX, Arc::default())
+    fn pool(&self) -> &Arc<Pool> {
+        self.account.pool(Use::Deliveries)
     }
 
     /// Bytes in use.
     pub(crate) fn used(&self) -> u64 {
-        self.used.load(Ordering::Relaxed)
+        self.pool().used()
     }
 
-    /// Sets by how many bytes all queues together may grow until the next memory check: the limit
-    /// for normal queues, and the one for heavy queues.
-    pub(crate) fn may_grow_by(&self, bytes: [u64; 2]) {
+    /// Sets the limit until the next memory check. It is never above the configured one.
+    pub(crate) fn limit_to(&self, bytes: u64) {
+        self.pool().set_limit(bytes.min(self.node_bytes_max / 4 * 3));
+        self.tenants.lock().retain(|_, part| Arc::strong_count(part) > 1);
+    }
+
+    /// The use that shedding aims at. Sessions that have lost messages may grow up to it again.
+    pub(crate) fn target(&self) -> u64 {
+        self.pool().limit() / 8 * 7
+    }
+
+    /// The bytes to shed, if the limit is exceeded.
+    pub(crate) fn excess(&self) -> Option<u64> {
         let used = self.used();
-        for (max, bytes) in self.bytes_now_max.iter().zip(bytes) {
-            max.store(used.saturating_add(bytes), Ordering::Relaxed);
-        }
+        (used > self.pool().limit()).then(|| used.saturating_sub(self.target()))
     }
 
-    /// Whether memory is so short that only small queues may still grow.
+    /// Records the state of a shortage, or its end.
+    pub(crate) fn set_shortage(&self, share: u64, is_blocked: bool) {
+        self.share.store(share, Relaxed);
+        self.is_blocked.store(is_blocked, Relaxed);
+    }
+
+    /// Whether sockets should hold little, because what they hold cannot be shed.
     pub(crate) fn is_short(&self) -> bool {
-        self.used() >= self.bytes_now_max[0].load(Ordering::Relaxed)
+        self.used() >= self.pool().limit() / 2 || self.account.pool(Use::Bodies).is_exhausted()
     }
 
-    /// Whether a queue may grow by `bytes` to a total of `queue_bytes`.
-    fn has_room(&self, bytes: u64, queue_bytes: u64, is_heavy: bool) -> bool {
-        let used = self.used() + bytes;
-        let now_max = &self.bytes_now_max[usize::from(is_heavy)];
-        used <= self.bytes_max && (used <= now_max.load(Ordering::Relaxed) || queue_bytes <= OWN_BYTES)
+    /// Whether other sessions need the memory that sockets hold.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.is_blocked.load(Relaxed) || self.account.pool(Use::Bodies).waiting() > 0
     }
-}
 
-/// Memory shared by several queues; counted once and released with the last reference.
-#[derive(Debug)]
-pub(crate) struct SharedMemory {
-    memory: Arc<QueueMemory>,
-    bytes: u64,
-}
-
-impl SharedMemory {
-    pub(crate) fn new(memory: &Arc<QueueMemory>, bytes: usize) -> Self {
-        let bytes = bytes as u64;
-        memory.used.fetch_add(bytes, Ordering::Relaxed);
-        Self {
-            memory: Arc::clone(memory),
-            bytes,
+    /// A new holder in a tenant's part.
+    pub(crate) fn holder(self: &Arc<Self>, tenant: &str) -> HeldMemory {
+        let mut tenants = self.tenants.lock();
+        let part = tenants.entry(tenant.into()).or_insert_with(|| self.pool().part());
+        HeldMemory {
+            memory: Arc::clone(self),
+            reserved: part.take(0),
         }
     }
-}
-
-impl Drop for SharedMemory {
-    fn drop(&mut self) {
-        self.memory.used.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
-/// Memory used by one holder; released on drop.
-#[derive(Debug)]
-pub(crate) struct HeldMemory {
-    memory: Arc<QueueMemory>,
-    bytes: u64,
 }
 
 impl HeldMemory {
-    pub(crate) fn new(memory: &Arc<QueueMemory>) -> Self {
+    /// A holder without a limit, for tests.
+    #[cfg(test)]
+    pub(crate) fn unlimited() -> Self {
+        QueueMemory::new(u64::MAX, Arc::default()).holder("")
+    }
+
+    /// Another holder in the same tenant's part.
+    pub(crate) fn another(&self) -> Self {
         Self {
-            memory: Arc::clone(memory),
-            bytes: 0,
+            memory: Arc::clone(&self.memory),
+            reserved: self.part().take(0),
         }
     }
 
-    /// Reserves more bytes, if there is room.
-    pub(crate) fn try_add(&mut self, bytes: usize) -> bool {
-        let has_room = self.has_room(bytes, self.bytes as usize, false);
-        if has_room {
-            self.add(bytes);
-        }
-        has_room
-    }
-
-    /// Whether a queue of `queued` bytes, shared memory included, may grow by `bytes`.
-    /// `is_reading`: the client is reading, so the queue does not count as heavy.
-    pub(crate) fn has_room(&self, bytes: usize, queued: usize, is_reading: bool) -> bool {
-        let (bytes, queue_bytes) = (bytes as u64, (queued + bytes) as u64);
-        let is_heavy = !is_reading && queue_bytes > HEAVY_BYTES;
-        self.memory.has_room(bytes, queue_bytes, is_heavy)
-    }
-
-    pub(crate) fn add(&mut self, bytes: usize) {
-        self.set(self.bytes as usize + bytes);
-    }
-
-    pub(crate) fn memory(&self) -> &Arc<QueueMemory> {
-        &self.memory
+    /// The tenant's part of the memory.
+    pub(crate) fn part(&self) -> &Arc<Pool> {
+        self.reserved.pool()
     }
 
     /// Sets the number of bytes in use.
     pub(crate) fn set(&mut self, bytes: usize) {
-        let (before, bytes) = (self.bytes, bytes as u64);
-        self.bytes = bytes;
-        match bytes.checked_sub(before) {
-            Some(0) => {}
-            Some(more) => drop(self.memory.used.fetch_add(more, Ordering::Relaxed)),
-            None => drop(self.memory.used.fetch_sub(before - bytes, Ordering::Relaxed)),
+        self.reserved.resize(bytes);
+    }
+
+    /// Whether a queue may grow to `queue_bytes`, shared bytes included. Sessions that did not
+    /// cause a shortage may exceed the limit until it is shed.
+    pub(crate) fn has_room(&self, queue_bytes: usize, qos: QoS, caused_shortage: bool) -> bool {
+        let memory = &self.memory;
+        let limit = memory.pool().limit();
+        let ceiling = match qos {
+            _ if queue_bytes as u64 <= memory.share.load(Relaxed) => memory.node_bytes_max,
+            _ if caused_shortage => memory.target(),
+            QoS::AtMostOnce => limit / 8 * 9,
+            _ => limit / 4 * 5,
+        };
+        memory.used() < ceiling
+    }
+
+    /// A copy of a message that keeps no read buffer alive. Its bytes count until its last clone is
+    /// dropped.
+    pub(crate) fn keep(&self, publication: &Publication) -> Publication {
+        let count = |bytes| self.part().count(bytes);
+        if publication.payload_len() < LARGE_BYTES {
+            return publication.compact_with(count);
         }
-    }
-}
-
-impl Drop for HeldMemory {
-    fn drop(&mut self) {
-        self.set(0);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn holders_share_three_quarters_and_release_on_drop() {
-        let used = Arc::default();
-        let memory = QueueMemory::new(400, Arc::clone(&used));
-        let (mut one, mut other) = (HeldMemory::new(&memory), HeldMemory::new(&memory));
-        assert!(one.try_add(200) && other.try_add(100));
-        assert!(!one.try_add(1) && !memory.has_room(1, 1, false));
-        one.set(50);
-        assert!(other.try_add(150));
-        drop(one);
-        assert_eq!(used.load(Ordering::Relaxed), 250);
-        drop(other);
-        let shared = Arc::new(SharedMemory::new(&memory, 100));
-        let with_another = Arc::clone(&shared);
-        assert_eq!(used.load(Ordering::Relaxed), 100, "counted once");
-        drop(shared);
-        assert_eq!(used.load(Ordering::Relaxed), 100);
-        drop(with_another);
-        assert_eq!(used.load(Ordering::Relaxed), 0);
-    }
-
-    #[test]
-    fn short_memory_stops_heavy_holders_first_and_leaves_a_minimum_for_each() {
-        let memory = QueueMemory::new(u64::MAX, Arc::default());
-        let (mut heavy, mut light) = (HeldMemory::new(&memory), HeldMemory::new(&memory));
-        let (little, much) = (OWN_BYTES as usize, HEAVY_BYTES as usize);
-        assert!(heavy.try_add(much) && !memory.is_short());
-        memory.may_grow_by([u64::MAX, 0]);
-        assert!(!heavy.try_add(1) && light.try_add(much));
-        assert!(heavy.has_room(1, much, true), "the client is reading");
-        memory.may_grow_by([0, 0]);
-        assert!(memory.is_short() && !light.try_add(1));
-        let mut other = HeldMemory::new(&memory);
-        assert!(other.try_add(little) && !other.try_add(1));
-        memory.may_grow_by([1, 0]);
-        assert!(!memory.is_short() && other.try_add(1) && !other.try_add(1));
+        let payload = self.memory.account.share(self.part(), publication.payload());
+        let head = publication.with_payload(Bytes::new());
+        head.compact_with(count).with_payload(payload)
     }
 }

@@ -17,7 +17,7 @@ use crate::limits::tenants::Tenants;
 const ACCEPTS_BURST_US: u64 = 1_000_000;
 
 pub(crate) struct Quotas {
-    /// Memory for the queues of sessions that end with their connection.
+    /// Memory for messages that wait for connections, and the account that it is a part of.
     pub(crate) memory: Arc<QueueMemory>,
     pub(crate) connections: Arc<ConnectionSlots>,
     pub(crate) sessions: SessionQuota,

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use cluster::ProposeError;
 use config::Protocol;
+use memory::Use;
 use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram, gauge,
     histogram,
@@ -173,6 +174,8 @@ pub(crate) struct Metrics {
     pub(crate) queues_near_limit: Gauge,
     pub(crate) overload_level: Gauge,
     memory_budget: Gauge,
+    /// Reserved bytes and waiting requests of each use.
+    memory_pools: [[Gauge; 2]; Use::ALL.len()],
     memory_used: [Gauge; MemoryKind::WORDS.len()],
     pub(crate) draining: Gauge,
     pub(crate) drain_remaining: Gauge,
@@ -200,6 +203,13 @@ fn dropped(reason: &'static str) -> SharedCounter {
 
 fn ack_duration(qos: &'static str) -> Histogram {
     histogram!("flotilla_publish_ack_duration_seconds", "qos" => qos)
+}
+
+fn memory_pool(of: Use) -> [Gauge; 2] {
+    [
+        gauge!("flotilla_memory_reserved_bytes", "use" => of.as_str()),
+        gauge!("flotilla_memory_waiting", "use" => of.as_str()),
+    ]
 }
 
 fn memory_used(counted: &'static str) -> Gauge {
@@ -276,6 +286,7 @@ impl Metrics {
             queues_near_limit: gauge!("flotilla_queues_near_limit"),
             overload_level: gauge!("flotilla_overload_level"),
             memory_budget: gauge!("flotilla_memory_budget_bytes"),
+            memory_pools: Use::ALL.map(memory_pool),
             memory_used: MemoryKind::WORDS.map(memory_used),
             draining: gauge!("flotilla_draining"),
             drain_remaining: gauge!("flotilla_drain_remaining_connections"),
@@ -289,6 +300,14 @@ impl Metrics {
         for (other, used) in self.memory_used.iter().enumerate() {
             let is_counted = other == kind as usize;
             used.set(if is_counted { in_use as f64 } else { 0.0 });
+        }
+    }
+
+    /// Sets the state of the account's pools.
+    pub(crate) fn set_pools(&self, account: &memory::Account) {
+        for (of, [reserved, waiting]) in Use::ALL.into_iter().zip(&self.memory_pools) {
+            reserved.set(account.pool(of).used() as f64);
+            waiting.set(account.pool(of).waiting() as f64);
         }
     }
 
@@ -481,6 +500,15 @@ fn describe_limits() {
         "flotilla_memory_budget_bytes",
         "Memory budget of the node: overload.memory_max, or nine tenths of the memory of its control group \
          or machine"
+    );
+    describe_gauge!(
+        "flotilla_memory_reserved_bytes",
+        "Memory reserved for messages, by use: reads and uploads (unfinished packets), routing, log, bodies \
+         (of persistent queues), deliveries (only in memory), retained. Shared bytes count once for each use"
+    );
+    describe_gauge!(
+        "flotilla_memory_waiting",
+        "Connections or shards that wait for their turn to reserve memory, by use"
     );
     describe_gauge!(
         "flotilla_memory_used_bytes",

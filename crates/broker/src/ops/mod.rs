@@ -7,5 +7,6 @@ pub mod operator;
 pub(crate) mod outbox;
 pub(crate) mod overload;
 pub(crate) mod rebalance;
+mod shedding;
 pub(crate) mod sys_load;
 pub(crate) mod sys_topics;

@@ -4,30 +4,30 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use memory::Use;
 use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
 
 use crate::limits::overload::MEMORY_CHECK_INTERVAL;
 use crate::limits::overload::account::{Account, Accountant};
 use crate::node::Node;
+use crate::ops::shedding::Shedding;
 
 /// Interval at which the longest queues are shortened while memory is short.
 const SHORTEN_INTERVAL: Duration = Duration::from_secs(1);
-/// Part of the budget, in percent, up to which messages that are only in memory may grow. The rest
-/// is for packets in transit.
+/// Part of the budget, in percent, up to which waiting messages and cached data may fill it. It is
+/// below the end of the first level, so these alone cannot keep the node overloaded.
+const FILLED_MAX: u64 = 70;
+/// Waiting messages may use this part of the budget even above that, up to `WAITING_MAX`.
+const WAITING_MIN: u64 = 12;
 const WAITING_MAX: u64 = 90;
-/// The same for heavy queues (see `limits::queue_memory`), and for cached data that is also on
-/// disk. It is below the end of the first level, so these alone cannot keep the node overloaded.
-const HEAVY_MAX: u64 = 70;
-/// The same for incomplete packets. It is above the start of `Level::Refuse`, so that some large
-/// packets can complete instead of all of them waiting.
-const UNFINISHED_MAX: u64 = 95;
-/// Part of the budget, in percent, that cached data may always use.
+/// Parts of the budget that cached data may always use, and at most.
 const CACHED_MIN: u64 = 5;
+const CACHED_MAX: u64 = 25;
 
 /// Checks memory regularly until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
-    let mut accountant = Accountant::default();
+    let (mut accountant, mut shedding) = (Accountant::default(), Shedding::default());
     let mut ticks = tokio::time::interval(MEMORY_CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -36,13 +36,18 @@ pub(crate) async fn run(node: Arc<Node>) {
             () = node.stopping.cancelled() => return,
         }
         let held = known_usage(&node);
-        let Some(account) = accountant.update(node.live().memory_max.get(), held.all) else {
-            continue;
-        };
+        let account = accountant.update(node.live().memory_max.get(), held.all);
+        let memory = &node.quotas.memory;
+        if let Some(Account { in_use, budget, .. }) = account {
+            memory.account.set_budget(budget);
+            memory.limit_to(waiting_limit(memory.used(), in_use, budget));
+        }
+        shedding.check(memory, || node.registry.newest_first());
+        node.metrics.set_pools(&memory.account);
+        let Some(account) = account else { continue };
         node.metrics
             .set_memory(account.kind, account.in_use, account.budget);
         let reserved = node.cluster.shards().checkpoint_reserve_bytes();
-        limit_queue_growth(&node, account.in_use, account.budget);
         let cached_max = cache_limit(held.cached, account.in_use + reserved, account.budget);
         node.cluster.shards().limit_cache(cached_max);
         node.overload
@@ -61,10 +66,6 @@ fn enter(node: &Node, account: &Account, reserved: u64) {
         return;
     }
     node.overload.set(level);
-    if level > previous && node.overload.refuses() {
-        // Connections with large incomplete packets are closed.
-        node.registry.recheck_all();
-    }
     node.metrics.overload_level.set(f64::from(level as u8));
     let (number, counted, what) = (level as u8, kind.as_str(), level.consequence());
     match level > previous {
@@ -73,24 +74,25 @@ fn enter(node: &Node, account: &Account, reserved: u64) {
     }
 }
 
-/// Limits how much waiting messages may grow until the next check. They get only a quarter of the
-/// remaining room, because not all memory of a message is counted.
-fn limit_queue_growth(node: &Node, in_use: u64, budget: u64) {
-    let part = |percent: u64| budget / 100 * percent;
-    let room = |percent| part(percent).saturating_sub(in_use) / 4;
-    let [waiting, heavy] = [WAITING_MAX, HEAVY_MAX].map(room);
-    node.quotas.memory.may_grow_by([waiting, heavy]);
-    node.overload.set_unfinished_room(room(UNFINISHED_MAX));
+/// Limit for a use of `used` bytes, such that the node fills `percent` of its budget. It may grow
+/// by only a quarter of the room until the next check, because not all memory of a message is
+/// counted.
+fn limit_within(percent: u64, used: u64, in_use: u64, budget: u64) -> u64 {
+    let part = budget / 100 * percent;
+    let (room, excess) = (part.saturating_sub(in_use), in_use.saturating_sub(part));
+    used.saturating_add(room / 4).saturating_sub(excess)
 }
 
-/// Limit for cached data that is also on disk. It grows like heavy queues, and is evicted when the
-/// node needs more than [`HEAVY_MAX`].
+/// Limit for messages that are only in memory.
+fn waiting_limit(waiting: u64, in_use: u64, budget: u64) -> u64 {
+    let [usual, highest] = [FILLED_MAX, WAITING_MAX].map(|part| limit_within(part, waiting, in_use, budget));
+    usual.max(highest.min(budget / 100 * WAITING_MIN))
+}
+
+/// Limit for cached data that is also on disk.
 fn cache_limit(cached: u64, needed: u64, budget: u64) -> u64 {
-    let part = |percent: u64| budget / 100 * percent;
-    let room = part(HEAVY_MAX).saturating_sub(needed) / 4;
-    let excess = needed.saturating_sub(part(HEAVY_MAX));
-    let limit = cached.saturating_add(room).saturating_sub(excess);
-    limit.max(part(CACHED_MIN))
+    let limit = limit_within(FILLED_MAX, cached, needed, budget);
+    limit.clamp(budget / 100 * CACHED_MIN, budget / 100 * CACHED_MAX)
 }
 
 /// Known uses of memory, in bytes.
@@ -110,10 +112,15 @@ fn known_usage(node: &Node) -> KnownUsage {
     node.quotas.sessions.update(&node.cluster, &totals);
     let cached = node.cluster.shards().cached_bytes();
     let references = node.cluster.shards().index_bytes();
+    let in_transit = [Use::Reads, Use::Uploads, Use::Routing, Use::Deliveries];
+    let in_transit: u64 = in_transit
+        .iter()
+        .map(|of| node.quotas.memory.account.pool(*of).used())
+        .sum();
     KnownUsage {
         cached,
         references,
-        all: node.quotas.memory.used() + cached + references + totals.retained_bytes,
+        all: in_transit + cached + references + totals.retained_bytes,
     }
 }
 
@@ -150,48 +157,24 @@ mod tests {
 
     use super::*;
     use crate::limits::overload::Level;
-    use crate::limits::queue_memory::HeldMemory;
     use crate::routing::incoming::receive;
     use crate::testing::{grant, message, node, received, subscribe};
 
-    #[tokio::test]
-    async fn waiting_messages_share_the_remaining_room_and_heavy_sessions_stop_first() {
-        let (_files, node) = node().await;
-        let mut heavy = HeldMemory::new(&node.quotas.memory);
-        assert!(heavy.try_add(64_000_000), "memory has not been checked yet");
-        let may_add = |in_use: u64, bytes: usize| {
-            limit_queue_growth(&node, in_use * 1_000_000, 1_000_000_000);
-            let mut light = HeldMemory::new(&node.quotas.memory);
-            light.try_add(bytes)
-        };
-        assert!(
-            may_add(650, 12_500_000) && !may_add(650, 12_500_001),
-            "a quarter of 50 MB"
-        );
-        assert!(heavy.try_add(12_500_000) && !heavy.try_add(1));
-        assert!(
-            may_add(750, 1_000_000),
-            "up to a MiB of its own, a quarter of 150 MB"
-        );
-        assert!(!heavy.try_add(1));
-        assert!(may_add(899, 250_000) && !may_add(899, 250_001));
-        assert!(may_add(1_200, 64_000), "a minimum for each session");
-        assert!(node.quotas.memory.is_short());
-    }
-
-    #[tokio::test]
-    async fn incomplete_packets_share_the_remaining_room() {
-        let (_files, node) = node().await;
-        let overload = &node.overload;
-        overload.take_unfinished_room(usize::MAX / 2);
-        assert!(overload.has_unfinished_room(), "memory has not been checked yet");
-        limit_queue_growth(&node, 750_000_000, 1_000_000_000);
-        overload.take_unfinished_room(49_999_999);
-        assert!(overload.has_unfinished_room());
-        overload.take_unfinished_room(1_000_000);
-        assert!(!overload.has_unfinished_room(), "a quarter of 200 MB");
-        limit_queue_growth(&node, 950_000_000, 1_000_000_000);
-        assert!(!overload.has_unfinished_room());
+    #[test]
+    fn waiting_messages_may_fill_the_node_to_70_percent_and_keep_an_eighth_up_to_90() {
+        for (waiting, in_use, limit) in [
+            (0, 100, 150),
+            (400, 660, 410),
+            (400, 750, 350),
+            (100, 750, 120),
+            (100, 950, 50),
+        ] {
+            assert_eq!(
+                waiting_limit(waiting, in_use, 1000),
+                limit,
+                "{waiting} of {in_use}"
+            );
+        }
     }
 
     #[tokio::test]

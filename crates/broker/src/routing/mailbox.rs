@@ -1,11 +1,15 @@
 //! Mailbox of a connection: other tasks put messages and answers into it. The connection is woken
 //! once for everything that is waiting.
 
+mod batch;
+
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::task::Waker;
 
 use bytestring::ByteString;
+use memory::Pool;
 use mqtt_codec::{PacketId, Publication, QoS, ReasonCode};
 use mqtt_session::Delivery;
 use parking_lot::Mutex;
@@ -13,88 +17,12 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::auth::receive_filter::ReceiveFilter;
-use crate::limits::queue_memory::{HeldMemory, QueueMemory, SharedMemory};
+use crate::limits::queue_memory::{HeldMemory, LARGE_BYTES};
 
-/// A message that is being routed.
-#[derive(Clone, Debug)]
-pub(crate) struct LiveMessage {
-    pub(crate) publication: Publication,
-    pub(crate) qos: QoS,
-    pub(crate) retain: bool,
-    /// Milliseconds since the Unix epoch.
-    pub(crate) expires_at: Option<u64>,
-}
+pub(crate) use batch::{BUFFER_OVERHEAD, Batch, LiveMessage};
 
-/// Memory of a waiting message beyond its bytes: its struct, the buffer's reference count,
-/// allocator overhead.
-const MESSAGE_OVERHEAD: usize = size_of::<LiveMessage>() - size_of::<Publication>() + 64;
-/// Memory of a batch beyond its messages.
-const BATCH_OVERHEAD: usize = size_of::<Batch>() - size_of::<LiveMessage>() + 32;
 /// Memory of an event in a mailbox: a slot in a `Vec` that grows by doubling.
 const EVENT_BYTES: usize = size_of::<Event>() * 3 / 2;
-
-/// Consecutive messages of one publisher for the same receivers, which share the batch.
-#[derive(Debug)]
-pub(crate) struct Batch {
-    pub(crate) messages: SmallVec<[LiveMessage; 1]>,
-    /// Memory of the batch, counted as if it did not share the publisher's read buffer.
-    pub(crate) bytes: usize,
-    /// Highest and lowest QoS of the messages.
-    pub(crate) qos: QoS,
-    pub(crate) qos_min: QoS,
-    /// Time of arrival, if the latency of this batch is measured.
-    pub(crate) measured_from: Option<Instant>,
-    /// A copy that does not pin the publisher's read buffer, shared by all slow receivers.
-    compact: OnceLock<Arc<Batch>>,
-    /// Only set for a compact copy: counts it once towards the node's queue memory.
-    counted: Option<SharedMemory>,
-}
-
-impl Batch {
-    pub(crate) fn new(messages: SmallVec<[LiveMessage; 1]>, measured_from: Option<Instant>) -> Self {
-        let size = |message: &LiveMessage| message.publication.size() + MESSAGE_OVERHEAD;
-        let qos = messages
-            .iter()
-            .map(|message| message.qos)
-            .max()
-            .unwrap_or(QoS::AtMostOnce);
-        let qos_min = messages
-            .iter()
-            .map(|message| message.qos)
-            .min()
-            .unwrap_or(QoS::AtMostOnce);
-        Self {
-            bytes: BATCH_OVERHEAD + messages.iter().map(size).sum::<usize>(),
-            messages,
-            qos,
-            qos_min,
-            measured_from,
-            compact: OnceLock::new(),
-            counted: None,
-        }
-    }
-
-    /// A copy that does not pin the publisher's read buffer. It is made and counted once for all
-    /// slow receivers.
-    fn compact(&self, memory: &Arc<QueueMemory>) -> Arc<Self> {
-        let compact = |message: &LiveMessage| LiveMessage {
-            publication: message.publication.compact(),
-            ..message.clone()
-        };
-        let copy = self.compact.get_or_init(|| {
-            Arc::new(Self {
-                messages: self.messages.iter().map(compact).collect(),
-                bytes: self.bytes,
-                qos: self.qos,
-                qos_min: self.qos_min,
-                measured_from: self.measured_from,
-                compact: OnceLock::new(),
-                counted: Some(SharedMemory::new(memory, self.bytes)),
-            })
-        });
-        Arc::clone(copy)
-    }
-}
 
 /// Options of a client's subscriptions that match a topic, combined.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -150,7 +78,7 @@ pub(crate) enum Event {
 struct EventBytes {
     /// The part that counts towards the mailbox's bounds.
     all: usize,
-    /// `all` without compact batches, which are counted by `Batch::counted`.
+    /// `all` without batches, whose compact copies count once for all receivers.
     own: usize,
 }
 
@@ -164,16 +92,35 @@ impl EventBytes {
 impl Event {
     fn bytes(&self) -> EventBytes {
         let (all, shared) = match self {
-            Event::Deliver { batch, .. } => match batch.counted {
-                Some(_) => (batch.bytes, batch.bytes),
-                None => (batch.bytes, 0),
-            },
+            Event::Deliver { batch, .. } => (batch.bytes, batch.bytes),
             Event::DeliverOne(delivery) => (size_of_one(delivery), 0),
             _ => return EventBytes::default(),
         };
         EventBytes {
             all: all + EVENT_BYTES,
             own: all + EVENT_BYTES - shared,
+        }
+    }
+
+    fn is_message(&self) -> bool {
+        matches!(self, Event::Deliver { .. } | Event::DeliverOne(_))
+    }
+
+    /// Whether the receiver gets the event's messages above QoS 0.
+    pub(crate) fn is_acknowledged(&self) -> bool {
+        match self {
+            Event::Deliver { batch, grant } => batch.qos.min(grant.qos) > QoS::AtMostOnce,
+            Event::DeliverOne(delivery) => delivery.qos > QoS::AtMostOnce,
+            _ => false,
+        }
+    }
+
+    /// Replaces the event's batch by its compact copy.
+    fn compact(&mut self, memory: &HeldMemory) {
+        if let Event::Deliver { batch, .. } = self
+            && !batch.is_compact()
+        {
+            *batch = Arc::clone(batch.compact(memory));
         }
     }
 }
@@ -189,7 +136,12 @@ pub(crate) struct Flags {
     /// Users, rules or limits have changed: the connection has to check itself.
     pub(crate) recheck: bool,
     pub(crate) close: Option<Close>,
+    /// The node is short of memory: the connection has to drop what waits beyond these bytes.
+    pub(crate) shed_to: Option<Waiting>,
 }
+
+/// Bytes of waiting messages: with QoS 0, and above.
+pub(crate) type Waiting = [u64; 2];
 
 #[derive(Debug)]
 struct MailboxState {
@@ -208,31 +160,25 @@ struct MailboxState {
 }
 
 impl MailboxState {
-    /// Whether more bytes may wait. Messages of a fast receiver are not counted towards the node's
-    /// memory.
-    fn has_room(&self, bytes: usize, bound: usize) -> bool {
-        let waiting = self.bytes.all;
-        let is_within = waiting == 0 || waiting + bytes <= bound;
-        is_within && (!self.is_slow() || self.held.has_room(bytes, waiting, !self.is_stuck))
-    }
-
     fn is_slow(&self) -> bool {
         self.is_stuck || self.bytes.all > PROMPT_BYTES
     }
 
     /// Adds an event; the caller has checked that there is room.
     fn push(&mut self, event: Event) {
-        let bytes = event.bytes();
-        if self.is_slow() {
-            self.held.add(bytes.own);
-        }
-        self.bytes.add(bytes);
+        let is_slow = self.is_slow();
+        self.bytes.add(event.bytes());
         self.events.push(event);
+        if is_slow {
+            self.held.set(self.bytes.own);
+        }
     }
 
     /// Treats the receiver as slow until it takes its events, and counts their memory from now on.
     fn note_stuck(&mut self) {
-        self.is_stuck = true;
+        if !std::mem::replace(&mut self.is_stuck, true) {
+            self.events.iter_mut().for_each(|event| event.compact(&self.held));
+        }
         self.held.set(self.bytes.own);
     }
 }
@@ -247,6 +193,10 @@ pub(crate) struct Mailbox {
     queue_bytes_max: usize,
     /// Topics that the client may receive, if its subscriptions are wider than its rules.
     pub(crate) receive_filter: ReceiveFilter,
+    /// The connection has lost messages in a shortage of memory, and has not caught up since.
+    caused_shortage: AtomicBool,
+    /// Bytes of the messages in the connection's session, as of its last turn.
+    session_bytes: AtomicUsize,
     inner: Mutex<MailboxState>,
 }
 
@@ -262,7 +212,7 @@ impl Mailbox {
         client: ByteString,
         live_bytes_max: usize,
         queue_bytes_max: usize,
-        memory: &Arc<QueueMemory>,
+        memory: &HeldMemory,
     ) -> Arc<Self> {
         Arc::new(Self {
             id,
@@ -270,10 +220,12 @@ impl Mailbox {
             live_bytes_max,
             queue_bytes_max,
             receive_filter: ReceiveFilter::default(),
+            caused_shortage: AtomicBool::new(false),
+            session_bytes: AtomicUsize::new(0),
             inner: Mutex::new(MailboxState {
                 events: Vec::new(),
                 bytes: EventBytes::default(),
-                held: HeldMemory::new(memory),
+                held: memory.another(),
                 is_stuck: false,
                 flags: Flags::default(),
                 taken_by: None,
@@ -292,18 +244,15 @@ impl Mailbox {
         wakers: &mut Vec<Waker>,
     ) -> bool {
         let mut inner = self.inner.lock();
-        let bound = if batch.qos.min(grant.qos) == QoS::AtMostOnce {
-            self.live_bytes_max
-        } else {
-            self.queue_bytes_max
-        };
-        if inner.ended || !inner.has_room(batch.bytes + EVENT_BYTES, bound) {
+        let is_counted = inner.is_slow() || batch.has_large();
+        if !self.has_room(&inner, batch.bytes, batch.qos.min(grant.qos), is_counted) {
             return false;
         }
-        let batch = match inner.is_slow() {
-            true => batch.compact(inner.held.memory()),
-            false => Arc::clone(batch),
-        };
+        let batch = Arc::clone(if is_counted {
+            batch.compact(&inner.held)
+        } else {
+            batch
+        });
         inner.push(Event::Deliver {
             batch,
             grant: Arc::clone(grant),
@@ -320,18 +269,86 @@ impl Mailbox {
         wakers: &mut Vec<Waker>,
     ) -> Result<(), Box<Delivery>> {
         let mut inner = self.inner.lock();
-        let bytes = size_of_one(&delivery) + EVENT_BYTES;
-        let bound = if delivery.qos == QoS::AtMostOnce {
-            self.live_bytes_max
-        } else {
-            self.queue_bytes_max
-        };
-        if inner.ended || !inner.has_room(bytes, bound) {
+        let bytes = size_of_one(&delivery);
+        if !self.has_room(
+            &inner,
+            bytes,
+            delivery.qos,
+            inner.is_slow() || bytes > LARGE_BYTES,
+        ) {
             return Err(delivery);
         }
         inner.push(Event::DeliverOne(delivery));
         wakers.extend(inner.waker.take());
         Ok(())
+    }
+
+    /// Whether more bytes may wait. Small messages of a fast receiver are not counted towards the
+    /// node's memory.
+    fn has_room(&self, inner: &MailboxState, bytes: usize, qos: QoS, is_counted: bool) -> bool {
+        let bound = match qos {
+            QoS::AtMostOnce => self.live_bytes_max,
+            _ => self.queue_bytes_max,
+        };
+        let waiting = inner.bytes.all + bytes + EVENT_BYTES;
+        let is_within = inner.bytes.all == 0 || waiting <= bound;
+        !inner.ended
+            && is_within
+            && (!is_counted || inner.held.has_room(waiting, qos, self.caused_shortage()))
+    }
+
+    /// A new holder of memory for the same tenant.
+    pub(crate) fn memory(&self) -> HeldMemory {
+        self.inner.lock().held.another()
+    }
+
+    pub(crate) fn caused_shortage(&self) -> bool {
+        self.caused_shortage.load(Relaxed)
+    }
+
+    /// Records what waits in the connection's session. `is_caught_up`: nothing waits anywhere.
+    pub(crate) fn note_session(&self, bytes: usize, is_caught_up: bool) {
+        self.session_bytes.store(bytes, Relaxed);
+        if is_caught_up && self.caused_shortage() {
+            self.caused_shortage.store(false, Relaxed);
+        }
+    }
+
+    /// The bytes that wait here and in the connection's session, and the tenant's part of the
+    /// memory.
+    pub(crate) fn waiting(&self) -> (Waiting, Arc<Pool>) {
+        let inner = self.inner.lock();
+        let mut waiting = [0, self.session_bytes.load(Relaxed) as u64];
+        for event in &inner.events {
+            waiting[usize::from(event.is_acknowledged())] += event.bytes().all as u64;
+        }
+        (waiting, Arc::clone(inner.held.part()))
+    }
+
+    /// Asks the connection to drop what waits beyond these bytes.
+    pub(crate) fn shed_to(&self, kept: Waiting) {
+        self.caused_shortage.store(true, Relaxed);
+        self.change(|inner| inner.flags.shed_to = Some(kept));
+    }
+
+    /// Removes the oldest messages of each kind until they have freed these bytes, which are
+    /// reduced accordingly.
+    pub(crate) fn take_oldest(&self, bytes: &mut Waiting) -> Vec<Event> {
+        let inner = &mut *self.inner.lock();
+        let goes = |event: &mut Event| {
+            let (size, left) = (event.bytes(), &mut bytes[usize::from(event.is_acknowledged())]);
+            let goes = size.all > 0 && *left > 0;
+            if goes {
+                *left = left.saturating_sub(size.all as u64);
+                inner.bytes.all -= size.all;
+                inner.bytes.own -= size.own;
+            }
+            goes
+        };
+        let taken = inner.events.extract_if(.., goes).collect();
+        inner.events.shrink_to_fit();
+        inner.held.set(inner.bytes.own);
+        taken
     }
 
     /// Adds the answer to a request of the connection. Needs no limit, because the connection
@@ -396,6 +413,7 @@ impl Mailbox {
             queue_grew: std::mem::take(&mut inner.flags.queue_grew),
             recheck: std::mem::take(&mut inner.flags.recheck),
             close: inner.flags.close,
+            shed_to: inner.flags.shed_to.take(),
         };
         if !inner.waker.as_ref().is_some_and(|known| known.will_wake(waker)) {
             inner.waker = Some(waker.clone());
@@ -413,6 +431,7 @@ impl Mailbox {
         }
         Flags {
             recheck: std::mem::take(&mut inner.flags.recheck),
+            shed_to: inner.flags.shed_to.take(),
             ..inner.flags
         }
     }
@@ -427,15 +446,22 @@ impl Mailbox {
             inner.events.push(event);
         }
         inner.events.extend(later);
+        inner.is_stuck = false;
         inner.note_stuck();
+    }
+
+    /// Removes and returns the answers, which then pass the waiting messages.
+    pub(crate) fn take_answers(&self) -> Vec<Event> {
+        let is_answer = |event: &mut Event| !event.is_message();
+        self.inner.lock().events.extract_if(.., is_answer).collect()
     }
 
     /// Stops accepting messages, and removes and returns the waiting ones. Answers stay.
     pub(crate) fn close_and_take_messages(&self) -> Vec<Event> {
         let mut inner = self.inner.lock();
         inner.ended = true;
-        let is_message = |event: &mut Event| matches!(event, Event::Deliver { .. } | Event::DeliverOne(_));
-        inner.events.extract_if(.., is_message).collect()
+        inner.bytes = EventBytes::default();
+        inner.events.extract_if(.., |event| event.is_message()).collect()
     }
 
     /// Takes all remaining events of an ended connection. The mailbox takes no more messages.
@@ -454,221 +480,4 @@ impl cluster::SessionWaker for Mailbox {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use bytes::Bytes;
-    use mqtt_topic::TopicName;
-
-    fn batch(qos: QoS, payload: usize) -> Arc<Batch> {
-        let topic = TopicName::parse("a".into()).unwrap();
-        let publication = Publication::new(topic, Bytes::from(vec![0; payload]));
-        let message = LiveMessage {
-            publication,
-            qos,
-            retain: false,
-            expires_at: None,
-        };
-        Arc::new(Batch::new(SmallVec::from_iter([message]), None))
-    }
-
-    #[test]
-    fn messages_for_slow_receivers_stay_within_the_nodes_queue_memory() {
-        let memory = QueueMemory::new(400_000, Arc::default());
-        let slow: Vec<_> = (0..4)
-            .map(|id| Mailbox::new(id, "c".into(), 300_000, 300_000, &memory))
-            .collect();
-        let (mut wakers, mut delivered) = (Vec::new(), 0);
-        for _ in 0..2 {
-            for mailbox in &slow {
-                let batch = batch(QoS::AtLeastOnce, 100_000);
-                delivered += usize::from(mailbox.deliver(&batch, &grant(), &mut wakers));
-            }
-        }
-        assert_eq!(delivered, 4 + 2, "only the second round counts towards the limit");
-        slow[0].take(&mut Vec::new(), Waker::noop());
-        drop(slow);
-        assert!(HeldMemory::new(&memory).try_add(300_000));
-    }
-
-    #[test]
-    fn events_that_are_put_back_are_counted_and_stay_first() {
-        let memory = QueueMemory::new(400_000, Arc::default());
-        let mailbox = Mailbox::new(1, "c".into(), 300_000, 300_000, &memory);
-        let (mut wakers, mut events) = (Vec::new(), Vec::new());
-        for payload in [100_000, 99_999] {
-            assert!(mailbox.deliver(&batch(QoS::AtLeastOnce, payload), &grant(), &mut wakers));
-        }
-        mailbox.take(&mut events, Waker::noop());
-        assert!(mailbox.deliver(&batch(QoS::AtLeastOnce, 10), &grant(), &mut wakers));
-        mailbox.put_back(events.drain(..));
-        assert!(!HeldMemory::new(&memory).try_add(200_000), "it is counted");
-        assert!(
-            !mailbox.deliver(&batch(QoS::AtLeastOnce, 150_000), &grant(), &mut wakers),
-            "the limit of the mailbox holds, too"
-        );
-        mailbox.take(&mut events, Waker::noop());
-        let payloads = events.drain(..).map(|event| match event {
-            Event::Deliver { batch, .. } => batch.messages[0].publication.payload_len(),
-            other => panic!("{other:?}"),
-        });
-        assert_eq!(payloads.collect::<Vec<_>>(), [100_000, 99_999, 10]);
-        assert!(HeldMemory::new(&memory).try_add(200_000));
-    }
-
-    #[test]
-    fn messages_for_a_full_socket_are_counted_from_the_first_byte() {
-        let used = Arc::default();
-        let memory = QueueMemory::new(4_000_000, Arc::clone(&used));
-        let mailbox = Mailbox::new(1, "c".into(), 300_000, 300_000, &memory);
-        let mut wakers = Vec::new();
-        let mut deliver = || {
-            let batch = batch(QoS::AtLeastOnce, 1_000);
-            assert!(mailbox.deliver(&batch, &grant(), &mut wakers));
-        };
-        deliver();
-        assert_eq!(memory.used(), 0, "a fast receiver is not counted");
-        mailbox.peek(Waker::noop());
-        let counted = memory.used();
-        assert!(counted > 1_000);
-        deliver();
-        assert_eq!(memory.used(), 2 * counted);
-        mailbox.take(&mut Vec::new(), Waker::noop());
-        deliver();
-        assert_eq!(memory.used(), 0);
-    }
-
-    #[test]
-    fn slow_receivers_share_one_copy_that_is_counted_once() {
-        let memory = QueueMemory::new(4_000_000, Arc::default());
-        let slow: Vec<_> = (0..10)
-            .map(|id| Mailbox::new(id, "c".into(), 300_000, 300_000, &memory))
-            .collect();
-        let (mut wakers, batch) = (Vec::new(), batch(QoS::AtMostOnce, 100_000));
-        for mailbox in &slow {
-            mailbox.peek(Waker::noop());
-            assert!(mailbox.deliver(&batch, &grant(), &mut wakers));
-        }
-        drop(batch);
-        assert!((100_000..110_000).contains(&memory.used()), "{}", memory.used());
-        for mailbox in &slow[1..] {
-            mailbox.drain();
-        }
-        assert!(
-            (100_000..101_000).contains(&memory.used()),
-            "the last receiver still holds the copy"
-        );
-        slow[0].take(&mut Vec::new(), Waker::noop());
-        assert_eq!(memory.used(), 0);
-    }
-
-    #[test]
-    fn default_limits_permit_a_burst_of_small_messages_and_its_memory_is_released() {
-        let queues = config::Queues::default();
-        let memory = QueueMemory::new(queues.node_bytes_max.get(), Arc::default());
-        let live_max = queues.live_bytes_max.as_usize();
-        let mailbox = Mailbox::new(1, "c".into(), live_max, queues.bytes_max.as_usize(), &memory);
-        let (mut wakers, mut events) = (Vec::new(), Vec::new());
-        mailbox.peek(Waker::noop());
-        for number in 0..60_000 {
-            let batch = batch(QoS::AtMostOnce, 200);
-            assert!(mailbox.deliver(&batch, &grant(), &mut wakers), "message {number}");
-        }
-        mailbox.take(&mut events, Waker::noop());
-        assert_eq!(events.len(), 60_000);
-        events.clear();
-        mailbox.take(&mut events, Waker::noop());
-        mailbox.take(&mut events, Waker::noop());
-        assert!(events.capacity() <= EVENTS_KEPT && memory.used() == 0);
-    }
-
-    /// Compares the accounting with the growth of a process in which no other test runs.
-    #[test]
-    fn counted_memory_matches_the_growth_of_the_process() {
-        const ALONE: &str = "FLOTILLA_TEST_ALONE";
-        if std::env::var_os(ALONE).is_none() {
-            let (_, module) = module_path!().split_once("::").unwrap();
-            let name = format!("{module}::counted_memory_matches_the_growth_of_the_process");
-            let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
-            let status = alone
-                .args(["--exact", &name, "--nocapture"])
-                .env(ALONE, "1")
-                .status();
-            return assert!(status.unwrap().success());
-        }
-        let resident = || crate::limits::overload::resident_bytes().unwrap() as f64;
-        let memory = QueueMemory::new(u64::MAX, Arc::default());
-        let mailbox = Mailbox::new(1, "c".into(), usize::MAX, usize::MAX, &memory);
-        mailbox.peek(Waker::noop());
-        let (grant, mut wakers, before) = (grant(), Vec::new(), resident());
-        for _ in 0..100_000 {
-            assert!(mailbox.deliver(&batch(QoS::AtMostOnce, 100), &grant, &mut wakers));
-        }
-        let (taken, counted) = (resident() - before, memory.used() as f64);
-        println!("{:.0} bytes a message, {:.0} counted", taken / 1e5, counted / 1e5);
-        assert!(
-            (0.8..1.25).contains(&(counted / taken)),
-            "{counted} counted, {taken} taken"
-        );
-    }
-
-    #[test]
-    fn a_connection_with_a_full_socket_is_told_once_to_recheck_itself() {
-        let mailbox = Mailbox::new(1, "c".into(), 1_000, 1_000, &QueueMemory::unlimited());
-        mailbox.recheck();
-        assert!(mailbox.peek(Waker::noop()).recheck);
-        assert!(!mailbox.peek(Waker::noop()).recheck);
-        cluster::SessionWaker::queue_grew(&*mailbox);
-        mailbox.peek(Waker::noop());
-        assert!(mailbox.take(&mut Vec::new(), Waker::noop()).queue_grew);
-    }
-
-    fn grant() -> Arc<DeliveryOptions> {
-        let subscription_ids = SmallVec::new();
-        Arc::new(DeliveryOptions {
-            qos: QoS::ExactlyOnce,
-            no_local: false,
-            retain_as_published: false,
-            subscription_ids,
-        })
-    }
-
-    #[test]
-    fn qos_0_is_dropped_before_qos_1_when_a_receiver_is_behind() {
-        let mailbox = Mailbox::new(1, "c".into(), 2_000, 10_000, &QueueMemory::unlimited());
-        let mut wakers = Vec::new();
-        assert!(mailbox.deliver(&batch(QoS::AtMostOnce, 900), &grant(), &mut wakers));
-        assert!(!mailbox.deliver(&batch(QoS::AtMostOnce, 900), &grant(), &mut wakers));
-        assert!(mailbox.deliver(&batch(QoS::AtLeastOnce, 900), &grant(), &mut wakers));
-        assert!(!mailbox.deliver(&batch(QoS::AtLeastOnce, 9_000), &grant(), &mut wakers));
-    }
-
-    #[test]
-    fn taking_makes_room_again() {
-        let mailbox = Mailbox::new(1, "c".into(), 1_000, 1_000, &QueueMemory::unlimited());
-        let (mut wakers, mut events) = (Vec::new(), Vec::new());
-        assert!(mailbox.deliver(&batch(QoS::AtMostOnce, 900), &grant(), &mut wakers));
-        mailbox.take(&mut events, Waker::noop());
-        assert_eq!(events.len(), 1);
-        assert!(mailbox.deliver(&batch(QoS::AtMostOnce, 900), &grant(), &mut wakers));
-        assert_eq!(wakers.len(), 1, "the registered waker is returned once");
-    }
-
-    #[test]
-    fn a_message_for_a_member_that_has_ended_is_given_back() {
-        let mailbox = Mailbox::new(1, "c".into(), 1_000, 1_000, &QueueMemory::unlimited());
-        let delivery = || {
-            Box::new(Delivery {
-                publication: batch(QoS::AtLeastOnce, 10).messages[0].publication.clone(),
-                qos: QoS::AtLeastOnce,
-                retain: false,
-                subscription_ids: SmallVec::new(),
-                expires_at: None,
-                share: Some("$share/g/a".into()),
-            })
-        };
-        let mut wakers = Vec::new();
-        assert!(mailbox.deliver_one(delivery(), &mut wakers).is_ok());
-        assert_eq!(mailbox.drain().len(), 1);
-        assert!(mailbox.deliver_one(delivery(), &mut wakers).is_err());
-    }
-}
+mod tests;

@@ -217,13 +217,13 @@ mod tests {
     use cluster::Ending;
 
     use super::*;
-    use crate::limits::queue_memory::QueueMemory;
+    use crate::limits::queue_memory::HeldMemory;
 
     fn connected(epoch: Epoch) -> Connected {
         Connected {
             epoch,
             address: SocketAddr::from(([127, 0, 0, 1], 1)),
-            mailbox: Mailbox::new(epoch.0, "c".into(), 100, 100, &QueueMemory::unlimited()),
+            mailbox: Mailbox::new(epoch.0, "c".into(), 100, 100, &HeldMemory::unlimited()),
             ended: Ending::new().1,
             facts: Arc::new(ConnectionInfo {
                 peer: ([127, 0, 0, 1], 1).into(),

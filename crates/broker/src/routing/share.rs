@@ -409,7 +409,7 @@ mod tests {
     use std::sync::LazyLock;
 
     use super::*;
-    use crate::limits::queue_memory::QueueMemory;
+    use crate::limits::queue_memory::HeldMemory;
 
     const THIS: u64 = 1;
     const OTHER: u64 = 2;
@@ -417,7 +417,7 @@ mod tests {
 
     fn here(client: &str, id: u64, shard: Option<ShardId>) -> LocalMember {
         LocalMember {
-            mailbox: Mailbox::new(id, client.into(), 100, 100, &QueueMemory::unlimited()),
+            mailbox: Mailbox::new(id, client.into(), 100, 100, &HeldMemory::unlimited()),
             grant: Arc::new(DeliveryOptions {
                 qos: QoS::AtLeastOnce,
                 no_local: false,

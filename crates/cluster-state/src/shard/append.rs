@@ -9,7 +9,7 @@ use cluster_proto::{
 
 use super::messages::{is_past, size_of};
 use super::queue::DeliveryOptions;
-use super::session::{Options, QueueLimits, Session, SessionId};
+use super::session::{Options, QueueLimits, SessionId};
 use super::sources::SourceCommand;
 use super::tick::sweep_after;
 use super::timers::Due;
@@ -38,15 +38,9 @@ impl ShardState {
         command: Append,
         effects: &mut Vec<Effect>,
     ) -> ShardResponse {
-        let Some(publication) = command.publication else {
+        let Some(publication) = command.publication.filter(record::is_storable) else {
             return answer::malformed();
         };
-        if publication.topic.is_empty()
-            || publication.topic.len() > record::NAME_BYTES_MAX
-            || publication.qos > 2
-        {
-            return answer::malformed();
-        }
         let all = command.only_client.is_empty();
         let source_command = match command.source_floor {
             _ if all => SourceCommand::Append,
@@ -244,7 +238,7 @@ impl ShardState {
                 drop_oldest,
                 ..
             } = session.limits;
-            if has_room(session, size) {
+            if session.has_room(1, size) {
                 return true;
             }
             if !drop_oldest || (bytes_max != 0 && size > bytes_max) {
@@ -265,16 +259,6 @@ struct Selection<'a> {
     /// The shared subscription that selected the session.
     share: Option<&'a str>,
     retained: bool,
-}
-
-pub(super) fn has_room(session: &Session, size: u64) -> bool {
-    let QueueLimits {
-        messages_max,
-        bytes_max,
-        ..
-    } = session.limits;
-    let messages = messages_max == 0 || session.queue.len() < messages_max;
-    messages && (bytes_max == 0 || session.queue.bytes().saturating_add(size) <= bytes_max)
 }
 
 /// Subscription identifiers of all matching subscriptions. [MQTT-3.3.4-3]

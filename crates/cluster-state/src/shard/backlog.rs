@@ -10,8 +10,10 @@ use super::session::Session;
 
 /// Memory of one reference to a message in a long queue.
 pub const REFERENCE_BYTES: u64 = 17;
-/// Memory of one message without its body.
-const MESSAGE_BYTES: u64 = 41;
+/// Memory of one message without its body, including its place in a segment.
+const MESSAGE_BYTES: u64 = 61;
+/// Memory of a message's digest.
+const DIGEST_BYTES: u64 = 200;
 
 /// Limits on the work of one call.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +39,9 @@ pub struct Surplus {
 impl ShardState {
     /// Memory used by queued messages, without their bodies.
     pub fn index_bytes(&self) -> u64 {
-        self.totals.queued_messages * REFERENCE_BYTES + self.messages.len() as u64 * MESSAGE_BYTES
+        self.totals.queued_messages * REFERENCE_BYTES
+            + self.messages.len() as u64 * MESSAGE_BYTES
+            + self.messages.digests.len() as u64 * DIGEST_BYTES
     }
 
     /// Adds the queue lengths of the next disconnected clients. Returns the client after which to

@@ -8,7 +8,6 @@ use cluster_proto::{
     shard_response::Response,
 };
 
-use super::append::has_room;
 use super::connect::after;
 use super::messages::{is_past, size_of};
 use super::queue::{DeliveryOptions, Queue};
@@ -161,25 +160,30 @@ impl ShardState {
         command: RestoreMessage,
         effects: &mut Vec<Effect>,
     ) -> ShardResponse {
-        let fits = |topic: &str| !topic.is_empty() && topic.len() <= record::NAME_BYTES_MAX;
-        let publication = command.publication.filter(|one| fits(&one.topic) && one.qos <= 2);
-        let Some(publication) = publication.filter(|_| matches!(command.qos, 1 | 2)) else {
+        let publication = command.publication.filter(record::is_storable);
+        if publication.is_some() != command.digest.is_empty() || !matches!(command.qos, 1 | 2) {
             return answer::malformed();
-        };
+        }
         let found = self.sessions.find(&command.client);
         let Some(id) = found.filter(|id| self.is_of_backup(*id, command.backup)) else {
             return answer::rejected(Reason::NoSession);
         };
+        let known = self.messages.digests.find(&command.digest);
+        let (size, expires_at_ms) = match (&publication, known.and_then(|known| self.messages.get(known))) {
+            (Some(publication), _) => (size_of(publication), publication.expires_at_ms),
+            (None, Some(stored)) => (stored.size, stored.expires_at_ms),
+            (None, None) => return answer::rejected(Reason::NoBody),
+        };
+        let message = known.unwrap_or(context.message());
         let Some((_, session)) = self.sessions.get_mut(id) else {
             return answer::rejected(Reason::NoSession);
         };
         // After its PUBREC, only the PUBREL is left to send, so the expiry of the message no longer
         // matters.
-        if is_past(publication.expires_at_ms, context.now_ms) && !command.received {
+        if is_past(expires_at_ms, context.now_ms) && !command.received {
             return appended(0, 0);
         }
-        let size = size_of(&publication);
-        if !has_room(session, size) {
+        if !session.has_room(1, size) {
             effects.push(Effect::Dropped {
                 reason: DropReason::QueueFull,
                 count: 1,
@@ -195,15 +199,18 @@ impl ShardState {
         };
         if !session
             .queue
-            .insert_restored(command.sequence, context.message(), size, &delivery)
+            .insert_restored(command.sequence, message, size, &delivery)
         {
             return appended(0, 0);
         }
         if command.received {
             session.queue.receive(command.sequence);
         }
-        self.queued(id, publication.expires_at_ms, size);
-        self.messages.insert(context.message(), publication, 1, effects);
+        self.queued(id, expires_at_ms, size);
+        match publication {
+            Some(publication) => self.messages.insert(message, publication, 1, effects),
+            None => drop(self.messages.add_reference(message)),
+        }
         appended(1, 0)
     }
 

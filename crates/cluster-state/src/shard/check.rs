@@ -38,7 +38,8 @@ impl ShardState {
             .sessions
             .iter()
             .flat_map(|(_, _, session)| session.inbound.values().copied());
-        for message in queued.chain(inbound).chain(self.outbox.messages()) {
+        let elsewhere = self.outbox.messages().chain(self.messages.digests.pinned());
+        for message in queued.chain(inbound).chain(elsewhere) {
             *references.entry(message).or_default() += 1;
         }
         let counted: BTreeMap<_, _> = self

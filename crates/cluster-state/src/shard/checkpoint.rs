@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use cluster_proto::{
-    OutboxRecord, Publication, QueueChunk, QueueRecord, SessionRecord, ShardRecord, Subscription,
+    DigestRecord, OutboxRecord, Publication, QueueChunk, QueueRecord, SessionRecord, ShardRecord,
+    Subscription,
 };
 use prost::Message;
 
@@ -117,6 +118,7 @@ struct RecordsByKind {
     retained: Records<Publication>,
     outbox: Records<OutboxRecord>,
     announced: Vec<Arc<str>>,
+    digests: Records<DigestRecord>,
 }
 
 impl RecordsByKind {
@@ -134,6 +136,7 @@ impl RecordsByKind {
             Some(&record::RETAINED) => self.retained.push((owned, decode(key, value)?)),
             Some(&record::OUTBOX) => self.outbox.push((owned, decode(key, value)?)),
             Some(&record::ANNOUNCED) => self.announced.push(name_of(key)?.into()),
+            Some(&record::DIGEST) => self.digests.push((owned, decode(key, value)?)),
             _ => return Err(fault(key, "unknown kind of record")),
         }
         Ok(())
@@ -163,11 +166,14 @@ impl RecordsByKind {
         for (key, record) in self.sessions {
             state.restore_session(&key, record)?;
         }
+        for (key, subscription) in self.subscriptions {
+            state.restore_subscription_record(&key, &subscription)?;
+        }
         for (key, record) in self.queues {
             state.restore_queue(&key, record)?;
         }
-        for (key, subscription) in self.subscriptions {
-            state.restore_subscription_record(&key, &subscription)?;
+        for (key, record) in self.digests {
+            state.restore_digest(&key, &record)?;
         }
         for (key, chunk) in self.chunks {
             state.restore_chunk(&key, &chunk)?;
@@ -245,6 +251,9 @@ impl ShardState {
             last_ms: record.swept_at_ms,
         };
         self.timers.set(session.sweep.due_ms, Due::Sweep, client);
+        for cursor in record.retained {
+            session.set_cursor(cursor);
+        }
         for inbound in record.inbound {
             let packet_id = u16::try_from(inbound.packet_id).map_err(|_| fault(key, "invalid packet id"))?;
             let message = inbound.message.map(MessageId::decode).unwrap_or_default();

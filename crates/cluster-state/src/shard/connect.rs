@@ -350,6 +350,7 @@ pub(super) fn connected(session: &Session, session_present: bool, previous: Opti
         sent_before: session.queue.sent_before(),
         outbox_number: 0,
         window_before: session.window,
+        retained: session.cursors(),
     }
 }
 

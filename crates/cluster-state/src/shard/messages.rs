@@ -4,6 +4,7 @@ use cluster_proto::{MessageRecord, MessageReference, Publication};
 use prost::Message;
 
 use super::Effect;
+use super::digests::Digests;
 use super::record;
 use super::rising::RisingMap;
 use crate::encoding::Changes;
@@ -66,6 +67,7 @@ pub(crate) struct Messages {
     checkpointed: MessageId,
     /// Messages in the last checkpoint that were released since.
     released: Vec<MessageId>,
+    pub(crate) digests: Digests,
 }
 
 impl Messages {
@@ -111,6 +113,7 @@ impl Messages {
             return;
         }
         self.stored.remove(id);
+        self.digests.forget(id);
         if id <= self.checkpointed {
             self.released.push(id);
         }
@@ -120,6 +123,15 @@ impl Messages {
     pub(crate) fn up_to(&self, index: u64) -> impl Iterator<Item = MessageId> {
         let ids = self.stored.iter().map(|(id, _)| id);
         ids.take_while(move |id| id.index <= index)
+    }
+
+    /// The size of the messages after a log index.
+    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
+        let last = MessageId {
+            index,
+            command: u32::MAX,
+        };
+        self.stored.behind(last).map(|(_, stored)| stored.size).sum()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (MessageId, &Stored)> {
@@ -138,7 +150,7 @@ impl Messages {
         self.checkpointed = self.checkpointed.max(id);
     }
 
-    /// Counts a reference found in a checkpoint. Returns false if the message is unknown.
+    /// Counts another reference. Returns false if the message is unknown.
     pub(crate) fn add_reference(&mut self, id: MessageId) -> bool {
         let Some(stored) = self.stored.get_mut(id) else {
             return false;
@@ -169,10 +181,11 @@ impl Messages {
             changes.insert(record::message_key(id), Some(stored.encode()));
             self.checkpointed = id;
         }
-        self.released.is_empty() && new.next().is_none()
+        self.digests.take_dirty(max, changes) && self.released.is_empty() && new.next().is_none()
     }
 
     pub(crate) fn records(&self, changes: &mut Changes) {
+        self.digests.records(changes);
         for (id, stored) in self.stored.iter() {
             changes.insert(record::message_key(id), Some(stored.encode()));
         }

@@ -15,6 +15,7 @@ mod check;
 mod checkpoint;
 mod connect;
 mod deliveries;
+mod digests;
 mod effect;
 mod end;
 mod inbound;
@@ -24,6 +25,7 @@ mod outbox;
 mod queue;
 mod record;
 mod retained;
+mod retained_copies;
 mod rising;
 mod session;
 mod share;
@@ -183,6 +185,9 @@ impl ShardState {
             Command::Assign(assign) => self.assign(assign.assignments),
             Command::RewindSource(rewind) => self.rewind_source(&rewind),
             Command::Retain(retain) => self.retain(context, retain),
+            Command::KeepBody(keep) => self.keep_body(context, keep, effects),
+            Command::QueueRetained(queue) => self.queue_retained(context, queue, effects),
+            Command::TrackRetained(track) => self.track_retained(track),
             Command::Tick(tick) => self.tick(context, &tick, effects),
             Command::EndSession(end) => self.end_session(context, &end, effects),
             Command::NodeDown(down) => self.node_down(context, &down, effects),

@@ -2,7 +2,9 @@
 //! number, as far as the kind needs them.
 //!
 //! `c` shard, `s` session, `k` queue numbers, `u` subscription, `q` queue chunk, `i` message, `r`
-//! retained message, `o` outbox, `n` announced filter.
+//! retained message, `o` outbox, `n` announced filter, `d` digest.
+
+use cluster_proto::Publication;
 
 use super::MessageId;
 use crate::encoding::{RestoreError, fault};
@@ -16,9 +18,15 @@ pub(crate) const MESSAGE: u8 = b'i';
 pub(crate) const RETAINED: u8 = b'r';
 pub(crate) const OUTBOX: u8 = b'o';
 pub(crate) const ANNOUNCED: u8 = b'n';
+pub(crate) const DIGEST: u8 = b'd';
 
 /// Client ids, topics and filters have a two-byte length, as on the wire. [MQTT-1.5.4]
 pub(crate) const NAME_BYTES_MAX: usize = u16::MAX as usize;
+
+/// Whether a message may be queued.
+pub(crate) fn is_storable(publication: &Publication) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&publication.topic.len()) && publication.qos <= 2
+}
 
 pub(crate) fn client_key(letter: u8, client: &str, rest: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(3 + client.len() + rest.len());

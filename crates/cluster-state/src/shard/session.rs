@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use cluster_proto::{InboundRecord, Owner, QueueRecord, SessionRecord, Subscription, Will};
+use cluster_proto::{InboundRecord, Owner, QueueRecord, RetainedPosition, SessionRecord, Subscription, Will};
 use prost::Message;
 
 use super::MessageId;
@@ -87,6 +87,8 @@ pub(crate) struct Session {
     /// unknown.
     pub(crate) window: u32,
     pub(crate) subscriptions: BTreeMap<Arc<str>, Options>,
+    /// Where the remaining retained messages of subscriptions begin.
+    pub(crate) retained: BTreeMap<Arc<str>, RetainedPosition>,
     pub(crate) queue: Queue,
     pub(crate) sweep: Sweep,
     /// QoS 2 messages from the client that await their PUBREL.
@@ -107,6 +109,13 @@ impl Session {
     /// Whether the session has not expired. A connected session never expires.
     pub(crate) fn is_alive(&self, now_ms: u64) -> bool {
         self.connected || self.expires_at_ms.is_none_or(|at| at > now_ms)
+    }
+
+    /// Whether the queue has room for so many messages with this size in total.
+    pub(crate) fn has_room(&self, messages: u64, bytes: u64) -> bool {
+        let fits = |has: u64, more: u64, max: u64| max == 0 || has.saturating_add(more) <= max;
+        fits(self.queue.len(), messages, self.limits.messages_max)
+            && fits(self.queue.bytes(), bytes, self.limits.bytes_max)
     }
 
     /// Takes in the window of a new connection.
@@ -158,6 +167,7 @@ impl Session {
             swept_at_ms: self.sweep.last_ms,
             inbound: self.inbound.iter().map(inbound).collect(),
             subscription_ids: self.queue.encode_sets(),
+            retained: self.cursors(),
         }
         .encode_to_vec()
     }

@@ -100,6 +100,8 @@ impl ShardState {
             .subscriptions
             .insert(Arc::clone(filter), options)
             .is_some();
+        // Retained messages with QoS 0 do not pass the queue, so nothing would advance the cursor.
+        let loses_cursor = options.qos == 0 && session.retained.remove(filter).is_some();
         match parsed {
             SubscriptionFilter::Plain(plain) => {
                 let subscribers = self.filters.get_or_insert_with(plain, Subscribers::default);
@@ -121,6 +123,9 @@ impl ShardState {
         if !existed {
             self.totals.subscriptions += 1;
             self.filter_bytes += filter.len() as u64;
+        }
+        if loses_cursor {
+            self.sessions.queue_changed(id);
         }
         self.sessions.subscription_changed(id, Arc::clone(filter));
         existed
@@ -170,6 +175,7 @@ impl ShardState {
         let Some((filter, options)) = session.subscriptions.remove_entry(filter) else {
             return false;
         };
+        session.retained.remove(&filter);
         match parse(&filter) {
             Some(SubscriptionFilter::Plain(plain)) => {
                 if let Some(subscribers) = self.filters.get_mut(&plain) {

@@ -80,6 +80,7 @@ impl ShardState {
         tick: &Tick,
         effects: &mut Vec<Effect>,
     ) -> ShardResponse {
+        self.unpin(context.now_ms, effects);
         while let Some((due, name)) = self.timers.take(context.now_ms) {
             if due == Due::Retained {
                 self.retained.remove(&name, &mut self.timers);

@@ -15,6 +15,8 @@ pub struct QueueItem {
     pub sequence: u64,
     /// The message's id.
     pub message: MessageId,
+    /// The size of the message.
+    pub bytes: u64,
     /// The effective QoS: 1 or 2.
     pub qos: u8,
     /// The RETAIN flag to send.
@@ -107,6 +109,7 @@ impl ShardState {
             items.push(QueueItem {
                 sequence,
                 message: delivery.message(),
+                bytes: stored.size,
                 qos: delivery.qos(),
                 retain: delivery.retain(),
                 subscription_ids: session.queue.subscription_ids(delivery),
@@ -282,6 +285,11 @@ impl ShardState {
         self.messages.up_to(index)
     }
 
+    /// The size of the messages after this log index that are still referred to.
+    pub fn live_bytes_after(&self, index: u64) -> u64 {
+        self.messages.bytes_after(index)
+    }
+
     /// The latest message that is still referred to.
     pub fn last_live_message(&self) -> Option<MessageId> {
         self.messages.last()
@@ -294,7 +302,8 @@ impl ShardState {
 
     /// Time of the next deadline, when a `Tick` is needed.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.timers.next_ms()
+        let deadlines = [self.timers.next_ms(), self.messages.digests.next_ms()];
+        deadlines.into_iter().flatten().min()
     }
 
     /// The log position of the last applied command.

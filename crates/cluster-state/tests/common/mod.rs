@@ -328,3 +328,7 @@ pub fn reason(response: &Response) -> Option<Reason> {
         _ => None,
     }
 }
+
+pub fn digest(number: u8) -> Bytes {
+    vec![number; 32].into()
+}

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use cluster_proto::TenantSettings;
+use memory::Account;
 use storage::{Files, LogOptions, OnFatal, Writing};
 use transport::Net;
 
@@ -36,9 +36,9 @@ pub struct Config {
     pub shards: u16,
     /// Memory for message bodies. Older bodies are read from disk when they are fetched.
     pub queue_memory_bytes: u64,
-    /// Part of `queue_memory_bytes` that the broker uses for other things. Bodies always have a
-    /// quarter of the total.
-    pub queue_memory_elsewhere: Arc<AtomicU64>,
+    /// The node's account of memory. Its deliveries count against `queue_memory_bytes`, but bodies
+    /// always have a quarter of that.
+    pub memory: Arc<Account>,
     /// Maximum time between two checkpoints of a shard that changes.
     pub checkpoint_interval: Duration,
     /// A shard is checkpointed earlier if its log has grown by this many bytes.
@@ -50,6 +50,8 @@ pub struct Config {
     /// If the Raft log is larger than this, groups that keep old files in use are checkpointed
     /// until the files can be removed.
     pub log_collect_bytes: u64,
+    /// Size of a segment file.
+    pub segment_bytes: u64,
     /// The guarantee that a complete proposal has.
     pub ack: AckLevel,
     /// Bytes of proposals that may wait in a shard before it is congested. At sixteen times this,
@@ -146,12 +148,13 @@ impl Default for Config {
             data_dir_wait: Duration::from_secs(30),
             shards: 16,
             queue_memory_bytes: 256 << 20,
-            queue_memory_elsewhere: Arc::default(),
+            memory: Arc::default(),
             checkpoint_interval: Duration::from_secs(10),
             checkpoint_log_bytes: 64 << 20,
             verify_after: (Duration::from_secs(60), Duration::from_secs(6 * 3600)),
             log_file_bytes: LogOptions::default().file_bytes,
             log_collect_bytes: LogOptions::default().collect_bytes,
+            segment_bytes: 32 << 20,
             ack: AckLevel::QuorumSynced,
             proposal_queue_bytes: 8 << 20,
             propose_timeout: Duration::from_secs(10),
@@ -169,5 +172,5 @@ impl Default for Config {
 }
 
 /// Page cache of the state store. The store holds checkpoints, which are read at start and for
-/// message bodies that are not in memory.
+/// snapshots.
 pub(crate) const STATE_CACHE_BYTES: u64 = 64 << 20;

@@ -40,7 +40,7 @@ macro_rules! flags {
 #[doc(hidden)]
 #[cfg(not(feature = "fault-injection"))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FaultInjection;
+pub struct FaultInjection {}
 
 flags! {
     /// SUBACK does not wait until the other nodes have applied the subscription's route.
@@ -130,4 +130,6 @@ flags! {
     leaves_changes_joint,
     /// A restarted leader of a shard changes its voters by the placement in its last checkpoint.
     trusts_old_placement,
+    /// A resumed session forgets which retained messages it still has to get.
+    forgets_retained,
 }

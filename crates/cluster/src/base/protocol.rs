@@ -19,12 +19,16 @@ pub(crate) mod since {
     pub(crate) const ACCESS: u32 = 3;
     /// Committed assignments of an outbox's messages to members of shared subscriptions.
     pub(crate) const ASSIGNMENTS: u32 = 4;
+    /// `KeepBody`, `QueueRetained` and `TrackRetained`.
+    pub(crate) const DIGESTS: u32 = 4;
     /// `Lease.expired`.
     pub(crate) const EXPIRED_LEASES: u32 = 4;
     /// Health reports and findings.
     pub(crate) const HEALTH: u32 = 4;
     /// `RewindSource`.
     pub(crate) const REWIND: u32 = 4;
+    /// Segment files, and snapshots in chunks.
+    pub(crate) const SEGMENTS: u32 = 4;
     /// `DeclareSettings`.
     pub(crate) const SETTINGS: u32 = 4;
     /// `Append.source_floor`.

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
-use tokio::runtime::Handle;
 use tokio::task::JoinError;
 use tokio::time::Instant;
 
@@ -62,14 +61,6 @@ pub(crate) async fn blocking<T: Send + 'static>(
     match is_simulated() {
         true => Ok(work()),
         false => tokio::task::spawn_blocking(work).await,
-    }
-}
-
-/// Like `blocking`, for work without a result.
-pub(crate) fn blocking_on(runtime: &Handle, work: impl FnOnce() + Send + 'static) {
-    match is_simulated() {
-        true => work(),
-        false => drop(runtime.spawn_blocking(work)),
     }
 }
 

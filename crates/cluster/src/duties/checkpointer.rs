@@ -7,6 +7,7 @@ use storage::{GroupId, RaftLog};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::damage::may_repair;
+use crate::base::protocol::since;
 use crate::base::simulation_env;
 use crate::local::{Disk, LocalNode};
 use crate::meta::{Meta, MetaGroup};
@@ -43,12 +44,16 @@ impl Checkpointer<'_> {
                 }
                 return;
             }
-            let all = taken.elapsed() >= config.checkpoint_interval;
+            self.enable_segments().await;
+            self.meta.group.drop_stale_snapshot();
+            // Only checkpoints give back the space of finished messages.
+            let all = taken.elapsed() >= config.checkpoint_interval || self.local.disk.is_short();
             let mut purged = false;
             for replica in self.shards.replicas() {
+                replica.drop_stale_snapshot();
                 let is_due = all || in_the_way.contains(&replica.id);
                 if is_due || replica.machine.log_bytes() >= config.checkpoint_log_bytes {
-                    purged |= checkpoint_shard(&self.local.disk, self.local.is_alone(), &replica).await;
+                    purged |= self.checkpoint_shard(&replica).await;
                 }
             }
             if all || in_the_way.contains(&self.meta.group.id) || self.meta.group.machine.has_much_unsaved() {
@@ -68,11 +73,56 @@ impl Checkpointer<'_> {
 
     /// Checkpoints every group once, before the node stops.
     pub(crate) async fn checkpoint_all(&self) {
-        let (disk, is_alone) = (&self.local.disk, self.local.is_alone());
+        self.enable_segments().await;
         for replica in self.shards.replicas() {
-            checkpoint_shard(disk, is_alone, &replica).await;
+            self.checkpoint_shard(&replica).await;
         }
-        checkpoint_meta(disk, is_alone, &self.meta.group).await;
+        checkpoint_meta(&self.local.disk, self.local.is_alone(), &self.meta.group).await;
+    }
+
+    /// Raises the layout of the data directory, once no member can go back to an older version.
+    async fn enable_segments(&self) {
+        let segments = self.shards.context.segments.clone();
+        if segments.is_enabled() || self.meta.protocol() < since::SEGMENTS {
+            return;
+        }
+        if let Ok(Err(error)) = simulation_env::blocking(move || segments.enable()).await
+            && !self.local.disk.is_short()
+        {
+            tracing::warn!(%error, "raising the layout of the data directory failed: trying again");
+        }
+    }
+
+    /// Checkpoints a shard and purges its log. False: the disk has no room for the checkpoint.
+    async fn checkpoint_shard(&self, group: &Group<Shard>) -> bool {
+        let bytes = group.machine.unwritten_state_bytes();
+        let Some(_room) = self
+            .local
+            .disk
+            .room_for_checkpoint(self.local.is_alone(), bytes)
+            .await
+        else {
+            return false;
+        };
+        match group.checkpoint().await {
+            Ok(true) => {}
+            // Nothing has changed since the last checkpoint, so the followers have had time to
+            // receive the end of the log.
+            Ok(false) => self.settle(group).await,
+            Err(error) => tracing::error!(error, group = group.id, "writing a shard's checkpoint failed"),
+        }
+        group.purge(group.machine.purgeable()).await;
+        true
+    }
+
+    async fn settle(&self, group: &Group<Shard>) {
+        let machine = group.machine.clone();
+        if let Ok(Err(error)) = simulation_env::blocking(move || machine.settle()).await {
+            group.log.note_damage(&error);
+            if !may_repair(self.local, self.shards) {
+                self.shards.log.fail(&error.to_string());
+            }
+        }
     }
 
     /// Gives back the disk space of records that were removed from the checkpoints.
@@ -92,22 +142,6 @@ impl Checkpointer<'_> {
             Err(error) => tracing::error!(%error, "shrinking the state store failed"),
         }
     }
-}
-
-/// Checkpoints a shard and purges its log. False: the disk has no room for the checkpoint.
-async fn checkpoint_shard(disk: &Disk, is_alone: bool, group: &Group<Shard>) -> bool {
-    let bytes = group.machine.unwritten_bytes();
-    let Some(_room) = disk.room_for_checkpoint(is_alone, bytes).await else {
-        return false;
-    };
-    match group.checkpoint().await {
-        Ok(true) => group.purge(group.machine.purgeable()).await,
-        // Nothing has changed since the last checkpoint, so the followers have had time to receive
-        // the end of the log.
-        Ok(false) => group.purge(group.machine.purgeable_at_rest()).await,
-        Err(error) => tracing::error!(error, group = group.id, "writing a shard's checkpoint failed"),
-    }
-    true
 }
 
 async fn checkpoint_meta(disk: &Disk, is_alone: bool, meta: &Group<Meta>) {

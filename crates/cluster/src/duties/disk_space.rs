@@ -7,16 +7,12 @@ use storage::{DiskReserve, DiskSpace, SharedKv, StorageError};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::base::simulation_env;
-use crate::local::LocalNode;
+use crate::local::{LocalNode, kept_free};
 use crate::shard::Shards;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of checks of the disk after which the reserve is checked, too.
 const CHECKS_PER_RESERVE: u64 = 40;
-/// The disk is nearly full if less than 1/`FREE_PART` of it is free, or less than `FREE_BYTES_MAX`
-/// if that is smaller.
-const FREE_PART: u64 = 20;
-const FREE_BYTES_MAX: u64 = 256 << 20;
 /// Space that a start needs before it can remove anything, for the state store's page table and new
 /// log files.
 const RESERVE_BYTES: u64 = 16 << 20;
@@ -103,7 +99,7 @@ fn maintain_reserve(reserve: &DiskReserve, kv: &SharedKv, is_alone: bool) -> Res
 /// Whether the disk is nearly full. Entries that are in no checkpoint yet count twice, because the
 /// next checkpoint writes them again.
 fn is_short(was_short: bool, space: DiskSpace, unwritten_bytes: u64) -> bool {
-    let begins_at = (space.total_bytes / FREE_PART).min(FREE_BYTES_MAX) + unwritten_bytes;
+    let begins_at = kept_free(space) + unwritten_bytes;
     let ends_at = begins_at + begins_at / 4;
     space.free_bytes < if was_short { ends_at } else { begins_at }
 }

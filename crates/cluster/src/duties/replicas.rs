@@ -168,6 +168,9 @@ impl ShardDuties<'_> {
         let (log, context) = (self.shards.log.clone(), self.shards.context.clone());
         let removal = async move {
             group.stop().await;
+            let machine = group.machine.clone();
+            // Fails only while the node stops.
+            let _ = simulation_env::blocking(move || machine.close_disk()).await;
             let _turn = turn.lock().await;
             remove_files(log, context, shard).await;
         };
@@ -216,8 +219,8 @@ async fn remove_files(log: Arc<RaftLog>, context: ShardContext, shard: ShardId) 
             "removing the log of a replica that has moved away failed"
         );
     }
-    let kv = context.kv.clone();
-    let finished = simulation_env::blocking(move || storage::finish_removals(&log, kv.as_ref()));
+    let (kv, segments) = (context.kv.clone(), context.segments.clone());
+    let finished = simulation_env::blocking(move || storage::finish_removals(&log, kv.as_ref(), &segments));
     match finished.await {
         Ok(Ok(_)) => context.bodies.clear(shard),
         Ok(Err(error)) => {

@@ -4,13 +4,18 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use storage::DiskReserve;
+use storage::{DiskReserve, DiskSpace};
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::base::simulation_env;
 
 /// Free space that must remain after a checkpoint.
-const CHECKPOINT_BYTES: u64 = 4 << 20;
+pub(crate) const CHECKPOINT_MARGIN_BYTES: u64 = 4 << 20;
+
+/// The disk is nearly full if less than these bytes are free.
+pub(crate) fn kept_free(space: DiskSpace) -> u64 {
+    (space.total_bytes / 20).min(256 << 20)
+}
 
 /// State of the node's disk.
 pub(crate) struct Disk {
@@ -53,8 +58,7 @@ impl Disk {
         }
         let reserve = self.reserve.clone();
         let space = simulation_env::blocking(move || reserve.space()).await;
-        let is_full =
-            matches!(space, Ok(Ok(space)) if space.free_bytes < CHECKPOINT_BYTES.saturating_add(bytes));
+        let is_full = matches!(space, Ok(Ok(space)) if space.free_bytes < CHECKPOINT_MARGIN_BYTES.saturating_add(bytes));
         (!is_full).then_some(room)
     }
 }

@@ -16,9 +16,10 @@ use cluster_state::{ApplyContext, Changes, MetaEffect, MetaState};
 use foldhash::HashMap;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
-use storage::{GroupId, SharedKv, StateStore, StorageError};
+use storage::{GroupId, Segments, SharedKv, StateStore, StorageError};
 use tokio::sync::{Notify, watch};
 
+use crate::base::protocol::since;
 use crate::base::{NodeRoute, Observer};
 use crate::raft::{Applied, Machine, Responses};
 
@@ -331,7 +332,11 @@ impl Machine for Meta {
         read_records(&self.store.lock())
     }
 
-    fn install(&self, snapshot: proto::Snapshot) -> Result<(), StorageError> {
+    fn sends_chunks(&self) -> bool {
+        self.read(MetaState::protocol) >= since::SEGMENTS
+    }
+
+    fn install(&self, snapshot: proto::Snapshot, _: Option<Segments>) -> Result<(), StorageError> {
         let mut store = self.store.lock();
         let applied = snapshot.applied.clone().unwrap_or_default();
         replace_records(&mut store, snapshot)?;

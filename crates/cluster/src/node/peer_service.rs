@@ -17,10 +17,9 @@ use tracing::{debug, warn};
 use transport::{PeerService, Proof, Reply};
 
 use super::Node;
-use crate::base::{KickedBy, simulation_env};
+use crate::base::KickedBy;
 use crate::local::{CANNOT_CATCH_UP, failed};
-use crate::raft::{Group, META_GROUP, Machine, received_snapshot};
-use crate::raft::{convert, rpc};
+use crate::raft::{Group, META_GROUP, Machine, rpc};
 
 /// Time limit for a barrier. The node that asks repeats its request.
 const BARRIER_TIMEOUT: Duration = Duration::from_millis(900);
@@ -241,44 +240,32 @@ impl PeerService for Service {
     fn snapshot(&self, header: SnapshotHeader, data: Bytes) -> BoxFuture<'_, Result<SnapshotAnswer, Failed>> {
         Box::pin(async move {
             let node = self.node()?;
-            if header.group == 0 {
-                return install(&node.meta.group, &header, data).await;
-            }
-            let slot = node.shards.slot_of_group(header.group);
-            let Some(group) = slot.and_then(|slot| slot.replica()) else {
-                return Err(Failed {
-                    reason: Reason::NoReplica.into(),
-                    ..Failed::default()
-                });
+            let vote = match node
+                .shards
+                .slot_of_group(header.group)
+                .and_then(|slot| slot.replica())
+            {
+                Some(replica) => replica.receive_whole(header, data).await,
+                None if header.group == META_GROUP => node.meta.group.receive_whole(header, data).await,
+                None => {
+                    return Err(Failed {
+                        reason: Reason::NoReplica.into(),
+                        ..Failed::default()
+                    });
+                }
             };
-            install(&group, &header, data).await
+            let vote = Some(vote.map_err(unknown)?);
+            Ok(SnapshotAnswer { vote })
         })
     }
 }
 
-async fn install<M: Machine>(
-    group: &Group<M>,
-    header: &SnapshotHeader,
-    data: Bytes,
-) -> Result<SnapshotAnswer, Failed> {
-    let vote = convert::vote(&header.vote.unwrap_or_default());
-    let failure = |detail: String| Failed {
+fn unknown(detail: String) -> Failed {
+    Failed {
         reason: Reason::Unknown.into(),
         leader: 0,
         detail,
-    };
-    // An error during the installation would end the group, so the snapshot is checked first.
-    let (machine, applied) = (group.machine.clone(), header.applied.clone().unwrap_or_default());
-    let checked = simulation_env::blocking(move || received_snapshot(&*machine, &applied, data)).await;
-    let snapshot = checked
-        .map_err(|error| error.to_string())
-        .flatten()
-        .map_err(failure)?;
-    let response = group.raft.install_full_snapshot(vote, snapshot).await;
-    let response = response.map_err(|error| failure(error.to_string()))?;
-    Ok(SnapshotAnswer {
-        vote: Some(convert::vote_to_proto(&response.vote)),
-    })
+    }
 }
 
 impl Node {
@@ -299,6 +286,7 @@ impl Node {
             Body::AppendEntries(request) => self.raft_call(request.group, RaftCall::Append(request), reply),
             Body::Vote(request) => self.raft_call(request.group, RaftCall::Vote(request), reply),
             Body::PreVote(request) => self.raft_call(request.group, RaftCall::PreVote(request), reply),
+            Body::SnapshotChunk(chunk) => self.raft_call(chunk.group, RaftCall::Snapshot(chunk), reply),
             Body::TransferLeader(_) if self.local.lifecycle.is_stopping() => {
                 reply.send(call_response::Body::TransferLeader(TransferLeaderAnswer {
                     accepted: false,
@@ -355,6 +343,7 @@ impl Node {
             },
             Body::ReadIndex(request) => self.shards.answer_read_index(request).await,
             Body::ReadRetained(request) => self.shards.answer_retained(request).await,
+            Body::KeepBodies(request) => self.shards.answer_keep_bodies(request).await,
             Body::ReadSessions(request) => self.ops.answer_sessions(request).await,
             Body::Inspect(request) => self.ops.answer_inspect(request).await,
             Body::FetchQueue(request) => self.shards.answer_fetch(request).await,
@@ -474,7 +463,7 @@ impl Node {
                 replica.pauses_votes() || !replica.may_vote(request)
             }
             RaftCall::Transfer(request) => NodeId(request.to) == self.local.id && replica.is_filling(),
-            RaftCall::Append(_) => false,
+            RaftCall::Append(_) | RaftCall::Snapshot(_) => false,
         };
         if is_refused {
             return reply.send(failed(Reason::NoReplica, None));
@@ -489,6 +478,7 @@ enum RaftCall {
     Vote(cluster_proto::RequestVote),
     PreVote(cluster_proto::RequestVote),
     Transfer(TransferLeader),
+    Snapshot(cluster_proto::SnapshotChunk),
 }
 
 impl RaftCall {
@@ -498,6 +488,10 @@ impl RaftCall {
             RaftCall::Append(request) => {
                 let appended = group.append(request).await;
                 appended.map(call_response::Body::AppendEntries)
+            }
+            RaftCall::Snapshot(chunk) => {
+                let progress = group.receive_chunk(chunk).await;
+                progress.map(call_response::Body::SnapshotProgress)
             }
             RaftCall::Vote(request) => match group.grant_vote(&request).await {
                 Some(answer) => answer.map(call_response::Body::Vote),
@@ -521,11 +515,7 @@ impl RaftCall {
         };
         made.unwrap_or_else(|detail| {
             warn!(detail, "handling a raft request failed");
-            call_response::Body::Failed(Failed {
-                reason: Reason::Unknown.into(),
-                leader: 0,
-                detail,
-            })
+            call_response::Body::Failed(unknown(detail))
         })
     }
 }

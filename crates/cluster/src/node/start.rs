@@ -7,7 +7,7 @@ use std::time::Duration;
 use cluster_proto::{Incarnation, Introduction, NodeId, QueuesGrew, ShardId, call_request};
 use cluster_state::MetaState;
 use futures_util::future::BoxFuture;
-use storage::{DataDir, DiskReserve, Identity, LogOptions, RaftLog, SharedKv};
+use storage::{DataDir, DiskReserve, Identity, LogOptions, RaftLog, SegmentDir, SharedKv};
 use tokio::sync::mpsc;
 use transport::{Channel, Incoming, PeerService, Peers};
 
@@ -38,6 +38,7 @@ struct Files {
     reserve: DiskReserve,
     log: RaftLog,
     kv: SharedKv,
+    segments: SegmentDir,
     clock_record: Option<ClockRecord>,
     other_cluster: Option<String>,
 }
@@ -142,7 +143,8 @@ fn open_files(data_dir: Arc<DataDir>, config: &Config) -> Result<Files, StartErr
         .files
         .open_kv(&data_dir.path().join("state"), STATE_CACHE_BYTES);
     let kv = kv.map_err(storage_failed)?;
-    storage::finish_removals(&log, kv.as_ref()).map_err(storage_failed)?;
+    let segments = SegmentDir::open(data_dir.clone(), config.segment_bytes).map_err(storage_failed)?;
+    storage::finish_removals(&log, kv.as_ref(), &segments).map_err(storage_failed)?;
     let clock_record = data_dir.read_text(record::FILE).map_err(storage_failed)?;
     Ok(Files {
         other_cluster: data_dir.read_text(other_cluster::FILE).map_err(storage_failed)?,
@@ -153,6 +155,7 @@ fn open_files(data_dir: Arc<DataDir>, config: &Config) -> Result<Files, StartErr
         reserve,
         log,
         kv,
+        segments,
     })
 }
 
@@ -203,13 +206,11 @@ async fn assemble(
     let shard_context = ShardContext {
         node_id,
         born: incarnation,
-        bodies: Arc::new(Bodies::new(
-            config.queue_memory_bytes,
-            config.queue_memory_elsewhere.clone(),
-        )),
+        bodies: Arc::new(Bodies::new(config.queue_memory_bytes, config.memory.clone())),
         observer: observer.clone(),
         routes_generation: Arc::default(),
         kv: files.kv,
+        segments: files.segments,
         far: late.clone(),
         runtime: tokio::runtime::Handle::current(),
         faults: config.faults,
@@ -271,8 +272,7 @@ fn open_meta(context: &ShardContext, protocol: u32) -> Result<Arc<Meta>, StartEr
 fn make_slots(config: &Config, node_id: NodeId, series: u64) -> (Vec<Arc<Slot>>, ForwardedEntries) {
     let mut foreign = Vec::new();
     let slots = (0..config.shards).map(|id| {
-        let bytes_max = config.proposal_queue_bytes as usize;
-        let proposer = Proposer::new(node_id, series, bytes_max, config.propose_timeout, config.faults);
+        let proposer = Proposer::new(node_id, series, config);
         let (slot, received) = Slot::new(ShardId(id), proposer, config.faults);
         let slot = Arc::new(slot);
         foreign.push((slot.clone(), received));

@@ -46,6 +46,7 @@ impl Handles {
         let _ = counter!("flotilla_route_barrier_timeouts_total");
         let _ = counter!("flotilla_cluster_peers_refused_total");
         let _ = counter!("flotilla_replication_followers_given_up_total");
+        let _ = counter!("flotilla_replication_snapshot_sent_bytes_total");
         Self {
             members: ["up", "down", "leaving"]
                 .map(|state| (state, gauge!("flotilla_cluster_members", "state" => state))),
@@ -310,6 +311,10 @@ fn describe_replication() {
     describe_counter!(
         "flotilla_replication_followers_given_up_total",
         "Replicas that were too slow to catch up after a snapshot and are sent another one"
+    );
+    describe_counter!(
+        "flotilla_replication_snapshot_sent_bytes_total",
+        "Bytes of snapshots that this node has sent to replicas that are new or far behind"
     );
     describe_histogram!(
         "flotilla_replication_commit_duration_seconds",

@@ -6,7 +6,7 @@
 //! new id. A disk of the old cluster can therefore never join the new one.
 
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
 use cluster_proto::meta_command::Command;
 use cluster_proto::raft::{Entry, LeaderId, LogId, Membership, Node, Vote, Voters, entry};
@@ -14,7 +14,8 @@ use cluster_proto::{Member, MetaCommand, Recover, ShardId, VolumeRecord};
 use cluster_state::{ApplyContext, MetaState};
 use prost::Message;
 use storage::{
-    DataDir, Files, Flushed, GroupLog, Identity, LogOptions, Note, RaftLog, StateStore, StorageError,
+    DataDir, Files, Flushed, GroupLog, Identity, LogOptions, Note, RaftLog, SegmentDir, StateStore,
+    StorageError,
 };
 
 use crate::base::STATE_CACHE_BYTES;
@@ -46,7 +47,7 @@ pub enum RecoverError {
 
 /// The disk of a node that is not running.
 pub struct SurvivingDisk {
-    data_dir: DataDir,
+    data_dir: Arc<DataDir>,
     identity: Identity,
     log: RaftLog,
     members: Vec<Member>,
@@ -67,7 +68,7 @@ impl SurvivingDisk {
     /// Like `open`, on the given disk.
     #[doc(hidden)]
     pub fn open_on(files: &Files, path: &Path, options: LogOptions) -> Result<Self, RecoverError> {
-        let data_dir = DataDir::open_on(files, path)?;
+        let data_dir = Arc::new(DataDir::open_on(files, path)?);
         let identity = data_dir.identity()?;
         let identity = identity.ok_or_else(|| RecoverError::NoData(path.to_owned()))?;
         if identity.cluster_id.is_none() {
@@ -75,7 +76,8 @@ impl SurvivingDisk {
         }
         let log = RaftLog::open_on(files, &path.join("log"), options)?;
         let kv = files.open_kv(&path.join("state"), STATE_CACHE_BYTES)?;
-        storage::finish_removals(&log, kv.as_ref())?;
+        let segments = SegmentDir::open(data_dir.clone(), u64::MAX)?;
+        storage::finish_removals(&log, kv.as_ref(), &segments)?;
         let mut state = restore(&StateStore::open(kv, META_GROUP)?)?;
         replay(&log.group(META_GROUP)?, &mut state)?;
         let mut missing = Vec::new();

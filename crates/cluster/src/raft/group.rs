@@ -7,30 +7,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster_proto::raft::{LeaderId, Vote};
+use bytes::Bytes;
+use cluster_proto::raft::{self as proto, LeaderId, Vote};
 use cluster_proto::{
-    AppendEntries, AppendEntriesAnswer, LogIndex, NodeId, RequestVote, ShardId, VoteAnswer,
-    append_entries_answer::Answer,
+    AppendEntries, AppendEntriesAnswer, LogIndex, NodeId, RequestVote, ShardId, SnapshotChunk,
+    SnapshotHeader, SnapshotProgress, VoteAnswer, append_entries_answer::Answer,
 };
 use openraft::async_runtime::WatchReceiver;
 use openraft::error::Fatal;
 use openraft::impls::BasicNode;
 use openraft::raft::{AppendEntriesResponse, ReadPolicy};
 use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState, SnapshotPolicy};
+use prost::Message;
 use storage::{GroupId, GroupLog, Note};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use transport::Peers;
 
 use super::heartbeat_answer::{HeartbeatAnswers, end_of};
 use super::kept_log::KeptLog;
 use super::log_store::LogStore;
-use super::machine::{Machine, StateMachine};
+use super::machine::{Machine, StateMachine, received_snapshot};
 use super::network::Network;
-use super::types::TypeConfig;
+use super::snapshot_receiver::{Received, Receiver};
+use super::types::{Snapshot, TypeConfig};
 use super::vote_pause::{VotePause, includes_all_committed};
-use crate::base::{FaultInjection, StartError, storage_failed};
+use crate::base::{FaultInjection, StartError, simulation_env, storage_failed};
 use crate::local::Volume;
-use crate::raft::rpc;
+use crate::raft::{convert, rpc};
 
 /// Time limit for a start or a checkpoint.
 const WAIT_MAX: Duration = Duration::from_secs(300);
@@ -67,6 +70,7 @@ pub(crate) struct Group<M: Machine> {
     heartbeats: Option<Arc<HeartbeatAnswers>>,
     volume: Arc<Volume>,
     kept_log: Arc<KeptLog>,
+    snapshot: Arc<Receiver>,
     pub(crate) log: GroupLog,
     /// This replica is being filled until its log has this index. 0: it is complete.
     refill_index: AtomicU64,
@@ -141,6 +145,7 @@ impl<M: Machine> Group<M> {
             heartbeats: (!faults.heartbeats_wait()).then_some(heartbeats),
             volume,
             kept_log,
+            snapshot: Arc::default(),
             log,
             refill_index: AtomicU64::new(refill_index),
             has_diverged: AtomicBool::new(false),
@@ -230,6 +235,53 @@ impl<M: Machine> Group<M> {
         self.vote_pause.accepted(is_accepted && has_all_committed);
         self.finish_refill();
         Ok(answer)
+    }
+
+    /// Handles a chunk of a snapshot, and installs the snapshot after the last one.
+    pub(crate) async fn receive_chunk(&self, chunk: SnapshotChunk) -> Result<SnapshotProgress, String> {
+        let over = |vote| SnapshotProgress {
+            vote: Some(vote),
+            ..SnapshotProgress::default()
+        };
+        let term = |vote: Vote| vote.leader.unwrap_or_default().term;
+        let vote = chunk.vote.unwrap_or_default();
+        if let Some(own) = self.vote().filter(|own| term(*own) > term(vote)) {
+            return Ok(over(own));
+        }
+        let (receiver, machine, now) = (self.snapshot.clone(), self.machine.clone(), Instant::now());
+        let received = simulation_env::blocking(move || receiver.receive(&*machine, chunk, now)).await;
+        match received.map_err(|error| error.to_string())?? {
+            Received::Progress(progress) => Ok(progress),
+            Received::Complete(snapshot) => self.install(vote, *snapshot).await.map(over),
+        }
+    }
+
+    /// Installs a snapshot that was sent whole. Returns this replica's vote.
+    pub(crate) async fn receive_whole(&self, header: SnapshotHeader, data: Bytes) -> Result<Vote, String> {
+        let (machine, applied) = (self.machine.clone(), header.applied.unwrap_or_default());
+        let checked = simulation_env::blocking(move || {
+            let records = proto::Snapshot::decode(data);
+            let records = records.map_err(|error| format!("the snapshot is damaged: {error}"))?;
+            received_snapshot(&*machine, &applied, records, None)
+        });
+        let snapshot = checked.await.map_err(|error| error.to_string())??;
+        self.install(header.vote.unwrap_or_default(), snapshot).await
+    }
+
+    /// An error during the installation would end the group, so the snapshot must be checked.
+    async fn install(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, String> {
+        let response = self
+            .raft
+            .install_full_snapshot(convert::vote(&vote), snapshot)
+            .await;
+        Ok(convert::vote_to_proto(
+            &response.map_err(|error| error.to_string())?.vote,
+        ))
+    }
+
+    /// Drops the chunks of a snapshot that will not be completed.
+    pub(crate) fn drop_stale_snapshot(&self) {
+        self.snapshot.drop_stale(self.machine.applied_index().0);
     }
 
     /// Handles a candidate's request for this replica's vote. `None`: the vote is promised.

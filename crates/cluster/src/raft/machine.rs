@@ -11,7 +11,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use prost::Message;
-use storage::{GroupLog, StorageError};
+use storage::{GroupLog, SegmentKey, Segments, StorageError};
 use tokio::time::Instant;
 
 use super::convert;
@@ -47,14 +47,53 @@ pub(crate) trait Machine: Send + Sync + 'static {
     fn checkpoint(&self) -> Result<proto::Applied, StorageError>;
     /// The last entry that a durable checkpoint covers; none without a checkpoint.
     fn checkpointed(&self) -> Option<proto::Applied>;
-    /// All records of the last checkpoint. Blocks.
+    /// All records of the last checkpoint, with the message bodies that they refer to. Blocks.
     fn records(&self) -> Result<proto::Snapshot, StorageError>;
+    /// Whether all members accept snapshots in chunks.
+    fn sends_chunks(&self) -> bool;
+    /// Like `records`, but the bodies stay on the disk. Blocks.
+    fn open_chunks(&self) -> Result<(proto::Snapshot, Option<SnapshotBodies>), StorageError> {
+        Ok((self.records()?, None))
+    }
+    /// A body of a snapshot that is in none of its segments. None: it was released. Blocks.
+    fn other_body(&self, _: &SegmentKey) -> Result<Option<Bytes>, StorageError> {
+        Ok(None)
+    }
+    /// The bodies that this replica has for a snapshot at an index. None: the group has no bodies.
+    /// Blocks.
+    fn own_bodies(&self, _index: u64) -> Result<Option<OwnBodies>, StorageError> {
+        Ok(None)
+    }
     /// Checks that a peer's snapshot has everything that its records refer to.
-    fn check_complete(&self, _: &proto::Snapshot) -> Result<(), String> {
+    fn check_complete(&self, _: &proto::Snapshot, _bodies: Option<&Segments>) -> Result<(), String> {
         Ok(())
     }
     /// Replaces the state with a peer's, and returns when it is durable. Blocks.
-    fn install(&self, snapshot: proto::Snapshot) -> Result<(), StorageError>;
+    fn install(&self, snapshot: proto::Snapshot, bodies: Option<Segments>) -> Result<(), StorageError>;
+}
+
+/// The message bodies of a snapshot that is being sent.
+pub(crate) struct SnapshotBodies {
+    pub(crate) segments: Segments,
+    /// In order.
+    pub(crate) keys: Vec<SegmentKey>,
+}
+
+/// The first message bodies of a snapshot that is being received.
+pub(crate) struct OwnBodies {
+    pub(crate) segments: Segments,
+    /// The segments have all bodies up to this key.
+    pub(crate) last: Option<SegmentKey>,
+}
+
+impl OwnBodies {
+    /// No bodies, for files beside those of `segments`.
+    pub(crate) fn none(segments: &Segments) -> Self {
+        Self {
+            segments: segments.emptied(),
+            last: None,
+        }
+    }
 }
 
 /// Position of an entry in the log, and its membership if it has one.
@@ -81,24 +120,24 @@ impl Applied {
 pub(crate) enum SnapshotData {
     /// A checkpoint in this node's state store.
     Stored(StateMachine),
-    /// A peer's snapshot.
-    Received(proto::Snapshot),
+    /// A peer's snapshot, and its bodies if they came in chunks.
+    Received(proto::Snapshot, Option<Segments>),
 }
 
 impl SnapshotData {
     /// Reads and encodes the records. Also returns the log position they belong to. Blocks,
     /// possibly for long.
     pub(crate) fn encode(self) -> Result<(Option<proto::Applied>, Bytes), StorageError> {
-        let records = self.read()?;
+        let (records, _) = self.read()?;
         let encoded = records.encode_to_vec();
         Ok((records.applied, encoded.into()))
     }
 
     /// Reads the records and the log position they belong to. Blocks.
-    pub(crate) fn read(self) -> Result<proto::Snapshot, StorageError> {
+    fn read(self) -> Result<(proto::Snapshot, Option<Segments>), StorageError> {
         match self {
-            Self::Stored(stored) => stored.call(|machine| machine.records()),
-            Self::Received(snapshot) => Ok(snapshot),
+            Self::Stored(stored) => Ok((stored.call(|machine| machine.records())?, None)),
+            Self::Received(snapshot, bodies) => Ok((snapshot, bodies)),
         }
     }
 }
@@ -116,7 +155,7 @@ impl StateMachine {
         work(&*self.machine).inspect_err(|error| self.log.note_damage(error))
     }
 
-    async fn blocking<T: Send + 'static>(
+    pub(super) async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Machine) -> Result<T, StorageError> + Send + 'static,
     ) -> io::Result<T> {
@@ -138,22 +177,21 @@ impl StateMachine {
     }
 }
 
-/// Decodes and checks a snapshot from a peer. Blocks.
+/// Checks a snapshot from a peer. Blocks.
 pub(crate) fn received_snapshot(
     machine: &dyn Machine,
     applied: &proto::Applied,
-    data: Bytes,
+    records: proto::Snapshot,
+    bodies: Option<Segments>,
 ) -> Result<Snapshot, String> {
-    let records =
-        proto::Snapshot::decode(data).map_err(|error| format!("the snapshot is damaged: {error}"))?;
-    machine.check_complete(&records)?;
+    machine.check_complete(&records, bodies.as_ref())?;
     let (last_log_id, last_membership) = state(applied);
     Ok(Snapshot {
         meta: SnapshotMeta {
             last_log_id,
             last_membership,
         },
-        snapshot: SnapshotData::Received(records),
+        snapshot: SnapshotData::Received(records, bodies),
     })
 }
 
@@ -201,8 +239,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         let began = Instant::now();
-        self.blocking(move |machine| machine.install(snapshot.read()?))
-            .await?;
+        let install = move |machine: &dyn Machine| {
+            let (records, bodies) = snapshot.read()?;
+            machine.install(records, bodies)
+        };
+        self.blocking(install).await?;
         record_snapshot_step(SnapshotStep::Install, began.elapsed());
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_proto::raft::Vote;
 use cluster_proto::{
     AppendEntries, NodeId, SnapshotHeader, append_entries_answer::Answer, call_request, call_response,
 };
@@ -21,8 +22,9 @@ use tokio::time::Instant;
 use transport::{Channel, PeerError, Peers};
 
 use super::snapshot_metric::{SnapshotStep, record_snapshot_step};
+use super::snapshot_sender::{INSTALL_TIMEOUT, Transfer};
 use super::types::{Snapshot, TypeConfig, VoteOf};
-use super::{HeartbeatAnswers, KeptLog, SnapshotData, VotePause};
+use super::{HeartbeatAnswers, KeptLog, META_GROUP, SnapshotData, VotePause};
 use super::{convert, rpc};
 use crate::base::{FaultInjection, simulation_env};
 use crate::local::Volume;
@@ -33,8 +35,6 @@ const SIGNAL_TIMEOUT: Duration = Duration::from_millis(800);
 const SMALL_BYTES_MAX: usize = 16 << 10;
 /// Time limit for sending entries. Longer than for heartbeats, because a disk may be slow.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time limit for a snapshot to arrive and be installed.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Creates the connections of one group.
 #[derive(Clone)]
@@ -160,8 +160,29 @@ fn unreachable(reason: &str) -> Unreachable<TypeConfig> {
     Unreachable::from_string(reason.to_owned())
 }
 
-fn unreadable(error: impl ToString) -> PeerError {
-    PeerError::Unreadable(error.to_string())
+/// Sends a snapshot in one piece, as protocols before 4 do. Returns the receiver's vote.
+async fn send_whole(
+    peers: &Peers,
+    target: NodeId,
+    group: GroupId,
+    vote: Vote,
+    snapshot: SnapshotData,
+) -> Result<Vote, String> {
+    let encoded = simulation_env::blocking(move || snapshot.encode()).await;
+    let encoded = encoded.map_err(|error| error.to_string())?;
+    let (applied, data) = encoded.map_err(|error| error.to_string())?;
+    // The checkpoint may be newer than the one that openraft has asked for.
+    let header = SnapshotHeader {
+        group,
+        vote: Some(vote),
+        applied,
+        ..SnapshotHeader::default()
+    };
+    let answer = peers.snapshot(target, header, data, INSTALL_TIMEOUT).await;
+    Ok(answer
+        .map_err(|error| error.to_string())?
+        .vote
+        .unwrap_or_default())
 }
 
 fn unexpected() -> RPCError<TypeConfig> {
@@ -246,35 +267,43 @@ impl RaftNetworkV2<TypeConfig> for Replica {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let peers = self.peers()?.clone();
         self.may_replicate()?;
-        let (target, group) = (self.target, self.network.group);
+        let (target, group, vote) = (self.target, self.network.group, convert::vote_to_proto(&vote));
         let contained = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
         let sending = self.network.kept_log.send(target, contained);
         let send = async move {
-            let mut began = Instant::now();
-            let read = async {
-                began = Instant::now();
-                let encoded = simulation_env::blocking(move || snapshot.snapshot.encode()).await;
-                let (applied, data) = encoded.map_err(unreadable)?.map_err(unreadable)?;
-                // The checkpoint may be newer than the one that openraft has asked for.
-                let header = SnapshotHeader {
-                    group,
-                    vote: Some(convert::vote_to_proto(&vote)),
-                    applied,
-                    ..SnapshotHeader::default()
-                };
-                Ok((header, data))
+            // The meta group's snapshot is small, and must not wait behind the shards.
+            let _turn = match group {
+                META_GROUP => None,
+                _ => Some(
+                    peers
+                        .snapshot_turn(target)
+                        .await
+                        .map_err(|error| error.to_string())?,
+                ),
             };
-            let sent = peers.snapshot(target, read, SNAPSHOT_TIMEOUT).await;
-            let sent = sent.map_err(|error| error.to_string())?;
+            let began = Instant::now();
+            let vote = match snapshot.snapshot {
+                SnapshotData::Stored(stored) if stored.machine.sends_chunks() => {
+                    let transfer = Transfer {
+                        peers,
+                        target,
+                        group,
+                        vote,
+                        stored,
+                    };
+                    transfer.run().await?
+                }
+                whole => send_whole(&peers, target, group, vote, whole).await?,
+            };
             sending.arrived();
             record_snapshot_step(SnapshotStep::Send, began.elapsed());
-            Ok::<_, String>(sent)
+            Ok::<_, String>(vote)
         };
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = send => match sent {
-                Ok(answer) => Ok(SnapshotResponse::new(convert::vote(&answer.vote.unwrap_or_default()))),
+                Ok(vote) => Ok(SnapshotResponse::new(convert::vote(&vote))),
                 Err(reason) => Err(unreachable(&reason).into()),
             },
         }

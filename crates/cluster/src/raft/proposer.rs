@@ -9,18 +9,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_proto::{NodeId, Origin, ShardCommand, ShardEntry, ShardResponse, shard_command::Command};
+use memory::{Pool, Reservation, Turn, Use};
 use metrics::{Histogram, histogram};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use crate::base::{FaultInjection, ProposeError};
+use crate::base::{Config, FaultInjection, ProposeError};
 
 /// Maximum number of commands in an entry, unless a single proposal has more.
 const COMMANDS_MAX: usize = 256;
 /// Maximum size of an entry, unless a single proposal is larger.
 const BYTES_MAX: usize = 256 << 10;
+/// Copies of an entry while it is written and sent. Entries above `BYTES_MAX` reserve memory for
+/// them.
+const ENTRY_COPIES: usize = 4;
 /// Proposals are refused while the queue is larger than this multiple of `bytes_max`. Publishers
 /// pause at `bytes_max` already, so the queue grows further only if many large messages arrive at
 /// the same time. Without the margin, commands behind a single large message would be refused.
@@ -86,6 +90,7 @@ struct InFlightEntry {
     waiting: Vec<(usize, BatchDone)>,
     made: Instant,
     give_up: Instant,
+    _reserved: Option<Reservation>,
 }
 
 #[derive(Default)]
@@ -103,6 +108,8 @@ struct Queue {
     /// by one.
     failed: bool,
     retry_at: Option<Instant>,
+    /// Memory for the next entry.
+    reserved: Option<Reservation>,
     series: u64,
     sequence: u64,
     stopping: bool,
@@ -153,6 +160,7 @@ pub(crate) struct Proposer {
     queue: Mutex<Queue>,
     changed: Notify,
     bytes_max: usize,
+    memory: Arc<Pool>,
     give_up_after: Duration,
     commits: Histogram,
     faults: FaultInjection,
@@ -161,13 +169,7 @@ pub(crate) struct Proposer {
 impl Proposer {
     /// `series` is the first one of the node's incarnation, as returned by
     /// `identity::first_series`.
-    pub(crate) fn new(
-        node: NodeId,
-        series: u64,
-        bytes_max: usize,
-        give_up_after: Duration,
-        faults: FaultInjection,
-    ) -> Self {
+    pub(crate) fn new(node: NodeId, series: u64, config: &Config) -> Self {
         let queue = Queue {
             series,
             ..Queue::default()
@@ -176,10 +178,11 @@ impl Proposer {
             node,
             queue: Mutex::new(queue),
             changed: Notify::new(),
-            bytes_max,
-            give_up_after,
+            bytes_max: config.proposal_queue_bytes as usize,
+            memory: config.memory.pool(Use::Log).clone(),
+            give_up_after: config.propose_timeout,
             commits: histogram!("flotilla_replication_commit_duration_seconds"),
-            faults,
+            faults: config.faults,
         }
     }
 
@@ -291,16 +294,34 @@ impl Proposer {
 
     /// Sends entries until the proposer is stopped and everything is complete.
     pub(crate) async fn run<T: Target>(self: Arc<Self>, target: Arc<T>) {
+        let mut turn = None;
         loop {
-            match self.next() {
+            let (next, waiting) = (self.next(), turn.take());
+            match next {
                 Next::Entry(number, entry) => target.clone().send(self.clone(), number, entry).await,
                 Next::Wait => self.changed.notified().await,
                 Next::WaitUntil(due) => {
                     // The queue is checked again in both cases.
                     let _ = tokio::time::timeout_at(due, self.changed.notified()).await;
                 }
+                Next::Reserve(bytes) => {
+                    let waiting = waiting.unwrap_or_else(|| self.memory.reserve(bytes));
+                    turn = self.wait_for_memory(waiting).await;
+                }
                 Next::Stop => return,
             }
+        }
+    }
+
+    /// Waits for the next entry's memory. Returns the turn if the queue has to be checked first.
+    async fn wait_for_memory(&self, mut turn: Turn) -> Option<Turn> {
+        tokio::select! {
+            biased;
+            reserved = &mut turn => {
+                self.queue.lock().reserved = Some(reserved);
+                None
+            }
+            _ = tokio::time::timeout(RETRY_AFTER, self.changed.notified()) => Some(turn),
         }
     }
 
@@ -325,6 +346,10 @@ impl Proposer {
         let due = queue.due.filter(|due| !queue.stopping && *due > now);
         if let Some(due) = due {
             return Next::WaitUntil(due);
+        }
+        let bytes = queue.waiting.front().map_or(0, |proposal| proposal.bytes);
+        if bytes > BYTES_MAX && queue.reserved.is_none() && !queue.stopping {
+            return Next::Reserve(bytes * ENTRY_COPIES);
         }
         let (number, entry) = self.make_entry(&mut queue, now);
         queue.under_way += 1;
@@ -399,6 +424,7 @@ impl Proposer {
             waiting,
             made: now,
             give_up: now + give_up_after,
+            _reserved: queue.reserved.take(),
         });
         (number, entry)
     }
@@ -447,11 +473,11 @@ fn is_end(command: &ShardCommand) -> bool {
     matches!(command.command, Some(Command::Disconnect(_)))
 }
 
-/// Whether a command's effect is read from this node's replica: a CONNECT, or a retained message
-/// for a new subscription.
+/// Whether a command's effect is read from this node's replica: a CONNECT, a body that is named
+/// by its digest, or a retained message for a new subscription.
 fn is_read_back(command: &ShardCommand) -> bool {
     match &command.command {
-        Some(Command::Connect(_)) => true,
+        Some(Command::Connect(_) | Command::KeepBody(_)) => true,
         Some(Command::Append(append)) => append.retained && !append.only_client.is_empty(),
         _ => false,
     }
@@ -461,6 +487,8 @@ enum Next {
     Entry(EntryNumber, Bytes),
     Wait,
     WaitUntil(Instant),
+    /// The next entry needs this much memory first.
+    Reserve(usize),
     Stop,
 }
 

@@ -47,6 +47,9 @@ impl Sessions {
             .await?;
         if let Some(Response::Connected(connected)) = &mut answer.response {
             connected.previous = first_owner.or(connected.previous);
+            if self.local.config.faults.forgets_retained() {
+                connected.retained.clear();
+            }
         }
         Ok(answer)
     }

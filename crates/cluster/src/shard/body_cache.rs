@@ -1,5 +1,8 @@
 //! Message bodies in memory. All shards of a node share one budget; above it, the oldest bodies are
-//! evicted. They can still be read from the log or the state store.
+//! evicted. They can still be read from disk.
+//!
+//! An evicted payload stays in memory while a slow socket refers to it. So payloads count in the
+//! node's account for as long as they exist, and loads wait while too many are held.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,16 +11,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use cluster_proto::{Publication, ShardId};
 use cluster_state::MessageId;
-use foldhash::{HashMap, HashMapExt};
+use foldhash::HashMap;
+use memory::{Account, COPIED_BYTES_MAX, Pool, Reservation, SESSION_READ_BYTES, Use};
 use parking_lot::Mutex;
+
+/// Beyond the cache, bodies on their way to clients may take this part of the node's budget.
+const IN_TRANSIT_PART: u64 = 16;
+/// This part of the cache stays, however many payloads sockets hold.
+const KEPT_PART: u64 = 4;
 
 type Key = (ShardId, MessageId);
 
 /// The bodies in memory.
 pub(crate) struct Bodies {
     bytes_max: u64,
-    /// Bytes of the budget that the broker uses for other things.
-    elsewhere: Arc<AtomicU64>,
+    account: Arc<Account>,
     /// Bytes of the budget that the index of the queues takes, as last measured.
     index_bytes: AtomicU64,
     /// Present limit, lowered while the node is short of memory.
@@ -25,32 +33,62 @@ pub(crate) struct Bodies {
     kept: Mutex<CachedBodies>,
 }
 
+#[derive(Default)]
 struct CachedBodies {
     bodies: HashMap<Key, Arc<Publication>>,
     /// Insertion order. It contains released bodies until the next sweep.
     order: VecDeque<Key>,
+    /// Memory that does not count in the account.
     bytes: u64,
+    /// The payloads that do, once for each shard.
+    payload_bytes: u64,
 }
 
 impl Bodies {
-    pub(crate) fn new(bytes_max: u64, elsewhere: Arc<AtomicU64>) -> Self {
-        let kept = CachedBodies {
-            bodies: HashMap::new(),
-            order: VecDeque::new(),
-            bytes: 0,
-        };
+    pub(crate) fn new(bytes_max: u64, account: Arc<Account>) -> Self {
         Self {
             bytes_max,
-            elsewhere,
+            account,
             index_bytes: AtomicU64::new(0),
             bytes_now_max: AtomicU64::new(u64::MAX),
-            kept: Mutex::new(kept),
+            kept: Mutex::default(),
         }
     }
 
-    /// Bytes that the bodies take.
+    /// The pool in which payloads count.
+    pub(crate) fn pool(&self) -> &Arc<Pool> {
+        self.account.pool(Use::Bodies)
+    }
+
+    /// Bytes that the bodies take, cached or not.
     pub(crate) fn bytes(&self) -> u64 {
-        self.kept.lock().bytes
+        self.kept.lock().bytes + self.pool().used()
+    }
+
+    /// Waits for room to read bodies from a disk or another node. A session's share needs none.
+    pub(crate) async fn reserve(&self, bytes: usize) -> Option<Reservation> {
+        match bytes > SESSION_READ_BYTES {
+            true => Some(self.pool().reserve(bytes).await),
+            false => None,
+        }
+    }
+
+    /// Makes a body from a buffer of this size independent of it, and counts its payload.
+    pub(crate) fn adopt(&self, mut body: Publication, buffer_bytes: usize) -> Arc<Publication> {
+        compact(&mut body, buffer_bytes);
+        if is_counted(&body) {
+            body.payload = self.account.share(self.pool(), body.payload);
+        }
+        Arc::new(body)
+    }
+
+    /// The same for a retained message or a will, which is never evicted.
+    pub(crate) fn adopt_pinned(&self, body: &mut Publication, buffer_bytes: usize) {
+        compact(body, buffer_bytes);
+        if body.payload.len() > SESSION_READ_BYTES {
+            let pool = self.account.pool(Use::Retained);
+            body.payload = self.account.share(pool, std::mem::take(&mut body.payload));
+        }
     }
 
     /// Limits the bodies to `bytes`, in addition to the budget, of which `index_bytes` are reserved
@@ -59,6 +97,14 @@ impl Bodies {
         self.bytes_now_max.store(bytes, Ordering::Relaxed);
         self.index_bytes.store(index_bytes, Ordering::Relaxed);
         self.evict(&mut self.kept.lock());
+        let in_transit = self.account.budget() / IN_TRANSIT_PART;
+        self.pool().set_limit(self.limit().saturating_add(in_transit));
+    }
+
+    fn limit(&self) -> u64 {
+        let others = self.account.pool(Use::Deliveries).used() + self.index_bytes.load(Ordering::Relaxed);
+        let left = self.bytes_max.saturating_sub(others).max(self.bytes_max / 4);
+        left.min(self.bytes_now_max.load(Ordering::Relaxed))
     }
 
     /// Adds the bodies of one entry, then evicts the oldest ones above the budget.
@@ -69,22 +115,20 @@ impl Bodies {
     ) {
         let mut kept = self.kept.lock();
         for (id, body) in bodies {
-            kept.bytes += size(&body);
-            if let Some(before) = kept.bodies.insert((shard, id), body) {
-                kept.bytes -= size(&before);
-            } else {
-                kept.order.push_back((shard, id));
+            kept.bytes += own_bytes(&body);
+            kept.payload_bytes += counted_bytes(&body);
+            match kept.bodies.insert((shard, id), body) {
+                Some(before) => kept.subtract(&before),
+                None => kept.order.push_back((shard, id)),
             }
         }
         self.evict(&mut kept);
     }
 
     fn evict(&self, kept: &mut CachedBodies) {
-        let others = [&self.elsewhere, &self.index_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
-        let left = self.bytes_max.saturating_sub(others.iter().sum());
-        let bytes_max = left.max(self.bytes_max / 4);
-        let bytes_max = bytes_max.min(self.bytes_now_max.load(Ordering::Relaxed));
-        while kept.bytes > bytes_max
+        let limit = self.limit();
+        while kept.bytes + self.pool().used() > limit
+            && kept.bytes + kept.payload_bytes > limit / KEPT_PART
             && let Some(oldest) = kept.order.pop_front()
         {
             kept.remove(&oldest);
@@ -131,23 +175,41 @@ impl Bodies {
 impl CachedBodies {
     fn remove(&mut self, key: &Key) {
         if let Some(body) = self.bodies.remove(key) {
-            self.bytes -= size(&body);
+            self.subtract(&body);
         }
+    }
+
+    fn subtract(&mut self, body: &Publication) {
+        self.bytes -= own_bytes(body);
+        self.payload_bytes -= counted_bytes(body);
     }
 }
 
-/// Memory that a body takes, including an estimate for the structures around it.
-pub(crate) fn size(body: &Publication) -> u64 {
-    (body.topic.len() + body.properties.len() + body.payload.len() + body.publisher.len() + 200) as u64
+fn is_counted(body: &Publication) -> bool {
+    body.payload.len() > COPIED_BYTES_MAX
+}
+
+fn counted_bytes(body: &Publication) -> u64 {
+    if is_counted(body) {
+        body.payload.len() as u64
+    } else {
+        0
+    }
+}
+
+/// Memory of a body outside the account, including an estimate for the structures around it.
+fn own_bytes(body: &Publication) -> u64 {
+    let bytes = body.topic.len() + body.properties.len() + body.payload.len() + body.publisher.len() + 200;
+    bytes as u64 - counted_bytes(body)
 }
 
 /// Copies a long-lived body out of its entry's buffer, so that it does not keep the whole buffer in
-/// memory. A body that makes up most of the buffer stays where it is.
-pub(crate) fn compact(body: &mut Publication, buffer_bytes: usize) {
+/// memory. A payload that makes up most of the buffer stays where it is.
+fn compact(body: &mut Publication, buffer_bytes: usize) {
     if body.payload.len() * 2 < buffer_bytes {
         body.payload = Bytes::copy_from_slice(&body.payload);
-        body.properties = Bytes::copy_from_slice(&body.properties);
     }
+    body.properties = Bytes::copy_from_slice(&body.properties);
 }
 
 #[cfg(test)]
@@ -176,15 +238,16 @@ mod tests {
 
     #[test]
     fn above_the_budget_the_oldest_bodies_go() {
-        let elsewhere = Arc::default();
-        let bodies = Bodies::new(4 * 1200, Arc::clone(&elsewhere));
+        let account = Arc::<Account>::default();
+        let mut elsewhere = account.pool(Use::Deliveries).take(0);
+        let bodies = Bodies::new(4 * 1200, account);
         for index in 0..10 {
             bodies.insert(ShardId(0), [(id(index), body(1000))]);
         }
 
         assert_eq!(present(&bodies, 0..10), [6, 7, 8, 9]);
 
-        elsewhere.store(2 * 1200, Ordering::Relaxed);
+        elsewhere.resize(2 * 1200);
         bodies.insert(ShardId(0), [(id(10), body(1000))]);
         assert_eq!(
             present(&bodies, 0..11),
@@ -192,7 +255,7 @@ mod tests {
             "half of the budget is used elsewhere"
         );
 
-        elsewhere.store(9 * 1200, Ordering::Relaxed);
+        elsewhere.resize(9 * 1200);
         bodies.insert(ShardId(0), [(id(11), body(1000))]);
         assert_eq!(
             present(&bodies, 0..12),
@@ -200,7 +263,7 @@ mod tests {
             "bodies always have a quarter of the budget"
         );
 
-        elsewhere.store(1200, Ordering::Relaxed);
+        elsewhere.resize(1200);
         bodies.limit_to(u64::MAX, 1200);
         for index in 12..16 {
             bodies.insert(ShardId(0), [(id(index), body(1000))]);
@@ -226,6 +289,26 @@ mod tests {
         bodies.limit_to(u64::MAX, 0);
         bodies.insert(ShardId(0), [(id(11), body(1000))]);
         assert_eq!(present(&bodies, 0..12), [8, 9, 10, 11]);
+    }
+
+    #[test]
+    fn a_large_payload_is_in_memory_once_and_counts_while_a_socket_holds_it() {
+        const BYTES: usize = 100_000;
+        let bodies = Bodies::new(2 * BYTES as u64, Arc::default());
+        let copy = || bodies.adopt(body(BYTES).as_ref().clone(), 0);
+        for shard in 0..16 {
+            bodies.insert(ShardId(shard), [(id(1), copy())]);
+        }
+        assert_eq!(
+            (present(&bodies, 0..2), bodies.pool().used()),
+            (vec![1], BYTES as u64)
+        );
+
+        let in_socket = copy().payload.clone();
+        bodies.limit_to(0, 0);
+        assert_eq!((present(&bodies, 0..2), bodies.bytes()), (vec![], BYTES as u64));
+        drop(in_socket);
+        assert_eq!(bodies.bytes(), 0);
     }
 
     #[test]

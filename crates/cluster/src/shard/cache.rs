@@ -29,7 +29,7 @@ impl Shards {
     /// Limits the cache to `bytes`, in addition to the configured limits. Evicted data is read from
     /// disk when it is needed.
     pub fn limit_cache(&self, bytes: u64) {
-        let log = bytes / LOG_PART;
+        let log = bytes.min(self.local.config.queue_memory_bytes) / LOG_PART;
         self.log.limit_cache(usize::try_from(log).unwrap_or(usize::MAX));
         let logged = self.log.cached_bytes() as u64;
         let bodies = &self.context.bodies;

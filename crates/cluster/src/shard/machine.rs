@@ -1,12 +1,14 @@
 //! The replicated state of one shard on this node. Entries are applied under a lock; their effects
-//! on this node follow after it is released. Checkpoints are in `checkpoint`, reads of queues in
-//! `fetch`.
+//! on this node follow after it is released. Checkpoints are in `checkpoint`, and reads of queues
+//! in `fetch`.
 
 mod bodies;
 mod checkpoint;
 mod copies;
 mod faults;
 mod fetch;
+mod loading;
+mod snapshot;
 mod spilled;
 #[cfg(test)]
 mod tests;
@@ -25,18 +27,19 @@ use cluster_proto::{
 };
 use cluster_state::{ApplyContext, Effect, EntryKind, ShardState};
 use foldhash::HashMap;
+use memory::SESSION_READ_BYTES;
 use parking_lot::Mutex;
 use prost::Message;
-use storage::{GroupId, GroupLog, SharedKv, StorageError};
+use storage::{GroupId, GroupLog, SegmentDir, SegmentKey, Segments, SharedKv, StorageError};
 use tokio::sync::watch;
 
 use bodies::BodyReader;
 use checkpoint::Disk;
-use fetch::Loading;
+use loading::Loads;
 
-use super::body_cache::{Bodies, compact};
+use super::body_cache::Bodies;
 use crate::base::{FaultInjection, Observer, SessionInfo, SessionWaker};
-use crate::raft::{Applied, Machine, Responses};
+use crate::raft::{Applied, Machine, OwnBodies, Responses, SnapshotBodies};
 use cluster_proto::Totals;
 
 /// The connected clients, each with its connection's epoch and waker.
@@ -53,6 +56,7 @@ pub(crate) struct ShardContext {
     /// Counts changes of routes to shards.
     pub(crate) routes_generation: Arc<AtomicU64>,
     pub(crate) kv: SharedKv,
+    pub(crate) segments: SegmentDir,
     /// Receives notices for sessions that are connected to nodes without a replica.
     pub(crate) far: Arc<dyn RemoteOwners>,
     pub(crate) runtime: tokio::runtime::Handle,
@@ -72,11 +76,12 @@ pub(crate) struct Shard {
     log: GroupLog,
     bodies: BodyReader,
     wakers: Mutex<Wakers>,
-    loading: Mutex<HashMap<Arc<str>, Loading>>,
+    loads: Loads,
     /// Bytes of entries applied since the last checkpoint.
     log_bytes: AtomicU64,
-    /// Bytes of entries that the last checkpoint covers for the first time. Their message bodies
-    /// are still only in the log.
+    /// The part of `log_bytes` that is message bodies.
+    body_bytes: AtomicU64,
+    /// Bytes of message bodies that the last checkpoint refers to, and that are only in the log.
     unspilled_bytes: AtomicU64,
     /// [`ShardState::pinned_bytes`] as of the last complete checkpoint.
     saved_pinned_bytes: AtomicU64,
@@ -118,11 +123,10 @@ impl Shard {
         node: ShardContext,
         log: GroupLog,
     ) -> Result<Self, StorageError> {
-        let (store, spilled) = checkpoint::open_stores(&node.kv, group)?;
-        let bodies = BodyReader::new(spilled.reader(), log.clone());
-        let checkpointed = crate::meta::read_applied(&store)?;
-        let (state, disk) = Disk::restore(store, spilled)?;
+        let (state, disk) = Disk::restore(&node, group)?;
         disk.check_log(&state, &log)?;
+        let bodies = BodyReader::new(disk.spilled.segments.clone(), &disk.spilled.tree, log.clone());
+        let checkpointed = crate::meta::read_applied(&disk.store)?;
         let memory = AppliedState {
             state,
             applied: checkpointed.clone().unwrap_or_default(),
@@ -132,16 +136,17 @@ impl Shard {
             id,
             node,
             saved_pinned_bytes: AtomicU64::new(memory.state.pinned_bytes()),
+            unspilled_bytes: AtomicU64::new(memory.state.live_bytes_after(disk.spilled.up_to)),
+            purgeable: AtomicU64::new(disk.spilled.up_to),
             memory: Mutex::new(memory),
             disk: Mutex::new(disk),
-            purgeable: AtomicU64::new(0),
             checkpointed: Mutex::new(checkpointed),
             log,
             bodies,
             wakers: Mutex::default(),
-            loading: Mutex::default(),
+            loads: Loads::default(),
             log_bytes: AtomicU64::new(0),
-            unspilled_bytes: AtomicU64::new(0),
+            body_bytes: AtomicU64::new(0),
             live: AtomicBool::new(false),
             leads: AtomicBool::new(false),
             ticked_ms: AtomicU64::new(0),
@@ -176,6 +181,12 @@ impl Shard {
     /// that are only in the log.
     pub(crate) fn unwritten_bytes(&self) -> u64 {
         self.log_bytes() + self.unspilled_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Maximum size of the next checkpoint without message bodies, which can wait in the log.
+    pub(crate) fn unwritten_state_bytes(&self) -> u64 {
+        self.log_bytes()
+            .saturating_sub(self.body_bytes.load(Ordering::Relaxed))
     }
 
     /// Reads the state together with the index of the last applied entry.
@@ -231,7 +242,7 @@ impl Shard {
         let mut wakers = self.wakers.lock();
         if wakers.get(client).is_some_and(|(attached, _)| *attached == epoch) {
             wakers.remove(client);
-            self.loading.lock().remove(client);
+            self.loads.cancel(client);
         }
     }
 
@@ -324,19 +335,20 @@ impl Shard {
     }
 
     fn keep_bodies(&self, effects: &mut [Effect], entry_bytes: usize) {
-        let stored: Vec<_> = effects
-            .iter_mut()
-            .filter_map(|effect| {
-                let Effect::MessageStored { id, publication } = effect else {
-                    return None;
-                };
-                let mut publication = std::mem::take(publication);
-                compact(&mut publication, entry_bytes);
-                Some((*id, Arc::new(publication)))
-            })
-            .collect();
+        let (cache, mut stored) = (&self.node.bodies, Vec::new());
+        for effect in effects {
+            let Effect::MessageStored { id, publication } = effect else {
+                continue;
+            };
+            let bytes = publication.payload.len();
+            self.body_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+            // Without room, its sessions take turns to load it.
+            if bytes <= SESSION_READ_BYTES || !cache.pool().is_exhausted() {
+                stored.push((*id, cache.adopt(std::mem::take(publication), entry_bytes)));
+            }
+        }
         if !stored.is_empty() {
-            self.node.bodies.insert(self.id, stored);
+            cache.insert(self.id, stored);
         }
     }
 
@@ -455,7 +467,7 @@ impl Machine for Shard {
             });
         }
         for (position, mut command) in commands.into_iter().enumerate() {
-            detach_from_entry(&mut command, bytes);
+            detach_from_entry(&self.node.bodies, &mut command, bytes);
             let context = ApplyContext {
                 index,
                 command: position as u32,
@@ -500,23 +512,37 @@ impl Machine for Shard {
     }
 
     fn records(&self) -> Result<proto::Snapshot, StorageError> {
-        self.read_snapshot()
+        self.read_whole_snapshot()
     }
 
-    fn check_complete(&self, snapshot: &proto::Snapshot) -> Result<(), String> {
-        match self.node.faults.skips_missing_bodies() {
-            true => Ok(()),
-            false => checkpoint::check_bodies(snapshot),
-        }
+    fn sends_chunks(&self) -> bool {
+        self.node.segments.is_enabled()
     }
 
-    fn install(&self, snapshot: proto::Snapshot) -> Result<(), StorageError> {
-        self.install_snapshot(snapshot)
+    fn open_chunks(&self) -> Result<(proto::Snapshot, Option<SnapshotBodies>), StorageError> {
+        let (snapshot, bodies) = self.open_snapshot_chunks()?;
+        Ok((snapshot, Some(bodies)))
+    }
+
+    fn other_body(&self, key: &SegmentKey) -> Result<Option<Bytes>, StorageError> {
+        self.read_unsegmented(key)
+    }
+
+    fn own_bodies(&self, index: u64) -> Result<Option<OwnBodies>, StorageError> {
+        self.bodies_before(index).map(Some)
+    }
+
+    fn check_complete(&self, snapshot: &proto::Snapshot, bodies: Option<&Segments>) -> Result<(), String> {
+        self.check_bodies(snapshot, bodies)
+    }
+
+    fn install(&self, snapshot: proto::Snapshot, bodies: Option<Segments>) -> Result<(), StorageError> {
+        self.install_snapshot(snapshot, bodies)
     }
 }
 
 /// Copies long-lived messages out of the entry, so that they do not keep the whole entry in memory.
-fn detach_from_entry(command: &mut ShardCommand, entry_bytes: usize) {
+fn detach_from_entry(bodies: &Bodies, command: &mut ShardCommand, entry_bytes: usize) {
     let publication = match &mut command.command {
         Some(shard_command::Command::Retain(retain)) => retain.publication.as_mut(),
         Some(shard_command::Command::Connect(connect)) => {
@@ -525,6 +551,6 @@ fn detach_from_entry(command: &mut ShardCommand, entry_bytes: usize) {
         _ => None,
     };
     if let Some(publication) = publication {
-        compact(publication, entry_bytes);
+        bodies.adopt_pinned(publication, entry_bytes);
     }
 }

@@ -50,17 +50,24 @@ impl Shards {
         shard: ShardId,
         command: ShardCommand,
     ) -> Result<ShardResponse, ProposeError> {
-        let Some(slot) = self.slot(shard) else {
-            return Err(ProposeError::NoQuorum);
-        };
+        let responses = self.request_batch(shard, vec![command]).await?;
+        responses.into_iter().next().ok_or(ProposeError::NoQuorum)
+    }
+
+    /// Proposes commands in one log entry and waits for their responses.
+    pub async fn request_batch(
+        &self,
+        shard: ShardId,
+        commands: Vec<ShardCommand>,
+    ) -> Result<Vec<ShardResponse>, ProposeError> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        slot.proposer.propose(
-            vec![command],
-            // The caller may have stopped waiting.
+        // The caller may have stopped waiting.
+        self.propose_batch(
+            shard,
+            commands,
             Box::new(move |responses| drop(sender.send(responses))),
         );
-        let responses = receiver.await.unwrap_or(Err(ProposeError::Stopping))?;
-        responses.into_iter().next().ok_or(ProposeError::NoQuorum)
+        receiver.await.unwrap_or(Err(ProposeError::Stopping))
     }
 
     /// Whether the shard's queue of proposals is above its limit. Connections then stop reading

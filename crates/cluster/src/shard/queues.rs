@@ -69,6 +69,7 @@ impl Shards {
             from_sequence,
             messages_max: u32::try_from(messages_max).unwrap_or(u32::MAX),
             bytes_max: bytes_max as u64,
+            reserved_bytes: 0,
         };
         self.fetch_remote(slot, request)
     }

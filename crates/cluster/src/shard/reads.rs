@@ -14,6 +14,7 @@ use transport::Channel;
 
 use super::Shards;
 use super::machine::Shard;
+use super::retained::{answer_bytes, withhold};
 use super::slot::Slot;
 use crate::base::{Fetch, ProposeError, Queued};
 use crate::local::{Delivery, failed, retry};
@@ -128,11 +129,7 @@ impl Shards {
                     messages,
                     next_sequence,
                 } => {
-                    return call_response::Body::Fetched(Fetched {
-                        owned: true,
-                        messages: messages.into_iter().map(to_proto).collect(),
-                        next_sequence,
-                    });
+                    return call_response::Body::Fetched(fetched_within(messages, next_sequence, &request));
                 }
                 Fetch::Loading if begun.elapsed() > REQUEST_TIMEOUT => return failed(Reason::Busy, None),
                 Fetch::Loading => sleep(Duration::from_millis(5)).await,
@@ -199,6 +196,22 @@ async fn answer_for(slot: &Slot, with_membership: bool) -> call_response::Body {
             is_changing: members.is_joint,
         }),
         Err(leader) => failed(Reason::NotLeader, leader),
+    }
+}
+
+/// The answer with the messages that its receiver has memory for.
+fn fetched_within(mut messages: Vec<Queued>, end: u64, request: &FetchQueue) -> Fetched {
+    let size = |queued: &Queued| answer_bytes(&queued.publication);
+    let all: usize = messages.iter().map(size).sum();
+    let is_cut = withhold(&mut messages, size, request.reserved_bytes, usize::MAX) > 0;
+    let after_last = messages
+        .last()
+        .map_or(request.from_sequence, |last| last.sequence + 1);
+    Fetched {
+        owned: true,
+        next_sequence: if is_cut { after_last } else { end },
+        withheld_bytes: (all - messages.iter().map(size).sum::<usize>()) as u64,
+        messages: messages.into_iter().map(to_proto).collect(),
     }
 }
 

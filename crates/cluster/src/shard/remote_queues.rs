@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{Epoch, FetchQueue, Fetched, call_request, call_response};
+use memory::SESSION_READ_BYTES;
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::time::sleep;
 use transport::Channel;
 
-use super::Shards;
+use super::retained::answer_bytes;
 use super::slot::Slot;
+use super::{Bodies, Shards};
 use crate::base::{Fetch, Queued, SessionWaker};
 use crate::local::Delivery;
 
@@ -35,13 +38,15 @@ struct Session {
     epoch: Epoch,
     waker: Arc<dyn SessionWaker>,
     reading: FetchState,
+    /// The size that the next answer is expected to have.
+    expected_bytes: usize,
 }
 
 enum FetchState {
     Idle,
     Asked,
     /// Messages from this sequence number on.
-    Answered(u64, Fetched),
+    Answered(u64, Fetch),
 }
 
 impl RemoteQueues {
@@ -50,6 +55,7 @@ impl RemoteQueues {
             epoch,
             waker,
             reading: FetchState::Idle,
+            expected_bytes: 0,
         };
         self.sessions.lock().insert(client.to_owned(), session);
     }
@@ -108,7 +114,8 @@ impl RemoteQueues {
 }
 
 impl Shards {
-    /// Wakes all sessions periodically, a part of them every second.
+    /// Wakes all sessions periodically, a part of them every second, and frees the bodies that were
+    /// read in vain.
     pub(crate) async fn run_remote_queues(&self) {
         for part in 0.. {
             tokio::select! {
@@ -116,6 +123,9 @@ impl Shards {
                 () = self.local.lifecycle.stop.cancelled() => return,
                 () = sleep(WAKE_INTERVAL) => self.remote_queues.wake_part(part),
             }
+            self.replicas()
+                .for_each(|replica| replica.machine.drop_unfetched());
+            self.named_bodies.forget_recent();
         }
     }
 
@@ -133,10 +143,13 @@ impl Shards {
             FetchState::Asked => Fetch::Loading,
             FetchState::Answered(from, fetched) if from == request.from_sequence => {
                 session.reading = FetchState::Idle;
-                drop(sessions);
-                ready(fetched)
+                fetched
             }
             FetchState::Idle | FetchState::Answered(..) => {
+                let request = FetchQueue {
+                    reserved_bytes: session.expected_bytes.max(SESSION_READ_BYTES) as u64,
+                    ..request
+                };
                 drop(sessions);
                 tokio::spawn(self.clone().ask_queue(slot.clone(), request));
                 Fetch::Loading
@@ -150,15 +163,23 @@ impl Shards {
             call_response::Body::Fetched(fetched) => Some(fetched),
             _ => None,
         };
+        let reserved = self.context.bodies.reserve(request.reserved_bytes as usize).await;
         let body = call_request::Body::FetchQueue(request);
         let answer = self
             .local
             .links
             .ask_leader(slot.as_ref(), FETCH, body, accept)
             .await;
+        let is_answered = answer.is_ok();
+        let expected_bytes = answer.as_ref().map_or(0, expected_after);
         // An empty answer is kept, too: the next notice asks again.
-        let reading = answer.map_or(FetchState::Idle, |fetched| FetchState::Answered(from, fetched));
-        let is_answered = matches!(reading, FetchState::Answered(..));
+        let reading = match answer {
+            Ok(fetched) if !fetched.messages.is_empty() || fetched.withheld_bytes == 0 => {
+                FetchState::Answered(from, ready(&self.context.bodies, fetched))
+            }
+            _ => FetchState::Idle,
+        };
+        drop(reserved);
         let waker = {
             let mut sessions = self.remote_queues.sessions.lock();
             let Some(session) = sessions
@@ -167,7 +188,7 @@ impl Shards {
             else {
                 return;
             };
-            session.reading = reading;
+            (session.reading, session.expected_bytes) = (reading, expected_bytes);
             session.waker.clone()
         };
         if !is_answered {
@@ -177,13 +198,24 @@ impl Shards {
     }
 }
 
-fn ready(fetched: Fetched) -> Fetch {
+/// The size of all messages that the leader had for an answer. The next one is likely to be as
+/// large.
+fn expected_after(fetched: &Fetched) -> usize {
+    let sent = fetched
+        .messages
+        .iter()
+        .filter_map(|message| message.publication.as_ref());
+    sent.map(answer_bytes).sum::<usize>() + fetched.withheld_bytes as usize
+}
+
+fn ready(bodies: &Bodies, fetched: Fetched) -> Fetch {
     if !fetched.owned {
         return Fetch::Gone;
     }
+    let buffer_bytes = fetched.encoded_len();
     let messages = fetched.messages.into_iter().map(|message| Queued {
         sequence: message.sequence,
-        publication: Arc::new(message.publication.unwrap_or_default()),
+        publication: bodies.adopt(message.publication.unwrap_or_default(), buffer_bytes),
         qos: message.qos as u8,
         retain: message.retain,
         subscription_ids: message.subscription_ids,

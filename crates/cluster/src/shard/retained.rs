@@ -1,5 +1,7 @@
 //! Reads of retained messages by filter.
 
+use std::ops::Range;
+
 use cluster_proto::{Publication, ReadRetained, Retained, ShardId, call_request, call_response};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
@@ -50,31 +52,30 @@ impl Shards {
     pub fn retained_local(&self, filter: &str, limit: usize, visit: &mut dyn FnMut(&Publication)) {
         let now_ms = self.local.clock.now_ms();
         let mut left = limit;
-        for shard in self.shards_of_filter(filter) {
+        for shard in self.shards_of_filter(filter).map(ShardId) {
             if let Some(replica) = self.slot(shard).and_then(|slot| slot.replica()) {
                 replica.machine.retained(filter, now_ms, &mut left, visit);
             }
         }
     }
 
-    fn shards_of_filter(&self, filter: &str) -> Vec<ShardId> {
-        match filter.contains(['+', '#']) {
-            true => (0..self.count()).map(ShardId).collect(),
-            false => vec![self.shard_of_topic(filter)],
+    pub(super) fn shards_of_filter(&self, filter: &str) -> Range<u16> {
+        if filter.contains(['+', '#']) {
+            return 0..self.count();
         }
+        let shard = self.shard_of_topic(filter).0;
+        shard..shard + 1
     }
 
     /// Retained messages of several shards, starting after the topic `behind` in each.
-    pub(crate) async fn read_all_retained(
+    async fn read_all_retained(
         &self,
-        shards: Vec<ShardId>,
+        shards: Range<u16>,
         filter: &str,
         behind: &str,
         limit: usize,
     ) -> Result<Vec<Publication>, ProposeError> {
-        let reading = shards
-            .into_iter()
-            .map(|shard| self.read_retained(shard, filter, behind, limit));
+        let reading = shards.map(|shard| self.read_retained(ShardId(shard), filter, behind, limit));
         Ok(try_join_all(reading).await?.into_iter().flatten().collect())
     }
 
@@ -123,17 +124,9 @@ impl Shards {
                 filter: filter.to_owned(),
                 limit: (limit - found.len()) as u64,
                 after_topic: found.last().map_or(behind, |last| &last.topic).to_owned(),
+                reserved_bytes: 0,
             };
-            let left = READ_TIMEOUT.saturating_sub(begun.elapsed());
-            let page = retry(left, PAUSE, || async {
-                let body = call_request::Body::ReadRetained(request.clone());
-                let accept = |answer| match answer {
-                    call_response::Body::Retained(page) => Some(page),
-                    _ => None,
-                };
-                self.local.links.ask_leader(slot, READ, body, accept).await.ok()
-            });
-            let page = page.await?;
+            let page = self.ask_retained(request).await?;
             found.extend(page.publications);
             if !page.more || found.len() >= limit {
                 return Ok(found);
@@ -142,6 +135,27 @@ impl Shards {
                 return Err(ProposeError::NoQuorum);
             }
         }
+    }
+
+    /// Asks the leader of a shard for a page of its retained messages.
+    pub(super) async fn ask_retained(&self, request: ReadRetained) -> Result<Retained, ProposeError> {
+        let slot = self.slot_of_number(request.shard).ok_or(ProposeError::NoQuorum)?;
+        let accept = |answer| match answer {
+            call_response::Body::Retained(page) => Some(page),
+            _ => None,
+        };
+        let ask = || async {
+            if slot.led_here().is_some() {
+                return accept(self.answer_retained(request.clone()).await);
+            }
+            let body = call_request::Body::ReadRetained(request.clone());
+            self.local
+                .links
+                .ask_leader(slot.as_ref(), READ, body, accept)
+                .await
+                .ok()
+        };
+        retry(READ_TIMEOUT, PAUSE, ask).await
     }
 
     /// Answers another node's request for retained messages, as the leader of the shard.
@@ -161,27 +175,46 @@ impl Shards {
             next = machine.retained_part(&request.filter, &from, now_ms, limit, &mut page);
             tokio::task::yield_now().await;
         }
-        let mut more = next.is_some();
-        let mut bytes = 0;
-        let fits = page
-            .iter()
-            .take_while(|one| {
-                let first = bytes == 0;
-                bytes += one.payload.len() + one.properties.len() + one.topic.len() + 64;
-                first || bytes <= PAGE_BYTES
-            })
-            .count();
-        more |= fits < page.len();
-        page.truncate(fits);
+        let withheld_bytes = withhold(&mut page, answer_bytes, request.reserved_bytes, PAGE_BYTES);
+        let is_topic = !request.filter.contains(['+', '#']);
         call_response::Body::Retained(Retained {
             publications: page,
-            more,
+            more: withheld_bytes > 0 || next.is_some() && !is_topic,
+            withheld_bytes,
         })
     }
 }
 
+/// The size of a message in an answer.
+pub(super) fn answer_bytes(publication: &Publication) -> usize {
+    publication.payload.len() + publication.properties.len() + publication.topic.len() + 64
+}
+
+/// Cuts an answer to the memory that its receiver has reserved. If that is unknown (0), it keeps
+/// `bytes_max` but at least one message. Returns the size of the first message that is left out.
+pub(super) fn withhold<T>(
+    messages: &mut Vec<T>,
+    size: impl Fn(&T) -> usize,
+    reserved: u64,
+    bytes_max: usize,
+) -> u64 {
+    let mut room = match (reserved, messages.first()) {
+        (0, Some(first)) => bytes_max.max(size(first)),
+        (reserved, _) => reserved as usize,
+    };
+    let fits = |message: &&T| {
+        room.checked_sub(size(message))
+            .inspect(|left| room = *left)
+            .is_some()
+    };
+    let count = messages.iter().take_while(fits).count();
+    let withheld = messages.get(count).map_or(0, &size);
+    messages.truncate(count);
+    withheld as u64
+}
+
 /// The first possible topic after a given one. No topic contains U+0000.
-fn topic_after(topic: &str) -> String {
+pub(super) fn topic_after(topic: &str) -> String {
     match topic {
         "" => String::new(),
         topic => format!("{topic}\0"),

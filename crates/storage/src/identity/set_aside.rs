@@ -4,15 +4,15 @@
 use super::{DataDir, Identity};
 use crate::StorageError;
 
-/// The directories of the Raft log and the state store.
-const PARTS: [&str; 2] = ["log", "state"];
+/// The directories of the Raft log, the state store and the segment files.
+const PARTS: [&str; 3] = ["log", "state", "segments"];
 /// The directory with the files that were set aside last.
 const SET_ASIDE_DIRECTORY: &str = "damaged";
 /// This file has text while the files are moved. A start completes the move.
 const MOVING: &str = "SETTING_ASIDE";
 
 impl DataDir {
-    /// Moves the log and the state store into the directory `damaged`, in place of earlier ones,
+    /// Moves the data into the directory `damaged`, in place of earlier data,
     /// and draws a new node id. `reason` is kept with them.
     pub fn set_aside(&self, reason: &str) -> Result<(), StorageError> {
         self.remove_set_aside()?;
@@ -56,7 +56,7 @@ impl DataDir {
             .move_directory(&self.path.join(SET_ASIDE_DIRECTORY), None)
     }
 
-    /// Drops the log and the state store from the system's page cache.
+    /// Drops the data from the system's page cache.
     pub fn drop_cached(&self) {
         PARTS
             .iter()

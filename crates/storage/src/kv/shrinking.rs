@@ -14,7 +14,8 @@ use parking_lot::{Mutex, RwLock};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{Kv, SledKv, Visit, Write, verify};
-use crate::{DiskSpace, StorageError, files, reserve};
+use crate::files::Mount;
+use crate::{DiskSpace, StorageError, files};
 
 /// Limits that decide whether a store is copied, and when a copy is abandoned.
 #[derive(Clone, Copy, Debug)]
@@ -178,7 +179,7 @@ impl ShrinkingKv {
     fn verify_copy(&self) -> Result<(), StorageError> {
         let (_copying, copy) = (self.copying.lock(), copy_path(&self.path));
         let bytes = self.with(Kv::size_on_disk)?;
-        let space = reserve::space_of(&self.path).map_err(files::failed(&self.path))?;
+        let space = Mount::Real.space(&self.path)?;
         if bytes > VERIFIED_BYTES_MAX {
             return Ok(());
         }
@@ -202,7 +203,7 @@ impl ShrinkingKv {
         let bytes_max = bytes_max.min(self.limits.copy_bytes_max);
         let directory = path.parent().unwrap_or(Path::new("."));
         let has_room = || {
-            let space = reserve::space_of(directory).map_err(files::failed(directory))?;
+            let space = Mount::Real.space(directory)?;
             Ok::<_, StorageError>(space.free_bytes >= self.limits.free_bytes_min)
         };
         if !has_room()? {

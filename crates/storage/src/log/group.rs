@@ -2,10 +2,8 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 
 use cluster_proto::raft::{Entry, LogId, Vote};
 use parking_lot::{Mutex, MutexGuard};
@@ -323,7 +321,7 @@ impl GroupLog {
             )?;
             Ok::<_, StorageError>(found)
         };
-        let found = read_on_own_thread(self.writer.is_simulated(), read)?;
+        let found = self.writer.read(group, read)?;
         let least = match bytes_max {
             Some(_) => 1,
             None => range.end - range.start,
@@ -356,7 +354,7 @@ impl Group {
         engine: &LogEngine,
         id: GroupId,
         cache_bytes_max: &Arc<AtomicUsize>,
-        is_simulated: bool,
+        writer: &Writer,
     ) -> Result<Self, StorageError> {
         let vote = engine
             .get(id, VOTE)
@@ -372,7 +370,7 @@ impl Group {
         let next = read_end(engine, id, first)?;
         let last = match next > first {
             true => {
-                let read = || read_on_own_thread(is_simulated, || last_log_id(engine, id, next - 1));
+                let read = || writer.read(id, || last_log_id(engine, id, next - 1));
                 Some(read_repeatedly(id, read)?)
             }
             false => purged,
@@ -455,7 +453,7 @@ impl GroupState {
 }
 
 /// The first entry, and the following ones that fit into `bytes_max` together with it.
-fn up_to_size<'a>(
+pub(super) fn up_to_size<'a>(
     entries: impl Iterator<Item = &'a Entry>,
     bytes_max: usize,
 ) -> impl Iterator<Item = &'a Entry> {
@@ -503,17 +501,6 @@ fn read_repeatedly<T>(
         }
     }
     read()
-}
-
-/// Runs a read on a thread of its own in simulations. The engine caches the last block of entries
-/// that a thread has read, by its position in a file. Simulated nodes share one thread, and their
-/// files have blocks at the same positions.
-fn read_on_own_thread<T: Send>(is_simulated: bool, read: impl FnOnce() -> T + Send) -> T {
-    if !is_simulated {
-        return read();
-    }
-    let read = thread::scope(|scope| scope.spawn(read).join());
-    read.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
 fn last_log_id(engine: &LogEngine, id: GroupId, index: u64) -> Result<LogId, StorageError> {

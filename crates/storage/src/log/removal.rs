@@ -9,7 +9,7 @@ use raft_engine::{Command, LogBatch};
 
 use super::{GroupId, LogEngine, NODE, RaftLog};
 use crate::types::bodies_tree;
-use crate::{Kv, StorageError};
+use crate::{Kv, SegmentDir, StorageError};
 
 /// Values of the marks. Marks are overwritten instead of deleted, because the engine may restore
 /// deleted values.
@@ -55,7 +55,11 @@ pub(super) fn read(engine: &LogEngine) -> Result<(BTreeSet<GroupId>, BTreeSet<Gr
 /// Removes the state of groups whose log was removed. Afterwards they can be opened again as new
 /// groups. To be called once the removal of a log is flushed, and at each start before any group is
 /// opened. Returns these groups.
-pub fn finish_removals(log: &RaftLog, kv: &dyn Kv) -> Result<Vec<GroupId>, StorageError> {
+pub fn finish_removals(
+    log: &RaftLog,
+    kv: &dyn Kv,
+    segments: &SegmentDir,
+) -> Result<Vec<GroupId>, StorageError> {
     let groups = log.half_removed();
     if groups.is_empty() {
         return Ok(groups);
@@ -66,6 +70,7 @@ pub fn finish_removals(log: &RaftLog, kv: &dyn Kv) -> Result<Vec<GroupId>, Stora
     }
     kv.checkpoint()?;
     for group in &groups {
+        segments.remove_group(*group)?;
         log.state_removed(*group);
     }
     Ok(groups)

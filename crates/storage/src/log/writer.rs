@@ -3,9 +3,10 @@
 
 use std::any::Any;
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::thread;
 use std::time::Instant;
 
 use cluster_proto::raft::{Entry, LogId};
@@ -14,7 +15,7 @@ use prost::Message;
 use raft_engine::{Command, LogBatch};
 
 use super::files::LogFiles;
-use super::group::Group;
+use super::group::{Group, up_to_size};
 use super::measure::Measure;
 use super::removal::{self, Removal};
 use super::watermark::Watermark;
@@ -30,6 +31,12 @@ pub(super) const PURGED: &[u8] = b"p";
 /// that were truncated and then purged, because they are in older files than the records that
 /// removed them.
 pub(super) const END: &[u8] = b"e";
+
+/// Entries share a batch up to this size. The engine reads and verifies a whole batch to return one
+/// entry.
+const BATCH_BYTES_MAX: usize = 32 << 10;
+/// Number of reads from the disk at the same time.
+const READERS: usize = 4;
 
 /// A change of a group's log. Operations are queued in the order in which the group's memory was
 /// changed.
@@ -92,6 +99,7 @@ pub(super) struct Writer {
     /// The first damage that was found in the node's files.
     pub(super) damage: OnceLock<String>,
     wake: Condvar,
+    readers: [Mutex<()>; READERS],
     measure: Measure,
 }
 
@@ -134,6 +142,7 @@ impl Writer {
             written: AtomicU64::new(0),
             damage: OnceLock::new(),
             wake: Condvar::new(),
+            readers: Default::default(),
             measure: Measure::new(),
         }
     }
@@ -194,9 +203,13 @@ impl Writer {
         }
     }
 
-    /// Whether the log is on a simulated disk.
-    pub(super) fn is_simulated(&self) -> bool {
-        self.files.is_simulated()
+    /// Runs a read of a group's entries on a thread of its own, a few at a time. The engine keeps
+    /// the last batch that a thread has read until the thread ends, and makes two copies of it.
+    /// Simulated nodes would even find each other's batches there.
+    pub(super) fn read<T: Send>(&self, group: GroupId, read: impl FnOnce() -> T + Send) -> T {
+        let _turn = self.readers[group as usize % READERS].lock();
+        let read = thread::scope(|scope| scope.spawn(read).join());
+        read.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     /// See [`LogOptions::sync`].
@@ -319,14 +332,11 @@ impl Writer {
 
     fn write(&self, operations: &[Operation]) -> raft_engine::Result<()> {
         let mut batch = LogBatch::default();
-        let mut sync = false;
+        let (mut sync, mut batch_bytes) = (false, 0);
         for operation in operations {
             match &operation.kind {
                 Kind::Append { group, entries, .. } => {
-                    let next_index = entries.last().map_or(0, |last| payload::index(last) + 1);
-                    let entries: Vec<_> = entries.iter().map(payload::encode).collect();
-                    batch.add_entries::<payload::Payload>(group.id(), &entries)?;
-                    put_end(&mut batch, group.id(), next_index)?;
+                    self.append(&mut batch, &mut batch_bytes, group.id(), entries)?;
                     sync |= self.sync || self.forced_sync.load(Ordering::Acquire);
                 }
                 Kind::Put { group, key, value } => {
@@ -356,6 +366,35 @@ impl Writer {
                 }
             }
         }
+        self.write_batch(batch, sync)
+    }
+
+    /// Adds entries to a batch, whose entries have `batch_bytes`. A full batch is written first,
+    /// without a sync.
+    fn append(
+        &self,
+        batch: &mut LogBatch,
+        batch_bytes: &mut usize,
+        group: GroupId,
+        entries: &[Entry],
+    ) -> raft_engine::Result<()> {
+        let mut rest = entries;
+        while let Some(first) = rest.first() {
+            if *batch_bytes > 0 && *batch_bytes + first.encoded_len() > BATCH_BYTES_MAX {
+                self.write_batch(std::mem::take(batch), false)?;
+                *batch_bytes = 0;
+            }
+            let count = up_to_size(rest.iter(), BATCH_BYTES_MAX - *batch_bytes).count();
+            let encoded: Vec<_> = rest[..count].iter().map(payload::encode).collect();
+            *batch_bytes += encoded.iter().map(|entry| entry.value.len()).sum::<usize>();
+            batch.add_entries::<payload::Payload>(group, &encoded)?;
+            put_end(batch, group, payload::index(&rest[count - 1]) + 1)?;
+            rest = &rest[count..];
+        }
+        Ok(())
+    }
+
+    fn write_batch(&self, mut batch: LogBatch, sync: bool) -> raft_engine::Result<()> {
         let mut watermark = self.watermark.lock();
         watermark.sign(&mut batch)?;
         let begun = sync.then(Instant::now);

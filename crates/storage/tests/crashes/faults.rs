@@ -8,9 +8,10 @@ use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 use crate::node::{GROUPS, Node, Step, entry};
+use crate::segments::segment_dir;
 use parking_lot::Mutex;
 use storage::{
-    DiskReserve, Files, Kv, LogOptions, OnFatal, RaftLog, SimulatedDisk, StorageError, Writing,
+    DiskReserve, Files, Kv, LogOptions, OnFatal, RaftLog, SegmentDir, SimulatedDisk, StorageError, Writing,
     finish_removals,
 };
 
@@ -261,16 +262,17 @@ fn a_removed_group_is_gone_or_whole_after_a_crash_at_any_place() {
             let disk = SimulatedDisk::new(seed);
             let (log, kv) = open(&disk);
             write_group(&log, kv.as_ref());
+            let segments = segment_dir(&disk);
             let before = disk.operations();
             disk.fail_power_at(before + operation);
-            remove_group(&log, kv.as_ref());
+            remove_group(&log, kv.as_ref(), &segments);
             let finished = !disk.is_dead();
             disk.crash();
-            drop((log, kv));
+            drop((log, kv, segments));
 
             let (log, kv) = open(&disk);
             let half_removed = log.group(7).is_err();
-            let removed = finish_removals(&log, kv.as_ref()).unwrap();
+            let removed = finish_removals(&log, kv.as_ref(), &segment_dir(&disk)).unwrap();
             let entries = log.group(7).unwrap().entries(0..9).unwrap().len();
             let applied = kv.get(7, b"applied").unwrap();
 
@@ -315,7 +317,7 @@ fn write_group(log: &RaftLog, kv: &dyn Kv) {
     kv.checkpoint().unwrap();
 }
 
-fn remove_group(log: &RaftLog, kv: &dyn Kv) {
+fn remove_group(log: &RaftLog, kv: &dyn Kv, segments: &SegmentDir) {
     let handle = log.group(7).unwrap();
     let flushed = Arc::new(AtomicBool::new(false));
     let report = flushed.clone();
@@ -336,7 +338,7 @@ fn remove_group(log: &RaftLog, kv: &dyn Kv) {
     );
     if flushed.load(Ordering::Acquire) {
         // Fails without power.
-        let _ = finish_removals(log, kv);
+        let _ = finish_removals(log, kv, segments);
     }
 }
 

@@ -1,5 +1,7 @@
-//! The Raft log on a simulated disk, with crashes in every operation and with disk faults.
+//! The Raft log and the segment files on a simulated disk, with crashes in every operation and with
+//! disk faults.
 
 mod faults;
 mod node;
 mod random;
+mod segments;

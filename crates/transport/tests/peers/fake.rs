@@ -144,6 +144,7 @@ impl PeerService for Fake {
                         ..cluster_proto::Publication::default()
                     }],
                     more: false,
+                    withheld_bytes: 0,
                 }));
             }
             call_request::Body::Barrier(_) => drop(reply),

@@ -1,17 +1,11 @@
 //! Snapshots arrive complete, or are refused.
 
-use std::future::{Ready, ready};
-
 use bytes::Bytes;
 use cluster_proto::{NodeId, SnapshotHeader, failed};
 use parking_lot::Mutex;
 use transport::{PeerError, Received};
 
 use crate::fake::{AMPLE, Fake, Running, networks, peers};
-
-fn snapshot(data: Bytes) -> Ready<Result<(SnapshotHeader, Bytes), PeerError>> {
-    ready(Ok((SnapshotHeader::default(), data)))
-}
 
 #[tokio::test]
 async fn a_snapshot_arrives_unchanged() {
@@ -22,11 +16,13 @@ async fn a_snapshot_arrives_unchanged() {
         peers.set_address(NodeId(2), &server.address);
         let data: Bytes = (0..(5 << 20) + 3).map(|at: u32| at.to_le_bytes()[1]).collect();
         let (large, empty) = tokio::join!(
-            peers.snapshot(NodeId(2), snapshot(data.clone()), AMPLE),
-            peers.snapshot(NodeId(2), snapshot(Bytes::new()), AMPLE),
+            peers.snapshot(NodeId(2), SnapshotHeader::default(), data.clone(), AMPLE),
+            peers.snapshot(NodeId(2), SnapshotHeader::default(), Bytes::new(), AMPLE),
         );
         assert!(large.is_ok() && empty.is_ok());
-        assert!(fake.snapshots() == [data, Bytes::new()], "one after the other");
+        let mut arrived = fake.snapshots();
+        arrived.sort_by_key(Bytes::len);
+        assert!(arrived == [Bytes::new(), data]);
     }
 }
 
@@ -38,7 +34,9 @@ async fn a_snapshot_for_another_node_is_refused() {
         let peers = peers(one);
         peers.set_address(NodeId(3), &server.address);
         let data = Bytes::from(vec![0; 20 << 20]);
-        let refused = peers.snapshot(NodeId(3), snapshot(data), AMPLE).await;
+        let refused = peers
+            .snapshot(NodeId(3), SnapshotHeader::default(), data, AMPLE)
+            .await;
         let Err(PeerError::Failed(refused)) = refused else {
             panic!("not refused: {refused:?}")
         };
@@ -55,12 +53,13 @@ async fn a_snapshot_is_read_after_earlier_ones_have_arrived() {
         let peers = peers(one);
         peers.set_address(NodeId(2), &server.address);
         let arrived_before = Mutex::new(Vec::new());
-        let send = || {
-            let read = async {
-                arrived_before.lock().push(fake.snapshots().len());
-                Ok((SnapshotHeader::default(), Bytes::from_static(b"state")))
-            };
-            peers.snapshot(NodeId(2), read, AMPLE)
+        let send = async || {
+            let _turn = peers.snapshot_turn(NodeId(2)).await?;
+            arrived_before.lock().push(fake.snapshots().len());
+            let data = Bytes::from_static(b"state");
+            peers
+                .snapshot(NodeId(2), SnapshotHeader::default(), data, AMPLE)
+                .await
         };
         let (first, second, third) = tokio::join!(send(), send(), send());
         assert!(first.is_ok() && second.is_ok() && third.is_ok());

@@ -1,6 +1,5 @@
 //! Mutual TLS between peers: one authority, and certificates that change while a node runs.
 
-use std::future::ready;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -101,11 +100,7 @@ async fn a_caller_may_only_use_addresses_that_its_certificate_names() {
         }
     }
     let peers = known(authority.node("one.example").net(), &server);
-    let refused = peers.snapshot(
-        NodeId(2),
-        ready(Ok((SnapshotHeader::default(), Bytes::new()))),
-        AMPLE,
-    );
+    let refused = peers.snapshot(NodeId(2), SnapshotHeader::default(), Bytes::new(), AMPLE);
     assert!(refused.await.is_err() && fake.snapshots().is_empty());
 }
 

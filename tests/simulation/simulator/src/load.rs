@@ -2,6 +2,7 @@
 
 mod backlog;
 mod expiry;
+mod rollout;
 mod twins;
 mod visits;
 mod wills;
@@ -18,6 +19,7 @@ use crate::World;
 use crate::dial::{dial_any, look, nowhere};
 use backlog::Backlog;
 use expiry::Expiry;
+use rollout::Rollout;
 use twins::Twins;
 use visits::Visits;
 pub(crate) use visits::{STEP_TIMEOUT, visit_all};
@@ -41,6 +43,8 @@ pub struct Features {
     pub twins: bool,
     /// Sessions, messages and wills have time limits.
     pub expiry: bool,
+    /// Devices get retained messages page by page, across connections.
+    pub rollout: bool,
 }
 
 impl Features {
@@ -52,6 +56,7 @@ impl Features {
         visits: true,
         twins: true,
         expiry: true,
+        rollout: true,
     };
 }
 
@@ -65,6 +70,7 @@ pub struct Load {
     visits: Option<Visits>,
     twins: Option<Twins>,
     expiry: Option<Expiry>,
+    rollout: Option<Rollout>,
 }
 
 /// A run behind the load balancer, and the sender that ends it.
@@ -110,6 +116,9 @@ impl Load {
             backlog: start_if(features.backlog, Backlog::fill(world, name))
                 .await
                 .context("filling the backlog")?,
+            rollout: start_if(features.rollout, Rollout::start(world, name))
+                .await
+                .context("starting the rollout")?,
             visits: features.visits.then(|| Visits::start(world)),
             twins: features.twins.then(|| Twins::start(world, name)),
         })
@@ -144,6 +153,7 @@ impl Load {
             async { OptionFuture::from(self.workers.map(Workers::judge)).await.transpose() },
             async { OptionFuture::from(self.wills.map(Wills::judge)).await.transpose() },
             async { OptionFuture::from(self.backlog.map(Backlog::judge)).await.transpose() },
+            async { OptionFuture::from(self.rollout.map(Rollout::judge)).await.transpose() },
         )?;
         let (acknowledged, received) = run.history().totals();
         self.world

@@ -58,6 +58,8 @@ pub struct Setup {
     pub replication_factor: usize,
     /// Clients need a tenant. Those of the simulation have none.
     pub has_tenants: bool,
+    /// The latest protocol that the node knows.
+    pub protocol: u32,
 }
 
 impl Setup {
@@ -73,6 +75,7 @@ impl Setup {
             down_after: options.down_after,
             replication_factor: 3,
             has_tenants: false,
+            protocol: options.protocol,
         }
     }
 }
@@ -316,6 +319,9 @@ impl Machine {
                 ..PeerConfig::new(Arc::new(SimulatedNet(self.firewall.clone())), &own)
             }),
             faults: self.options.faults,
+            protocol: setup.protocol,
+            // Small, so that segments fill up and are compacted.
+            segment_bytes: 4 << 10,
             checkpoint_interval: self.options.checkpoint_interval,
             verify_after: (self.options.verify_interval, self.options.verify_interval),
             ..config

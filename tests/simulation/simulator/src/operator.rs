@@ -36,6 +36,8 @@ const STREAMS: [Stream; 3] = [("one/new", 1, V5), ("two/new", 2, V5), ("two/old"
 /// A procedure of the manual.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Procedure {
+    /// Restarts each node with the latest protocol. Then nodes lose power while they migrate.
+    Upgrade,
     /// Starts nodes until there are this many.
     Grow(usize),
     /// `scale-in` to this many nodes.
@@ -192,6 +194,7 @@ struct Operator {
 impl Operator {
     async fn apply(&mut self, procedure: Procedure) -> Result<()> {
         match procedure {
+            Procedure::Upgrade => self.upgrade().await,
             Procedure::Grow(nodes) => self.grow(nodes).await,
             Procedure::ScaleIn(nodes) => self.scale_in(nodes).await,
             Procedure::Leave => self.leave().await,
@@ -249,6 +252,30 @@ impl Operator {
         }
         self.load = Some(Load::start(&self.world, &STREAMS).await?);
         Ok(())
+    }
+
+    async fn upgrade(&mut self) -> Result<()> {
+        let (world, nodes) = (self.world.clone(), self.world.installed());
+        for &node in &nodes {
+            self.settle().await?;
+            world.configure(node, |setup| setup.protocol = cluster::PROTOCOL);
+            world.fault(Fault::Crash(node));
+            self.pause(100..500).await;
+            world.fault(Fault::Restart(node));
+        }
+        let is_raised = |node: &usize| {
+            world
+                .cluster(*node)
+                .is_some_and(|node| node.protocol() == cluster::PROTOCOL)
+        };
+        wait_until("the protocol is raised", PATIENCE, || nodes.iter().any(is_raised)).await?;
+        for &node in nodes.iter().cycle().take(2 * nodes.len()) {
+            self.pause(20..300).await;
+            world.fault(Fault::Crash(node));
+            self.pause(20..100).await;
+            world.fault(Fault::Restart(node));
+        }
+        self.settle().await
     }
 
     async fn judge_load(&mut self) -> Result<()> {

@@ -34,6 +34,8 @@ pub struct Options {
     pub spare: usize,
     /// Number of shards.
     pub shards: u16,
+    /// The latest protocol that the nodes know until they are upgraded.
+    pub protocol: u32,
     /// Durability of acknowledged messages.
     pub ack: AckLevel,
     /// Time for which a node serves clients without hearing from a leader.
@@ -68,6 +70,7 @@ impl Options {
             nodes: if seed % 4 == 2 { 5 } else { 3 },
             spare: 0,
             shards: 4,
+            protocol: cluster::PROTOCOL,
             ack: AckLevel::QuorumSynced,
             lease: Duration::from_secs(3),
             down_after: Duration::from_secs(5),

@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use access::rules::Coverage;
 use bytestring::ByteString;
-use cluster::proto::{self, Connected, ShardCommand, shard_command::Command, shard_response::Response};
+use cluster::proto::{
+    self, Connected, RetainedPosition, ShardCommand, shard_command::Command, shard_response::Response,
+};
 use cluster::{Ending, Epoch, KickedBy, NodeId, PreviousConnection};
+use foldhash::HashMap;
 use mqtt_codec::{
     DecodeLimits, Decoder, PacketId, ProtocolVersion, ReasonCode, RetainHandling, SubscriptionOptions, Will,
     WriteQueue,
@@ -66,10 +69,9 @@ impl<S: Stream> PendingConnection<'_, S> {
         let durable = connected.session_present || connect.handshake.session_expiry_interval > 0;
         let (mut attachment, facts) = self.register(claim, &mut connect, Epoch(connected.epoch), durable)?;
         let (client, access) = (&connect.client, &connect.access);
+        let mut cursors = Vec::new();
         if durable {
-            attachment
-                .resume(&connected.subscriptions, connected.sent_before, access)
-                .await;
+            cursors = attachment.resume(&connected, access).await;
             let mailbox = Arc::clone(&attachment.mailbox);
             node.cluster
                 .shards()
@@ -82,7 +84,9 @@ impl<S: Stream> PendingConnection<'_, S> {
             attachment.mailbox.recheck();
         }
         self.report_connected(client, access, connected.session_present);
-        self.finish_handshake(connect, attachment, facts, &connected)
+        let mut accepted = self.finish_handshake(connect, attachment, facts, &connected)?;
+        accepted.cursors = cursors;
+        Ok(accepted)
     }
 
     /// Closes the previous connection with this client id on this node. Returns whether there was
@@ -119,7 +123,10 @@ impl<S: Stream> PendingConnection<'_, S> {
             client.clone(),
             queues.live_bytes_max.as_usize(),
             queues.bytes_max.as_usize(),
-            &node.quotas.memory,
+            &node
+                .quotas
+                .memory
+                .holder(access.tenant.as_ref().map_or("", |tenant| tenant.space.name())),
         );
         let has_rules = node.authenticator.has_rules();
         let facts = Arc::new(ConnectionInfo {
@@ -226,6 +233,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             method: connect.method,
             read: self.read,
             outbox_number: connected.outbox_number,
+            cursors: Vec::new(),
         }))
     }
 
@@ -481,14 +489,17 @@ fn resumed(connected: &Connected) -> ResumedSession {
 impl Attachment {
     /// Enters a resumed session's subscriptions into this node's router. Those that the rules no
     /// longer allow are removed from the session.
+    /// Returns those that have not got all their retained messages.
     async fn resume(
         &mut self,
-        subscriptions: &[proto::Subscription],
-        sent_before: u64,
+        connected: &Connected,
         access: &ClientAccess,
-    ) {
-        let (mut denied, mut hand_over) = (Vec::new(), Vec::new());
-        for (number, stored) in (1..).zip(subscriptions) {
+    ) -> Vec<(Subscription, RetainedPosition)> {
+        let positions = connected.retained.iter();
+        let positions = positions.filter_map(|cursor| Some((cursor.filter.as_str(), cursor.next.clone()?)));
+        let mut positions: HashMap<_, _> = positions.collect();
+        let (mut cursors, mut denied, mut hand_over) = (Vec::new(), Vec::new(), Vec::new());
+        for (number, stored) in (1..).zip(&connected.subscriptions) {
             if number % FILTERS_PER_BATCH == 0 {
                 tokio::task::yield_now().await;
             }
@@ -509,27 +520,21 @@ impl Attachment {
                 }
                 continue;
             }
-            let retain_handling = match stored.retain_handling {
-                0 => RetainHandling::SendAtSubscribe,
-                1 => RetainHandling::SendIfNew,
-                _ => RetainHandling::DoNotSend,
-            };
-            let subscription = Subscription {
-                name: stored.filter.as_str().into(),
-                filter,
-                options: SubscriptionOptions {
-                    qos: qos_of(stored.qos),
-                    no_local: stored.no_local,
-                    retain_as_published: stored.retain_as_published,
-                    retain_handling,
-                },
-                subscription_id: stored.subscription_id,
-            };
+            let subscription = to_subscription(stored, filter);
             self.enter(&subscription);
+            cursors.extend(
+                positions
+                    .remove(stored.filter.as_str())
+                    .map(|next| (subscription, next)),
+            );
         }
-        if denied.is_empty() {
-            return;
+        if !denied.is_empty() {
+            self.remove_denied(denied, hand_over, connected.sent_before);
         }
+        cursors
+    }
+
+    fn remove_denied(&self, denied: Vec<String>, hand_over: Vec<String>, sent_before: u64) {
         let command = Command::Unsubscribe(proto::Unsubscribe {
             client: self.client.to_string(),
             epoch: self.epoch.0,
@@ -546,5 +551,24 @@ impl Attachment {
             .cluster
             .shards()
             .propose_soon(self.shard, command, Duration::ZERO);
+    }
+}
+
+fn to_subscription(stored: &proto::Subscription, filter: SubscriptionFilter) -> Subscription {
+    let retain_handling = match stored.retain_handling {
+        0 => RetainHandling::SendAtSubscribe,
+        1 => RetainHandling::SendIfNew,
+        _ => RetainHandling::DoNotSend,
+    };
+    Subscription {
+        name: stored.filter.as_str().into(),
+        filter,
+        options: SubscriptionOptions {
+            qos: qos_of(stored.qos),
+            no_local: stored.no_local,
+            retain_as_published: stored.retain_as_published,
+            retain_handling,
+        },
+        subscription_id: stored.subscription_id,
     }
 }

@@ -6,18 +6,24 @@ use cluster::proto::{
     RestoreMessage, RestoreSession, SessionPart, ShardCommand, ShardResponse, rejected::Reason,
     session_part::Part, shard_command::Command, shard_response::Response,
 };
-use cluster::{LogIndex, ProposeError, ShardId, Unannounced};
+use cluster::{LogIndex, NamedBody, ProposeError, ShardId, Unannounced};
+use foldhash::HashMap;
 use futures_util::future::join_all;
+use memory::COPIED_BYTES_MAX;
 use mqtt_codec::Publication;
 use mqtt_topic::{SubscriptionFilter, TopicName};
-use tokio::sync::oneshot;
 
 use super::Operator;
+use crate::limits::queue_memory::LARGE_BYTES;
 
 /// Size from which a log entry gets no further commands.
 const ENTRY_BYTES: usize = 256 << 10;
 /// Estimated size of a command without its content.
 const COMMAND_BYTES: usize = 256;
+/// Sessions share a restored message only if it expires at the same time for all. So its expiry is
+/// rounded up, by at most this part of its lifetime and this many milliseconds.
+const ROUNDING_PART: u64 = 64;
+const ROUNDING_MS_MAX: u64 = 1 << 19;
 
 /// Result of restoring a part of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +51,8 @@ struct Entry {
     shard: ShardId,
     indexes: Vec<usize>,
     commands: Vec<ShardCommand>,
+    /// The messages that the commands name by their digests.
+    bodies: Vec<NamedBody>,
     bytes: usize,
 }
 
@@ -54,19 +62,23 @@ impl Operator {
     pub async fn restore(&self, backup: u64, parts: Vec<SessionPart>) -> Vec<Restored> {
         let mut outcomes = vec![Restored::Done; parts.len()];
         let mut entries: Vec<Entry> = Vec::new();
+        let shared = shared_messages(&parts);
         for (index, part) in parts.into_iter().enumerate() {
             match self.command_of(backup, part) {
-                Ok((shard, command, bytes)) => enter(&mut entries, shard, index, command, bytes),
+                Ok((shard, mut command, bytes)) => {
+                    let body = shared[index].then(|| self.name_body(&mut command)).flatten();
+                    enter(&mut entries, shard, index, command, bytes)
+                        .bodies
+                        .extend(body);
+                }
                 Err(reason) => outcomes[index] = Restored::Refused(reason),
             }
         }
-        let committing = entries.into_iter().map(|entry| self.commit(entry));
-        // Propose all entries in order before waiting for any of them.
-        let committing: Vec<_> = committing.collect();
-        for (indexes, restored) in join_all(committing).await {
-            for (index, outcome) in indexes.into_iter().zip(restored) {
-                outcomes[index] = outcome;
-            }
+        entries.sort_by_key(|entry| entry.shard);
+        let shards = entries.chunk_by(|one, other| one.shard == other.shard);
+        let committing: Vec<_> = shards.map(|entries| self.commit_in_order(entries)).collect();
+        for (index, outcome) in join_all(committing).await.into_iter().flatten() {
+            outcomes[index] = outcome;
         }
         if !self.node.cluster.may_acknowledge() {
             let done = outcomes.iter_mut().filter(|outcome| **outcome == Restored::Done);
@@ -78,41 +90,54 @@ impl Operator {
         outcomes
     }
 
-    fn commit(&self, entry: Entry) -> impl Future<Output = (Vec<usize>, Vec<Restored>)> + use<> {
-        let cluster = self.node.cluster.clone();
-        let Entry {
-            shard,
-            indexes,
-            commands,
-            ..
-        } = entry;
-        let (done, answer) = oneshot::channel();
-        // The receiver may have been dropped.
-        cluster.shards().propose_batch(
-            shard,
-            commands,
-            Box::new(move |responses| drop(done.send(responses))),
-        );
-        async move {
-            let responses = answer.await.unwrap_or(Err(ProposeError::Stopping));
-            let count = indexes.len();
-            let failed = |error: &ProposeError| vec![Restored::Failed(error.to_string()); count];
-            let responses = match responses {
-                Ok(responses) => responses,
-                Err(error) => return (indexes, failed(&error)),
+    /// Commits the entries of one shard. Returns the outcomes with the indexes of their parts.
+    async fn commit_in_order(&self, entries: &[Entry]) -> Vec<(usize, Restored)> {
+        let (mut restored, mut failure) = (Vec::new(), None);
+        for entry in entries {
+            // Later entries would miss the sessions of a failed one.
+            let outcomes = match failure.take() {
+                Some(error) => Err(error),
+                None => self.commit(entry).await,
             };
-            let mut unannounced = None;
-            let outcomes: Vec<_> = responses
-                .into_iter()
-                .map(|response| outcome_of(response, shard, &mut unannounced))
-                .collect();
-            if let Some(unannounced) = unannounced
-                && let Err(error) = cluster.routes().announced(Some(unannounced)).await
-            {
-                return (indexes, failed(&error));
-            }
-            (indexes, outcomes)
+            let outcomes = outcomes.unwrap_or_else(|error| {
+                vec![Restored::Failed(failure.insert(error).to_string()); entry.indexes.len()]
+            });
+            restored.extend(entry.indexes.iter().copied().zip(outcomes));
         }
+        restored
+    }
+
+    async fn commit(&self, entry: &Entry) -> Result<Vec<Restored>, ProposeError> {
+        let cluster = &self.node.cluster;
+        let request =
+            cluster
+                .shards()
+                .request_with_bodies(entry.shard, entry.commands.clone(), entry.bodies.clone());
+        let (responses, mut unannounced) = (request.await?.into_iter(), None);
+        let outcomes = responses
+            .map(|response| outcome_of(response, entry.shard, &mut unannounced))
+            .collect();
+        if unannounced.is_some() {
+            cluster.routes().announced(unannounced).await?;
+        }
+        Ok(outcomes)
+    }
+
+    /// Replaces the message of a command by its digest, so that its shard stores it once.
+    fn name_body(&self, command: &mut ShardCommand) -> Option<NamedBody> {
+        let shards = self.node.cluster.shards();
+        let Some(Command::RestoreMessage(message)) =
+            command.command.as_mut().filter(|_| shards.has_digests())
+        else {
+            return None;
+        };
+        let mut publication = message.publication.take()?;
+        let lifetime_ms = publication.expires_at_ms.saturating_sub(self.now_ms());
+        let step_ms = 1 << (lifetime_ms / ROUNDING_PART).clamp(1, ROUNDING_MS_MAX).ilog2();
+        publication.expires_at_ms = publication.expires_at_ms.next_multiple_of(step_ms);
+        let body = shards.name_body(publication);
+        message.digest = body.digest.clone();
+        Some(body)
     }
 
     /// The command for a part, with its shard and approximate size.
@@ -181,21 +206,49 @@ impl Operator {
     }
 }
 
-/// Adds a command to the last entry of its shard, or starts a new entry.
-fn enter(entries: &mut Vec<Entry>, shard: ShardId, index: usize, command: ShardCommand, bytes: usize) {
-    let last = entries.iter_mut().rev().find(|entry| entry.shard == shard);
-    if let Some(last) = last.filter(|last| last.bytes < ENTRY_BYTES) {
-        last.bytes += bytes + COMMAND_BYTES;
-        last.indexes.push(index);
-        last.commands.push(command);
-        return;
-    }
-    entries.push(Entry {
-        shard,
-        indexes: vec![index],
-        commands: vec![command],
-        bytes: bytes + COMMAND_BYTES,
+/// For each part, whether it is a message that other sessions may wait for, too: a large one, or
+/// one that comes again. A digest would cost too much memory for each of the others.
+fn shared_messages(parts: &[SessionPart]) -> Vec<bool> {
+    let contents = parts.iter().map(|part| match &part.part {
+        Some(Part::Message(message)) => message.publication.as_ref().map(|one| (&one.topic, &one.payload)),
+        _ => None,
     });
+    let mut counts: HashMap<_, usize> = HashMap::default();
+    for content in contents.clone().flatten() {
+        *counts.entry(content).or_default() += 1;
+    }
+    let is_shared = |content: (&String, &Bytes)| {
+        content.1.len() >= LARGE_BYTES || content.1.len() >= COPIED_BYTES_MAX && counts[&content] > 1
+    };
+    contents.map(|content| content.is_some_and(is_shared)).collect()
+}
+
+/// Adds a command to the last entry of its shard, or starts a new entry.
+fn enter(
+    entries: &mut Vec<Entry>,
+    shard: ShardId,
+    index: usize,
+    command: ShardCommand,
+    bytes: usize,
+) -> &mut Entry {
+    let last = entries.iter().rposition(|entry| entry.shard == shard);
+    let place = last
+        .filter(|last| entries[*last].bytes < ENTRY_BYTES)
+        .unwrap_or(entries.len());
+    if place == entries.len() {
+        entries.push(Entry {
+            shard,
+            indexes: Vec::new(),
+            commands: Vec::new(),
+            bodies: Vec::new(),
+            bytes: 0,
+        });
+    }
+    let entry = &mut entries[place];
+    entry.bytes += bytes + COMMAND_BYTES;
+    entry.indexes.push(index);
+    entry.commands.push(command);
+    entry
 }
 
 fn outcome_of(response: ShardResponse, shard: ShardId, unannounced: &mut Option<Unannounced>) -> Restored {

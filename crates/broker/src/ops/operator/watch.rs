@@ -77,7 +77,7 @@ impl Operator {
             "".into(),
             bytes_max,
             bytes_max,
-            &node.quotas.memory,
+            &node.quotas.memory.holder(""),
         );
         let grant = DeliveryOptions {
             qos: QoS::ExactlyOnce,

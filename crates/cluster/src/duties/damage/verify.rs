@@ -1,5 +1,5 @@
 //! Slow verification of all stored data, which finds damage before a second copy goes bad. It reads
-//! past the caches. The log and the state store check a checksum with each read.
+//! past the caches. Every read checks a checksum.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,6 +53,7 @@ impl Repair<'_> {
             verify_log(&replica.log).await?;
             let (kv, group) = (self.shards.context.kv.clone(), replica.id);
             step(&replica.log, move || storage::verify_records(kv.as_ref(), group)).await?;
+            verify_segments(&replica.log, &replica.machine).await?;
             verify_bodies(&replica.log, &replica.machine).await?;
         }
         Ok(())
@@ -66,6 +67,26 @@ async fn verify_log(log: &GroupLog) -> Result<(), StorageError> {
     while let Some(from) = next.filter(|from| *from <= last) {
         let reader = log.clone();
         next = step(log, move || reader.verify(from, STEP_BYTES)).await?;
+    }
+    Ok(())
+}
+
+/// Reads the indexes of a shard's segments, and the long records of its state.
+async fn verify_segments(log: &GroupLog, shard: &Arc<Shard>) -> Result<(), StorageError> {
+    let shard = shard.clone();
+    let Some((segments, mut keys)) = step(log, move || shard.verify_segments()).await? else {
+        return Ok(());
+    };
+    while !keys.is_empty() {
+        let segments = segments.clone();
+        let read = move || {
+            let mut bytes = 0;
+            while let Some(key) = keys.pop_if(|_| bytes < STEP_BYTES) {
+                bytes += segments.read(&key)?.map_or(0, |value| value.len());
+            }
+            Ok(keys)
+        };
+        keys = step(log, read).await?;
     }
     Ok(())
 }

@@ -1,14 +1,18 @@
-//! Message bodies on disk. They are in the log at first, and in the state store once a checkpoint
-//! has spilled them there.
+//! Reads of message bodies from disk. They are in the log at first, and in a segment once a
+//! checkpoint has spilled them. Layout 2 spills them to a tree of the state store instead.
 
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
 use cluster_proto::{Publication, ShardEntry, raft::entry::Payload, shard_command::Command};
 use cluster_state::MessageId;
 use prost::Message;
-use storage::{GroupLog, StorageError};
+use storage::{GroupLog, SegmentKey, Segments, StateStore, StorageError};
 
 use super::Shard;
 
-/// Prefix of spilled bodies. The rest of the key is the message id.
+/// Prefix of bodies in the tree and in whole snapshots. The rest of the key is the message id.
 pub(super) const BODY: u8 = b'm';
 
 /// A read costs at least as much as this many bytes.
@@ -17,6 +21,18 @@ const READ_BYTES_MIN: usize = 512;
 type ReadRecord = Box<dyn Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError> + Send + Sync>;
 
 impl Shard {
+    /// A body from memory or disk. None: nothing refers to the message any more. Blocks.
+    pub(super) fn body(
+        &self,
+        id: MessageId,
+        entry: &mut DecodedEntry,
+    ) -> Result<Option<Publication>, StorageError> {
+        match self.node.bodies.get(self.id, std::iter::once(id)).pop().flatten() {
+            Some(body) => Ok(Some(body.as_ref().clone())),
+            None => self.read_body(id, entry),
+        }
+    }
+
     /// Reads a body from disk, and records damage. None: nothing refers to the message any more.
     /// Blocks.
     pub(super) fn read_body(
@@ -24,11 +40,12 @@ impl Shard {
         id: MessageId,
         entry: &mut DecodedEntry,
     ) -> Result<Option<Publication>, StorageError> {
-        let is_live = || self.read(|state| state.is_live(id));
+        let is_needed = || self.read(|state| state.is_live(id)) && !self.node.faults.skips_missing_bodies();
         let body = match self.bodies.read(id, entry) {
-            Ok(None) if is_live() && !self.node.faults.skips_missing_bodies() => Err(missing(id)),
-            // A large body has several records, and may have been removed between their reads.
-            Err(error) if error.is_damage() && !is_live() => Ok(None),
+            Ok(None) if is_needed() => Err(missing(id)),
+            // A body in the tree has several records, and may have been removed between their
+            // reads.
+            Err(error) if error.is_damage() && !is_needed() => Ok(None),
             body => body,
         };
         body.inspect_err(|error| self.log.note_damage(error))
@@ -46,7 +63,7 @@ impl Shard {
     }
 }
 
-/// The error for a message whose body is neither in the log nor in the state store.
+/// The error for a message whose body is nowhere on the disk.
 pub(super) fn missing(id: MessageId) -> StorageError {
     StorageError::Damaged {
         what: "a queued message",
@@ -56,92 +73,107 @@ pub(super) fn missing(id: MessageId) -> StorageError {
 
 /// Reads message bodies from disk. Blocks.
 pub(super) struct BodyReader {
-    record: ReadRecord,
+    segments: ArcSwap<Segments>,
+    tree: ReadRecord,
     log: GroupLog,
 }
 
 impl BodyReader {
-    pub(super) fn new(
-        record: impl Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError> + Send + Sync + 'static,
-        log: GroupLog,
-    ) -> Self {
+    pub(super) fn new(segments: Segments, tree: &StateStore, log: GroupLog) -> Self {
         Self {
-            record: Box::new(record),
+            segments: ArcSwap::from_pointee(segments),
+            tree: Box::new(tree.reader()),
             log,
         }
     }
 
-    /// Reads a body from the state store or the log. None: it is in neither.
+    /// Reads from these segments from now on.
+    pub(super) fn set_segments(&self, segments: &Segments) {
+        self.segments.store(Arc::new(segments.clone()));
+    }
+
+    /// Reads a body from wherever it is. None: it is nowhere.
     fn read(&self, id: MessageId, entry: &mut DecodedEntry) -> Result<Option<Publication>, StorageError> {
-        if let Some(body) = self.spilled(id)? {
+        if let Ok(Some(body)) = self.spilled(id) {
             return Ok(Some(body));
         }
         if let Some(body) = self.logged(id, entry)? {
             return Ok(Some(body));
         }
-        // The body may have been spilled and its log purged between the two reads.
+        // The body may have moved out of the log or the tree meanwhile.
         self.spilled(id)
     }
 
     fn spilled(&self, id: MessageId) -> Result<Option<Publication>, StorageError> {
-        let Some(bytes) = (self.record)(&body_key(id))? else {
-            return Ok(None);
+        let bytes = match self.segments.load_full().read(&segment_key(id))? {
+            Some(bytes) => Some(bytes),
+            None => (self.tree)(&body_key(id))?.map(Bytes::from),
         };
-        Publication::decode(bytes::Bytes::from(bytes))
-            .map(Some)
-            .map_err(damaged)
+        bytes.map(Publication::decode).transpose().map_err(damaged)
     }
 
     fn logged(&self, id: MessageId, entry: &mut DecodedEntry) -> Result<Option<Publication>, StorageError> {
         if entry.index != Some(id.index) {
-            let found = self
-                .log
-                .entries(id.index..id.index + 1)?
-                .pop()
-                .and_then(|entry| entry.payload);
-            let Some(Payload::Normal(bytes)) = found else {
+            let found = self.log.entries(id.index..id.index + 1)?.pop();
+            let Some(Payload::Normal(bytes)) = found.and_then(|entry| entry.payload) else {
                 return Ok(None);
             };
             *entry = DecodedEntry {
                 index: Some(id.index),
+                bytes: bytes.len(),
                 entry: ShardEntry::decode(bytes).map_err(damaged)?,
             };
         }
-        let command = entry
-            .entry
-            .commands
-            .get(id.command as usize)
-            .and_then(|command| command.command.as_ref());
-        Ok(match command {
-            Some(Command::Append(append)) => append.publication.clone(),
-            Some(Command::Inbound(inbound)) => inbound.publication.clone(),
-            Some(Command::Retain(retain)) => retain.publication.clone(),
-            Some(Command::RestoreMessage(restore)) => restore.publication.clone(),
-            _ => None,
-        })
+        Ok(entry.body(id.command).cloned())
     }
 }
 
 /// The entry that was decoded last. Neighbours in a queue are often from the same entry.
 #[derive(Default)]
 pub(super) struct DecodedEntry {
-    index: Option<u64>,
+    pub(super) index: Option<u64>,
+    /// The size of the entry's buffer, to which its bodies refer.
+    pub(super) bytes: usize,
     entry: ShardEntry,
 }
 
-pub(super) fn body_key(id: MessageId) -> Vec<u8> {
-    let mut key = vec![BODY];
-    key.extend_from_slice(&id.index.to_be_bytes());
-    key.extend_from_slice(&id.command.to_be_bytes());
+impl DecodedEntry {
+    /// The bodies of all commands.
+    pub(super) fn bodies(&self) -> impl Iterator<Item = (MessageId, &Publication)> {
+        (0..self.entry.commands.len() as u32).filter_map(|command| {
+            let index = self.index?;
+            Some((MessageId { index, command }, self.body(command)?))
+        })
+    }
+
+    fn body(&self, command: u32) -> Option<&Publication> {
+        match self.entry.commands.get(command as usize)?.command.as_ref()? {
+            Command::Append(append) => append.publication.as_ref(),
+            Command::Inbound(inbound) => inbound.publication.as_ref(),
+            Command::KeepBody(keep) => keep.publication.as_ref(),
+            Command::RestoreMessage(restore) => restore.publication.as_ref(),
+            _ => None,
+        }
+    }
+}
+
+pub(super) fn segment_key(id: MessageId) -> SegmentKey {
+    let mut key = SegmentKey::default();
+    key[..8].copy_from_slice(&id.index.to_be_bytes());
+    key[8..].copy_from_slice(&id.command.to_be_bytes());
     key
 }
 
-pub(super) fn split_key(key: &[u8]) -> Option<MessageId> {
-    let (index, command) = key.get(1..)?.split_first_chunk::<8>()?;
-    let command = command.try_into().ok()?;
+pub(super) fn body_key(id: MessageId) -> Vec<u8> {
+    [&[BODY][..], &segment_key(id)].concat()
+}
+
+/// The message of a segment's key, or of a record's key without its first byte.
+pub(super) fn message_of(key: &[u8]) -> Option<MessageId> {
+    let (index, command) = key.split_first_chunk()?;
     Some(MessageId {
         index: u64::from_be_bytes(*index),
-        command: u32::from_be_bytes(command),
+        command: u32::from_be_bytes(command.try_into().ok()?),
     })
 }
 

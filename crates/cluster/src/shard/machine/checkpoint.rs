@@ -2,83 +2,69 @@
 //! batch, with the log position that they belong to.
 //!
 //! Message bodies are only in the log at first. They are spilled one checkpoint later than the
-//! state of their messages: copied to a separate store, if they are still needed. By then, most
-//! messages have been acknowledged. Log entries may be purged only after their bodies are spilled.
-//! A start does not read the store of the bodies, because the state shows which ones it contains.
+//! state of their messages: copied out of the log, if they are still needed. By then, most messages
+//! have been acknowledged. Log entries may be purged only after their bodies are spilled.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use cluster_proto::raft as proto;
-use cluster_proto::{LogIndex, Publication};
 use cluster_state::{Changes, MessageId, ShardState};
 use prost::Message;
-use storage::{Change, GroupId, GroupLog, SharedKv, StateStore, StorageError};
+use storage::{GroupId, GroupLog, SegmentKey, Segments, StateStore, StorageError};
 
-use super::Shard;
-use super::bodies::{BODY, DecodedEntry, body_key, missing, split_key};
+use super::bodies::{DecodedEntry, missing};
 use super::spilled::Spilled;
-use crate::meta::{APPLIED, read_records, replace_records};
+use super::{Shard, ShardContext};
+use crate::local::{CHECKPOINT_MARGIN_BYTES, kept_free};
+use crate::meta::{APPLIED, index_of};
 
-/// Limits for one batch of bodies, by size and number. The store keeps the replaced data of a batch
-/// in memory until the batch is written.
-const SPILL_BATCH_BYTES: usize = 4 << 20;
-const BODIES_PER_BATCH: usize = 256;
 /// Number of records that are encoded while the state is locked, which takes about a millisecond.
 const RECORDS_PER_BATCH: usize = 2_000;
+/// Space for a body's key and checksum.
+const RECORD_BYTES: u64 = 32;
+/// Bytes that one checkpoint moves from the state store to segments.
+const MOVED_BYTES_MAX: usize = 32 << 20;
+/// Data is moved only while this part of the disk is free. The state store gives its space back
+/// much later.
+const FREE_PART_TO_MOVE: u64 = 4;
 
-/// The two stores of a shard, and the message bodies that they contain.
+/// The state of a shard and its message bodies on the disk.
 pub(super) struct Disk {
-    store: StateStore,
-    bodies: StateStore,
-    /// Bodies in the store that the state refers to.
-    spilled: BTreeSet<MessageId>,
-    /// The record of spilled bodies, as last written.
-    record: Spilled,
+    pub(super) store: StateStore,
+    pub(super) spilled: Spilled,
     /// The changes for the next checkpoint. Installing a snapshot discards them.
-    prepared: Option<Prepared>,
+    pub(super) prepared: Option<Prepared>,
     /// Writing a checkpoint has failed. Its changes are lost, so later checkpoints would be
     /// incomplete and are refused.
     failed: bool,
+    /// The replica is being removed, so nothing may be written any more.
+    is_closed: bool,
 }
 
 /// Changes since the last checkpoint.
-struct Prepared {
+pub(super) struct Prepared {
     changes: Changes,
     applied: proto::Applied,
-    /// Bodies up to this log index have to be spilled. It is the position of the last checkpoint.
+    /// Bodies up to this log index are to be spilled. It is the position of the last checkpoint.
     spill_to: u64,
-    /// Messages up to `spill_to` that the state still refers to.
-    needed: BTreeSet<MessageId>,
+    /// All messages that the state refers to, in order.
+    needed: Vec<MessageId>,
     pinned_bytes: u64,
 }
 
 impl Disk {
-    pub(super) fn restore(store: StateStore, bodies: StateStore) -> Result<(ShardState, Self), StorageError> {
-        let mut records = Vec::new();
-        let mut record = Spilled::default();
-        store.scan(&[], &mut |key, value| {
-            match key {
-                Spilled::KEY => record = Spilled::decode(&value)?,
-                APPLIED => {}
-                _ => records.push((key.to_vec(), value)),
-            }
-            Ok(())
-        })?;
-        let state = restore_state(records)?;
-        let spilled = state.live_messages_up_to(record.up_to).collect();
-        Ok((
-            state,
-            Self {
-                store,
-                bodies,
-                spilled,
-                record,
-                prepared: None,
-                failed: false,
-            },
-        ))
+    pub(super) fn restore(node: &ShardContext, group: GroupId) -> Result<(ShardState, Self), StorageError> {
+        let store = StateStore::open_with_segments(node.kv.clone(), group, &node.segments)?;
+        let state = restore_state(&store)?;
+        let record = store.get(Spilled::KEY)?.unwrap_or_default();
+        let disk = Self {
+            spilled: Spilled::restore(node, group, &record, &state)?,
+            store,
+            prepared: None,
+            failed: false,
+            is_closed: false,
+        };
+        Ok((state, disk))
     }
 
     /// Checks that the log reaches the last body that is not spilled. openraft would take a log
@@ -86,30 +72,38 @@ impl Disk {
     pub(super) fn check_log(&self, state: &ShardState, log: &GroupLog) -> Result<(), StorageError> {
         let logged = log.state().last.map_or(0, |last| last.index);
         match state.last_live_message() {
-            Some(last) if last.index > self.record.up_to.max(logged) => Err(missing(last)),
+            Some(last) if last.index > self.spilled.up_to.max(logged) => Err(missing(last)),
             _ => Ok(()),
         }
     }
 
-    /// Lists bodies as unreferenced before they are written. If the checkpoint that refers to them
-    /// is never written, the next one finds them in the list and removes them.
-    fn announce(&mut self, ids: impl IntoIterator<Item = MessageId>) -> Result<(), StorageError> {
-        self.record.loose.extend(ids);
-        self.store.apply([self.record.change()])
+    /// Whether data of layout 2 is left to move, and the disk has room for that.
+    fn may_move(&self) -> Result<bool, StorageError> {
+        let has_old = !self.spilled.in_tree.is_empty() || self.store.has_unmoved();
+        if !has_old || !self.spilled.uses_segments() {
+            return Ok(false);
+        }
+        let space = self.spilled.segments.directory().space()?;
+        Ok(space.free_bytes > space.total_bytes / FREE_PART_TO_MOVE + 2 * MOVED_BYTES_MAX as u64)
     }
 
-    /// Removes bodies that nothing refers to. If a crash undoes the removal, the record still lists
-    /// them.
-    fn remove_loose(&mut self) -> Result<(), StorageError> {
-        let loose: Vec<MessageId> = std::mem::take(&mut self.record.loose).into_iter().collect();
-        for part in loose.chunks(BODIES_PER_BATCH) {
-            self.bodies.apply(part.iter().map(|id| (body_key(*id), None)))?;
+    pub(super) fn require_intact(&self) -> Result<(), StorageError> {
+        match (self.failed, self.is_closed) {
+            (false, false) => Ok(()),
+            (true, _) => Err(StorageError::LogEnded("an earlier checkpoint failed")),
+            (_, true) => Err(StorageError::LogEnded("the replica is being removed")),
         }
-        Ok(())
     }
 }
 
-fn restore_state(records: Vec<(Vec<u8>, Vec<u8>)>) -> Result<ShardState, StorageError> {
+pub(super) fn restore_state(store: &StateStore) -> Result<ShardState, StorageError> {
+    let mut records = Vec::new();
+    store.scan(&[], &mut |key, value| {
+        if key != Spilled::KEY && key != APPLIED {
+            records.push((key.to_vec(), value));
+        }
+        Ok(())
+    })?;
     ShardState::restore(records).map_err(|error| StorageError::Damaged {
         what: "a shard's checkpoint",
         detail: error.to_string(),
@@ -117,29 +111,9 @@ fn restore_state(records: Vec<(Vec<u8>, Vec<u8>)>) -> Result<ShardState, Storage
 }
 
 impl Shard {
-    /// Index up to which the log may be purged. Bodies after it are only in the log.
+    /// Index up to which the log may be purged. Bodies after it may be only in the log.
     pub(crate) fn purgeable(&self) -> u64 {
         self.purgeable.load(Ordering::Relaxed)
-    }
-
-    /// Index up to which the log may be purged if nothing has changed since the last checkpoint.
-    /// That is the position of the checkpoint, unless bodies that are still needed are only in the
-    /// log.
-    pub(crate) fn purgeable_at_rest(&self) -> u64 {
-        let purgeable = self.purgeable();
-        let checkpointed = self.checkpointed.lock().as_ref().map_or(0, crate::meta::index_of);
-        // After a later entry, the checkpoint may refer to bodies that the state has released.
-        let is_needed = self.read_applied(|state, applied| {
-            applied != LogIndex(checkpointed)
-                || state
-                    .last_live_message()
-                    .is_some_and(|last| last.index > purgeable)
-        });
-        if is_needed {
-            purgeable
-        } else {
-            checkpointed.max(purgeable)
-        }
     }
 
     /// Growth of retained messages, wills and filters since the last checkpoint, in bytes.
@@ -148,18 +122,34 @@ impl Shard {
         self.read(ShardState::pinned_bytes).saturating_sub(saved)
     }
 
+    /// Verifies the indexes of all segments. Returns the segments with the state's long records,
+    /// and their keys. Blocks.
+    pub(crate) fn verify_segments(&self) -> Result<Option<(Segments, Vec<SegmentKey>)>, StorageError> {
+        let disk = self.disk.lock();
+        let (bodies, values) = (disk.spilled.segments.clone(), disk.store.long_values());
+        drop(disk);
+        bodies.verify_indexes()?;
+        values
+            .iter()
+            .try_for_each(|(segments, _)| segments.verify_indexes())?;
+        Ok(values)
+    }
+
+    /// Waits for a write in progress, and refuses later ones. Blocks.
+    pub(crate) fn close_disk(&self) {
+        self.disk.lock().is_closed = true;
+    }
+
     pub(super) fn prepare(&self) -> Result<(), StorageError> {
         let mut disk = self.disk.lock();
-        if disk.failed || disk.prepared.is_some() {
-            return Err(StorageError::Damaged {
-                what: "the state store",
-                detail: "an earlier checkpoint failed".into(),
-            });
-        }
-        let before = self.checkpointed.lock().clone();
-        let spill_to = before.and_then(|applied| applied.log_id).map_or(0, |id| id.index);
-        disk.prepared = Some(self.take_dirty(spill_to));
+        disk.failed |= disk.prepared.is_some();
+        disk.require_intact()?;
+        disk.prepared = Some(self.take_dirty(self.checkpoint_index()));
         Ok(())
+    }
+
+    pub(super) fn checkpoint_index(&self) -> u64 {
+        self.checkpointed.lock().as_ref().map_or(0, index_of)
     }
 
     /// Takes the changes in parts. Entries may be applied in between; their changes are in a later
@@ -177,11 +167,12 @@ impl Shard {
                 changes.extend(part.changes);
                 continue;
             }
-            let (applied, live) = (memory.applied.clone(), memory.state.live_messages_up_to(spill_to));
-            let needed = live.collect();
+            let applied = memory.applied.clone();
+            let needed = memory.state.live_messages_up_to(u64::MAX).collect();
             let pinned_bytes = memory.state.pinned_bytes();
-            let logged = self.log_bytes.swap(0, Ordering::Relaxed);
-            self.unspilled_bytes.store(logged, Ordering::Relaxed);
+            self.log_bytes.store(0, Ordering::Relaxed);
+            let logged = self.body_bytes.swap(0, Ordering::Relaxed);
+            self.unspilled_bytes.fetch_add(logged, Ordering::Relaxed);
             drop(memory);
             changes.extend(part.changes);
             return Prepared {
@@ -196,233 +187,128 @@ impl Shard {
 
     pub(super) fn write_checkpoint(&self) -> Result<proto::Applied, StorageError> {
         let mut disk = self.disk.lock();
-        let Some(prepared) = disk.prepared.take() else {
+        let Some(mut prepared) = disk.prepared.take() else {
             return Ok(self.checkpointed.lock().clone().unwrap_or_default());
         };
-        let Prepared {
-            changes,
-            applied,
-            spill_to,
-            needed,
-            pinned_bytes,
-        } = prepared;
-        disk.failed = true;
-        self.write(&mut disk, changes, &applied, spill_to, &needed)?;
-        disk.failed = false;
-        self.saved_pinned_bytes.store(pinned_bytes, Ordering::Relaxed);
-        self.purgeable.store(spill_to, Ordering::Relaxed);
+        let applied = prepared.applied;
+        prepared
+            .changes
+            .insert(APPLIED.to_vec(), Some(applied.encode_to_vec()));
+        self.write(&mut disk, prepared.changes, prepared.spill_to, &prepared.needed)?;
+        self.saved_pinned_bytes
+            .store(prepared.pinned_bytes, Ordering::Relaxed);
         *self.checkpointed.lock() = Some(applied.clone());
         Ok(applied)
     }
 
-    fn write(
+    /// Does what the next checkpoint would do for the bodies, if nothing has changed since the last
+    /// one. Blocks, but not while a snapshot is read or installed.
+    pub(crate) fn settle(&self) -> Result<(), StorageError> {
+        let Some(mut disk) = self.disk.try_lock() else {
+            return Ok(());
+        };
+        let index = self.checkpoint_index();
+        if disk.is_closed || disk.prepared.is_some() || disk.spilled.up_to >= index && !disk.may_move()? {
+            return Ok(());
+        }
+        // After a later entry, the checkpoint may refer to bodies that the state has released.
+        let needed: Option<Vec<MessageId>> = self.read_applied(|state, applied| {
+            (applied.0 == index).then(|| state.live_messages_up_to(index).collect())
+        });
+        needed.map_or(Ok(()), |needed| {
+            self.write(&mut disk, Changes::new(), index, &needed)
+        })
+    }
+
+    /// Spills bodies, and writes changes of the state durably. `needed` has all messages that the
+    /// stored state refers to then.
+    pub(super) fn write(
         &self,
         disk: &mut Disk,
-        changes: impl IntoIterator<Item = Change>,
-        applied: &proto::Applied,
+        changes: Changes,
         spill_to: u64,
-        needed: &BTreeSet<MessageId>,
+        needed: &[MessageId],
     ) -> Result<(), StorageError> {
-        let missing: Vec<MessageId> = needed.difference(&disk.spilled).copied().collect();
-        if !missing.is_empty() {
-            disk.announce(missing.iter().copied())?;
-            self.spill(disk, &missing)?;
+        disk.require_intact()?;
+        // Without changes, a failure to append to segments loses nothing.
+        disk.failed = !changes.is_empty() || !disk.spilled.uses_segments();
+        let up_to = self.spill(disk, spill_to, needed)?;
+        disk.failed = true;
+        if disk.may_move()? {
+            match self.move_bodies(&mut disk.spilled, needed) {
+                // The read has reported it, and the bodies stay in the tree.
+                Err(error) if error.is_damage() => {}
+                moved => moved?,
+            }
+            disk.store.move_to_segments(MOVED_BYTES_MAX)?;
         }
-        let present = disk.spilled.union(&disk.record.loose);
-        let record = Spilled {
-            up_to: spill_to,
-            loose: present.filter(|id| !needed.contains(id)).copied().collect(),
-        };
-        let position = (APPLIED.to_vec(), Some(applied.encode_to_vec()));
+        disk.spilled.retain(needed, up_to)?;
         disk.store
-            .apply(changes.into_iter().chain([record.change(), position]))?;
-        self.node.kv.checkpoint()?;
-        disk.spilled.retain(|id| needed.contains(id));
-        disk.record = record;
-        disk.remove_loose()
-    }
-
-    /// Copies bodies to their store. Call this before the checkpoint is written, because afterwards
-    /// their log entries may be purged.
-    fn spill(&self, disk: &mut Disk, ids: &[MessageId]) -> Result<(), StorageError> {
-        let mut entry = DecodedEntry::default();
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        for id in ids {
-            let Some(body) = self.body(*id, &mut entry)? else {
-                // The message has been released meanwhile.
-                continue;
-            };
-            let body = body.encode_to_vec();
-            bytes += body.len();
-            batch.push((body_key(*id), Some(body)));
-            disk.spilled.insert(*id);
-            if bytes >= SPILL_BATCH_BYTES || batch.len() >= BODIES_PER_BATCH {
-                disk.bodies.apply(std::mem::take(&mut batch))?;
-                bytes = 0;
-            }
-        }
-        disk.bodies.apply(batch)
-    }
-
-    pub(super) fn body(
-        &self,
-        id: MessageId,
-        entry: &mut DecodedEntry,
-    ) -> Result<Option<Publication>, StorageError> {
-        match self.node.bodies.get(self.id, std::iter::once(id)).pop().flatten() {
-            Some(body) => Ok(Some(body.as_ref().clone())),
-            None => self.read_body(id, entry),
-        }
-    }
-
-    /// Reads a snapshot: all records of the last checkpoint, and the message bodies that they refer
-    /// to, spilled or still in the log.
-    pub(super) fn read_snapshot(&self) -> Result<proto::Snapshot, StorageError> {
-        let disk = self.disk.lock();
-        let mut snapshot = read_records(&disk.store)?;
-        snapshot.records.retain(|record| record.key != Spilled::KEY);
-        let mut lacking = referenced(&snapshot);
-        disk.bodies.scan(&[BODY], &mut |key, value| {
-            if split_key(key).is_some_and(|id| lacking.remove(&id)) {
-                let (key, value) = (Bytes::copy_from_slice(key), value.into());
-                snapshot.records.push(proto::Record { key, value });
-            }
-            Ok(())
-        })?;
-        let mut entry = DecodedEntry::default();
-        for id in lacking {
-            // The receiver refuses a snapshot without a released message's body, and gets the next.
-            if let Some(body) = self.body(id, &mut entry)? {
-                snapshot.records.push(proto::Record {
-                    key: Bytes::from(body_key(id)),
-                    value: Bytes::from(body.encode_to_vec()),
-                });
-            }
-        }
-        Ok(snapshot)
-    }
-
-    pub(super) fn install_snapshot(&self, mut snapshot: proto::Snapshot) -> Result<(), StorageError> {
-        let mut disk = self.disk.lock();
-        let applied = snapshot.applied.clone().unwrap_or_default();
-        let up_to = applied.log_id.as_ref().map_or(0, |id| id.index);
-        let is_body = |record: &mut proto::Record| record.key.first() == Some(&BODY);
-        let bodies: Vec<proto::Record> = snapshot.records.extract_if(.., is_body).collect();
-        // Write the new bodies first and remove the old ones last: after a crash at any time, the
-        // bodies for the stored state are there.
-        let ids: BTreeSet<MessageId> = bodies.iter().filter_map(|body| split_key(&body.key)).collect();
-        disk.announce(ids.iter().copied())?;
-        write_bodies(&mut disk.bodies, bodies)?;
-        let present = disk.spilled.union(&disk.record.loose);
-        let record = Spilled {
-            up_to,
-            loose: present.filter(|id| !ids.contains(id)).copied().collect(),
-        };
-        let (key, value) = record.record();
-        let (key, value) = (key.into(), value.into());
-        snapshot.records.push(proto::Record { key, value });
-        replace_records(&mut disk.store, snapshot)?;
-        self.node.kv.checkpoint()?;
-        let (store, bodies) = open_stores(&self.node.kv, crate::raft::group_of(self.id))?;
-        let (state, restored) = Disk::restore(store, bodies)?;
-        *disk = restored;
-        self.saved_pinned_bytes
-            .store(state.pinned_bytes(), Ordering::Relaxed);
+            .apply(changes.into_iter().chain([disk.spilled.change()]))?;
+        disk.store.sync()?;
+        self.bodies.set_segments(&disk.spilled.segments);
+        disk.spilled.release()?;
+        disk.failed = false;
         self.purgeable.store(up_to, Ordering::Relaxed);
-        let mut memory = self.memory.lock();
-        let outbox_passed = state.outbox_passed();
-        let replaced = std::mem::replace(&mut memory.state, state);
-        memory.applied = applied.clone();
-        drop(memory);
-        // Dropped without the lock, because freeing many records takes long.
-        drop(replaced);
-        // Only now: a reader takes a missing body of the present state for damage.
-        disk.remove_loose()?;
-        self.note_outbox(outbox_passed);
-        *self.checkpointed.lock() = Some(applied);
-        drop(disk);
-        self.node.bodies.clear(self.id);
-        self.node.routes_generation.fetch_add(1, Ordering::AcqRel);
-        self.wake_all();
+        let in_log = self.read(|state| state.live_bytes_after(up_to));
+        let unspilled = in_log.saturating_sub(self.body_bytes.load(Ordering::Relaxed));
+        self.unspilled_bytes.store(unspilled, Ordering::Relaxed);
         Ok(())
     }
 
-    fn wake_all(&self) {
-        let mut wakers: Vec<_> = {
-            let wakers = self.wakers.lock();
-            wakers
-                .iter()
-                .map(|(client, (_, waker))| (client.clone(), waker.clone()))
-                .collect()
+    /// Copies bodies out of the log, as far as the disk has room. Returns the log index up to which
+    /// all are spilled. The checkpoint is written in any case, because it may free space.
+    fn spill(&self, disk: &mut Disk, spill_to: u64, needed: &[MessageId]) -> Result<u64, StorageError> {
+        let due = &needed[..needed.partition_point(|id| id.index <= spill_to)];
+        let (ids, mut up_to) = (disk.spilled.unspilled(due), spill_to.max(disk.spilled.up_to));
+        if ids.is_empty() {
+            return Ok(up_to);
+        }
+        // The log has to record acknowledgements, and a later checkpoint has to follow them.
+        let space = self.node.segments.space()?;
+        let mut room = space
+            .free_bytes
+            .saturating_sub(kept_free(space) + CHECKPOINT_MARGIN_BYTES);
+        let fits = |body: &Result<(MessageId, Vec<u8>), StorageError>| {
+            let Ok((id, body)) = body else { return true };
+            let left = room.checked_sub(body.len() as u64 + RECORD_BYTES);
+            room = left.unwrap_or(0);
+            up_to = left.map_or(id.index - 1, |_| up_to);
+            left.is_some()
         };
-        wakers.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
-        for (_, waker) in wakers {
-            waker.queue_grew();
+        let mut bodies = self.encoded_bodies(ids.iter().copied()).take_while(fits);
+        match disk.spilled.uses_segments() {
+            true => disk.spilled.write_segments(&mut bodies)?,
+            false => disk.spilled.write_tree(&mut disk.store, &ids, &mut bodies)?,
         }
+        drop(bodies);
+        Ok(up_to)
     }
-}
 
-/// The messages that the records of a snapshot refer to.
-fn referenced(snapshot: &proto::Snapshot) -> BTreeSet<MessageId> {
-    ids_with_prefix(snapshot, MESSAGE).collect()
-}
-
-fn ids_with_prefix(snapshot: &proto::Snapshot, prefix: u8) -> impl Iterator<Item = MessageId> {
-    let keys = snapshot.records.iter().map(|record| &record.key);
-    keys.filter(move |key| key.first() == Some(&prefix))
-        .filter_map(|key| split_key(key))
-}
-
-/// Checks that a snapshot has the body of each of its messages.
-pub(super) fn check_bodies(snapshot: &proto::Snapshot) -> Result<(), String> {
-    let mut lacking = referenced(snapshot);
-    for id in ids_with_prefix(snapshot, BODY) {
-        lacking.remove(&id);
-    }
-    match lacking.len() {
-        0 => Ok(()),
-        count => Err(format!("the snapshot lacks the bodies of {count} messages")),
-    }
-}
-
-/// Opens the two stores of a shard: for its state, and for message bodies.
-pub(super) fn open_stores(kv: &SharedKv, group: GroupId) -> Result<(StateStore, StateStore), StorageError> {
-    let store = StateStore::open(kv.clone(), group)?;
-    let bodies = StateStore::open_bodies(kv.clone(), group)?;
-    Ok((store, bodies))
-}
-
-fn write_bodies(store: &mut StateStore, bodies: Vec<proto::Record>) -> Result<(), StorageError> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
-    for body in bodies {
-        bytes += body.value.len();
-        batch.push((body.key.to_vec(), Some(body.value.to_vec())));
-        if bytes >= SPILL_BATCH_BYTES || batch.len() >= BODIES_PER_BATCH {
-            store.apply(std::mem::take(&mut batch))?;
-            bytes = 0;
+    /// Moves the newest bodies of the tree to segments.
+    fn move_bodies(&self, spilled: &mut Spilled, needed: &[MessageId]) -> Result<(), StorageError> {
+        let newest = spilled.in_tree.iter().rev().copied();
+        let (mut bodies, mut bytes) = (Vec::new(), 0);
+        for body in self.encoded_bodies(newest.filter(|id| needed.binary_search(id).is_ok())) {
+            let (id, body) = body?;
+            bytes += body.len() + RECORD_BYTES as usize;
+            bodies.push(Ok((id, body)));
+            if bytes >= MOVED_BYTES_MAX {
+                break;
+            }
         }
+        spilled.write_segments(&mut bodies.into_iter().rev())
     }
-    store.apply(batch)
-}
 
-/// Prefix of the state's records of messages. The rest of the key is the message id, as for bodies.
-const MESSAGE: u8 = b'i';
-
-#[cfg(test)]
-mod tests {
-    use std::sync::{Arc, mpsc};
-    use std::time::Duration;
-
-    use crate::shard::machine::tests::single_shard;
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_purge_does_not_wait_for_reading_a_snapshot() {
-        let (_files, cluster) = single_shard().await;
-        let replica = cluster.shards().replicas().next().unwrap();
-        let _reading = replica.machine.disk.lock();
-        let (asked, answer) = mpsc::sync_channel(1);
-        let other = Arc::clone(&replica);
-        std::thread::spawn(move || asked.send(other.machine.purgeable_at_rest()));
-        assert!(answer.recv_timeout(Duration::from_secs(20)).is_ok());
+    /// The bodies of messages, without those that have been released and are gone.
+    pub(super) fn encoded_bodies(
+        &self,
+        ids: impl Iterator<Item = MessageId>,
+    ) -> impl Iterator<Item = Result<(MessageId, Vec<u8>), StorageError>> {
+        let mut entry = DecodedEntry::default();
+        ids.filter_map(move |id| {
+            let body = self.body(id, &mut entry).transpose()?;
+            Some(body.map(|body| (id, body.encode_to_vec())))
+        })
     }
 }

@@ -1,53 +1,160 @@
-//! Record of the spilled message bodies: those that were copied from the log to their store. With
-//! it, a start need not look for each of them.
+//! The spilled message bodies: those that were copied out of the log.
+//!
+//! They go to segments once the cluster's protocol allows it. Until then they go to a tree of the
+//! state store, where older versions find them. The tree's bodies then move to segments, the newest
+//! first, so that the keys of the segments never interleave.
 
 use std::collections::BTreeSet;
 
 use cluster_proto::raft as proto;
-use cluster_state::MessageId;
+use cluster_state::{MessageId, ShardState};
 use prost::Message;
-use storage::{Change, StorageError};
+use storage::{Change, GroupId, SegmentKey, Segments, StateStore, StorageError};
 
-/// The spilled bodies. Written before bodies are written, and with each checkpoint.
-#[derive(Clone, Default, Debug)]
+use super::ShardContext;
+use super::bodies::{body_key, segment_key};
+
+/// Limits for one batch of the tree, by size and number. The store keeps the replaced data of a
+/// batch in memory until the batch is written.
+const TREE_BATCH_BYTES: usize = 4 << 20;
+const BODIES_PER_BATCH: usize = 256;
+
+/// Yields encoded bodies in the order of their ids.
+pub(super) type Source<'a> = &'a mut dyn Iterator<Item = Result<(MessageId, Vec<u8>), StorageError>>;
+
+/// The spilled bodies of one shard.
 pub(super) struct Spilled {
-    /// The store has all bodies that the state refers to, for messages up to this log index.
+    /// All bodies that the checkpoint refers to are spilled, for messages up to this log index.
     pub(super) up_to: u64,
-    /// Other bodies in the store. Nothing refers to them, and they are to be removed.
-    pub(super) loose: BTreeSet<MessageId>,
+    pub(super) segments: Segments,
+    /// The segments of the last durable checkpoint, until the next one has replaced them.
+    durable: Segments,
+    pub(super) tree: StateStore,
+    /// Bodies that are needed, and only in the tree.
+    pub(super) in_tree: BTreeSet<MessageId>,
+    /// Other bodies in the tree. They are to be removed.
+    loose: BTreeSet<MessageId>,
 }
 
 impl Spilled {
+    /// The key of the record in the shard's store.
     pub(super) const KEY: &[u8] = b"b";
 
-    pub(super) fn decode(value: &[u8]) -> Result<Self, StorageError> {
-        let damaged = |error: prost::DecodeError| StorageError::Damaged {
+    /// Opens the bodies of a restored state. It reads none of them.
+    pub(super) fn restore(
+        node: &ShardContext,
+        group: GroupId,
+        record: &[u8],
+        state: &ShardState,
+    ) -> Result<Self, StorageError> {
+        let record = proto::Spilled::decode(record).map_err(|error| StorageError::Damaged {
             what: "the record of the message bodies",
             detail: error.to_string(),
-        };
-        let record = proto::Spilled::decode(value).map_err(damaged)?;
+        })?;
+        let segments = node
+            .segments
+            .restore(node.kv.as_ref(), group, "bodies", &record.segments)?;
+        let spilled = state.live_messages_up_to(record.up_to);
         let loose = record.loose_indexes.into_iter().zip(record.loose_commands);
         Ok(Self {
             up_to: record.up_to,
+            tree: StateStore::open_bodies(node.kv.clone(), group)?,
+            in_tree: spilled
+                .filter(|id| !segments.contains(&segment_key(*id)))
+                .collect(),
             loose: loose
                 .map(|(index, command)| MessageId { index, command })
                 .collect(),
+            durable: segments.clone(),
+            segments,
         })
     }
 
-    /// The record's key and value.
-    pub(super) fn record(&self) -> (Vec<u8>, Vec<u8>) {
+    /// The record for the next checkpoint.
+    pub(super) fn record(&self) -> Vec<u8> {
         let record = proto::Spilled {
             up_to: self.up_to,
             loose_indexes: self.loose.iter().map(|id| id.index).collect(),
             loose_commands: self.loose.iter().map(|id| id.command).collect(),
+            segments: self.segments.keep(),
         };
-        (Self::KEY.to_vec(), record.encode_to_vec())
+        record.encode_to_vec()
     }
 
     /// The record as a change of the store.
     pub(super) fn change(&self) -> Change {
-        let (key, value) = self.record();
-        (key, Some(value))
+        (Self::KEY.to_vec(), Some(self.record()))
+    }
+
+    pub(super) fn uses_segments(&self) -> bool {
+        self.segments.directory().is_enabled()
+    }
+
+    /// The messages among these that are only in the log.
+    pub(super) fn unspilled(&self, needed: &[MessageId]) -> Vec<MessageId> {
+        let later = &needed[needed.partition_point(|id| id.index <= self.up_to)..];
+        let is_missing = |id: &&MessageId| !self.segments.contains(&segment_key(**id));
+        later.iter().filter(is_missing).copied().collect()
+    }
+
+    /// Writes bodies to segments, durably.
+    pub(super) fn write_segments(&mut self, bodies: Source<'_>) -> Result<(), StorageError> {
+        let mut writer = self.segments.writer();
+        for body in bodies {
+            let (id, body) = body?;
+            writer.put(segment_key(id), &body)?;
+        }
+        self.segments = writer.finish()?;
+        Ok(())
+    }
+
+    /// Writes bodies to the tree. They are listed as loose in `store` first. If the checkpoint that
+    /// refers to them is never written, the next one finds them in the list and removes them.
+    pub(super) fn write_tree(
+        &mut self,
+        store: &mut StateStore,
+        ids: &[MessageId],
+        bodies: Source<'_>,
+    ) -> Result<(), StorageError> {
+        self.loose.extend(ids);
+        store.apply([self.change()])?;
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for body in bodies {
+            let (id, body) = body?;
+            bytes += body.len();
+            batch.push((body_key(id), Some(body)));
+            self.in_tree.insert(id);
+            if bytes >= TREE_BATCH_BYTES || batch.len() >= BODIES_PER_BATCH {
+                self.tree.apply(std::mem::take(&mut batch))?;
+                bytes = 0;
+            }
+        }
+        self.tree.apply(batch)
+    }
+
+    /// Prepares the record of a checkpoint whose state refers to these messages, and whose bodies
+    /// are spilled up to a log index. All other bodies are given up.
+    pub(super) fn retain(&mut self, needed: &[MessageId], up_to: u64) -> Result<(), StorageError> {
+        self.up_to = up_to;
+        let keys: Vec<SegmentKey> = needed.iter().copied().map(segment_key).collect();
+        self.segments = self.segments.compacted(&keys)?;
+        let segments = &self.segments;
+        let is_loose = |id: &MessageId| {
+            id.index > up_to || needed.binary_search(id).is_err() || segments.contains(&segment_key(*id))
+        };
+        self.loose.retain(|id| !self.in_tree.contains(id));
+        self.loose.extend(self.in_tree.extract_if(.., is_loose));
+        Ok(())
+    }
+
+    /// Removes what the record has given up, once it is durable. If a crash undoes a removal from
+    /// the tree, the record still lists the body.
+    pub(super) fn release(&mut self) -> Result<(), StorageError> {
+        std::mem::replace(&mut self.durable, self.segments.clone()).release(&self.segments);
+        let loose: Vec<MessageId> = std::mem::take(&mut self.loose).into_iter().collect();
+        for part in loose.chunks(BODIES_PER_BATCH) {
+            self.tree.apply(part.iter().map(|id| (body_key(*id), None)))?;
+        }
+        Ok(())
     }
 }

@@ -1,5 +1,5 @@
 //! Messages that wait for absent sessions from the start of a load to its end. Their bodies move to
-//! the state store and travel in snapshots meanwhile.
+//! segments and travel in snapshots meanwhile.
 
 use std::sync::Arc;
 

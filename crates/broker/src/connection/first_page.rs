@@ -1,0 +1,60 @@
+//! The steps of a SUBSCRIBE between the router and the SUBACK: announcing it to all nodes, and the
+//! first page of its retained messages.
+
+use std::time::Duration;
+
+use cluster::{ProposeError, RetainedRoom, Unannounced};
+use tracing::debug;
+
+use super::retained_page::{Cursor, Part, Reader};
+
+/// Attempts to store the first retained messages while the session's shard is busy, and the pause
+/// between them.
+const STORE_ATTEMPTS: usize = 100;
+const STORE_PAUSE: Duration = Duration::from_millis(100);
+
+/// Whether every node routes by a SUBSCRIBE. If so: the first page of its retained messages, and
+/// the entries whose retained messages cannot be read.
+pub(super) type AnnounceResult = Result<(Vec<Part>, Vec<(usize, ProposeError)>), ProposeError>;
+
+/// Waits until every node routes by the subscriptions, then reads retained messages, so that no
+/// message is missed.
+pub(super) async fn announce(
+    reader: Reader,
+    unannounced: Option<Unannounced>,
+    cursors: Vec<(usize, Cursor)>,
+    room: RetainedRoom,
+) -> AnnounceResult {
+    let cluster = &reader.node.cluster;
+    if unannounced.is_some() || !cluster.is_alone() {
+        let announced = cluster.routes().announced(unannounced).await;
+        if !cluster.is_alone() {
+            reader.node.metrics.announced(announced.is_ok());
+        }
+        announced?;
+    }
+    let reads: Vec<_> = cursors.iter().map(|(_, cursor)| cursor.read.clone()).collect();
+    let barrier = reader.shards().retained_barrier(&reads).await;
+    let (mut parts, mut unreadable) = (Vec::new(), Vec::new());
+    for (place, cursor) in cursors {
+        match barrier.check(&cursor.read) {
+            Ok(()) => parts.push(Part::empty(cursor)),
+            Err(error) => unreadable.push((place, error)),
+        }
+    }
+    if let Err(error) = reader.read(&barrier, &mut parts, room).await {
+        debug!(%error, "the first retained messages of a subscription are read after its SUBACK");
+    }
+    Ok((parts, unreadable))
+}
+
+/// Stores the first page for a durable session.
+pub(super) async fn store_first(reader: &Reader, parts: &mut [Part]) -> Result<(), ProposeError> {
+    for _ in 0..STORE_ATTEMPTS {
+        match reader.store(parts, true).await {
+            Err(ProposeError::Busy) => tokio::time::sleep(STORE_PAUSE).await,
+            stored => return stored,
+        }
+    }
+    Err(ProposeError::Busy)
+}

@@ -1,0 +1,281 @@
+//! Reads a page of retained messages for a client. Those above QoS 0 for a durable session go to
+//! its replicated queue, which assigns their packet ids.
+
+use std::sync::Arc;
+
+use cluster::proto::{self, Publication, RetainedCopy, RetainedCursor, ShardCommand, shard_command::Command};
+use cluster::{Epoch, NamedBody, ProposeError, RetainedBarrier, RetainedRead, RetainedRoom, ShardId, Shards};
+use mqtt_codec::QoS;
+use mqtt_session::{Delivery, Subscription};
+use smallvec::SmallVec;
+
+use super::attachment::Attachment;
+use crate::node::Node;
+use crate::routing::mailbox::Mailbox;
+use crate::routing::message::{from_stored, to_stored};
+use crate::routing::proposal::is_rejected;
+
+/// How far a subscription has got with its retained messages.
+#[derive(Clone)]
+pub(super) struct Cursor {
+    pub(super) subscription: Subscription,
+    pub(super) read: RetainedRead,
+    /// Number of the SUBSCRIBE.
+    pub(super) reading: u64,
+    /// `None`: the subscription is from an earlier connection.
+    pub(super) barrier: Option<RetainedBarrier>,
+    /// The messages about this node, which no shard has, are still to come.
+    pub(super) lacks_sys: bool,
+}
+
+/// The messages of one subscription in a page.
+pub(super) struct Part {
+    /// The cursor behind these messages.
+    pub(super) cursor: Cursor,
+    /// The cursor's state in front of them.
+    before: (RetainedRead, bool),
+    /// To be sent by the connection.
+    pub(super) deliveries: Vec<Delivery>,
+    /// To be added to the replicated queue.
+    pub(super) copies: Vec<(QoS, Publication)>,
+    /// The queue had no room, so the part is empty and has to be read again.
+    pub(super) is_refused: bool,
+}
+
+/// Reads retained messages for one client.
+pub(super) struct Reader {
+    pub(super) node: Arc<Node>,
+    mailbox: Arc<Mailbox>,
+    epoch: Epoch,
+    shard: ShardId,
+    durable: bool,
+}
+
+impl Cursor {
+    pub(super) fn is_done(&self) -> bool {
+        self.read.is_done() && !self.lacks_sys
+    }
+
+    fn stored(&self, read: &RetainedRead) -> RetainedCursor {
+        RetainedCursor {
+            filter: self.subscription.name.to_string(),
+            next: read.position(),
+        }
+    }
+}
+
+impl Part {
+    /// A part without messages.
+    pub(super) fn empty(cursor: Cursor) -> Self {
+        Self {
+            before: (cursor.read.clone(), cursor.lacks_sys),
+            cursor,
+            deliveries: Vec::new(),
+            copies: Vec::new(),
+            is_refused: false,
+        }
+    }
+
+    pub(super) fn topics(&self) -> impl Iterator<Item = &str> {
+        let sent = self
+            .deliveries
+            .iter()
+            .map(|copy| copy.publication.topic().as_str());
+        sent.chain(self.copies.iter().map(|(_, copy)| copy.topic.as_str()))
+    }
+
+    fn refuse(&mut self) {
+        (self.cursor.read, self.cursor.lacks_sys) = self.before.clone();
+        self.deliveries.clear();
+        self.copies.clear();
+        self.is_refused = true;
+    }
+}
+
+impl Reader {
+    pub(super) fn new(attachment: &Attachment) -> Self {
+        Self {
+            node: Arc::clone(&attachment.node),
+            mailbox: Arc::clone(&attachment.mailbox),
+            epoch: attachment.epoch,
+            shard: attachment.shard,
+            durable: attachment.durable,
+        }
+    }
+
+    pub(super) fn shards(&self) -> &Shards {
+        self.node.cluster.shards()
+    }
+
+    /// Fills empty parts with the next messages, as far as there is room. After an error they stay
+    /// empty.
+    pub(super) async fn read(
+        &self,
+        barrier: &RetainedBarrier,
+        parts: &mut [Part],
+        mut room: RetainedRoom,
+    ) -> Result<(), ProposeError> {
+        let mut reads: Vec<_> = parts.iter().map(|part| part.cursor.read.clone()).collect();
+        let page = self.shards().next_retained(barrier, &mut reads, room).await?;
+        room.messages -= page.len();
+        for (part, read) in parts.iter_mut().zip(reads) {
+            part.cursor.read = read;
+            part.cursor.barrier = Some(barrier.clone());
+            let filter = part.cursor.subscription.filter.filter();
+            if part.cursor.lacks_sys && room.messages > 0 {
+                part.cursor.lacks_sys = false;
+                for message in self.node.sys.matching(filter) {
+                    room.messages = room.messages.saturating_sub(1);
+                    self.add(part, to_stored(&message, ""));
+                }
+            }
+        }
+        for (number, stored) in page {
+            self.add(&mut parts[number], stored);
+        }
+        Ok(())
+    }
+
+    fn add(&self, part: &mut Part, stored: Publication) {
+        // A subscription may be wider than the access rules.
+        let admits = |topic| self.mailbox.receive_filter.admits(topic);
+        let message = from_stored(&stored);
+        let Some(message) = message
+            .as_ref()
+            .filter(|message| admits(message.publication.topic()))
+        else {
+            return;
+        };
+        let subscription = &part.cursor.subscription;
+        let qos = message.qos.min(subscription.options.qos);
+        if self.durable && qos > QoS::AtMostOnce {
+            // RETAIN is set on the delivery only, which tells copies from new values.
+            let copy = Publication {
+                retain: false,
+                publisher: String::new(),
+                owner: String::new(),
+                ..stored
+            };
+            return part.copies.push((qos, copy));
+        }
+        let identifier = (subscription.subscription_id != 0).then_some(subscription.subscription_id);
+        part.deliveries.push(Delivery {
+            publication: message.publication.clone(),
+            qos,
+            retain: true,
+            subscription_ids: SmallVec::from_iter(identifier),
+            expires_at: message.expires_at,
+            share: None,
+        });
+    }
+
+    /// Whether the session's shard has to store anything for a part. It knows nothing of a first
+    /// part that is complete.
+    pub(super) fn has_to_store(&self, part: &Part, is_first: bool) -> bool {
+        let is_tracked = self.durable && part.cursor.subscription.options.qos > QoS::AtMostOnce;
+        let has_changed = match is_first {
+            true => !part.cursor.read.is_done(),
+            false => part.cursor.read.position() != part.before.0.position(),
+        };
+        !part.copies.is_empty() || is_tracked && has_changed && self.shards().has_digests()
+    }
+
+    /// Adds the copies to the session's queue, and records where each subscription continues.
+    pub(super) async fn store(&self, parts: &mut [Part], is_first: bool) -> Result<(), ProposeError> {
+        let mut parts: Vec<_> = parts
+            .iter_mut()
+            .filter(|part| self.has_to_store(part, is_first))
+            .collect();
+        if !self.shards().has_digests() {
+            if !self.has_room(&parts) {
+                parts.iter_mut().for_each(|part| part.refuse());
+                return Ok(());
+            }
+            let appends = parts.iter().flat_map(|part| self.appends(part)).collect();
+            return self.shards().request_batch(self.shard, appends).await.map(drop);
+        }
+        let mut bodies = Vec::new();
+        let mut commands: Vec<_> = is_first.then(|| self.track(&parts)).into_iter().collect();
+        commands.extend(parts.iter().map(|part| self.queue(part, &mut bodies)));
+        let responses = self
+            .shards()
+            .request_with_bodies(self.shard, commands, bodies)
+            .await?;
+        if is_first && responses.first().is_some_and(is_rejected) {
+            // Another connection has the session.
+            return Err(ProposeError::Gone);
+        }
+        for (part, response) in parts.iter_mut().zip(&responses[usize::from(is_first)..]) {
+            if is_rejected(response) {
+                part.refuse();
+            }
+        }
+        Ok(())
+    }
+
+    /// The command that records where parts begin, in case that the queue has no room for them.
+    fn track(&self, parts: &[&mut Part]) -> ShardCommand {
+        command(Command::TrackRetained(proto::TrackRetained {
+            client: self.mailbox.client.to_string(),
+            epoch: self.epoch.0,
+            cursors: parts
+                .iter()
+                .map(|part| part.cursor.stored(&part.before.0))
+                .collect(),
+        }))
+    }
+
+    /// The command that queues a part. Its messages are added to `bodies`.
+    fn queue(&self, part: &Part, bodies: &mut Vec<NamedBody>) -> ShardCommand {
+        let copies = part.copies.iter().map(|(qos, publication)| {
+            let body = self.shards().name_body(publication.clone());
+            let digest = body.digest.clone();
+            bodies.push(body);
+            RetainedCopy {
+                digest,
+                qos: u32::from(*qos as u8),
+            }
+        });
+        command(Command::QueueRetained(proto::QueueRetained {
+            client: self.mailbox.client.to_string(),
+            epoch: self.epoch.0,
+            cursor: Some(part.cursor.stored(&part.cursor.read)),
+            copies: copies.collect(),
+        }))
+    }
+
+    /// Whether the session's queue has room for the copies, as far as this node knows. Before
+    /// protocol 4, the shard would drop messages to make room.
+    fn has_room(&self, parts: &[&mut Part]) -> bool {
+        let queued = self.node.cluster.sessions().session_info(&self.mailbox.client);
+        let mut total = queued.map_or((0, 0), |info| {
+            (info.queued_messages as usize, info.queued_bytes as usize)
+        });
+        for (_, copy) in parts.iter().flat_map(|part| &part.copies) {
+            total = (
+                total.0 + 1,
+                total.1 + copy.topic.len() + copy.properties.len() + copy.payload.len(),
+            );
+        }
+        let limits = &self.node.live().session;
+        total.0 == 1 || total.0 <= limits.queue_messages_max && total.1 <= limits.queue_bytes_max
+    }
+
+    /// The commands for a part before protocol 4, each of which carries its message.
+    fn appends(&self, part: &Part) -> Vec<ShardCommand> {
+        let appends = part.copies.iter().map(|(_, publication)| proto::Append {
+            publication: Some(publication.clone()),
+            only_client: self.mailbox.client.to_string(),
+            share_filter: part.cursor.subscription.name.to_string(),
+            retained: true,
+            ..proto::Append::default()
+        });
+        appends.map(Command::Append).map(command).collect()
+    }
+}
+
+fn command(command: Command) -> ShardCommand {
+    ShardCommand {
+        command: Some(command),
+    }
+}

@@ -1,0 +1,181 @@
+//! Ends a shortage of queue memory at the cost of those who caused it: the largest tenants first,
+//! within a tenant QoS 0 before acknowledged messages, and of each kind the largest holders first.
+
+use std::sync::Arc;
+
+use foldhash::HashMap;
+
+use crate::limits::queue_memory::{QueueMemory, SHARE_BYTES};
+use crate::routing::mailbox::{Mailbox, Waiting};
+
+/// A shortage that lasts this many checks is caused by what sockets hold.
+const ROUNDS_MAX: u32 = 16;
+
+/// The state of a shortage.
+#[derive(Default)]
+pub(super) struct Shedding {
+    /// Checks since it began. Dropping a shared message frees it only with its last holder, so each
+    /// round asks for twice as much.
+    rounds: u32,
+}
+
+/// The connections of one tenant that have messages waiting.
+#[derive(Default)]
+struct Holders {
+    /// Memory of the tenant, in which shared bytes count once.
+    used: u64,
+    waiting: Vec<(Arc<Mailbox>, Waiting)>,
+}
+
+impl Shedding {
+    /// Asks connections to drop messages, if the memory is above its limit.
+    pub(super) fn check(&mut self, memory: &QueueMemory, mailboxes: impl FnOnce() -> Vec<Arc<Mailbox>>) {
+        let Some(excess) = memory.excess() else {
+            self.rounds = 0;
+            return memory.set_shortage(SHARE_BYTES, false);
+        };
+        let tenants = by_tenant(mailboxes());
+        let tenant_level = level(tenants.iter().map(|tenant| tenant.used).collect(), excess);
+        let mut lowest_share = SHARE_BYTES;
+        for tenant in tenants.iter().filter(|tenant| tenant.used > tenant_level) {
+            let share = SHARE_BYTES.min(tenant_level / tenant.waiting.len().max(1) as u64);
+            lowest_share = lowest_share.min(share);
+            let bytes = (tenant.used - tenant_level).saturating_mul(1 << self.rounds);
+            tenant.shed(bytes, share);
+        }
+        memory.set_shortage(lowest_share, self.rounds == ROUNDS_MAX);
+        self.rounds = ROUNDS_MAX.min(self.rounds + 1);
+    }
+}
+
+fn by_tenant(mailboxes: Vec<Arc<Mailbox>>) -> Vec<Holders> {
+    let (mut tenants, mut places) = (Vec::new(), HashMap::default());
+    for mailbox in mailboxes {
+        let (waiting, part) = mailbox.waiting();
+        let place = *places.entry(Arc::as_ptr(&part)).or_insert(tenants.len());
+        tenants.resize_with(tenants.len().max(place + 1), Holders::default);
+        tenants[place].used = part.used();
+        // A tenant counts even if only its sockets hold memory.
+        tenants[place]
+            .waiting
+            .extend((waiting != [0, 0]).then_some((mailbox, waiting)));
+    }
+    tenants
+}
+
+impl Holders {
+    /// Takes `bytes` from the largest holders, but leaves each its share.
+    fn shed(&self, mut bytes: u64, share: u64) {
+        let kept = [0, 1].map(|kind| {
+            let sizes = || self.waiting.iter().map(|(_, waiting)| waiting[kind]);
+            let kept = level(sizes().collect(), bytes).max(share);
+            bytes = bytes.saturating_sub(sizes().map(|size| size.saturating_sub(kept)).sum());
+            kept
+        });
+        for (mailbox, waiting) in &self.waiting {
+            if waiting[0] > kept[0] || waiting[1] > kept[1] {
+                mailbox.shed_to(kept);
+            }
+        }
+    }
+}
+
+/// The highest level such that cutting all sizes down to it removes `bytes`.
+fn level(mut sizes: Vec<u64>, bytes: u64) -> u64 {
+    if bytes == 0 {
+        return u64::MAX;
+    }
+    sizes.sort_unstable();
+    let (mut sum, mut count) = (0, 0);
+    while let Some(size) = sizes.pop() {
+        (sum, count) = (sum + size, count + 1);
+        let level = sum.saturating_sub(bytes) / count;
+        if sum >= bytes && sizes.last().is_none_or(|next| *next <= level) {
+            return level;
+        }
+    }
+    0
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use mqtt_codec::QoS::{self, AtLeastOnce, AtMostOnce};
+
+    use super::*;
+    use crate::routing::mailbox::{Batch, LiveMessage};
+    use crate::routing::message::from_stored;
+    use crate::testing::{grant, message};
+
+    /// Fills mailboxes with their own kilobytes, then lowers the limit. Returns the kilobytes that
+    /// each has to drop.
+    fn losses(holders: &[(&str, QoS, usize)], limit_kb: u64) -> Vec<u64> {
+        let memory = QueueMemory::new(u64::MAX, Arc::default());
+        let fill = |&(tenant, qos, kilobytes): &(&str, QoS, usize)| {
+            let mailbox = Mailbox::new(1, "c".into(), usize::MAX, usize::MAX, &memory.holder(tenant));
+            let payload = format!("{kilobytes}{}", " ".repeat(kilobytes * 1000));
+            let message: LiveMessage =
+                from_stored(&message("p", "t", &payload, 1).publication.unwrap()).unwrap();
+            let batch = Arc::new(Batch::new([message].into(), None));
+            mailbox.peek(Waker::noop());
+            assert!(mailbox.deliver(&batch, &Arc::new(grant(qos)), &mut Vec::new()));
+            mailbox
+        };
+        let mailboxes: Vec<_> = holders.iter().map(fill).collect();
+        memory.limit_to(limit_kb * 1000);
+        Shedding::default().check(&memory, || mailboxes.clone());
+        let loss = |mailbox: &Arc<Mailbox>| {
+            let (kept, (waiting, _)) = (mailbox.peek(Waker::noop()).shed_to, mailbox.waiting());
+            assert_eq!(kept.is_some(), mailbox.caused_shortage());
+            let each = waiting.into_iter().zip(kept.unwrap_or([u64::MAX; 2]));
+            // Rounded, for the overhead of a message.
+            each.map(|(waiting, kept)| waiting.saturating_sub(kept))
+                .sum::<u64>()
+                / 10_000
+                * 10
+        };
+        mailboxes.iter().map(loss).collect()
+    }
+
+    #[test]
+    fn the_largest_holders_lose_first() {
+        let holders = [900, 700, 200].map(|kilobytes| ("", AtLeastOnce, kilobytes));
+        assert_eq!(losses(&holders, 1900), [0, 0, 0]);
+        assert_eq!(losses(&holders, 1600), [300, 100, 0]);
+    }
+
+    #[test]
+    fn qos_0_goes_before_acknowledged_messages_but_keeps_its_share() {
+        let holders = [("", AtLeastOnce, 1300), ("", AtMostOnce, 500)];
+        assert_eq!(losses(&holders, 1600), [0, 400]);
+        assert_eq!(losses(&holders, 800), [660, 430]);
+    }
+
+    #[test]
+    fn memory_in_the_sockets_of_one_tenant_does_not_cost_another_anything() {
+        let memory = QueueMemory::new(4_000_000, Arc::default());
+        let [loud, quiet] =
+            ["loud", "quiet"].map(|tenant| Mailbox::new(1, "c".into(), 0, 0, &memory.holder(tenant)));
+        let (mut in_sockets, mut in_session) = (loud.memory(), quiet.memory());
+        in_sockets.set(3_500_000);
+        in_session.set(200_000);
+        quiet.note_session(200_000, false);
+        let mut shedding = Shedding::default();
+        for _ in 0..=ROUNDS_MAX {
+            shedding.check(&memory, || vec![Arc::clone(&loud), Arc::clone(&quiet)]);
+        }
+        assert!(!quiet.caused_shortage() && memory.is_wanted());
+    }
+
+    #[test]
+    fn a_tenant_with_many_small_holders_does_not_cost_another_anything() {
+        let mut holders = vec![("quiet", AtMostOnce, 500)];
+        holders.extend((200..210).map(|kilobytes| ("loud", AtLeastOnce, kilobytes)));
+        let losses = losses(&holders, 2000);
+        assert!(
+            losses[0] == 0 && losses[1..].iter().all(|loss| *loss >= 70),
+            "{losses:?}"
+        );
+    }
+}

@@ -1,0 +1,102 @@
+//! Messages on their way to mailboxes. All receivers share them.
+
+use std::sync::{Arc, OnceLock};
+
+use memory::Reservation;
+use mqtt_codec::{Publication, QoS};
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use crate::limits::queue_memory::{HeldMemory, LARGE_BYTES};
+
+/// A message that is being routed.
+#[derive(Clone, Debug)]
+pub(crate) struct LiveMessage {
+    pub(crate) publication: Publication,
+    pub(crate) qos: QoS,
+    pub(crate) retain: bool,
+    /// Milliseconds since the Unix epoch.
+    pub(crate) expires_at: Option<u64>,
+}
+
+/// Memory of a waiting message beyond its bytes: its struct, the buffer's reference count,
+/// allocator overhead.
+const MESSAGE_OVERHEAD: usize = size_of::<LiveMessage>() - size_of::<Publication>() + BUFFER_OVERHEAD;
+/// Memory of a counted buffer beyond its bytes.
+pub(crate) const BUFFER_OVERHEAD: usize = 96;
+/// Memory of a batch beyond its messages.
+const BATCH_OVERHEAD: usize = size_of::<Batch>() - size_of::<LiveMessage>() + 32;
+
+/// Consecutive messages of one publisher for the same receivers, which share the batch.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    pub(crate) messages: SmallVec<[LiveMessage; 1]>,
+    /// Memory of the batch, counted as if it did not share the publisher's read buffer.
+    pub(crate) bytes: usize,
+    /// Highest and lowest QoS of the messages.
+    pub(crate) qos: QoS,
+    pub(crate) qos_min: QoS,
+    /// Time of arrival, if the latency of this batch is measured.
+    pub(crate) measured_from: Option<Instant>,
+    /// A copy that does not pin the publisher's read buffer, shared by all slow receivers.
+    compact: OnceLock<Arc<Batch>>,
+    /// Only set for a compact copy: its memory beyond the messages' buffers, which count
+    /// themselves.
+    counted: Option<Reservation>,
+}
+
+impl Batch {
+    pub(crate) fn new(messages: SmallVec<[LiveMessage; 1]>, measured_from: Option<Instant>) -> Self {
+        let size = |message: &LiveMessage| message.publication.size() + MESSAGE_OVERHEAD;
+        let qos = messages
+            .iter()
+            .map(|message| message.qos)
+            .max()
+            .unwrap_or(QoS::AtMostOnce);
+        let qos_min = messages
+            .iter()
+            .map(|message| message.qos)
+            .min()
+            .unwrap_or(QoS::AtMostOnce);
+        Self {
+            bytes: BATCH_OVERHEAD + messages.iter().map(size).sum::<usize>(),
+            messages,
+            qos,
+            qos_min,
+            measured_from,
+            compact: OnceLock::new(),
+            counted: None,
+        }
+    }
+
+    /// The batch in a form that does not pin the publisher's read buffer. It is made and counted
+    /// once for all slow receivers.
+    pub(crate) fn compact<'a>(self: &'a Arc<Self>, memory: &HeldMemory) -> &'a Arc<Self> {
+        if self.is_compact() {
+            return self;
+        }
+        let compact = |message: &LiveMessage| LiveMessage {
+            publication: memory.keep(&message.publication),
+            ..*message
+        };
+        let overhead = BATCH_OVERHEAD + self.messages.len() * (size_of::<Publication>() + MESSAGE_OVERHEAD);
+        self.compact.get_or_init(|| {
+            Arc::new(Self {
+                messages: self.messages.iter().map(compact).collect(),
+                compact: OnceLock::new(),
+                counted: Some(memory.part().take(overhead)),
+                ..**self
+            })
+        })
+    }
+
+    pub(super) fn is_compact(&self) -> bool {
+        self.counted.is_some()
+    }
+
+    /// Whether it has a payload that counts even for a fast receiver, whose socket may keep it.
+    pub(super) fn has_large(&self) -> bool {
+        let is_large = |message: &LiveMessage| message.publication.payload_len() >= LARGE_BYTES;
+        self.bytes > LARGE_BYTES && self.messages.iter().any(is_large)
+    }
+}

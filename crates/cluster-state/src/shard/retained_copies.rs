@@ -1,0 +1,116 @@
+//! Retained messages for the new subscriptions of a persistent session. Its connection queues them
+//! page by page, as the client takes them. The session records how far each subscription has got,
+//! so that the next connection continues there.
+
+use std::sync::Arc;
+
+use cluster_proto::{QueueRetained, RetainedCursor, ShardResponse, TrackRetained, rejected::Reason};
+
+use super::messages::Stored;
+use super::queue::DeliveryOptions;
+use super::session::{Session, SessionId};
+use super::{ApplyContext, DropReason, Effect, MessageId, ShardState, answer};
+
+/// The session, the identifier of its subscription, and the messages.
+type Admitted = (SessionId, u32, Vec<(MessageId, Stored)>);
+
+impl ShardState {
+    pub(super) fn track_retained(&mut self, command: TrackRetained) -> ShardResponse {
+        let id = match self.owned(&command.client, command.epoch) {
+            Ok(id) => id,
+            Err(reason) => return answer::rejected(reason),
+        };
+        for cursor in command.cursors {
+            self.set_cursor(id, cursor);
+        }
+        answer::done()
+    }
+
+    pub(super) fn queue_retained(
+        &mut self,
+        context: &ApplyContext,
+        command: QueueRetained,
+        effects: &mut Vec<Effect>,
+    ) -> ShardResponse {
+        let (id, subscription_id, messages) = match self.admit_retained(&command) {
+            Ok(admitted) => admitted,
+            Err(reason) => return answer::rejected(reason),
+        };
+        let ids = [subscription_id];
+        for (copy, (message, stored)) in command.copies.iter().zip(messages) {
+            if stored.is_expired(context.now_ms) {
+                let reason = DropReason::Expired;
+                effects.push(Effect::Dropped { reason, count: 1 });
+                continue;
+            }
+            let delivery = DeliveryOptions {
+                qos: copy.qos as u8,
+                retain: true,
+                share: None,
+                subscription_ids: &ids[..usize::from(subscription_id != 0)],
+            };
+            if let Some((_, session)) = self.sessions.get_mut(id) {
+                session.queue.push(message, stored.size, &delivery);
+            }
+            self.messages.add_reference(message);
+            self.pin(&copy.digest, context.now_ms);
+            self.queued(id, stored.expires_at_ms, stored.size);
+        }
+        effects.push(Effect::QueueGrew {
+            client: command.client.into(),
+            epoch: command.epoch,
+        });
+        self.set_cursor(id, command.cursor.unwrap_or_default());
+        answer::done()
+    }
+
+    /// Checks that all copies can be queued.
+    fn admit_retained(&self, command: &QueueRetained) -> Result<Admitted, Reason> {
+        let id = self.owned(&command.client, command.epoch)?;
+        let session = self.sessions.get(id).ok_or(Reason::NoSession)?;
+        let filter = command.cursor.as_ref().ok_or(Reason::Malformed)?.filter.as_str();
+        let options = session.subscriptions.get(filter).ok_or(Reason::NoSession)?;
+        let mut messages = Vec::with_capacity(command.copies.len());
+        for copy in &command.copies {
+            if !matches!(copy.qos, 1 | 2) {
+                return Err(Reason::Malformed);
+            }
+            let message = self.messages.digests.find(&copy.digest).ok_or(Reason::NoBody)?;
+            messages.push((message, *self.messages.get(message).ok_or(Reason::NoBody)?));
+        }
+        let bytes = messages.iter().map(|(_, stored)| stored.size).sum();
+        // An empty queue takes one message of any size.
+        let is_only_one = session.queue.len() == 0 && messages.len() == 1;
+        match is_only_one || session.has_room(messages.len() as u64, bytes) {
+            true => Ok((id, options.subscription_id, messages)),
+            false => Err(Reason::QueueFull),
+        }
+    }
+
+    fn set_cursor(&mut self, id: SessionId, cursor: RetainedCursor) {
+        if let Some((_, session)) = self.sessions.get_mut(id) {
+            session.set_cursor(cursor);
+            self.sessions.queue_changed(id);
+        }
+    }
+}
+
+impl Session {
+    /// Records where a subscription's remaining retained messages begin, if it exists.
+    pub(super) fn set_cursor(&mut self, cursor: RetainedCursor) {
+        let subscription = self.subscriptions.get_key_value(cursor.filter.as_str());
+        match subscription.zip(cursor.next) {
+            Some(((filter, _), next)) => drop(self.retained.insert(Arc::clone(filter), next)),
+            None => drop(self.retained.remove(cursor.filter.as_str())),
+        }
+    }
+
+    /// The subscriptions that have not got all their retained messages.
+    pub(super) fn cursors(&self) -> Vec<RetainedCursor> {
+        let cursors = self.retained.iter().map(|(filter, next)| RetainedCursor {
+            filter: filter.to_string(),
+            next: Some(next.clone()),
+        });
+        cursors.collect()
+    }
+}

@@ -1,0 +1,156 @@
+//! Receives a snapshot in chunks. Bodies go to segments at once, and records stay in memory, where
+//! the state will be. The replica goes on with its own state until the snapshot is complete.
+
+use std::time::Duration;
+
+use cluster_proto::raft as proto;
+use cluster_proto::{SnapshotChunk, SnapshotProgress};
+use parking_lot::Mutex;
+use storage::{SegmentKey, SegmentWriter};
+use tokio::time::Instant;
+
+use super::machine::{Machine, OwnBodies, received_snapshot};
+use super::types::Snapshot;
+use crate::local::kept_free;
+
+/// An unfinished snapshot is dropped when no chunk has come for this long.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The snapshot that a replica is receiving, if any.
+#[derive(Default)]
+pub(super) struct Receiver(Mutex<Option<Unfinished>>);
+
+/// The result of a chunk.
+pub(super) enum Received {
+    Progress(SnapshotProgress),
+    Complete(Box<Snapshot>),
+}
+
+struct Unfinished {
+    /// The sender's vote and the index of its snapshot, which identify the records.
+    source: (proto::Vote, u64),
+    records: Vec<proto::Record>,
+    /// Absent for the meta group.
+    bodies: Option<SegmentWriter>,
+    last_body: Option<SegmentKey>,
+    last_chunk: Instant,
+}
+
+impl Receiver {
+    /// Takes in a chunk. Blocks.
+    ///
+    /// # Errors
+    /// The chunk cannot be written, or the snapshot is incomplete.
+    pub(super) fn receive(
+        &self,
+        machine: &dyn Machine,
+        chunk: SnapshotChunk,
+        now: Instant,
+    ) -> Result<Received, String> {
+        let applied = chunk.applied.unwrap_or_default();
+        let source = (
+            chunk.vote.unwrap_or_default(),
+            applied.log_id.map_or(0, |id| id.index),
+        );
+        let mut slot = self.0.lock();
+        // Bodies for a later snapshot lack those that were released before it.
+        let mut unfinished = match slot.take().filter(|known| known.source.1 <= source.1) {
+            Some(unfinished) => unfinished,
+            None => Unfinished::new(source, machine.own_bodies(source.1).map_err(text)?, now),
+        };
+        if std::mem::replace(&mut unfinished.source, source) != source {
+            unfinished.records.clear();
+        }
+        unfinished.last_chunk = now;
+        if let Err(error) = unfinished.require_room() {
+            *slot = Some(unfinished);
+            return Err(error);
+        }
+        if chunk.after != Some(unfinished.progress()) {
+            return Ok(Received::Progress(slot.insert(unfinished).progress()));
+        }
+        unfinished.add(chunk.bodies, chunk.records)?;
+        if !chunk.is_last {
+            return Ok(Received::Progress(slot.insert(unfinished).progress()));
+        }
+        let bodies = unfinished
+            .bodies
+            .map(SegmentWriter::finish)
+            .transpose()
+            .map_err(text)?;
+        let none = bodies.as_ref().map(OwnBodies::none);
+        let records = proto::Snapshot {
+            applied: Some(applied.clone()),
+            records: unfinished.records,
+        };
+        let snapshot = received_snapshot(machine, &applied, records, bodies);
+        // This replica's own bodies may be incomplete, so the next attempt does without them.
+        *slot = snapshot.is_err().then(|| Unfinished::new(source, none, now));
+        snapshot.map(|snapshot| Received::Complete(Box::new(snapshot)))
+    }
+
+    /// Drops an unfinished snapshot that the replica no longer needs, or that nobody continues.
+    pub(super) fn drop_stale(&self, applied_index: u64) {
+        if let Some(mut slot) = self.0.try_lock() {
+            slot.take_if(|known| {
+                known.source.1 < applied_index || known.last_chunk.elapsed() > RESUME_TIMEOUT
+            });
+        }
+    }
+}
+
+impl Unfinished {
+    fn new(source: (proto::Vote, u64), own: Option<OwnBodies>, now: Instant) -> Self {
+        Self {
+            source,
+            records: Vec::new(),
+            last_body: own.as_ref().and_then(|own| own.last),
+            bodies: own.map(|own| own.segments.writer()),
+            last_chunk: now,
+        }
+    }
+
+    /// A snapshot must not fill the disk, which the node's other shards need.
+    fn require_room(&self) -> Result<(), String> {
+        let space = self
+            .bodies
+            .as_ref()
+            .map(SegmentWriter::space)
+            .transpose()
+            .map_err(text)?;
+        match space.is_some_and(|space| space.free_bytes < kept_free(space)) {
+            true => Err(
+                "the receiver's disk has no room for the snapshot: enlarge it, or empty its data directory"
+                    .to_owned(),
+            ),
+            false => Ok(()),
+        }
+    }
+
+    fn progress(&self) -> SnapshotProgress {
+        SnapshotProgress {
+            last_body: self.last_body.map(|key| key.to_vec().into()).unwrap_or_default(),
+            records: self.records.len() as u64,
+            vote: None,
+        }
+    }
+
+    fn add(&mut self, bodies: Vec<proto::Record>, records: Vec<proto::Record>) -> Result<(), String> {
+        for body in bodies {
+            let key = SegmentKey::try_from(&body.key[..])
+                .ok()
+                .filter(|key| Some(*key) > self.last_body);
+            let (Some(key), Some(writer)) = (key, &mut self.bodies) else {
+                return Err("the snapshot has a body with an invalid key".to_owned());
+            };
+            writer.put(key, &body.value).map_err(text)?;
+            self.last_body = Some(key);
+        }
+        self.records.extend(records);
+        Ok(())
+    }
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}

@@ -1,0 +1,135 @@
+//! Sends a snapshot in chunks. The receiver answers each with its progress, and the next one
+//! continues there. So a transfer resumes after a break, also with a later snapshot or another
+//! leader: a message's body never changes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_proto::raft as proto;
+use cluster_proto::{NodeId, SnapshotChunk, SnapshotProgress, call_request, call_response};
+use metrics::counter;
+use prost::Message;
+use storage::{GroupId, StorageError};
+use tokio::time::{Instant, sleep_until};
+use transport::{Channel, Peers};
+
+use super::machine::{Machine, SnapshotBodies, StateMachine};
+
+/// A chunk gets no further data from this size on. A thin link gets smaller ones.
+const CHUNK_BYTES_MAX: usize = 4 << 20;
+/// The highest rate, which leaves the disks of both nodes time for their logs.
+const BYTES_PER_SECOND_MAX: f64 = (128 << 20) as f64;
+/// Time limit for the receiver to write a chunk. It may have to wait for a checkpoint.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time limit for the receiver to install the snapshot.
+pub(super) const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The transfer of a group's last checkpoint to one node.
+pub(super) struct Transfer {
+    pub(super) peers: Peers,
+    pub(super) target: NodeId,
+    pub(super) group: GroupId,
+    pub(super) vote: proto::Vote,
+    pub(super) stored: StateMachine,
+}
+
+/// An opened snapshot.
+struct Source {
+    records: Vec<proto::Record>,
+    bodies: Option<SnapshotBodies>,
+}
+
+impl Transfer {
+    /// Sends the snapshot, and returns the receiver's vote.
+    pub(super) async fn run(self) -> Result<proto::Vote, String> {
+        let header = |applied| SnapshotChunk {
+            group: self.group,
+            vote: Some(self.vote),
+            applied,
+            ..SnapshotChunk::default()
+        };
+        // Ask first: a node that is away must not cost a read of the whole state.
+        let mut progress = self.send(header(self.stored.machine.checkpointed())).await?;
+        let opened = self.stored.blocking(|machine| machine.open_chunks()).await;
+        let (proto::Snapshot { applied, records }, bodies) = opened.map_err(|error| error.to_string())?;
+        let source = Arc::new(Source { records, bodies });
+        loop {
+            if let Some(vote) = progress.vote {
+                return Ok(vote);
+            }
+            let (begun, source) = (Instant::now(), source.clone());
+            let bytes_max = self.peers.bulk_bytes(self.target).min(CHUNK_BYTES_MAX);
+            let chunk = header(applied.clone());
+            let fill = move |machine: &dyn Machine| source.fill(machine, chunk, progress, bytes_max);
+            let chunk = self
+                .stored
+                .blocking(fill)
+                .await
+                .map_err(|error| error.to_string())?;
+            let pause = Duration::from_secs_f64(chunk.encoded_len() as f64 / BYTES_PER_SECOND_MAX);
+            progress = self.send(chunk).await?;
+            sleep_until(begun + pause).await;
+        }
+    }
+
+    async fn send(&self, chunk: SnapshotChunk) -> Result<SnapshotProgress, String> {
+        let (bytes, is_last) = (chunk.encoded_len(), chunk.is_last);
+        let body = call_request::Body::SnapshotChunk(chunk);
+        let answer = match is_last {
+            true => {
+                self.peers
+                    .call(self.target, Channel::Waiting, body, INSTALL_TIMEOUT)
+                    .await
+            }
+            false => {
+                self.peers
+                    .call_bulk(self.target, body, bytes, CHUNK_TIMEOUT)
+                    .await
+            }
+        };
+        match answer.map_err(|error| error.to_string())? {
+            call_response::Body::SnapshotProgress(progress) => {
+                counter!("flotilla_replication_snapshot_sent_bytes_total").increment(bytes as u64);
+                Ok(progress)
+            }
+            _ => Err("the peer sent an unexpected answer".to_owned()),
+        }
+    }
+}
+
+impl Source {
+    /// Fills a chunk with what follows the receiver's progress. Blocks.
+    fn fill(
+        &self,
+        machine: &dyn Machine,
+        mut chunk: SnapshotChunk,
+        progress: SnapshotProgress,
+        bytes_max: usize,
+    ) -> Result<SnapshotChunk, StorageError> {
+        let mut bytes = 0;
+        if let Some(SnapshotBodies { segments, keys }) = &self.bodies {
+            let mut keys = keys[keys.partition_point(|key| key[..] <= progress.last_body[..])..].iter();
+            while let Some(key) = keys.next().filter(|_| bytes < bytes_max.max(1)) {
+                let value = match segments.read(key)? {
+                    Some(value) => value,
+                    None => machine.other_body(key)?.ok_or(OUTDATED)?,
+                };
+                bytes += key.len() + value.len();
+                let key = key.to_vec().into();
+                chunk.bodies.push(proto::Record { key, value });
+            }
+        }
+        let mut records = self.records.iter().skip(progress.records as usize);
+        while let Some(record) = records.next().filter(|_| bytes < bytes_max.max(1)) {
+            bytes += record.encoded_len();
+            chunk.records.push(record.clone());
+        }
+        chunk.is_last = chunk.bodies.is_empty() && chunk.records.is_empty();
+        chunk.after = Some(progress);
+        Ok(chunk)
+    }
+}
+
+/// The error for a body that was released during the transfer. The next attempt has a later
+/// snapshot.
+const OUTDATED: StorageError = StorageError::LogEnded("a message of the snapshot was released meanwhile");

@@ -1,0 +1,215 @@
+//! Snapshots of a shard: the records of its last checkpoint, and the bodies that they refer to.
+//! Bodies are sent in chunks, and the receiver writes them to segments. Before protocol 4, they are
+//! records of a snapshot that is sent whole.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use cluster_proto::raft as proto;
+use cluster_state::{Changes, MessageId};
+use storage::{SegmentKey, Segments, StorageError};
+
+use super::Shard;
+use super::bodies::{BODY, body_key, message_of, segment_key};
+use super::checkpoint::{Disk, restore_state};
+use super::spilled::Spilled;
+use crate::meta::{index_of, read_records, replace_records};
+use crate::raft::{OwnBodies, SnapshotBodies};
+
+/// Prefix of the state's records of messages. The rest of the key is the message id, as for bodies.
+const MESSAGE: u8 = b'i';
+
+impl Shard {
+    /// Reads a snapshot with its bodies.
+    pub(super) fn read_whole_snapshot(&self) -> Result<proto::Snapshot, StorageError> {
+        let disk = self.disk.lock();
+        let mut snapshot = read_state(&disk)?;
+        // The receiver refuses a snapshot without a released message's body, and gets the next.
+        for body in self.encoded_bodies(ids_with_prefix(&snapshot, MESSAGE).into_iter()) {
+            let (id, body) = body?;
+            let (key, value) = (body_key(id).into(), body.into());
+            snapshot.records.push(proto::Record { key, value });
+        }
+        Ok(snapshot)
+    }
+
+    /// Reads the records of a snapshot. Its bodies are spilled first: their segments then stay
+    /// however long the transfer takes, which the log would not.
+    pub(super) fn open_snapshot_chunks(&self) -> Result<(proto::Snapshot, SnapshotBodies), StorageError> {
+        let mut disk = self.disk.lock();
+        let snapshot = read_state(&disk)?;
+        let (ids, index) = (ids_with_prefix(&snapshot, MESSAGE), self.checkpoint_index());
+        if disk.spilled.up_to < index {
+            self.write(&mut disk, Changes::new(), index, &ids)?;
+        }
+        let bodies = SnapshotBodies {
+            segments: disk.spilled.segments.clone(),
+            keys: ids.into_iter().map(segment_key).collect(),
+        };
+        Ok((snapshot, bodies))
+    }
+
+    /// Reads a snapshot's body that is in none of its segments.
+    pub(super) fn read_unsegmented(&self, key: &SegmentKey) -> Result<Option<Bytes>, StorageError> {
+        let body = self
+            .encoded_bodies(message_of(key).into_iter())
+            .next()
+            .transpose()?;
+        Ok(body.map(|(_, body)| body.into()))
+    }
+
+    /// The bodies that this replica need not be sent for a snapshot at this index.
+    pub(super) fn bodies_before(&self, index: u64) -> Result<OwnBodies, StorageError> {
+        // The sender uses chunks, so the cluster's protocol allows segments.
+        self.node.segments.enable()?;
+        let disk = self.disk.lock();
+        let Spilled {
+            segments,
+            in_tree,
+            up_to,
+            ..
+        } = &disk.spilled;
+        if !in_tree.is_empty() || self.checkpoint_index() > index {
+            return Ok(OwnBodies::none(segments));
+        }
+        let last = MessageId {
+            index: *up_to,
+            command: u32::MAX,
+        };
+        Ok(OwnBodies {
+            segments: segments.fork(),
+            last: segments.last_key().max(Some(segment_key(last))),
+        })
+    }
+
+    /// Checks that a snapshot has the body of each of its messages.
+    pub(super) fn check_bodies(
+        &self,
+        snapshot: &proto::Snapshot,
+        segments: Option<&Segments>,
+    ) -> Result<(), String> {
+        let (faults, included) = (self.node.faults, ids_with_prefix(snapshot, BODY));
+        let has = |id: &MessageId| match segments {
+            Some(segments) => segments.contains(&segment_key(*id)),
+            None => included.binary_search(id).is_ok(),
+        };
+        match ids_with_prefix(snapshot, MESSAGE)
+            .iter()
+            .filter(|id| !has(id))
+            .count()
+        {
+            0 => Ok(()),
+            _ if faults.skips_missing_bodies() => Ok(()),
+            count => Err(format!("the snapshot lacks the bodies of {count} messages")),
+        }
+    }
+
+    /// Replaces the state. The new bodies are written first and the old ones removed last: after a
+    /// crash at any time, the bodies for the stored state are there.
+    pub(super) fn install_snapshot(
+        &self,
+        mut snapshot: proto::Snapshot,
+        segments: Option<Segments>,
+    ) -> Result<(), StorageError> {
+        let mut disk = self.disk.lock();
+        disk.require_intact()?;
+        let applied = snapshot.applied.clone().unwrap_or_default();
+        match segments {
+            Some(segments) => disk.spilled.segments = segments,
+            None => write_included_bodies(&mut disk, &mut snapshot)?,
+        }
+        disk.spilled
+            .retain(&ids_with_prefix(&snapshot, MESSAGE), index_of(&applied))?;
+        let (key, value) = (Spilled::KEY.into(), disk.spilled.record().into());
+        snapshot.records.push(proto::Record { key, value });
+        replace_records(&mut disk.store, snapshot)?;
+        disk.store.sync()?;
+        disk.prepared = None;
+        let state = restore_state(&disk.store)?;
+        self.saved_pinned_bytes
+            .store(state.pinned_bytes(), Ordering::Relaxed);
+        self.purgeable.store(index_of(&applied), Ordering::Relaxed);
+        let outbox_passed = state.outbox_passed();
+        let mut memory = self.memory.lock();
+        // State and bodies change together: a reader takes a missing body of its state for damage.
+        self.bodies.set_segments(&disk.spilled.segments);
+        let replaced = std::mem::replace(&mut memory.state, state);
+        memory.applied = applied.clone();
+        drop(memory);
+        // Dropped without the lock, because freeing many records takes long.
+        drop(replaced);
+        disk.spilled.release()?;
+        self.note_outbox(outbox_passed);
+        *self.checkpointed.lock() = Some(applied);
+        drop(disk);
+        self.node.bodies.clear(self.id);
+        self.node.routes_generation.fetch_add(1, Ordering::AcqRel);
+        self.wake_all();
+        Ok(())
+    }
+
+    fn wake_all(&self) {
+        let mut wakers: Vec<_> = {
+            let wakers = self.wakers.lock();
+            wakers
+                .iter()
+                .map(|(client, (_, waker))| (client.clone(), waker.clone()))
+                .collect()
+        };
+        wakers.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        for (_, waker) in wakers {
+            waker.queue_grew();
+        }
+    }
+}
+
+/// The replicated records of the last checkpoint.
+fn read_state(disk: &Disk) -> Result<proto::Snapshot, StorageError> {
+    let mut snapshot = read_records(&disk.store)?;
+    snapshot.records.retain(|record| record.key != Spilled::KEY);
+    Ok(snapshot)
+}
+
+/// Takes the bodies out of a snapshot that was sent whole, and spills them.
+fn write_included_bodies(disk: &mut Disk, snapshot: &mut proto::Snapshot) -> Result<(), StorageError> {
+    let ids = ids_with_prefix(snapshot, BODY);
+    let is_body = |record: &mut proto::Record| record.key.first() == Some(&BODY);
+    let mut records: Vec<proto::Record> = snapshot.records.extract_if(.., is_body).collect();
+    records.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+    records.dedup_by(|one, other| one.key == other.key);
+    let bodies = records.into_iter();
+    let mut bodies = bodies.filter_map(|body| Some(Ok((message_of(&body.key[1..])?, body.value.into()))));
+    if !disk.spilled.uses_segments() {
+        return disk.spilled.write_tree(&mut disk.store, &ids, &mut bodies);
+    }
+    disk.spilled.segments = disk.spilled.segments.emptied();
+    disk.spilled.write_segments(&mut bodies)
+}
+
+/// The messages of a snapshot's records of one kind, in order.
+fn ids_with_prefix(snapshot: &proto::Snapshot, prefix: u8) -> Vec<MessageId> {
+    let keys = snapshot.records.iter();
+    let keys = keys.filter_map(|record| record.key.strip_prefix(&[prefix]));
+    let mut ids: Vec<MessageId> = keys.filter_map(message_of).collect();
+    ids.sort_unstable();
+    ids
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, mpsc};
+    use std::time::Duration;
+
+    use crate::shard::machine::tests::single_shard;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_purge_does_not_wait_for_reading_a_snapshot() {
+        let (_files, cluster) = single_shard().await;
+        let replica = cluster.shards().replicas().next().unwrap();
+        let _reading = replica.machine.disk.lock();
+        let (asked, answer) = mpsc::sync_channel(1);
+        let other = Arc::clone(&replica);
+        std::thread::spawn(move || asked.send(other.machine.settle().is_ok()));
+        assert_eq!(answer.recv_timeout(Duration::from_secs(20)), Ok(true));
+    }
+}

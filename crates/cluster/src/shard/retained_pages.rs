@@ -1,0 +1,298 @@
+//! Reads the retained messages of new subscriptions page by page, so that a client's share of
+//! memory does not depend on how many there are.
+
+use std::sync::Arc;
+
+use cluster_proto::{LogIndex, Publication, ReadRetained, Retained, RetainedPosition, ShardId};
+use futures_util::future::{join_all, try_join_all};
+use memory::SESSION_READ_BYTES;
+use prost::Message;
+
+use super::Shards;
+use super::machine::Shard;
+use super::reads::READ_TIMEOUT;
+use super::retained::{answer_bytes, topic_after};
+use crate::base::ProposeError;
+use crate::raft::{Group, Machine};
+use crate::time::Clock;
+
+/// Number of look-ups before other tasks may run.
+const LOOKS_PER_BATCH: usize = 1000;
+/// Number of requests to other nodes at the same time. Most find nothing.
+const REQUESTS_MAX: usize = 32;
+
+/// For each shard, the log index that covers all retained messages acknowledged before a SUBSCRIBE.
+/// The default is that of a node that is alone.
+#[derive(Clone, Debug, Default)]
+pub struct RetainedBarrier(Option<Arc<[Result<LogIndex, ProposeError>]>>);
+
+/// How far the retained messages of a filter have been read.
+#[derive(Clone, Debug)]
+pub struct RetainedRead {
+    filter: String,
+    shard: u16,
+    /// The shard after the last one that can have messages for the filter.
+    end: u16,
+    after_topic: String,
+    /// Where the search continues, if it has passed topics that do not match.
+    searched_to: Option<String>,
+}
+
+/// Limits of a page. The last message may exceed `bytes`.
+#[derive(Clone, Copy, Debug)]
+pub struct RetainedRoom {
+    /// Number of messages.
+    pub messages: usize,
+    /// Their size.
+    pub bytes: usize,
+    /// Whether to wait for the memory for a large message of another node. Otherwise the page ends.
+    pub waits: bool,
+}
+
+/// Messages, each with the number of the read that found it.
+type Page = Vec<(usize, Publication)>;
+
+impl RetainedBarrier {
+    /// Checks that all shards of a read have answered.
+    ///
+    /// # Errors
+    /// A shard has no leader with a quorum.
+    pub fn check(&self, read: &RetainedRead) -> Result<(), ProposeError> {
+        (read.shard..read.end).try_for_each(|shard| self.index(shard).map(drop))
+    }
+
+    fn index(&self, shard: u16) -> Result<LogIndex, ProposeError> {
+        self.0
+            .as_ref()
+            .map_or(Ok(LogIndex(0)), |indexes| indexes[usize::from(shard)].clone())
+    }
+}
+
+impl RetainedRead {
+    /// Where the remaining messages begin. None: all were read.
+    pub fn position(&self) -> Option<RetainedPosition> {
+        (self.shard < self.end).then(|| RetainedPosition {
+            shard: self.shard.into(),
+            after_topic: self.after_topic.clone(),
+        })
+    }
+
+    /// Whether all messages were read.
+    pub fn is_done(&self) -> bool {
+        self.shard >= self.end
+    }
+
+    fn next_shard(&mut self) {
+        self.shard += 1;
+        self.after_topic.clear();
+        self.searched_to = None;
+    }
+
+    /// Adds the first of a shard's next messages that fit to the page. Returns whether all did.
+    fn take(
+        &mut self,
+        number: usize,
+        found: Vec<Publication>,
+        room: &mut RetainedRoom,
+        page: &mut Page,
+    ) -> bool {
+        self.searched_to = None;
+        for publication in found {
+            if room.is_full() {
+                return false;
+            }
+            room.messages -= 1;
+            room.bytes = room.bytes.saturating_sub(answer_bytes(&publication));
+            self.after_topic.clone_from(&publication.topic);
+            page.push((number, publication));
+        }
+        true
+    }
+}
+
+impl RetainedRoom {
+    fn is_full(&self) -> bool {
+        self.messages == 0 || self.bytes == 0
+    }
+}
+
+impl Shards {
+    /// Begins to read the retained messages of a filter, or continues at a position.
+    pub fn retained_read(&self, filter: &str, position: Option<RetainedPosition>) -> RetainedRead {
+        let shards = self.shards_of_filter(filter);
+        let position = position.unwrap_or_default();
+        RetainedRead {
+            filter: filter.to_owned(),
+            shard: position.shard.clamp(shards.start.into(), shards.end.into()) as u16,
+            end: shards.end,
+            after_topic: position.after_topic,
+            searched_to: None,
+        }
+    }
+
+    /// Waits until this node's replicas have the retained messages that were acknowledged so far,
+    /// for the shards of these reads.
+    pub async fn retained_barrier(&self, reads: &[RetainedRead]) -> RetainedBarrier {
+        if self.local.is_alone() || reads.is_empty() {
+            return RetainedBarrier::default();
+        }
+        let mut is_read = vec![false; self.slots.len()];
+        for read in reads {
+            is_read[usize::from(read.shard)..usize::from(read.end)].fill(true);
+        }
+        let indexes = self.slots.iter().zip(is_read).map(|(slot, is_read)| async move {
+            if !is_read {
+                return Ok(LogIndex(0));
+            }
+            let index = self.read_index(slot.id, READ_TIMEOUT).await?;
+            match slot.replica() {
+                Some(replica) if !replica.wait_applied(index, READ_TIMEOUT).await => {
+                    Err(ProposeError::NoQuorum)
+                }
+                _ => Ok(index),
+            }
+        });
+        RetainedBarrier(Some(join_all(indexes).await.into()))
+    }
+
+    /// Reads the next messages of these reads, one read after the other, and advances them.
+    ///
+    /// # Errors
+    /// A shard without a replica here has no leader with a quorum. The reads are then invalid.
+    pub async fn next_retained(
+        &self,
+        barrier: &RetainedBarrier,
+        reads: &mut [RetainedRead],
+        mut room: RetainedRoom,
+    ) -> Result<Page, ProposeError> {
+        let (mut page, mut looks, mut answers) = (Page::new(), 0, Vec::new());
+        for number in 0..reads.len() {
+            while !reads[number].is_done() {
+                if room.is_full() {
+                    return Ok(page);
+                }
+                if looks >= LOOKS_PER_BATCH {
+                    looks = 0;
+                    tokio::task::yield_now().await;
+                }
+                let shard = reads[number].shard;
+                if let Some(replica) = self.current_replica(barrier, shard) {
+                    looks += self.read_here(&replica, number, &mut reads[number], &mut room, &mut page);
+                    continue;
+                }
+                if answers.last().is_none_or(|(part, _)| *part != (number, shard)) {
+                    answers = self.ask_ahead(barrier, reads, number, room.messages).await?;
+                }
+                let (read, (_, answer)) = (&mut reads[number], answers.pop().unwrap_or_default());
+                let Some(answer) = self.with_withheld(read, answer, room.waits).await? else {
+                    return Ok(page);
+                };
+                if read.take(number, answer.publications, &mut room, &mut page) && !answer.more {
+                    read.next_shard();
+                }
+            }
+        }
+        Ok(page)
+    }
+
+    /// This node's replica of a shard, if it has passed the barrier.
+    fn current_replica(&self, barrier: &RetainedBarrier, shard: u16) -> Option<Arc<Group<Shard>>> {
+        let (replica, index) = (self.slot(ShardId(shard))?.replica()?, barrier.index(shard).ok()?);
+        (index.0 == 0 || replica.machine.applied_index() >= index).then_some(replica)
+    }
+
+    /// Reads a part of a replica's messages. Returns an estimate of the look-ups.
+    fn read_here(
+        &self,
+        replica: &Group<Shard>,
+        number: usize,
+        read: &mut RetainedRead,
+        room: &mut RetainedRoom,
+        page: &mut Page,
+    ) -> usize {
+        let from = read
+            .searched_to
+            .take()
+            .unwrap_or_else(|| topic_after(&read.after_topic));
+        let (mut found, now_ms) = (Vec::new(), self.local.clock.now_ms());
+        let next = replica
+            .machine
+            .retained_part(&read.filter, &from, now_ms, room.messages, &mut found);
+        let looks = if next.is_some() && found.len() < room.messages {
+            LOOKS_PER_BATCH
+        } else {
+            1
+        };
+        match (read.take(number, found, room, page), next) {
+            (true, None) => read.next_shard(),
+            (true, next) => read.searched_to = next,
+            (false, _) => {}
+        }
+        looks
+    }
+
+    /// Asks for the next messages of a read in its shard. Unless it is in the middle of that, also
+    /// asks for what comes next from other nodes. Returns the answers by read and shard, the first
+    /// one last.
+    async fn ask_ahead(
+        &self,
+        barrier: &RetainedBarrier,
+        reads: &[RetainedRead],
+        first: usize,
+        limit: usize,
+    ) -> Result<Vec<((usize, u16), Retained)>, ProposeError> {
+        let count = if reads[first].after_topic.is_empty() {
+            REQUESTS_MAX
+        } else {
+            1
+        };
+        let later = reads.iter().enumerate().skip(first).take(LOOKS_PER_BATCH);
+        let parts = later.flat_map(|(number, read)| (read.shard..read.end).map(move |shard| (number, shard)));
+        let is_first = |part: &(usize, u16)| *part == (first, reads[first].shard);
+        let parts = parts.filter(|part| is_first(part) || self.current_replica(barrier, part.1).is_none());
+        let parts: Vec<_> = parts.take(count).collect();
+        let asking = parts.iter().rev().map(|&(number, shard)| async move {
+            let request = request(&reads[number], shard, limit, SESSION_READ_BYTES);
+            Ok::<_, ProposeError>(((number, shard), self.ask_retained(request).await?))
+        });
+        try_join_all(asking).await
+    }
+
+    /// Asks again with enough memory, if an answer has left out a large message. None: there is no
+    /// memory for it now. The payloads of the result count in the node's account.
+    async fn with_withheld(
+        &self,
+        read: &RetainedRead,
+        mut answer: Retained,
+        waits: bool,
+    ) -> Result<Option<Retained>, ProposeError> {
+        let (bodies, mut _reserved) = (&self.context.bodies, None);
+        while answer.publications.is_empty() && answer.withheld_bytes > 0 {
+            if !waits && bodies.pool().is_exhausted() {
+                return Ok(None);
+            }
+            let bytes = answer.withheld_bytes as usize;
+            drop(_reserved);
+            _reserved = bodies.reserve(bytes).await;
+            answer = self.ask_retained(request(read, read.shard, 1, bytes)).await?;
+        }
+        let buffer_bytes = answer.encoded_len();
+        let adopt = |publication| Arc::unwrap_or_clone(bodies.adopt(publication, buffer_bytes));
+        answer.publications = answer.publications.into_iter().map(adopt).collect();
+        Ok(Some(answer))
+    }
+}
+
+fn request(read: &RetainedRead, shard: u16, limit: usize, reserved_bytes: usize) -> ReadRetained {
+    ReadRetained {
+        shard: shard.into(),
+        filter: read.filter.clone(),
+        limit: limit as u64,
+        after_topic: if shard == read.shard {
+            read.after_topic.clone()
+        } else {
+            String::new()
+        },
+        reserved_bytes: reserved_bytes as u64,
+    }
+}

@@ -1,0 +1,96 @@
+//! Gives back the space of records that are no longer needed.
+
+use std::ops::Range;
+
+use super::format::Place;
+use super::{Segment, SegmentKey, Segments};
+use crate::StorageError;
+
+/// Segments are copied when at most one in this many of their bytes is needed. So compaction adds
+/// at most half to the bytes written.
+const SPARSE: u64 = 3;
+/// Compaction has to free at least this part of a full segment.
+const GAIN_PART: u64 = 16;
+/// This many small segments in a row are joined, whatever that frees.
+const SMALL_SEGMENTS_MAX: usize = 8;
+/// Space that a compaction leaves free on the disk.
+const FREE_BYTES_MIN: u64 = 8 << 20;
+
+impl Segments {
+    /// Returns the set without the segments that have none of the `needed` keys, which are sorted.
+    /// That takes no free space. If the disk has room, the needed records of mostly dead segments
+    /// are copied to new ones: about one full segment in a call. Blocks.
+    pub fn compacted(&self, needed: &[SegmentKey]) -> Result<Self, StorageError> {
+        let (mut kept, mut live) = (self.emptied(), Vec::new());
+        for segment in &self.list {
+            let bytes: u64 = needed_places(segment, needed).map(Place::file_bytes).sum();
+            if bytes > 0 {
+                kept.list.push(segment.clone());
+                live.push(bytes);
+            }
+        }
+        let mut copied = 0;
+        // From the back, so that the positions of the other runs stay valid.
+        for run in kept.sparse_runs(&live).into_iter().rev() {
+            let bytes: u64 = live[run.clone()].iter().sum();
+            if copied >= self.directory.file_bytes()
+                || self.directory.space()?.free_bytes < bytes + FREE_BYTES_MIN
+            {
+                break;
+            }
+            let copy = match kept.copy(run.clone(), needed) {
+                // The damage stays where reads and the verification report it. The checkpoint does
+                // not depend on the copy, so the group keeps running until it is repaired.
+                Err(error) if error.is_damage() => continue,
+                copy => copy?,
+            };
+            kept.list.splice(run, copy.list);
+            copied += bytes;
+        }
+        Ok(kept)
+    }
+
+    /// Neighbouring segments that are worth copying to one. `live` has each one's needed bytes.
+    fn sparse_runs(&self, live: &[u64]) -> Vec<Range<usize>> {
+        let file_bytes = self.directory.file_bytes();
+        let is_small =
+            |position: usize| live[position] * SPARSE <= file_bytes.max(self.list[position].length.into());
+        let (mut runs, mut start) = (Vec::new(), 0);
+        while start < live.len() {
+            let (mut end, mut needed, mut length) = (start, 0, 0);
+            while end < live.len() && is_small(end) && needed < file_bytes / 2 {
+                needed += live[end];
+                length += u64::from(self.list[end].length);
+                end += 1;
+            }
+            let is_sparse = needed * SPARSE <= length && length - needed > file_bytes / GAIN_PART;
+            if is_sparse || end - start >= SMALL_SEGMENTS_MAX {
+                runs.push(start..end);
+                start = end;
+            } else {
+                start += 1;
+            }
+        }
+        runs
+    }
+
+    fn copy(&self, run: Range<usize>, needed: &[SegmentKey]) -> Result<Self, StorageError> {
+        let mut writer = self.emptied().writer();
+        for segment in &self.list[run] {
+            let mut file = segment.file.open()?;
+            for place in needed_places(segment, needed) {
+                writer.put(place.key, &file.read_record(*place)?)?;
+            }
+        }
+        writer.finish()
+    }
+}
+
+fn needed_places<'a>(segment: &'a Segment, needed: &'a [SegmentKey]) -> impl Iterator<Item = &'a Place> {
+    let first = needed.partition_point(|key| key < segment.first());
+    let mut keys = needed[first..].iter().peekable();
+    segment.places.iter().filter(move |place| {
+        while keys.next_if(|key| **key < place.key).is_some() {}
+        keys.peek() == Some(&&place.key)
+    })
+}

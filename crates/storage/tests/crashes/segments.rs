@@ -1,0 +1,181 @@
+//! Long records in segment files: power failures in every operation, damage, and free space.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use storage::{Change, DataDir, Files, SegmentDir, SimulatedDisk, StateStore, StorageError};
+
+const FILE_BYTES: u64 = 64 << 10;
+const CHECKPOINTS: u64 = 14;
+
+type Records = BTreeMap<Vec<u8>, Vec<u8>>;
+
+pub(crate) fn segment_dir(disk: &SimulatedDisk) -> SegmentDir {
+    let data_dir = DataDir::open_on(&Files::Simulated(disk.clone()), Path::new("data")).unwrap();
+    data_dir.start_identity(1).unwrap();
+    SegmentDir::open(Arc::new(data_dir), FILE_BYTES).unwrap()
+}
+
+fn open(disk: &SimulatedDisk) -> Result<(StateStore, SegmentDir), StorageError> {
+    let (files, segments) = (Files::Simulated(disk.clone()), segment_dir(disk));
+    let kv = files.open_kv(Path::new("data/state"), 0)?;
+    Ok((StateStore::open_with_segments(kv, 1, &segments)?, segments))
+}
+
+fn read(store: &StateStore) -> Result<Records, StorageError> {
+    let mut records = Records::new();
+    store.scan(&[], &mut |key, value| {
+        records.insert(key.to_vec(), value);
+        Ok(())
+    })?;
+    Ok(records)
+}
+
+fn files(disk: &SimulatedDisk) -> Vec<PathBuf> {
+    disk.files(Path::new("data/segments"))
+}
+
+/// A checkpoint adds a record that stays, and replaces or removes others. So segments become
+/// sparse.
+fn changes(number: u64) -> Vec<Change> {
+    let value = |bytes: usize| Some(vec![number as u8; bytes + number as usize]);
+    let mut changes = vec![(vec![b'k', number as u8], value(7_000))];
+    changes.extend((0..3).map(|key| {
+        (
+            vec![b'r', key],
+            value([10, 9_000, 30_000][(number as usize + usize::from(key)) % 3]),
+        )
+    }));
+    changes.push((b"s".to_vec(), value(20_000).filter(|_| number.is_multiple_of(2))));
+    changes
+}
+
+fn expected(checkpoints: u64) -> Records {
+    let last: BTreeMap<_, _> = (0..checkpoints).flat_map(changes).collect();
+    last.into_iter()
+        .filter_map(|(key, value)| Some((key, value?)))
+        .collect()
+}
+
+/// Writes checkpoints until one fails. The first ones are of layout 2, and their records are moved.
+/// Returns the number of those that are durable.
+fn write(store: &mut StateStore, segments: &SegmentDir, first: u64) -> u64 {
+    let mut checkpoint = |number| {
+        if number >= 3 {
+            segments.enable()?;
+        }
+        store.move_to_segments(10_000)?;
+        store.apply(changes(number))?;
+        store.sync()
+    };
+    (first..CHECKPOINTS)
+        .find(|number| checkpoint(*number).is_err())
+        .unwrap_or(CHECKPOINTS)
+}
+
+/// Cuts the power in one operation. Returns whether the history ended before that.
+fn survives_a_cut(disk: &SimulatedDisk, operation: u64) -> Result<bool, String> {
+    let (mut store, segments) = open(disk).unwrap();
+    disk.fail_power_at(disk.operations() + operation);
+    let durable = write(&mut store, &segments, 0);
+    let has_ended = !disk.is_dead();
+    disk.crash();
+    drop((store, segments));
+    disk.fail_power_at(u64::MAX);
+
+    let (mut store, segments) = open(disk).map_err(|error| error.to_string())?;
+    let found = read(&store).map_err(|error| error.to_string())?;
+    let next = (durable..=durable + 1).find(|checkpoints| expected(*checkpoints) == found);
+    write(
+        &mut store,
+        &segments,
+        next.ok_or("neither the last checkpoint nor the next")?,
+    );
+    assert!(
+        read(&store).unwrap() == expected(CHECKPOINTS),
+        "the store goes on"
+    );
+    Ok(has_ended)
+}
+
+#[test]
+fn a_checkpoint_is_whole_after_a_power_failure_at_any_place() {
+    for seed in 0..4 {
+        let has_ended = |operation: &u64| {
+            let cut = survives_a_cut(&SimulatedDisk::new(seed), *operation);
+            cut.unwrap_or_else(|error| panic!("seed {seed}, operation {operation}: {error}"))
+        };
+        let operations = (1..10_000).find(has_ended).unwrap();
+        assert!(operations > 50, "only {operations} operations");
+    }
+}
+
+#[test]
+fn a_disk_that_does_not_sync_is_caught() {
+    let is_caught = (0..8).any(|seed| {
+        let disk = SimulatedDisk::new(seed);
+        drop(open(&disk));
+        disk.set_forgetful(true);
+        survives_a_cut(&disk, 10_000).is_err()
+    });
+    assert!(is_caught);
+}
+
+#[test]
+fn replaced_records_give_their_space_back() {
+    let disk = SimulatedDisk::new(1);
+    let (mut store, segments) = open(&disk).unwrap();
+    segments.enable().unwrap();
+    for number in 0..100 {
+        store.apply(changes(number)).unwrap();
+        store.sync().unwrap();
+    }
+    let needed: usize = expected(100).values().map(Vec::len).sum();
+    let stored: usize = files(&disk)
+        .iter()
+        .map(|file| disk.read(file).unwrap().len())
+        .sum();
+    assert!(stored < 3 * needed, "{stored} bytes for {needed}");
+
+    store.replace([]).unwrap();
+    store.sync().unwrap();
+    assert_eq!(files(&disk), [] as [PathBuf; 0]);
+}
+
+#[test]
+fn a_damaged_record_does_not_stop_later_checkpoints() {
+    let disk = SimulatedDisk::new(1);
+    let (mut store, segments) = open(&disk).unwrap();
+    segments.enable().unwrap();
+    store.apply(changes(0)).unwrap();
+    store.sync().unwrap();
+    disk.damage(&files(&disk)[0], 0).unwrap();
+    assert_eq!(write(&mut store, &segments, 1), CHECKPOINTS);
+    assert!(read(&store).unwrap_err().is_damage());
+}
+
+#[test]
+fn damage_anywhere_in_a_segment_is_an_error_that_names_the_file() {
+    let disk = SimulatedDisk::new(1);
+    let (mut store, segments) = open(&disk).unwrap();
+    segments.enable().unwrap();
+    store
+        .apply([b"a", b"b"].map(|key| (key.to_vec(), Some(vec![7; 8_000]))))
+        .unwrap();
+    store.sync().unwrap();
+    let file = &files(&disk)[0];
+    let length = disk.read(file).unwrap().len();
+    for offset in (0..length).step_by(997).chain(length - 48..length) {
+        let (flipped, short) = (disk.copy(), disk.copy());
+        flipped.damage(file, offset).unwrap();
+        short.cut(file, offset).unwrap();
+        for damaged in [flipped, short] {
+            let error = open(&damaged).and_then(|(store, _)| read(&store)).unwrap_err();
+            assert!(
+                error.is_damage() && error.to_string().contains(".seg"),
+                "{offset}: {error}"
+            );
+        }
+    }
+}
