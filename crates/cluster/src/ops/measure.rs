@@ -131,8 +131,12 @@ impl Ops {
     }
 
     async fn measure_store(&self, handles: &Handles) {
-        let kv = self.shards.context.kv.clone();
-        if let Ok(Ok(bytes)) = simulation_env::blocking(move || kv.size_on_disk()).await {
+        let (kv, segments) = (
+            self.shards.context.kv.clone(),
+            self.shards.context.segments.clone(),
+        );
+        let size = move || Ok::<_, storage::StorageError>(kv.size_on_disk()? + segments.size_on_disk()?);
+        if let Ok(Ok(bytes)) = simulation_env::blocking(size).await {
             handles.state_bytes.set(bytes as f64);
         }
     }
@@ -327,6 +331,6 @@ fn describe_replication() {
     describe_gauge!("flotilla_storage_log_size_bytes", "Size of the Raft log on disk");
     describe_gauge!(
         "flotilla_storage_state_size_bytes",
-        "Size of the state store on disk, which holds the checkpoints. Updated every ten seconds"
+        "Size of the checkpoints and the queued messages on disk. Updated every ten seconds"
     );
 }

@@ -8,7 +8,7 @@ use cluster_proto::raft::SegmentLength;
 
 use super::file::SegmentFile;
 use super::{Segment, Segments};
-use crate::files::failed;
+use crate::files::{Mount, failed};
 use crate::{DataDir, DiskSpace, GroupId, Kv, LAYOUT, StorageError};
 
 /// A segment takes at most this part of the disk, so that space comes back in small steps.
@@ -65,6 +65,16 @@ impl SegmentDir {
     /// The space of the disk. Blocks.
     pub fn space(&self) -> Result<DiskSpace, StorageError> {
         self.0.data_dir.mount().space(&self.0.path)
+    }
+
+    /// The size of all files on a real disk, in bytes. Blocks.
+    pub fn size_on_disk(&self) -> Result<u64, StorageError> {
+        let Mount::Real = self.0.data_dir.mount() else {
+            return Ok(0);
+        };
+        // A file may be removed meanwhile.
+        let size = |file: &PathBuf| file.metadata().map_or(0, |facts| facts.len());
+        Ok(self.files(|_, _| true)?.iter().map(size).sum())
     }
 
     /// Opens the set that a checkpoint in `kv` names. Its files are cut to their lengths, and other

@@ -144,6 +144,21 @@ fn replaced_records_give_their_space_back() {
 }
 
 #[test]
+fn the_size_on_a_real_disk_follows_the_records() {
+    let folder = tempfile::tempdir().unwrap();
+    let data_dir = DataDir::open(folder.path()).unwrap();
+    data_dir.start_identity(1).unwrap();
+    let segments = SegmentDir::open(Arc::new(data_dir), FILE_BYTES).unwrap();
+    segments.enable().unwrap();
+    let kv = Files::Real
+        .open_kv(&folder.path().join("state"), 1 << 20)
+        .unwrap();
+    let mut store = StateStore::open_with_segments(kv, 1, &segments).unwrap();
+    store.apply([(b"a".to_vec(), Some(vec![7; 100_000]))]).unwrap();
+    assert!((100_000..100_100).contains(&segments.size_on_disk().unwrap()));
+}
+
+#[test]
 fn a_damaged_record_does_not_stop_later_checkpoints() {
     let disk = SimulatedDisk::new(1);
     let (mut store, segments) = open(&disk).unwrap();
