@@ -9,8 +9,8 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use flotilla_client::net::{Connection, Target};
 use mqtt_codec::{
-    Connect, ConnectProperties, Disconnect, Packet, PacketId, ProtocolVersion, QoS, ReasonCode,
-    RetainHandling, Subscribe, SubscribeFilter, SubscriptionOptions,
+    Acknowledgement, Connect, ConnectProperties, Disconnect, Packet, PacketId, ProtocolVersion, QoS,
+    ReasonCode, RetainHandling, Subscribe, SubscribeFilter, SubscriptionOptions,
 };
 
 use crate::smoke::Refused;
@@ -137,6 +137,21 @@ impl Client {
             }
         }
         Ok(())
+    }
+
+    /// Waits for the PUBACK of the only publish in flight, and checks its reason code.
+    pub(crate) async fn await_puback(&mut self) -> anyhow::Result<()> {
+        match self.receive().await? {
+            Packet::PubAck(ack) => Ok(Refused::check("PUBLISH", ack.reason_code)?),
+            other => bail!("expected PUBACK, received {other:?}"),
+        }
+    }
+
+    /// Sends the PUBACK for a received QoS 1 message.
+    pub(crate) async fn acknowledge(&mut self, packet_id: Option<PacketId>) -> anyhow::Result<()> {
+        let packet_id = packet_id.context("QoS 1 message without a packet id")?;
+        let ack = Acknowledgement::new(packet_id, ReasonCode::Success);
+        self.send(&Packet::PubAck(ack)).await
     }
 
     /// Sends DISCONNECT and closes the connection. A persistent session remains.

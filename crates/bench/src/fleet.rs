@@ -21,7 +21,7 @@ use crate::stats::Stats;
 use crate::subscriber::Subscriber;
 
 /// Maximum number of connections opened at the same time.
-const OPENING_MAX: usize = 64;
+pub(crate) const OPENING_MAX: usize = 64;
 /// Maximum number of unacknowledged QoS 1 and 2 messages of a publisher with a fixed rate.
 const PACED_WINDOW: usize = 1000;
 

@@ -3,26 +3,23 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
-use mqtt_codec::{Acknowledgement, Packet, Publication, QoS, ReasonCode};
+use mqtt_codec::{Packet, Publication, QoS};
 use mqtt_topic::TopicName;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::client::{Client, first_packet_id};
 use crate::context::Context;
-use crate::fleet::connect_all;
+use crate::fleet::{OPENING_MAX, connect_all};
 use crate::process;
 use crate::report::{Phase, Report};
-use crate::smoke::Refused;
 
 /// Payloads that devices may be receiving at the same time. The generator holds each of them whole.
 const RECEIVING_BYTES_MAX: usize = 1 << 30;
 /// Time limit for a device to get its message, and for the acknowledgement of a publish.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Devices that connect at the same time.
-const OPENING_MAX: usize = 64;
 
 /// Sends one message in each way.
 pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
@@ -73,13 +70,9 @@ async fn publish(context: &Context, topic: &str, payload: Bytes, retain: bool) -
         Some(first_packet_id()),
     );
     client.flush().await?;
-    match timeout(TIMEOUT, client.receive())
+    timeout(TIMEOUT, client.await_puback())
         .await
-        .context("timeout while waiting for PUBACK")??
-    {
-        Packet::PubAck(ack) => Refused::check("PUBLISH", ack.reason_code)?,
-        other => bail!("expected PUBACK, received {other:?}"),
-    }
+        .context("timeout while waiting for PUBACK")??;
     client.disconnect().await
 }
 
@@ -129,13 +122,7 @@ async fn take(mut client: Client, filter: Option<String>, payload: &Bytes) -> an
         let Packet::Publish(publish) = client.receive().await? else {
             continue;
         };
-        let packet_id = publish.packet_id.context("QoS 1 message without a packet id")?;
-        client
-            .send(&Packet::PubAck(Acknowledgement::new(
-                packet_id,
-                ReasonCode::Success,
-            )))
-            .await?;
+        client.acknowledge(publish.packet_id).await?;
         if publish.publication.payload_slice() == payload {
             return client.disconnect().await;
         }

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use bytestring::ByteString;
 use flotilla_client::net::Target;
-use mqtt_codec::{Acknowledgement, Packet, Publication, QoS, ReasonCode, Unsubscribe};
+use mqtt_codec::{Packet, Publication, QoS, Unsubscribe};
 use mqtt_topic::TopicName;
 
 use crate::args::{Args, Scenario};
@@ -158,13 +158,7 @@ async fn await_both(client: &mut Client) -> anyhow::Result<()> {
             Packet::PubAck(_) => acknowledged = true,
             Packet::Publish(publish) => {
                 received = true;
-                let packet_id = publish.packet_id.context("QoS 1 message without a packet id")?;
-                client
-                    .send(&Packet::PubAck(Acknowledgement::new(
-                        packet_id,
-                        ReasonCode::Success,
-                    )))
-                    .await?;
+                client.acknowledge(publish.packet_id).await?;
             }
             other => bail!("expected PUBACK or PUBLISH, received {other:?}"),
         }

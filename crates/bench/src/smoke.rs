@@ -98,7 +98,7 @@ impl SmokeTest {
         let publication = Publication::new(topic, Bytes::from(name.clone()));
         publisher.queue_publish(&publication, QoS::AtLeastOnce, false, Some(first_packet_id()));
         publisher.flush().await?;
-        tokio::time::timeout(STEP_TIMEOUT, await_acknowledgement(&mut publisher))
+        tokio::time::timeout(STEP_TIMEOUT, publisher.await_puback())
             .await
             .context("timeout while waiting for PUBACK")??;
         tokio::time::timeout(STEP_TIMEOUT, await_message(&mut subscriber, name.as_bytes()))
@@ -126,13 +126,6 @@ impl SmokeTest {
             read_size: 1024,
         };
         Client::connect(&target, &identity).await
-    }
-}
-
-async fn await_acknowledgement(publisher: &mut Client) -> anyhow::Result<()> {
-    match publisher.receive().await? {
-        Packet::PubAck(ack) => Ok(Refused::check("PUBLISH", ack.reason_code)?),
-        other => bail!("expected PUBACK, received {other:?}"),
     }
 }
 

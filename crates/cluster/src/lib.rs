@@ -47,7 +47,8 @@ pub use raft::BatchDone;
 pub use routes::{ForwardDone, Routes, Unannounced};
 pub use sessions::{PreviousConnection, Sessions};
 pub use shard::{
-    Done, ForwardedRetained, NamedBody, OUTBOX_BATCH_MAX, RetainedBarrier, RetainedRead, RetainedRoom, Shards,
+    Done, ForwardedRetained, NamedBody, OUTBOX_BATCH_MAX, RetainedBarrier, RetainedRead, RetainedRoom,
+    Shards, command,
 };
 pub use storage::LAYOUT;
 pub use time::{Clock, ClusterClock, SinceBoot, SystemClock};

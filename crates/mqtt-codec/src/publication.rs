@@ -193,12 +193,8 @@ impl Publication {
     }
 
     /// Copies the message into a single allocation, which does not keep a read buffer alive.
-    pub fn compact(&self) -> Self {
-        self.compact_with(|all| all)
-    }
-
-    /// Like `compact`. The allocation passes through `adopt`, which may count it.
-    pub fn compact_with(&self, adopt: impl FnOnce(Bytes) -> Bytes) -> Self {
+    /// The allocation passes through `adopt`, which may count it.
+    pub fn compact(&self, adopt: impl FnOnce(Bytes) -> Bytes) -> Self {
         let topic = self.topic.as_str().as_bytes();
         let mut all = Vec::with_capacity(topic.len() + self.properties.len() + self.payload.len());
         all.extend_from_slice(topic);

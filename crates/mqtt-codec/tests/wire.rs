@@ -764,7 +764,7 @@ fn forwarded_properties_keep_their_order() {
     assert_eq!(properties.content_type.as_deref(), Some("c"));
     assert_eq!(properties.correlation_data.as_deref(), Some(&b"d"[..]));
     assert_eq!(properties.user_properties, [("a".into(), "b".into())]);
-    assert_eq!(publish.publication.compact(), publish.publication);
+    assert_eq!(publish.publication.compact(|all| all), publish.publication);
 }
 
 #[test]
@@ -782,7 +782,7 @@ fn a_decoded_publish_shares_the_read_buffer() {
         publication.payload_slice(),
     ];
     assert!(parts.iter().all(|part| range.contains(&part.as_ptr())));
-    let compact = publication.compact();
+    let compact = publication.compact(|all| all);
     assert!(!range.contains(&compact.payload_slice().as_ptr()));
 }
 

@@ -356,7 +356,7 @@ mod tests {
             assert!(
                 refused
                     .to_string()
-                    .contains(&format!("has layout {found} and this version reads layout"))
+                    .contains(&format!("has layout {found} and this version reads layout 3"))
             );
             assert_eq!(std::fs::read_to_string(path).unwrap(), text);
         }

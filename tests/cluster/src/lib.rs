@@ -125,3 +125,13 @@ pub fn ctl(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<Output>
     let mut command = harness::flotilla(cluster.admin_addr(node))?;
     block_in_place(|| command.arg("ctl").args(arguments).output()).context("flotilla ctl")
 }
+
+/// Value of a metric of a node.
+///
+/// # Errors
+/// The node does not answer, or lacks the metric.
+pub fn metric(cluster: &Cluster, node: usize, name: &str) -> Result<f64> {
+    let page = block_in_place(|| cluster.admin_get(node, "/metrics"))?;
+    let value = page.lines().find_map(|line| line.strip_prefix(name));
+    Ok(value.context(name.to_owned())?.trim().parse()?)
+}

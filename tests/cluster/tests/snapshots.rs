@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::*;
-use harness::{Cluster, ClusterOptions, Cut, Message, wait_for};
+use harness::{Cluster, ClusterOptions, Cut, Message, number_from_env, resident, resident_peak, wait_for};
 use tokio::task::block_in_place;
 
 const PAYLOAD_BYTES: usize = 256 << 10;
@@ -16,27 +16,10 @@ fn payload(number: usize) -> Vec<u8> {
     number.to_be_bytes().repeat(PAYLOAD_BYTES / 8)
 }
 
-/// A line of a process's status, in MiB.
-fn memory(cluster: &Cluster, node: usize, name: &str) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(node).context("it runs")?))?;
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
-    Ok(line.context("a line with the memory")?.parse::<u64>()? >> 10)
-}
-
 /// The bytes of snapshots that the first two nodes have sent.
 fn sent(cluster: &Cluster) -> usize {
-    let of_node = |node| {
-        let metrics = block_in_place(|| cluster.admin_get(node, "/metrics")).ok()?;
-        let value = |line: &str| {
-            line.strip_prefix("flotilla_replication_snapshot_sent_bytes_total ")?
-                .parse::<usize>()
-                .ok()
-        };
-        metrics.lines().find_map(value)
-    };
-    (0..2).filter_map(of_node).sum()
+    let of_node = |node| metric(cluster, node, "flotilla_replication_snapshot_sent_bytes_total ").ok();
+    (0..2).filter_map(of_node).sum::<f64>() as usize
 }
 
 async fn fill(cluster: &Cluster, messages: usize) -> Result<()> {
@@ -56,7 +39,7 @@ async fn fill(cluster: &Cluster, messages: usize) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_node_copies_a_backlog_in_parts_and_resumes_after_a_break() -> Result<()> {
-    let mib: usize = std::env::var("FLOTILLA_BACKLOG_MIB").map_or(Ok(256), |text| text.parse())?;
+    let mib = number_from_env("FLOTILLA_BACKLOG_MIB")?.unwrap_or(256) as usize;
     let (bytes, within) = (mib << 20, 2 * RECOVERY + Duration::from_millis(100) * mib as u32);
     let options = ClusterOptions {
         links: true,
@@ -68,7 +51,11 @@ async fn a_new_node_copies_a_backlog_in_parts_and_resumes_after_a_break() -> Res
     fill(&cluster, bytes / PAYLOAD_BYTES).await?;
     let load = Load::start(&cluster, &[0, 1]).await?;
     load.progress(300, RECOVERY).await?;
-    let resident = [memory(&cluster, 0, "VmRSS:")?, memory(&cluster, 1, "VmRSS:")?, 0];
+    let before_mib = [
+        resident(cluster.pid(0))? >> 20,
+        resident(cluster.pid(1))? >> 20,
+        0,
+    ];
 
     block_in_place(|| cluster.launch(2))?;
     wait_for(async || sent(&cluster) > bytes / 3, within)
@@ -85,8 +72,8 @@ async fn a_new_node_copies_a_backlog_in_parts_and_resumes_after_a_break() -> Res
         "{} bytes were sent",
         sent(&cluster)
     );
-    for (node, before) in resident.into_iter().enumerate() {
-        let peak = memory(&cluster, node, "VmHWM:")?;
+    for (node, before) in before_mib.into_iter().enumerate() {
+        let peak = resident_peak(cluster.pid(node))? >> 20;
         println!("{}: {before} MiB, then at most {peak} MiB", cluster.name(node));
         ensure!(
             peak - before < 256,

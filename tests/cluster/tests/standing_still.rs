@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::*;
-use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
+use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, resident, wait_for};
 use mqtt_codec::{Packet, QoS};
 use tokio::task::block_in_place;
 use tokio::time::Instant;
@@ -115,22 +115,6 @@ async fn expect_pubacks(mut publisher: Client, count: u64) -> Result<()> {
     Ok(())
 }
 
-/// Value of a metric of a node.
-fn metric(cluster: &Cluster, node: usize, name: &str) -> Result<f64> {
-    let page = block_in_place(|| cluster.admin_get(node, "/metrics"))?;
-    let value = page.lines().find_map(|line| line.strip_prefix(name));
-    Ok(value.context(name.to_owned())?.trim().parse()?)
-}
-
-/// Resident memory of a node in bytes.
-fn resident(cluster: &Cluster, node: usize) -> Result<u64> {
-    let pid = cluster.pid(node).context("the node runs")?;
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kilobytes = line.and_then(|line| line.split_whitespace().next());
-    Ok(kilobytes.context("VmRSS")?.parse::<u64>()? * 1024)
-}
-
 /// Starts three nodes that tolerate a long pause.
 fn patient_cluster() -> Result<Cluster> {
     block_in_place(|| {
@@ -174,7 +158,7 @@ async fn a_paused_node_slows_its_publishers_and_loses_no_acknowledged_message() 
         metric(&cluster, 1, dropped)? == 0.0,
         "messages were dropped before the pause"
     );
-    let before = resident(&cluster, 1)?;
+    let before = resident(cluster.pid(1))?;
 
     cluster.pause(0)?;
     // Before MQTT 5.0 there is no receive maximum: only the socket slows this client.
@@ -199,7 +183,7 @@ async fn a_paused_node_slows_its_publishers_and_loses_no_acknowledged_message() 
     let mut other = client(&cluster, 1, "writes elsewhere").await?;
     publish(&mut other, "elsewhere", "goes on", 1).await?;
     expect_text(&mut elsewhere, "goes on").await?;
-    let grown = resident(&cluster, 1)?.saturating_sub(before);
+    let grown = resident(cluster.pid(1))?.saturating_sub(before);
     let fast_sent = fast_writer.sent();
     let sent = format!("after {sure_sent} QoS 1 and {fast_sent} QoS 0 messages");
     ensure!(grown < GROWS_MAX, "memory grew by {} MiB {sent}", grown >> 20);

@@ -154,7 +154,7 @@ impl Scene {
     /// # Errors
     /// The broker is not running.
     pub fn resident(&self) -> Result<u64> {
-        self.memory("VmRSS:")
+        harness::resident(self.broker.pid())
     }
 
     /// Highest resident memory since the broker started, as the kernel reports it.
@@ -162,17 +162,7 @@ impl Scene {
     /// # Errors
     /// The broker is not running.
     pub fn resident_peak(&self) -> Result<u64> {
-        self.memory("VmHWM:")
-    }
-
-    fn memory(&self, name: &'static str) -> Result<u64> {
-        let pid = self.broker.pid().context("the broker runs")?;
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-        let line = status.lines().find_map(|line| line.strip_prefix(name));
-        let kilobytes = line
-            .and_then(|line| line.split_whitespace().next())
-            .context(name)?;
-        Ok(kilobytes.parse::<u64>()? * 1024)
+        harness::resident_peak(self.broker.pid())
     }
 }
 

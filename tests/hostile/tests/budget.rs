@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Client, ConnectOptions, Message};
+use harness::{Client, ConnectOptions, Message, number_from_env};
 use hostile::Scene;
 use mqtt_codec::ReasonCode;
 use rand::rngs::SmallRng;
@@ -36,10 +36,6 @@ struct Rollout {
     sizes: Vec<usize>,
     /// For each device: whether it is persistent, and its window.
     devices: Vec<(bool, u16)>,
-}
-
-fn setting(name: &str, default: u64) -> Result<u64> {
-    std::env::var(name).map_or(Ok(default), |text| text.parse().context(name.to_owned()))
 }
 
 impl Rollout {
@@ -197,8 +193,8 @@ fn check_peak(scene: &Scene, budget_mib: u64) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_rollouts_reach_every_device_within_the_budget() -> Result<()> {
     let (scale, seed) = (
-        setting("FLOTILLA_SCALE", 1)? as usize,
-        setting("FLOTILLA_SEED", 1)?,
+        number_from_env("FLOTILLA_SCALE")?.unwrap_or(1) as usize,
+        number_from_env("FLOTILLA_SEED")?.unwrap_or(1),
     );
     let (scene, mut random) = (node("").await?, SmallRng::seed_from_u64(seed));
     let address = scene.broker.mqtt_addr();

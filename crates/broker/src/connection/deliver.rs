@@ -233,7 +233,7 @@ impl<S: Stream> Connection<S> {
 
     /// Whether copies of retained messages are on their way to the client.
     fn awaits_copies(&self) -> bool {
-        self.superseded.may_have_copies() || !self.retained.is_empty()
+        self.superseded.may_have_copies() || self.cursors.is_some() || !self.retained.is_empty()
     }
 
     /// Whether a message of this QoS would be queued in the session.
@@ -257,11 +257,11 @@ impl<S: Stream> Connection<S> {
             self.node.metrics.dropped_rate_limited.increment(1);
             return false;
         }
-        let (waits, caused_shortage) = (self.has_to_wait(qos), self.attachment.mailbox.caused_shortage());
+        let (waits, mailbox) = (self.has_to_wait(qos), &self.attachment.mailbox);
         if waits
             && !self
                 .queued
-                .has_room(self.session.queued().1 + size, qos, caused_shortage)
+                .has_room(self.session.queued().1 + size, qos, mailbox.caused_shortage())
         {
             // The queue memory of the node is used up.
             self.node.metrics.dropped_queue_full.increment(1);
@@ -336,7 +336,9 @@ impl<S: Stream> Connection<S> {
         while self.out.len() < out_max && self.session.queued().0 == 0 && self.paced_until().is_none() {
             let Some(next) = self.retained.front() else {
                 self.retained.shrink_to_fit();
-                self.superseded.clear();
+                if !self.awaits_copies() {
+                    self.superseded.clear();
+                }
                 return;
             };
             let copy = &next.publication;

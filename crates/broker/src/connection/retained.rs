@@ -120,7 +120,6 @@ impl<S: Stream> Connection<S> {
             let cursors = self.cursors.get_or_insert_default();
             cursors.is_retry |= part.is_refused;
             cursors.by_name.insert(name, part.cursor);
-            self.superseded.has_pages = true;
         }
     }
 
@@ -172,7 +171,7 @@ impl<S: Stream> Connection<S> {
             return false;
         };
         let Some(reading) = cursors.by_name.values().next().map(|first| first.reading) else {
-            (self.cursors, self.superseded.has_pages) = (None, false);
+            self.cursors = None;
             return true;
         };
         if !is_taken || cursors.unfetched > 0 {
@@ -217,28 +216,19 @@ impl<S: Stream> Connection<S> {
 
     /// Leaves out the parts of subscriptions that were removed or replaced meanwhile.
     fn still_wanted(&self, mut parts: Vec<Part>) -> Vec<Part> {
-        let current = |name| {
-            self.cursors
-                .as_ref()?
-                .by_name
-                .get(&name)
-                .map(|cursor| cursor.reading)
-        };
-        parts.retain(|part| current(part.cursor.subscription.name.clone()) == Some(part.cursor.reading));
+        let current = |name: &ByteString| Some(self.cursors.as_ref()?.by_name.get(name)?.reading);
+        parts.retain(|part| current(&part.cursor.subscription.name) == Some(part.cursor.reading));
         parts
     }
 }
 
 /// Reads a further page of subscriptions from the same SUBSCRIBE, or the same earlier connection.
 async fn read(reader: &Reader, mut parts: Vec<Part>, room: RetainedRoom) -> Result<Vec<Part>, ProposeError> {
-    let barriers = parts.iter().map(|part| part.cursor.barrier.as_ref());
     let reads: Vec<_> = parts.iter().map(|part| part.cursor.read.clone()).collect();
-    let known = barriers
-        .collect::<Option<Vec<_>>>()
-        .and_then(|all| all.last().copied().cloned());
-    let barrier = match known {
-        Some(barrier) => barrier,
-        None => reader.shards().retained_barrier(&reads).await,
+    let are_all_known = parts.iter().all(|part| part.cursor.barrier.is_some());
+    let barrier = match parts.last().and_then(|last| last.cursor.barrier.clone()) {
+        Some(barrier) if are_all_known => barrier,
+        _ => reader.shards().retained_barrier(&reads).await,
     };
     reads.iter().try_for_each(|read| barrier.check(read))?;
     reader.read(&barrier, &mut parts, room).await?;

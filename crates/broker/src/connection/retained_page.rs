@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use cluster::proto::{self, Publication, RetainedCopy, RetainedCursor, ShardCommand, shard_command::Command};
-use cluster::{Epoch, NamedBody, ProposeError, RetainedBarrier, RetainedRead, RetainedRoom, ShardId, Shards};
+use cluster::{
+    Epoch, NamedBody, ProposeError, RetainedBarrier, RetainedRead, RetainedRoom, ShardId, Shards, command,
+};
 use mqtt_codec::QoS;
 use mqtt_session::{Delivery, Subscription};
 use smallvec::SmallVec;
@@ -248,17 +250,15 @@ impl Reader {
     /// protocol 4, the shard would drop messages to make room.
     fn has_room(&self, parts: &[&mut Part]) -> bool {
         let queued = self.node.cluster.sessions().session_info(&self.mailbox.client);
-        let mut total = queued.map_or((0, 0), |info| {
+        let (mut messages, mut bytes) = queued.map_or((0, 0), |info| {
             (info.queued_messages as usize, info.queued_bytes as usize)
         });
         for (_, copy) in parts.iter().flat_map(|part| &part.copies) {
-            total = (
-                total.0 + 1,
-                total.1 + copy.topic.len() + copy.properties.len() + copy.payload.len(),
-            );
+            messages += 1;
+            bytes += copy.topic.len() + copy.properties.len() + copy.payload.len();
         }
         let limits = &self.node.live().session;
-        total.0 == 1 || total.0 <= limits.queue_messages_max && total.1 <= limits.queue_bytes_max
+        messages == 1 || messages <= limits.queue_messages_max && bytes <= limits.queue_bytes_max
     }
 
     /// The commands for a part before protocol 4, each of which carries its message.
@@ -271,11 +271,5 @@ impl Reader {
             ..proto::Append::default()
         });
         appends.map(Command::Append).map(command).collect()
-    }
-}
-
-fn command(command: Command) -> ShardCommand {
-    ShardCommand {
-        command: Some(command),
     }
 }

@@ -24,7 +24,7 @@ impl<S: Stream> Connection<S> {
             stays
         });
         metrics.dropped(QoS::AtLeastOnce, taken - shared.len());
-        let events = mailbox.take_oldest(&mut excess);
+        let events = mailbox.take_oldest(excess);
         let mut shared = self.in_cluster_view(shared);
         for event in events {
             match event {

@@ -17,8 +17,6 @@ pub(super) struct SupersededTopics {
     pub(super) in_queue: bool,
     /// Copies are being read for a SUBSCRIBE.
     is_reading: bool,
-    /// Further pages of copies follow.
-    pub(super) has_pages: bool,
     /// Number of the current SUBSCRIBE.
     reading: u64,
 }
@@ -46,9 +44,9 @@ impl SupersededTopics {
         self.is_reading = false;
     }
 
-    /// Whether copies may be waiting for the client.
+    /// Whether copies are being read for a SUBSCRIBE, or may be in the replicated queue.
     pub(super) fn may_have_copies(&self) -> bool {
-        self.in_queue || self.is_reading || self.has_pages
+        self.in_queue || self.is_reading
     }
 
     /// Remembers a value that was sent to the client.
@@ -82,9 +80,9 @@ impl SupersededTopics {
         }
     }
 
-    /// Forgets everything, unless copies are still waiting.
+    /// Forgets all values. Call this when no copies are waiting.
     pub(super) fn clear(&mut self) {
-        if !self.may_have_copies() && !self.topics.is_empty() {
+        if !self.topics.is_empty() {
             self.topics = HashMap::default();
         }
     }

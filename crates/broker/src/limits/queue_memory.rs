@@ -148,10 +148,10 @@ impl HeldMemory {
     pub(crate) fn keep(&self, publication: &Publication) -> Publication {
         let count = |bytes| self.part().count(bytes);
         if publication.payload_len() < LARGE_BYTES {
-            return publication.compact_with(count);
+            return publication.compact(count);
         }
         let payload = self.memory.account.share(self.part(), publication.payload());
         let head = publication.with_payload(Bytes::new());
-        head.compact_with(count).with_payload(payload)
+        head.compact(count).with_payload(payload)
     }
 }

@@ -19,8 +19,7 @@ pub(super) struct Shedding {
     rounds: u32,
 }
 
-/// The connections of one tenant that have messages waiting.
-#[derive(Default)]
+/// One tenant, with those of its connections that have messages waiting.
 struct Holders {
     /// Memory of the tenant, in which shared bytes count once.
     used: u64,
@@ -52,13 +51,18 @@ fn by_tenant(mailboxes: Vec<Arc<Mailbox>>) -> Vec<Holders> {
     let (mut tenants, mut places) = (Vec::new(), HashMap::default());
     for mailbox in mailboxes {
         let (waiting, part) = mailbox.waiting();
-        let place = *places.entry(Arc::as_ptr(&part)).or_insert(tenants.len());
-        tenants.resize_with(tenants.len().max(place + 1), Holders::default);
-        tenants[place].used = part.used();
         // A tenant counts even if only its sockets hold memory.
-        tenants[place]
-            .waiting
-            .extend((waiting != [0, 0]).then_some((mailbox, waiting)));
+        let place = *places.entry(Arc::as_ptr(&part)).or_insert_with(|| {
+            tenants.push(Holders {
+                used: 0,
+                waiting: Vec::new(),
+            });
+            tenants.len() - 1
+        });
+        tenants[place].used = part.used();
+        if waiting != [0, 0] {
+            tenants[place].waiting.push((mailbox, waiting));
+        }
     }
     tenants
 }

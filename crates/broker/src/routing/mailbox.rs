@@ -107,7 +107,7 @@ impl Event {
     }
 
     /// Whether the receiver gets the event's messages above QoS 0.
-    pub(crate) fn is_acknowledged(&self) -> bool {
+    fn is_acknowledged(&self) -> bool {
         match self {
             Event::Deliver { batch, grant } => batch.qos.min(grant.qos) > QoS::AtMostOnce,
             Event::DeliverOne(delivery) => delivery.qos > QoS::AtMostOnce,
@@ -331,9 +331,8 @@ impl Mailbox {
         self.change(|inner| inner.flags.shed_to = Some(kept));
     }
 
-    /// Removes the oldest messages of each kind until they have freed these bytes, which are
-    /// reduced accordingly.
-    pub(crate) fn take_oldest(&self, bytes: &mut Waiting) -> Vec<Event> {
+    /// Removes the oldest messages of each kind until they have freed these bytes.
+    pub(crate) fn take_oldest(&self, mut bytes: Waiting) -> Vec<Event> {
         let inner = &mut *self.inner.lock();
         let goes = |event: &mut Event| {
             let (size, left) = (event.bytes(), &mut bytes[usize::from(event.is_acknowledged())]);
@@ -441,12 +440,12 @@ impl Mailbox {
     pub(crate) fn put_back(&self, events: impl Iterator<Item = Event>) {
         let mut inner = self.inner.lock();
         let later = std::mem::take(&mut inner.events);
-        for event in events {
+        for mut event in events {
+            event.compact(&inner.held);
             inner.bytes.add(event.bytes());
             inner.events.push(event);
         }
         inner.events.extend(later);
-        inner.is_stuck = false;
         inner.note_stuck();
     }
 

@@ -157,10 +157,10 @@ impl Shards {
                     .iter()
                     .all(|body| sent.binary_search(&body.digest).is_ok())
         };
-        let Some(slot) = self
-            .slot(shard)
-            .filter(|_| !lacking.is_empty() && !last_sent.iter().any(is_recent))
-        else {
+        if lacking.is_empty() || last_sent.iter().any(is_recent) {
+            return true;
+        }
+        let Some(slot) = self.slot(shard) else {
             return true;
         };
         let request = KeepBodies {

@@ -77,7 +77,8 @@ impl Shards {
     }
 }
 
-pub(crate) fn command(command: shard_command::Command) -> ShardCommand {
+/// Wraps a command for a proposal to a shard.
+pub fn command(command: shard_command::Command) -> ShardCommand {
     ShardCommand {
         command: Some(command),
     }

@@ -92,19 +92,19 @@ impl Operator {
 
     /// Commits the entries of one shard. Returns the outcomes with the indexes of their parts.
     async fn commit_in_order(&self, entries: &[Entry]) -> Vec<(usize, Restored)> {
-        let (mut restored, mut failure) = (Vec::new(), None);
+        let indexes = entries.iter().flat_map(|entry| entry.indexes.iter().copied());
+        let mut outcomes = Vec::new();
         for entry in entries {
-            // Later entries would miss the sessions of a failed one.
-            let outcomes = match failure.take() {
-                Some(error) => Err(error),
-                None => self.commit(entry).await,
-            };
-            let outcomes = outcomes.unwrap_or_else(|error| {
-                vec![Restored::Failed(failure.insert(error).to_string()); entry.indexes.len()]
-            });
-            restored.extend(entry.indexes.iter().copied().zip(outcomes));
+            match self.commit(entry).await {
+                Ok(committed) => outcomes.extend(committed),
+                Err(error) => {
+                    // Later entries would miss the sessions of this one, so they fail with it.
+                    outcomes.resize(indexes.clone().count(), Restored::Failed(error.to_string()));
+                    break;
+                }
+            }
         }
-        restored
+        indexes.zip(outcomes).collect()
     }
 
     async fn commit(&self, entry: &Entry) -> Result<Vec<Restored>, ProposeError> {
@@ -161,10 +161,7 @@ impl Operator {
             }
             None => return Err("neither a session nor a message".to_owned()),
         };
-        let command = ShardCommand {
-            command: Some(command),
-        };
-        Ok((shard, command, bytes))
+        Ok((shard, cluster::command(command), bytes))
     }
 
     fn session(&self, backup: u64, session: RestoreSession) -> Result<RestoreSession, String> {
@@ -206,19 +203,21 @@ impl Operator {
     }
 }
 
-/// For each part, whether it is a message that other sessions may wait for, too: a large one, or
-/// one that comes again. A digest would cost too much memory for each of the others.
+/// Marks the parts whose messages get a digest: large ones, and those that occur more than once.
+/// Other sessions may wait for these, too. A digest for every message would cost too much memory.
 fn shared_messages(parts: &[SessionPart]) -> Vec<bool> {
     let contents = parts.iter().map(|part| match &part.part {
         Some(Part::Message(message)) => message.publication.as_ref().map(|one| (&one.topic, &one.payload)),
         _ => None,
     });
     let mut counts: HashMap<_, usize> = HashMap::default();
-    for content in contents.clone().flatten() {
+    let is_counted =
+        |(_, payload): &(&String, &Bytes)| (COPIED_BYTES_MAX..LARGE_BYTES).contains(&payload.len());
+    for content in contents.clone().flatten().filter(is_counted) {
         *counts.entry(content).or_default() += 1;
     }
     let is_shared = |content: (&String, &Bytes)| {
-        content.1.len() >= LARGE_BYTES || content.1.len() >= COPIED_BYTES_MAX && counts[&content] > 1
+        content.1.len() >= LARGE_BYTES || is_counted(&content) && counts[&content] > 1
     };
     contents.map(|content| content.is_some_and(is_shared)).collect()
 }
