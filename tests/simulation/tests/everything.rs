@@ -149,11 +149,18 @@ fn heartbeats_that_wait_for_the_disk_are_caught() {
 }
 
 #[test]
+fn elections_succeed_over_slow_links() {
+    for_seeds("elections_succeed_over_slow_links", |seed| {
+        follow(&three(seed), &[Suffer(DeadBesideSlowLinks)])
+    });
+}
+
+#[test]
 fn deadlines_below_the_round_trip_are_caught() {
     catches(
         "a healthy node does not serve",
         three,
-        &[Suffer(AllLinksSlow)],
+        &[Suffer(DeadBesideSlowLinks)],
         |options| options.faults.short_deadlines = true,
     );
 }

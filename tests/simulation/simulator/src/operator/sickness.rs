@@ -50,6 +50,8 @@ pub enum Sickness {
     SlowLinks,
     /// All links have a round trip of 300 ms.
     AllLinksSlow,
+    /// The same, and the node loses its power. So the others hold elections over slow links.
+    DeadBesideSlowLinks,
     /// All disks hang for five seconds.
     AllDisksStalled,
     /// The node's clock is an hour off, also over a restart.
@@ -61,7 +63,7 @@ pub enum Sickness {
 }
 
 impl Sickness {
-    /// Every sickness.
+    /// Every sickness with a single cause.
     pub const ALL: [Self; 18] = [
         Self::Dead,
         Self::StalledDisk,
@@ -112,6 +114,10 @@ impl Operator {
         }
         match sickness {
             Sickness::Dead => self.world.fault(Fault::Restart(node)),
+            Sickness::DeadBesideSlowLinks => {
+                self.world.fault(Fault::Heal);
+                self.world.fault(Fault::Restart(node));
+            }
             Sickness::Starved => self.world.fault(Fault::Release(node)),
             _ => self.world.fault(Fault::Heal),
         }
@@ -158,7 +164,8 @@ impl Operator {
                 "only nodes {serving:?} are ready"
             );
             // A new filter of a persistent session takes about ten round trips.
-            let within = STEP_TIMEOUT * if sickness == Sickness::AllLinksSlow { 2 } else { 1 };
+            let are_links_slow = matches!(sickness, Sickness::AllLinksSlow | Sickness::DeadBesideSlowLinks);
+            let within = STEP_TIMEOUT * if are_links_slow { 2 } else { 1 };
             visit_all(&self.world, &serving, within).await?;
             self.await_naming(serving[0], suspects).await?;
             Ok(serving)
@@ -373,6 +380,7 @@ fn faults(sickness: Sickness, (node, other): (usize, usize), all: &[usize]) -> (
             .filter(move |peer| **peer != one)
             .map(move |peer| Fault::FarLink(one, *peer, FAR))
     };
+    let all_far = || all.iter().flat_map(|one| far_from(*one));
     let faults = match sickness {
         Sickness::StalledDisk => vec![Fault::SlowDisk(node, Some(HANGING))],
         Sickness::SlowDisk => vec![Fault::SlowDisk(node, Some(Duration::from_millis(1500)))],
@@ -381,7 +389,8 @@ fn faults(sickness: Sickness, (node, other): (usize, usize), all: &[usize]) -> (
         Sickness::Firewalled => vec![Fault::Firewall(node)],
         Sickness::CutOff => vec![Fault::Partition(vec![node], others().collect())],
         Sickness::SlowLinks => far_from(node).collect(),
-        Sickness::AllLinksSlow => return (all.iter().flat_map(|one| far_from(*one)).collect(), Vec::new()),
+        Sickness::AllLinksSlow => return (all_far().collect(), Vec::new()),
+        Sickness::DeadBesideSlowLinks => all_far().chain([Fault::Crash(node)]).collect(),
         _ => vec![Fault::Crash(node)],
     };
     (faults, vec![node])
