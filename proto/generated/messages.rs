@@ -1016,8 +1016,8 @@ pub struct RestoreMessage {
     /// The client has sent its PUBREC, so only the PUBREL is to be sent.
     #[prost(bool, tag = "9")]
     pub received: bool,
-    /// In place of `publication`: a message from `KeepBody`. Rejected as NO_BODY if it is unknown.
-    /// Since protocol 4.
+    /// The digest of a message from `KeepBody`, which replaces `publication`. Rejected as NO_BODY
+    /// if it is unknown. Since protocol 4.
     #[prost(bytes = "bytes", tag = "10")]
     pub digest: ::prost::bytes::Bytes,
 }
@@ -1989,8 +1989,8 @@ pub struct SnapshotChunk {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotProgress {
-    /// The receiver has the snapshot's bodies up to this key: from its own checkpoint, or from parts
-    /// of this snapshot or an earlier one. Empty: it has none.
+    /// The receiver has the snapshot's bodies up to this key: from its own checkpoint, or from
+    /// parts of this snapshot or an earlier one. Empty: it has none.
     #[prost(bytes = "bytes", tag = "1")]
     pub last_body: ::prost::bytes::Bytes,
     /// The number of records received.

@@ -77,8 +77,8 @@ pub struct Blank {}
 /// its Raft entry and the position of its command in that entry.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Spilled {
-    /// Segments and tree have the bodies of all messages that the state refers to, from entries up to
-    /// this index.
+    /// Segments and tree have the bodies of all messages that the state refers to, from entries up
+    /// to this index.
     #[prost(uint64, tag = "1")]
     pub up_to: u64,
     /// Bodies that are still to be removed from the tree: the index and the position of each.

@@ -198,7 +198,7 @@ impl StateStore {
         for (key, value) in records {
             cut(key, &value, &mut writes);
         }
-        // Of several writes of a key, the last one counts.
+        // The map keeps only the last write of each key.
         self.write(BTreeMap::from_iter(writes).into_iter().collect())
     }
 

@@ -34,7 +34,7 @@ struct Rollout {
     name: String,
     way: Way,
     sizes: Vec<usize>,
-    /// For each device: whether it is persistent, and its window.
+    /// The devices: whether each has a persistent session, and its Receive Maximum.
     devices: Vec<(bool, u16)>,
 }
 

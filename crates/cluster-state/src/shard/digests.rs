@@ -16,7 +16,7 @@ use crate::encoding::{Changes, RestoreError, fault};
 /// together.
 const PIN_MS: u64 = 4 * 60_000;
 const PIN_STEP_MS: u64 = 60_000;
-/// Beyond these limits, the oldest pins end with the next `Tick`.
+/// Limits of all pins together. The next `Tick` ends the oldest pins that exceed them.
 const PINS_MAX: usize = 4096;
 const PINNED_BYTES_MAX: u64 = 32 << 20;
 

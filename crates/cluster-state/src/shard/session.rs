@@ -87,7 +87,7 @@ pub(crate) struct Session {
     /// unknown.
     pub(crate) window: u32,
     pub(crate) subscriptions: BTreeMap<Arc<str>, Options>,
-    /// Where the remaining retained messages of subscriptions begin.
+    /// The position of each subscription that has not got all its retained messages, by filter.
     pub(crate) retained: BTreeMap<Arc<str>, RetainedPosition>,
     pub(crate) queue: Queue,
     pub(crate) sweep: Sweep,

@@ -75,7 +75,7 @@ pub(crate) trait Machine: Send + Sync + 'static {
 /// The message bodies of a snapshot that is being sent.
 pub(crate) struct SnapshotBodies {
     pub(crate) segments: Segments,
-    /// In order.
+    /// The keys of the bodies, sorted.
     pub(crate) keys: Vec<SegmentKey>,
 }
 

@@ -15,7 +15,7 @@ use foldhash::HashMap;
 use memory::{Account, COPIED_BYTES_MAX, Pool, Reservation, SESSION_READ_BYTES, Use};
 use parking_lot::Mutex;
 
-/// Beyond the cache, bodies on their way to clients may take this part of the node's budget.
+/// Bodies on their way to clients may take this part of the node's budget, besides the cache.
 const IN_TRANSIT_PART: u64 = 16;
 /// This part of the cache stays, however many payloads sockets hold.
 const KEPT_PART: u64 = 4;

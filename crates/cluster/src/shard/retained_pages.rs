@@ -21,8 +21,8 @@ const LOOKS_PER_BATCH: usize = 1000;
 /// Number of requests to other nodes at the same time. Most find nothing.
 const REQUESTS_MAX: usize = 32;
 
-/// For each shard, the log index that covers all retained messages acknowledged before a SUBSCRIBE.
-/// The default is that of a node that is alone.
+/// The log index of each shard that covers all retained messages acknowledged before a SUBSCRIBE.
+/// The default has no indexes, because a single node is always up to date.
 #[derive(Clone, Debug, Default)]
 pub struct RetainedBarrier(Option<Arc<[Result<LogIndex, ProposeError>]>>);
 
@@ -34,7 +34,7 @@ pub struct RetainedRead {
     /// The shard after the last one that can have messages for the filter.
     end: u16,
     after_topic: String,
-    /// Where the search continues, if it has passed topics that do not match.
+    /// The topic at which the search continues, if it has passed topics that do not match.
     searched_to: Option<String>,
 }
 
@@ -43,7 +43,7 @@ pub struct RetainedRead {
 pub struct RetainedRoom {
     /// Number of messages.
     pub messages: usize,
-    /// Their size.
+    /// Total size of the messages.
     pub bytes: usize,
     /// Whether to wait for the memory for a large message of another node. Otherwise the page ends.
     pub waits: bool,
@@ -69,7 +69,7 @@ impl RetainedBarrier {
 }
 
 impl RetainedRead {
-    /// Where the remaining messages begin. None: all were read.
+    /// The position of the first unread message. `None`: all were read.
     pub fn position(&self) -> Option<RetainedPosition> {
         (self.shard < self.end).then(|| RetainedPosition {
             shard: self.shard.into(),

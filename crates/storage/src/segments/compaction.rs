@@ -30,7 +30,7 @@ impl Segments {
             }
         }
         let mut copied = 0;
-        // From the back, so that the positions of the other runs stay valid.
+        // The last run goes first, so that the positions of the others stay valid.
         for run in kept.sparse_runs(&live).into_iter().rev() {
             let bytes: u64 = live[run.clone()].iter().sum();
             if copied >= self.directory.file_bytes()

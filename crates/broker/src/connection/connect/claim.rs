@@ -488,8 +488,8 @@ fn resumed(connected: &Connected) -> ResumedSession {
 
 impl Attachment {
     /// Enters a resumed session's subscriptions into this node's router. Those that the rules no
-    /// longer allow are removed from the session.
-    /// Returns those that have not got all their retained messages.
+    /// longer allow are removed from the session. Returns the subscriptions that have not got all
+    /// their retained messages.
     async fn resume(
         &mut self,
         connected: &Connected,

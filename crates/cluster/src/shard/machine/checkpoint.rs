@@ -230,7 +230,7 @@ impl Shard {
         needed: &[MessageId],
     ) -> Result<(), StorageError> {
         disk.require_intact()?;
-        // Without changes, a failure to append to segments loses nothing.
+        // A failed append to segments loses nothing if there are no changes to write.
         disk.failed = !changes.is_empty() || !disk.spilled.uses_segments();
         let up_to = self.spill(disk, spill_to, needed)?;
         disk.failed = true;

@@ -30,7 +30,7 @@ type Loaded = HashMap<MessageId, Option<Arc<Publication>>>;
 #[derive(Default)]
 pub(super) struct Loads {
     by_client: Mutex<HashMap<Arc<str>, Load>>,
-    /// For small loads and for large ones.
+    /// One lock for small loads and one for large loads.
     turns: [tokio::sync::Mutex<()>; 2],
 }
 

@@ -36,7 +36,7 @@ impl Rollout {
             let reason = publisher.expect_puback(packet_id).await?.reason_code;
             ensure!((reason as u8) < 0x80, "{reason:?}");
         }
-        // With its window full, the device is sent no further page.
+        // The device gets no further page, because its window is full after one message.
         let options = ConnectOptions::v5(&root).persistent().receive_maximum(1);
         let mut device = connect_at_last(world.any_node(), options).await?;
         subscribe(&mut device, &root).await?;
