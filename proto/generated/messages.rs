@@ -124,11 +124,378 @@ impl BanKind {
         }
     }
 }
+/// An application message. `properties` are the MQTT 5.0 properties that every receiver gets, in
+/// wire format.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Publication {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub properties: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub payload: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "4")]
+    pub qos: u32,
+    #[prost(bool, tag = "5")]
+    pub retain: bool,
+    /// Expiry time in milliseconds since the Unix epoch. 0: never.
+    #[prost(uint64, tag = "6")]
+    pub expires_at_ms: u64,
+    /// The publisher's client id, for No Local and for message order.
+    #[prost(string, tag = "7")]
+    pub publisher: ::prost::alloc::string::String,
+    /// The quota that a retained message counts against: `user:NAME` or `tenant:NAME`. Empty: no
+    /// quota, or not retained.
+    #[prost(string, tag = "8")]
+    pub owner: ::prost::alloc::string::String,
+}
+/// Consecutive sequence numbers or offsets.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SequenceRange {
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    #[prost(uint64, tag = "2")]
+    pub last: u64,
+}
+/// A stored sequence of messages. Also the value of the meta group's key `t`, name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Stream {
+    /// Never used again. Set by the meta group.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The complete `$share/name/filter` for a group's backlog. Other streams have no `$` in front.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The shard of each partition, all different. Set by the meta group.
+    #[prost(uint32, repeated, tag = "4")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    /// The topic selects the partition. Otherwise the publisher's client id does.
+    #[prost(bool, tag = "5")]
+    pub is_keyed_by_topic: bool,
+    /// An operator has declared it. Otherwise it is a group that ends with its last member.
+    #[prost(bool, tag = "6")]
+    pub is_declared: bool,
+    /// Age up to which messages are kept. A group keeps unfinished messages longer. 0: a group keeps
+    /// no finished messages, and another stream has no age limit.
+    #[prost(uint64, tag = "7")]
+    pub keep_for_ms: u64,
+    /// Limit for all partitions together. 0: only the disk limits it.
+    #[prost(uint64, tag = "8")]
+    pub bytes_max: u64,
+    /// Failed deliveries after which a group's message becomes a dead letter.
+    #[prost(uint32, tag = "9")]
+    pub deliveries_max: u32,
+    /// Increases with each change, and when a member joins. Set by the meta group.
+    #[prost(uint64, tag = "10")]
+    pub version: u64,
+    /// The number of rewinds, and the time that the last one went back to.
+    #[prost(uint64, tag = "11")]
+    pub rewinds: u64,
+    #[prost(uint64, tag = "12")]
+    pub rewound_to_ms: u64,
+}
+/// A command of the meta group.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeStream {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(oneof = "change_stream::Change", tags = "2, 3, 4, 5")]
+    pub change: ::core::option::Option<change_stream::Change>,
+}
+/// Nested message and enum types in `ChangeStream`.
+pub mod change_stream {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "2")]
+        Open(super::OpenGroup),
+        #[prost(message, tag = "3")]
+        Declare(super::DeclareStream),
+        #[prost(message, tag = "4")]
+        Delete(super::DeleteStream),
+        #[prost(message, tag = "5")]
+        Rewind(super::RewindGroup),
+    }
+}
+/// Gives a shared subscription a stream, unless it has one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenGroup {
+    #[prost(uint32, tag = "1")]
+    pub partitions: u32,
+    #[prost(bool, tag = "2")]
+    pub is_keyed_by_topic: bool,
+    /// An undeclared stream with this version was seen without members. A new one replaces it.
+    #[prost(uint64, tag = "3")]
+    pub abandoned_version: u64,
+}
+/// Creates a stream or a group, or changes it. The fields are those of `Stream`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeclareStream {
+    /// Empty for a group, whose name has the filter.
+    #[prost(string, repeated, tag = "1")]
+    pub filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Absent: the default, or the value of the existing stream. Neither of them can be changed.
+    #[prost(uint32, optional, tag = "2")]
+    pub partitions: ::core::option::Option<u32>,
+    #[prost(bool, optional, tag = "3")]
+    pub is_keyed_by_topic: ::core::option::Option<bool>,
+    #[prost(uint64, tag = "4")]
+    pub keep_for_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub bytes_max: u64,
+    /// 0: the default.
+    #[prost(uint32, tag = "6")]
+    pub deliveries_max: u32,
+}
+/// Deletes a stream with its messages, if it has this version.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteStream {
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+}
+/// Moves a group's position to a time. Later messages are unfinished, and earlier ones finished.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RewindGroup {
+    #[prost(uint64, tag = "1")]
+    pub to_ms: u64,
+    /// The new `Stream.rewinds`. A repeated command changes nothing.
+    #[prost(uint64, tag = "2")]
+    pub rewinds: u64,
+}
+/// A message of a stream.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamRecord {
+    #[prost(uint64, tag = "1")]
+    pub stored_at_ms: u64,
+    /// 0: never.
+    #[prost(uint64, tag = "2")]
+    pub expires_at_ms: u64,
+    /// Hashes for the strategies of shared subscriptions.
+    #[prost(fixed32, tag = "3")]
+    pub publisher_key: u32,
+    #[prost(fixed32, tag = "4")]
+    pub topic_key: u32,
+    /// An encoded `Publication`. A partition's leader passes it on without decoding it.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub publication: ::prost::bytes::Bytes,
+}
+/// The payload of a stream's message bodies. Encoded blocks are joined by concatenation.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StreamBlock {
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<StreamRecord>,
+}
+/// Replaces the list of a shard's partitions, unless the shard has a later one.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SyncPartitions {
+    /// Streams with a higher id did not exist yet. Their partitions stay.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub plans: ::prost::alloc::vec::Vec<PartitionPlan>,
+}
+/// The part of a `Stream` that a shard needs.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionPlan {
+    #[prost(uint64, tag = "1")]
+    pub stream: u64,
+    #[prost(bool, tag = "2")]
+    pub is_group: bool,
+    #[prost(bool, tag = "3")]
+    pub keeps_finished: bool,
+    #[prost(uint64, tag = "4")]
+    pub rewinds: u64,
+    #[prost(uint64, tag = "5")]
+    pub rewound_to_ms: u64,
+}
+/// A command for a stream's partition in this shard. Rejected as NO_STREAM if it was deleted.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PartitionCommand {
+    #[prost(uint64, tag = "1")]
+    pub stream: u64,
+    /// Its payload is a `StreamBlock` with one record, for `append`, `bury` and `restore`. For
+    /// `transfer` it is the message itself.
+    #[prost(message, optional, tag = "2")]
+    pub body: ::core::option::Option<Publication>,
+    /// `settle`, `bury` and `transfer` are rejected as STALE_EPOCH after a further rewind.
+    #[prost(uint64, tag = "3")]
+    pub rewinds: u64,
+    #[prost(oneof = "partition_command::Action", tags = "4, 5, 6, 7, 8, 9, 10")]
+    pub action: ::core::option::Option<partition_command::Action>,
+}
+/// Nested message and enum types in `PartitionCommand`.
+pub mod partition_command {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "4")]
+        Append(super::AppendRecord),
+        #[prost(message, tag = "5")]
+        Settle(super::Settle),
+        #[prost(message, tag = "6")]
+        Bury(super::DeadLetter),
+        #[prost(message, tag = "7")]
+        Transfer(super::Transfer),
+        #[prost(message, tag = "8")]
+        Requeue(super::Requeue),
+        #[prost(message, tag = "9")]
+        Trim(super::Trim),
+        #[prost(message, tag = "10")]
+        Restore(super::RestoreRecord),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendRecord {
+    #[prost(uint64, tag = "1")]
+    pub stored_at_ms: u64,
+    /// As in `Append`.
+    #[prost(uint32, optional, tag = "2")]
+    pub source_shard: ::core::option::Option<u32>,
+    #[prost(uint64, tag = "3")]
+    pub source_number: u64,
+    #[prost(uint64, tag = "4")]
+    pub source_floor: u64,
+    /// Limits for a group's unfinished messages, from the proposer's configuration. 0: none.
+    #[prost(uint64, tag = "5")]
+    pub messages_max: u64,
+    #[prost(uint64, tag = "6")]
+    pub bytes_max: u64,
+    #[prost(bool, tag = "7")]
+    pub drop_oldest: bool,
+}
+/// Records what has become of a group's messages.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Settle {
+    /// Acknowledged, or skipped after a rewind.
+    #[prost(message, repeated, tag = "1")]
+    pub finished: ::prost::alloc::vec::Vec<SequenceRange>,
+    /// Dropped, because they have expired or no member can receive them.
+    #[prost(message, repeated, tag = "2")]
+    pub expired: ::prost::alloc::vec::Vec<SequenceRange>,
+    #[prost(message, repeated, tag = "3")]
+    pub declined: ::prost::alloc::vec::Vec<SequenceRange>,
+    /// Sent to a member whose connection ended without an acknowledgement.
+    #[prost(message, repeated, tag = "4")]
+    pub attempts: ::prost::alloc::vec::Vec<Attempt>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Attempt {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// Failed deliveries so far. The highest number counts.
+    #[prost(uint32, tag = "2")]
+    pub failures: u32,
+    /// The hash of the member's client id.
+    #[prost(fixed32, tag = "3")]
+    pub member_key: u32,
+}
+/// A message that has failed too often. As a command, it takes the message out of the backlog.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeadLetter {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(uint32, tag = "2")]
+    pub deliveries: u32,
+    /// The client id of the last member, and the time of the failure.
+    #[prost(string, tag = "3")]
+    pub member: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub failed_at_ms: u64,
+}
+/// Gives a QoS 2 message to a member for good. Rejected as NO_BODY if it is finished already.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Transfer {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// With these, the message goes through the outbox to the member's persistent session, and the
+    /// answer has its `outbox_number`. Otherwise the proposer delivers it.
+    #[prost(string, tag = "2")]
+    pub share_filter: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(uint32, optional, tag = "4")]
+    pub shard: ::core::option::Option<u32>,
+}
+/// Appends dead letters to the backlog again. The answer is `Appended`, with their number.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Requeue {
+    /// Empty: all.
+    #[prost(uint64, repeated, tag = "1")]
+    pub offsets: ::prost::alloc::vec::Vec<u64>,
+    /// Delete them instead.
+    #[prost(bool, tag = "2")]
+    pub discards: bool,
+}
+/// Deletes the oldest messages.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Trim {
+    /// Messages stored before this time go, except a group's unfinished ones.
+    #[prost(uint64, tag = "1")]
+    pub before_ms: u64,
+    #[prost(uint64, optional, tag = "2")]
+    pub bytes_max: ::core::option::Option<u64>,
+    /// A group above `bytes_max` keeps its unfinished messages, and refuses new ones until this time.
+    /// 0: it drops the oldest.
+    #[prost(uint64, tag = "3")]
+    pub refuses_until_ms: u64,
+}
+/// Appends a message from a backup, unless this backup has restored it before.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreRecord {
+    #[prost(uint64, tag = "1")]
+    pub backup: u64,
+    /// Numbers ascend within a series.
+    #[prost(uint32, tag = "2")]
+    pub series: u32,
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    #[prost(uint64, tag = "4")]
+    pub stored_at_ms: u64,
+    #[prost(bool, tag = "5")]
+    pub is_finished: bool,
+    /// Its `offset` is ignored.
+    #[prost(message, optional, tag = "6")]
+    pub dead_letter: ::core::option::Option<DeadLetter>,
+}
+/// Records how far a subscription of a persistent session has read a stream.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrackStream {
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    #[prost(message, optional, tag = "3")]
+    pub position: ::core::option::Option<StreamPosition>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamPosition {
+    /// The subscription's name in the session, where it has QoS 0 so that nothing is queued for it.
+    #[prost(string, tag = "1")]
+    pub subscription: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub qos: u32,
+    #[prost(string, tag = "3")]
+    pub stream_name: ::prost::alloc::string::String,
+    /// The filter that access rules are asked about. With `is_filtered` it also selects the messages.
+    #[prost(string, tag = "4")]
+    pub filter: ::prost::alloc::string::String,
+    #[prost(bool, tag = "8")]
+    pub is_filtered: bool,
+    /// Earlier messages are skipped.
+    #[prost(uint64, tag = "5")]
+    pub from_ms: u64,
+    /// The first unfinished offset of each partition of the stream with this id. Another stream of the
+    /// same name is read from its start.
+    #[prost(uint64, tag = "6")]
+    pub stream: u64,
+    #[prost(uint64, repeated, tag = "7")]
+    pub offsets: ::prost::alloc::vec::Vec<u64>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MetaCommand {
     #[prost(
         oneof = "meta_command::Command",
-        tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13"
+        tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13, 14"
     )]
     pub command: ::core::option::Option<meta_command::Command>,
 }
@@ -161,6 +528,8 @@ pub mod meta_command {
         DeclareSettings(super::DeclareSettings),
         #[prost(message, tag = "13")]
         RecordVoters(super::RecordVoters),
+        #[prost(message, tag = "14")]
+        ChangeStream(super::ChangeStream),
     }
 }
 /// Raises the version of the peer protocol that the cluster may use. All members support it; older
@@ -410,6 +779,9 @@ pub struct MetaRecord {
     /// The tenant settings that all nodes use. Absent until the members have declared theirs.
     #[prost(message, optional, tag = "6")]
     pub tenants: ::core::option::Option<TenantSettings>,
+    /// The highest id or version of a stream so far.
+    #[prost(uint64, tag = "7")]
+    pub streams_version: u64,
 }
 /// Key `p`, shard: the nodes with a replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -445,31 +817,6 @@ pub struct ShareMemberRecord {
     #[prost(uint64, tag = "2")]
     pub version: u64,
 }
-/// An application message. `properties` are the MQTT 5.0 properties that every receiver gets, in
-/// wire format.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Publication {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub properties: ::prost::bytes::Bytes,
-    #[prost(bytes = "bytes", tag = "3")]
-    pub payload: ::prost::bytes::Bytes,
-    #[prost(uint32, tag = "4")]
-    pub qos: u32,
-    #[prost(bool, tag = "5")]
-    pub retain: bool,
-    /// Expiry time in milliseconds since the Unix epoch. 0: never.
-    #[prost(uint64, tag = "6")]
-    pub expires_at_ms: u64,
-    /// The publisher's client id, for No Local and for message order.
-    #[prost(string, tag = "7")]
-    pub publisher: ::prost::alloc::string::String,
-    /// The quota that a retained message counts against: `user:NAME` or `tenant:NAME`. Empty: no
-    /// quota, or not retained.
-    #[prost(string, tag = "8")]
-    pub owner: ::prost::alloc::string::String,
-}
 /// A Raft entry of a shard: a batch of commands, with a timestamp from the leader.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardEntry {
@@ -501,7 +848,7 @@ pub struct Origin {
 pub struct ShardCommand {
     #[prost(
         oneof = "shard_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
     )]
     pub command: ::core::option::Option<shard_command::Command>,
 }
@@ -555,6 +902,12 @@ pub mod shard_command {
         QueueRetained(super::QueueRetained),
         #[prost(message, tag = "23")]
         TrackRetained(super::TrackRetained),
+        #[prost(message, tag = "24")]
+        Partition(super::PartitionCommand),
+        #[prost(message, tag = "25")]
+        SyncPartitions(super::SyncPartitions),
+        #[prost(message, tag = "26")]
+        TrackStream(super::TrackStream),
     }
 }
 /// Forgets the messages of another shard's outbox after this `source_number`. That shard has lost
@@ -790,6 +1143,10 @@ pub struct Append {
     /// so that they arrive in any order. Since protocol 4.
     #[prost(uint64, optional, tag = "7")]
     pub source_floor: ::core::option::Option<u64>,
+    /// The member has borrowed the message within its window, so its queue's limits do not apply.
+    /// Since protocol 4.
+    #[prost(bool, tag = "8")]
+    pub is_borrowed: bool,
 }
 /// Stores a message that later commands name by its digest, so that the log and the disk have it
 /// once for all sessions. The shard keeps it for some minutes, or while a queue refers to it.
@@ -854,13 +1211,6 @@ pub struct RetainedPosition {
     #[prost(string, tag = "2")]
     pub after_topic: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SequenceRange {
-    #[prost(uint64, tag = "1")]
-    pub first: u64,
-    #[prost(uint64, tag = "2")]
-    pub last: u64,
-}
 /// Completes deliveries: after a PUBACK, a PUBCOMP, a PUBREC with an error, or the expiry of the
 /// message.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -919,6 +1269,7 @@ pub struct Assignment {
     /// The complete `$share/name/filter`.
     #[prost(string, tag = "2")]
     pub share_filter: ::prost::alloc::string::String,
+    /// Empty: the message goes to the group's stream.
     #[prost(string, tag = "3")]
     pub client: ::prost::alloc::string::String,
     /// The shard that queues the message for the member. Absent: its session is not persistent.
@@ -987,6 +1338,9 @@ pub struct RestoreSession {
     pub queue_bytes_max: u64,
     #[prost(bool, tag = "11")]
     pub drop_oldest: bool,
+    /// Since protocol 4.
+    #[prost(message, repeated, tag = "12")]
+    pub streams: ::prost::alloc::vec::Vec<StreamPosition>,
 }
 /// Restores a message to a session that this backup restored and that no client has connected to
 /// since. Rejected as NO_SESSION otherwise. Does nothing if the session already has a message with
@@ -1107,6 +1461,9 @@ pub struct Connected {
     /// Subscriptions that have not got all their retained messages.
     #[prost(message, repeated, tag = "13")]
     pub retained: ::prost::alloc::vec::Vec<RetainedCursor>,
+    /// Subscriptions that read a stream.
+    #[prost(message, repeated, tag = "14")]
+    pub streams: ::prost::alloc::vec::Vec<StreamPosition>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Subscribed {
@@ -1163,6 +1520,7 @@ pub mod rejected {
         SessionExists = 5,
         NoBody = 6,
         QueueFull = 7,
+        NoStream = 8,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1179,6 +1537,7 @@ pub mod rejected {
                 Self::SessionExists => "SESSION_EXISTS",
                 Self::NoBody => "NO_BODY",
                 Self::QueueFull => "QUEUE_FULL",
+                Self::NoStream => "NO_STREAM",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1192,6 +1551,7 @@ pub mod rejected {
                 "SESSION_EXISTS" => Some(Self::SessionExists),
                 "NO_BODY" => Some(Self::NoBody),
                 "QUEUE_FULL" => Some(Self::QueueFull),
+                "NO_STREAM" => Some(Self::NoStream),
                 _ => None,
             }
         }
@@ -1454,6 +1814,175 @@ pub struct Totals {
     #[prost(uint64, tag = "7")]
     pub subscriptions: u64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PartitionRequest {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(uint64, tag = "2")]
+    pub stream: u64,
+    #[prost(oneof = "partition_request::Request", tags = "3, 4, 5")]
+    pub request: ::core::option::Option<partition_request::Request>,
+}
+/// Nested message and enum types in `PartitionRequest`.
+pub mod partition_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Request {
+        #[prost(message, tag = "3")]
+        Borrow(super::Borrow),
+        #[prost(message, tag = "4")]
+        Read(super::ReadRecords),
+        #[prost(message, tag = "5")]
+        DeadLetters(super::ReadDeadLetters),
+    }
+}
+/// Asks for a group's messages. It states all that the member holds, so a lost request or answer
+/// needs no repair. It waits up to a second for messages, or until the member's next request.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Borrow {
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// Increases with each request of a membership.
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    /// The most messages in the answer.
+    #[prost(uint32, tag = "4")]
+    pub credit: u32,
+    /// Offsets that the member has, and whose end is not committed. Its other loans are over.
+    #[prost(message, repeated, tag = "5")]
+    pub held: ::prost::alloc::vec::Vec<SequenceRange>,
+    /// `held` is void unless this is the partition's number of rewinds.
+    #[prost(uint64, tag = "6")]
+    pub rewinds: u64,
+    /// Offsets that the member's rules or packet size forbid.
+    #[prost(uint64, repeated, tag = "7")]
+    pub declined: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "9")]
+    pub is_qos_0: bool,
+    /// Start of the connection, for the strategy `sticky`.
+    #[prost(uint64, tag = "10")]
+    pub since_ms: u64,
+    /// The member's last request.
+    #[prost(bool, tag = "11")]
+    pub leaves: bool,
+    /// The member has unsubscribed, and only finishes what it holds.
+    #[prost(bool, tag = "12")]
+    pub is_retiring: bool,
+    /// Increases when a connection subscribes again.
+    #[prost(uint64, tag = "8")]
+    pub membership: u64,
+}
+/// Reads messages without changing anything.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadRecords {
+    #[prost(uint64, tag = "1")]
+    pub from: u64,
+    /// Earlier messages are skipped.
+    #[prost(uint64, tag = "2")]
+    pub from_ms: u64,
+    #[prost(uint32, tag = "3")]
+    pub count_max: u32,
+    /// Wait up to a second if there are none.
+    #[prost(bool, tag = "4")]
+    pub waits: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadDeadLetters {
+    #[prost(uint64, tag = "1")]
+    pub from: u64,
+    #[prost(uint32, tag = "2")]
+    pub count_max: u32,
+}
+/// The answer to a `PartitionRequest`. It ends after the record that reaches 512 KiB.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Records {
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<OffsetRecord>,
+    /// The offset at which a read continues.
+    #[prost(uint64, tag = "2")]
+    pub next: u64,
+    /// The offset of the partition's next message.
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
+    #[prost(uint64, tag = "4")]
+    pub rewinds: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OffsetRecord {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(message, optional, tag = "2")]
+    pub record: ::core::option::Option<StreamRecord>,
+    /// For `Borrow`: its failed deliveries, and whether the last attempt went to this member.
+    #[prost(uint32, tag = "3")]
+    pub failures: u32,
+    #[prost(bool, tag = "4")]
+    pub is_repeated: bool,
+    /// For `ReadRecords`: the group has finished it.
+    #[prost(bool, tag = "5")]
+    pub is_finished: bool,
+    /// For `ReadDeadLetters`.
+    #[prost(message, optional, tag = "6")]
+    pub dead_letter: ::core::option::Option<DeadLetter>,
+}
+/// Asks a node for its replicas of partitions.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AskStreams {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeStreams {
+    /// The space that all streams may use on this node.
+    #[prost(uint64, tag = "1")]
+    pub bytes_max: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionFacts>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PartitionFacts {
+    #[prost(uint64, tag = "1")]
+    pub stream: u64,
+    #[prost(uint32, tag = "2")]
+    pub shard: u32,
+    /// This node leads the shard. Only then `members` and the rates are set.
+    #[prost(bool, tag = "3")]
+    pub leads: bool,
+    /// Stored messages. The bytes include dead letters.
+    #[prost(uint64, tag = "4")]
+    pub messages: u64,
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// A group's unfinished messages.
+    #[prost(uint64, tag = "6")]
+    pub backlog: u64,
+    /// The time of a group's oldest unfinished message, or of another stream's oldest one. Within a
+    /// block it is interpolated. 0: there is none.
+    #[prost(uint64, tag = "7")]
+    pub oldest_ms: u64,
+    #[prost(uint64, tag = "8")]
+    pub dead_letters: u64,
+    /// Counts since the stream was created.
+    #[prost(uint64, tag = "9")]
+    pub appended_total: u64,
+    #[prost(uint64, tag = "10")]
+    pub finished_total: u64,
+    #[prost(uint64, tag = "11")]
+    pub dropped_total: u64,
+    /// Averages of the last five seconds.
+    #[prost(double, tag = "12")]
+    pub appended_per_second: f64,
+    #[prost(double, tag = "13")]
+    pub finished_per_second: f64,
+    #[prost(message, repeated, tag = "14")]
+    pub members: ::prost::alloc::vec::Vec<MemberLoans>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberLoans {
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+    /// Messages that the member holds and has not finished.
+    #[prost(uint64, tag = "2")]
+    pub unfinished: u64,
+}
 /// A node's description of itself.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Introduction {
@@ -1562,7 +2091,7 @@ pub struct CallRequest {
     pub id: u64,
     #[prost(
         oneof = "call_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28"
     )]
     pub body: ::core::option::Option<call_request::Body>,
 }
@@ -1616,6 +2145,14 @@ pub mod call_request {
         SnapshotChunk(super::SnapshotChunk),
         #[prost(message, tag = "24")]
         KeepBodies(super::KeepBodies),
+        #[prost(message, tag = "25")]
+        Partition(super::PartitionRequest),
+        #[prost(message, tag = "26")]
+        AskStreams(super::AskStreams),
+        #[prost(message, tag = "27")]
+        FlushProposals(super::FlushProposals),
+        #[prost(message, tag = "28")]
+        AskQueueEnd(super::AskQueueEnd),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1624,7 +2161,7 @@ pub struct CallResponse {
     pub id: u64,
     #[prost(
         oneof = "call_response::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
     )]
     pub body: ::core::option::Option<call_response::Body>,
 }
@@ -1671,6 +2208,12 @@ pub mod call_response {
         RetainedPublished(super::RetainedPublished),
         #[prost(message, tag = "20")]
         SnapshotProgress(super::SnapshotProgress),
+        #[prost(message, tag = "21")]
+        Records(super::Records),
+        #[prost(message, tag = "22")]
+        Streams(super::NodeStreams),
+        #[prost(uint64, tag = "23")]
+        QueueEnd(u64),
     }
 }
 /// Publishes retained messages through the leader of their topics' shards. It stores and routes them
@@ -1690,6 +2233,9 @@ pub struct RetainedMessage {
     pub source_shard: ::core::option::Option<u32>,
     #[prost(uint64, tag = "3")]
     pub source_number: u64,
+    /// For QoS 0: it must not overtake earlier messages of its publisher in a queue.
+    #[prost(bool, tag = "4")]
+    pub follows: bool,
 }
 /// Sent when all destinations have answered. One answer per message.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2431,6 +2977,22 @@ pub struct ForwardMessage {
     /// the first one in the lane.
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub more_payloads: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// For QoS 0: milliseconds since its publisher's last message above QoS 0, which it must not
+    /// overtake. Absent: there was none.
+    #[prost(uint64, optional, tag = "8")]
+    pub follows_ms: ::core::option::Option<u64>,
+}
+/// Waits until the commands that a node has proposed to a shard are committed. Since protocol 4.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FlushProposals {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+}
+/// Asks the leader of a client's shard for the sequence number of its next message. Since protocol 4.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AskQueueEnd {
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForwardResponse {
@@ -2545,6 +3107,9 @@ pub struct ShardRecord {
     /// The assignments of messages that are still in the outbox.
     #[prost(message, repeated, tag = "7")]
     pub assignments: ::prost::alloc::vec::Vec<Assignment>,
+    /// The version of the last `SyncPartitions`.
+    #[prost(uint64, tag = "8")]
+    pub streams_version: u64,
 }
 /// The last entry applied from one node. Records are ordered by when their node was last heard from.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2650,6 +3215,8 @@ pub struct QueueRecord {
     pub subscription_ids: ::prost::alloc::vec::Vec<SubscriptionIds>,
     #[prost(message, repeated, tag = "7")]
     pub retained: ::prost::alloc::vec::Vec<RetainedCursor>,
+    #[prost(message, repeated, tag = "8")]
+    pub streams: ::prost::alloc::vec::Vec<StreamPosition>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InboundRecord {
@@ -2724,4 +3291,61 @@ pub mod outbox_record {
         #[prost(message, tag = "2")]
         Publication(super::Publication),
     }
+}
+/// Key `p`, stream: a partition, without its blocks and dead letters.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PartitionRecord {
+    #[prost(message, optional, tag = "1")]
+    pub plan: ::core::option::Option<PartitionPlan>,
+    #[prost(uint64, tag = "2")]
+    pub next_offset: u64,
+    /// From this offset on, each block is one message that may still be joined with others.
+    #[prost(uint64, tag = "3")]
+    pub open_from: u64,
+    /// Offsets that are finished or no longer stored.
+    #[prost(message, repeated, tag = "4")]
+    pub finished: ::prost::alloc::vec::Vec<SequenceRange>,
+    #[prost(message, repeated, tag = "5")]
+    pub attempts: ::prost::alloc::vec::Vec<Attempt>,
+    /// Below this offset, messages from before the last rewind's time are skipped.
+    #[prost(uint64, tag = "6")]
+    pub skips_before: u64,
+    #[prost(uint64, tag = "7")]
+    pub refuses_until_ms: u64,
+    #[prost(uint64, tag = "8")]
+    pub finished_total: u64,
+    #[prost(uint64, tag = "9")]
+    pub dropped_total: u64,
+    /// The backup that was restored last, and the next number of each of its series.
+    #[prost(uint64, tag = "10")]
+    pub backup: u64,
+    #[prost(message, repeated, tag = "11")]
+    pub restored: ::prost::alloc::vec::Vec<RestoredSeries>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoredSeries {
+    #[prost(uint32, tag = "1")]
+    pub series: u32,
+    #[prost(uint64, tag = "2")]
+    pub next: u64,
+}
+/// Key `t`, stream, first offset: consecutive messages of a partition that share one body.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BlockRecord {
+    #[prost(message, optional, tag = "1")]
+    pub message: ::core::option::Option<MessageReference>,
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+    #[prost(uint64, tag = "3")]
+    pub first_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub last_ms: u64,
+}
+/// Key `x`, stream, offset: a dead letter.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeadLetterRecord {
+    #[prost(message, optional, tag = "1")]
+    pub message: ::core::option::Option<MessageReference>,
+    #[prost(message, optional, tag = "2")]
+    pub letter: ::core::option::Option<DeadLetter>,
 }

@@ -89,6 +89,18 @@ pub struct Spilled {
     /// Since layout 3.
     #[prost(message, repeated, tag = "4")]
     pub segments: ::prost::alloc::vec::Vec<SegmentLength>,
+    /// Blocks of streams that are not spilled yet.
+    #[prost(message, repeated, tag = "5")]
+    pub blocks: ::prost::alloc::vec::Vec<UnspilledBlock>,
+}
+/// A block whose body is the concatenation of the bodies of other messages. Both lists have the
+/// block's id first, and then the ids of these messages.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnspilledBlock {
+    #[prost(uint64, repeated, tag = "1")]
+    pub indexes: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint32, repeated, tag = "2")]
+    pub commands: ::prost::alloc::vec::Vec<u32>,
 }
 /// A segment file, and how much of it belongs to the checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -49,7 +49,7 @@ use crate::node::Node;
 use crate::node::drain::DrainPhase;
 use crate::observe::metrics::Metrics;
 use crate::ops::observer::{NodeObserver, OutboxSignal};
-use crate::ops::{access_changes, drain, outbox, overload, sys_topics};
+use crate::ops::{access_changes, drain, groups, outbox, overload, sys_topics};
 use crate::routing::mailbox::Close;
 use crate::routing::registry::Registry;
 use crate::routing::retained_order;
@@ -355,6 +355,7 @@ fn spawn_background_tasks(node: &Arc<Node>, outboxes: Arc<OutboxSignal>) -> Join
         retained_order::run(dispatcher, registry, node.stopping.clone()).boxed(),
         access_changes::run(Arc::clone(node)).boxed(),
         drain::run(Arc::clone(node)).boxed(),
+        groups::run(Arc::clone(node)).boxed(),
         sys_topics::run(Arc::clone(node)).boxed(),
         sys_topics::gauges(Arc::clone(node)).boxed(),
         overload::run(Arc::clone(node)).boxed(),

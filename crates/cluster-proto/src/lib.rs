@@ -3,6 +3,7 @@
 
 mod ids;
 mod refusal_kind;
+mod streams;
 mod v1 {
     include!("../../../proto/generated/messages.rs");
 }

@@ -5,16 +5,18 @@
 pub mod access;
 mod encoding;
 pub mod meta;
+mod offsets;
 pub mod placement;
 pub mod shard;
 mod spread;
 
 pub use encoding::{Changes, DirtyPart, RestoreError};
 pub use meta::{MetaEffect, MetaState, SettingDifference};
+pub use offsets::Offsets;
 pub use placement::shard_of;
 pub use shard::{
-    ApplyContext, DropReason, Effect, EndReason, EntryKind, MessageCopy, MessageId, OutboxBody, OutboxItem,
-    OwnedSession, QueueItem, REFERENCE_BYTES, SessionCopy, SessionView, ShardState, Slice, Surplus,
-    source_number,
+    ApplyContext, Block, DropReason, Effect, EndReason, EntryKind, MessageCopy, MessageId, OutboxBody,
+    OutboxItem, OwnedSession, Partition, QueueItem, REFERENCE_BYTES, SessionCopy, SessionView, ShardState,
+    Slice, Surplus, source_number,
 };
 pub use spread::{copies, spread, spread_around};

@@ -7,14 +7,31 @@ pub const SLOTS: u16 = 4096;
 
 /// The slot of a client id or a topic.
 pub fn slot_of(key: &str) -> u16 {
+    (hash_of(key) % u64::from(SLOTS)) as u16
+}
+
+/// The hash of a client id or a topic that selects a partition, and a member of a group.
+pub fn key_of(text: &str) -> u32 {
+    (hash_of(text) >> 32) as u32
+}
+
+/// The claim of a group's member to a key; the highest one wins (rendezvous hashing). A member that
+/// joins or leaves moves no key between the others.
+pub fn rank(member_key: u32, key: u32) -> u64 {
+    mix(mix(u64::from(member_key) << 32 | u64::from(key)))
+}
+
+fn hash_of(key: &str) -> u64 {
     let mut hash = Fnv::default();
     hash.update(key.as_bytes());
     // FNV mixes the low bits poorly for keys that differ only at the end, so mix them again.
-    let mut bits = hash.finish();
+    mix(hash.finish())
+}
+
+fn mix(mut bits: u64) -> u64 {
     bits ^= bits >> 33;
     bits = bits.wrapping_mul(0xff51_afd7_ed55_8ccd);
-    bits ^= bits >> 33;
-    (bits % u64::from(SLOTS)) as u16
+    bits ^ bits >> 33
 }
 
 /// The shard of a client id or a topic. 0 if the cluster has no shards yet.

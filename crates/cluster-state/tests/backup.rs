@@ -56,6 +56,7 @@ fn backup(shard: &Shard) -> Vec<Command> {
         behind = copy.client.to_string();
         let left_ms = copy.expires_at_ms.map(|at| at - shard.now_ms);
         commands.push(Command::RestoreSession(RestoreSession {
+            streams: Vec::new(),
             backup: BACKUP,
             client: behind.clone(),
             user: copy.user,

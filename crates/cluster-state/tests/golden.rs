@@ -239,6 +239,7 @@ fn with_many_nodes() -> Shard {
 fn restored() -> Shard {
     let mut shard = Shard::new();
     shard.apply(Command::RestoreSession(RestoreSession {
+        streams: Vec::new(),
         backup: 0xbac0,
         client: "away".into(),
         user: "user".into(),

@@ -149,6 +149,7 @@ fn append() -> impl Strategy<Value = Command> {
         .prop_map(
             |(publication, (only_client, share_filter), (source_shard, source_number), retained)| {
                 Command::Append(Append {
+                    is_borrowed: false,
                     publication,
                     only_client,
                     share_filter,
@@ -182,6 +183,7 @@ fn restore() -> impl Strategy<Value = Command> {
             )| {
                 let (queue_messages_max, queue_bytes_max, drop_oldest) = limits;
                 Command::RestoreSession(RestoreSession {
+                    streams: Vec::new(),
                     backup,
                     client,
                     user: "user".into(),

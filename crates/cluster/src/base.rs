@@ -17,7 +17,7 @@ pub use ending::{Ended, Ending};
 pub(crate) use errors::storage_failed;
 pub use errors::{ProposeError, StartError};
 pub use fault_injection::FaultInjection;
-pub use observer::{Kicked, KickedBy, Observer, RetainedDone, SessionWaker};
+pub use observer::{Kicked, KickedBy, Observer, RetainedDone, SessionWaker, ShareStrategy, StreamPolicy};
 pub use refusal_page::RefusalPage;
 pub(crate) use status_log::StatusLog;
 pub(crate) use view::sum;

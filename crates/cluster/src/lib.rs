@@ -17,6 +17,7 @@ mod raft;
 mod routes;
 mod sessions;
 mod shard;
+mod streams;
 mod time;
 
 /// Users, rules and bans.
@@ -29,13 +30,15 @@ pub use base::protocol::LATEST as PROTOCOL;
 pub use base::{
     AckLevel, Config, ConnectionSummary, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute, Observer,
     OutboxMessage, PeerConfig, ProposeError, Queued, RefusalPage, RetainedDone, SessionInfo, SessionWaker,
-    StartError,
+    ShareStrategy, StartError, StreamPolicy,
 };
 #[doc(hidden)]
 pub use base::{FaultInjection, simulation_env::simulate};
 pub use cluster_proto as proto;
 pub use cluster_proto::{Epoch, Incarnation, LogIndex, NodeId, RefusalKind, ShardId, Totals};
-pub use cluster_state::{REFERENCE_BYTES, SettingDifference, shard_of, source_number};
+pub use cluster_state::meta::{STREAMS_MAX, check_declaration};
+pub use cluster_state::placement::{key_of, rank};
+pub use cluster_state::{Offsets, REFERENCE_BYTES, SettingDifference, shard_of, source_number};
 pub use health::symptom_name;
 pub use membership::Hold;
 pub use node::Cluster;
@@ -51,4 +54,5 @@ pub use shard::{
     Shards, command,
 };
 pub use storage::LAYOUT;
+pub use streams::{StreamError, StreamStatus, Streams, publication_of, record_body, record_of};
 pub use time::{Clock, ClusterClock, SinceBoot, SystemClock};

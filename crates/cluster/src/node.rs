@@ -17,6 +17,7 @@ use crate::ops::Ops;
 use crate::routes::Routes;
 use crate::sessions::Sessions;
 use crate::shard::Shards;
+use crate::streams::Streams;
 
 pub use cluster::Cluster;
 
@@ -26,6 +27,7 @@ struct Node {
     meta: Arc<MetaGroup>,
     shards: Arc<Shards>,
     routes: Arc<Routes>,
+    streams: Arc<Streams>,
     health: Arc<Health>,
     membership: Arc<Membership>,
     sessions: Sessions,
@@ -56,6 +58,7 @@ impl Node {
         let membership = Arc::new(membership);
         let leadership = Arc::new(Leadership::new(&local, &meta, &shards, &health, &membership));
         Self {
+            streams: Arc::new(Streams::new(&local, &meta, &shards, &routes)),
             sessions: Sessions::new(&local, &meta, &shards, &membership),
             ops: Ops::new(&local, &meta, &shards, &routes, &health, &membership, &leadership),
             local,

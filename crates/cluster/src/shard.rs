@@ -8,6 +8,7 @@ mod machine;
 mod named_bodies;
 mod proposals;
 mod publish_order;
+mod queue_end;
 mod queues;
 mod reads;
 mod remote_queues;

@@ -16,4 +16,4 @@ pub use error::ProtocolError;
 pub use handshake::{Handshake, ServerLimits};
 pub use outbound::{Delivery, DeliveryOutcome, DeliveryRef, packet_id_of};
 pub use session::{Action, ResumedSession, Session};
-pub use subscribe::{SubscribeRequest, Subscription};
+pub use subscribe::{StreamChoice, SubscribeRequest, Subscription};

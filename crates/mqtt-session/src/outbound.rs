@@ -2,8 +2,10 @@
 //!
 //! Deliveries are numbered consecutively, and the packet id follows from the number. So a session
 //! that moves to another node repeats a message under the same packet id. [MQTT-4.4.0-1]
+//!
+//! Messages of streams are lent to the session. They share its window, but bring their packet ids.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mqtt_codec::{PacketId, Publication, QoS};
 use smallvec::SmallVec;
@@ -117,6 +119,9 @@ pub(crate) struct Outbound {
     /// Unacknowledged messages of shared subscriptions. Another member gets them if this client
     /// leaves. Only for sessions in memory.
     shared: BTreeMap<u64, Delivery>,
+    /// The packet ids of lent messages: those in flight, and those acknowledged but not reported.
+    lent: BTreeSet<u16>,
+    acknowledged: Vec<PacketId>,
     queue: VecDeque<Delivery>,
     queue_bytes: usize,
 }
@@ -132,6 +137,8 @@ impl Outbound {
             durable,
             finished: Vec::new(),
             shared: BTreeMap::new(),
+            lent: BTreeSet::new(),
+            acknowledged: Vec::new(),
             queue: VecDeque::new(),
             queue_bytes: 0,
         }
@@ -141,7 +148,38 @@ impl Outbound {
     pub(crate) fn send_quota(&self) -> usize {
         // Numbers must not wrap around, or two deliveries in flight would have the same packet id.
         let before_lapping = (PACKET_IDS as usize - 1).saturating_sub(self.stages.len());
-        self.window.saturating_sub(self.in_flight).min(before_lapping)
+        match !self.durable && self.is_lent(packet_id_of(self.next_sequence())) {
+            true => 0,
+            false => self.room().min(before_lapping),
+        }
+    }
+
+    pub(crate) fn room(&self) -> usize {
+        self.window.saturating_sub(self.in_flight)
+    }
+
+    pub(crate) fn is_lent(&self, packet_id: PacketId) -> bool {
+        self.lent.contains(&packet_id.get())
+    }
+
+    pub(crate) fn lend(&mut self, packet_id: PacketId) {
+        self.lent.insert(packet_id.get());
+        self.in_flight += 1;
+    }
+
+    pub(crate) fn finish_lent(&mut self, packet_id: PacketId) {
+        self.lent.remove(&packet_id.get());
+        self.in_flight -= 1;
+        self.acknowledged.push(packet_id);
+    }
+
+    pub(crate) fn take_acknowledged(&mut self) -> std::vec::Drain<'_, PacketId> {
+        self.acknowledged.drain(..)
+    }
+
+    /// The lowest number in flight.
+    pub(crate) fn oldest(&self) -> Option<u64> {
+        (!self.stages.is_empty()).then_some(self.base)
     }
 
     pub(crate) fn in_flight(&self) -> usize {
@@ -155,7 +193,8 @@ impl Outbound {
     /// Whether the packet id of a delivery is not used by one in flight. The numbers of dropped
     /// messages are skipped, so the next one may be far ahead.
     pub(crate) fn has_free_packet_id(&self, sequence: u64) -> bool {
-        self.stages.is_empty() || sequence.saturating_sub(self.base) < PACKET_IDS - 1
+        let is_near = self.stages.is_empty() || sequence.saturating_sub(self.base) < PACKET_IDS - 1;
+        is_near && !self.is_lent(packet_id_of(sequence))
     }
 
     /// Adds a delivery to the window. Its packet id has to be free. Skipped numbers count as

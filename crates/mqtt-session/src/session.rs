@@ -1,5 +1,7 @@
 //! The protocol of one client after the CONNACK. Packets go in; packets and actions come out.
 
+mod lent;
+
 use bytestring::ByteString;
 use mqtt_codec::{
     Acknowledgement, Auth, Disconnect, Limit, Packet, PacketId, ProtocolVersion, Publication, PublishHead,
@@ -346,7 +348,12 @@ impl Session {
 
     /// Handles PUBACK and PUBCOMP. One with an unused packet id is late, and ignored.
     fn acknowledged(&mut self, packet_id: PacketId, expected: DeliveryStage) -> Result<(), ProtocolError> {
+        if self.outbound.is_lent(packet_id) && expected == DeliveryStage::AwaitsPubAck {
+            self.outbound.finish_lent(packet_id);
+            return Ok(());
+        }
         match self.outbound.find(packet_id) {
+            None if self.outbound.is_lent(packet_id) => Err(wrong_acknowledgement()),
             Some((sequence, stage)) if stage == expected => {
                 self.outbound.advance_to(sequence, DeliveryStage::Done);
                 Ok(())
@@ -363,6 +370,7 @@ impl Session {
         actions: &mut Vec<Action>,
     ) -> Result<(), ProtocolError> {
         match self.outbound.find(ack.packet_id) {
+            None if self.outbound.is_lent(ack.packet_id) => return Err(wrong_acknowledgement()),
             Some((_, DeliveryStage::AwaitsPubAck)) => return Err(wrong_acknowledgement()),
             // A PUBREC with an error ends the delivery. [MQTT-4.3.3-4]
             Some((sequence, DeliveryStage::AwaitsPubRec)) if ack.reason_code as u8 >= 0x80 => {
@@ -576,13 +584,32 @@ impl Session {
         let packet_id = (delivery.qos > QoS::AtMostOnce).then(|| packet_id_of(sequence));
         let repeated = packet_id.is_some() && self.durable && sequence < self.sent_before;
         let was_in_flight = repeated && self.take_in_flight_before(delivery.qos);
-        let remaining = match delivery.expires_at {
-            // A redelivery is sent even if the message has expired. [MQTT-4.3.3-7]
-            Some(expires_at) if expires_at <= now_ms && !was_in_flight => return DeliveryOutcome::Expired,
-            // The client receives the remaining interval. [MQTT-3.3.2-6]
-            Some(expires_at) => Some(seconds_left(expires_at, now_ms)),
-            None => None,
-        };
+        // A redelivery is sent even if the message has expired. [MQTT-4.3.3-7]
+        if delivery.expires_at.is_some_and(|at| at <= now_ms) && !was_in_flight {
+            return DeliveryOutcome::Expired;
+        }
+        if !self.encode(delivery, packet_id, repeated, now_ms, out) {
+            return DeliveryOutcome::TooLarge;
+        }
+        match delivery.qos {
+            QoS::AtMostOnce => {}
+            QoS::AtLeastOnce => self.outbound.begin(sequence, DeliveryStage::AwaitsPubAck),
+            QoS::ExactlyOnce => self.outbound.begin(sequence, DeliveryStage::AwaitsPubRec),
+        }
+        DeliveryOutcome::Sent
+    }
+
+    /// Writes a PUBLISH. False: it is too large for the client.
+    fn encode(
+        &mut self,
+        delivery: DeliveryRef<'_>,
+        packet_id: Option<PacketId>,
+        repeated: bool,
+        now_ms: u64,
+        out: &mut WriteQueue,
+    ) -> bool {
+        // The client receives the remaining interval. [MQTT-3.3.2-6]
+        let remaining = delivery.expires_at.map(|at| seconds_left(at, now_ms));
         let mut head = PublishHead {
             dup: repeated,
             qos: delivery.qos,
@@ -602,19 +629,14 @@ impl Session {
             let is_new = alias.take_if(|(_, known)| !*known).is_some();
             head.topic_alias = None;
             if !is_new || !self.fits(delivery.publication, &head) {
-                return DeliveryOutcome::TooLarge;
+                return false;
             }
         }
         if let Some((alias, false)) = alias {
             self.outbound_aliases.learn(topic, alias);
         }
         encode_publish(delivery.publication, self.version, &head, out);
-        match delivery.qos {
-            QoS::AtMostOnce => {}
-            QoS::AtLeastOnce => self.outbound.begin(sequence, DeliveryStage::AwaitsPubAck),
-            QoS::ExactlyOnce => self.outbound.begin(sequence, DeliveryStage::AwaitsPubRec),
-        }
-        DeliveryOutcome::Sent
+        true
     }
 
     /// Whether the next repeated delivery fits the window of earlier connections. QoS 2 is counted

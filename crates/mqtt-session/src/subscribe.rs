@@ -17,6 +17,20 @@ pub struct Subscription {
     pub options: SubscriptionOptions,
     /// The subscription identifier; 0 if there is none.
     pub subscription_id: u32,
+    /// Set by the broker if the subscription reads a stream. `filter` then selects among its
+    /// messages.
+    pub stream: Option<Box<StreamChoice>>,
+}
+
+/// The stream that a subscription reads.
+#[derive(Clone, Debug)]
+pub struct StreamChoice {
+    /// The stream's name.
+    pub name: String,
+    /// The client has named a filter behind it.
+    pub is_filtered: bool,
+    /// The time at which a new subscription starts, in milliseconds. `None`: with the next message.
+    pub from_ms: Option<u64>,
 }
 
 /// A SUBSCRIBE whose filters have been checked.
@@ -26,6 +40,8 @@ pub struct SubscribeRequest {
     pub packet_id: PacketId,
     /// A subscription or a reason code for each filter, in the order of the packet. [MQTT-3.8.4-6]
     pub entries: Vec<Result<Subscription, ReasonCode>>,
+    /// The user property `stream-offset`.
+    pub stream_offset: Option<ByteString>,
     /// Number of filters with too many levels.
     pub too_deep: usize,
     /// The first refused filter, with its reason code.
@@ -55,10 +71,15 @@ pub(crate) fn check(
     let mut too_deep = 0;
     let mut first_refused = None;
     for SubscribeFilter {
-        filter: name,
-        options,
+        filter: mut name,
+        mut options,
     } in packet.filters
     {
+        if let Some(shared) =
+            mqtt_topic::queue_as_share(&name).filter(|_| limits.shared_subscription_available)
+        {
+            (name, options.no_local) = (shared, false);
+        }
         let filter = parse(&name)?;
         if filter.share().is_some() && options.no_local {
             // [MQTT-3.8.3-4]
@@ -79,12 +100,18 @@ pub(crate) fn check(
                 name,
                 filter,
                 subscription_id,
+                stream: None,
             }),
         });
     }
+    let offset = packet
+        .user_properties
+        .into_iter()
+        .find(|(name, _)| name == "stream-offset");
     Ok(SubscribeRequest {
         packet_id: packet.packet_id,
         entries,
+        stream_offset: offset.map(|(_, value)| value),
         too_deep,
         first_refused,
     })

@@ -8,6 +8,12 @@ use crate::{TopicError, TopicFilter};
 
 const PREFIX: &str = "$share/";
 
+/// The shared subscription that `$queue/FILTER` stands for, as in EMQX 4 and 5.
+pub fn queue_as_share(text: &str) -> Option<ByteString> {
+    text.strip_prefix("$queue/").filter(|filter| !filter.is_empty())?;
+    Some(format!("{PREFIX}{text}").into())
+}
+
 /// A share name: at least one character, without `/`, `+` and `#`.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct ShareName(ByteString);

@@ -17,7 +17,7 @@ fn dropped(broker: &Broker, reason: &str) -> u64 {
     line.and_then(|count| count.trim().parse().ok()).unwrap_or(0)
 }
 
-async fn expect_dropped(broker: &Broker, reason: &str, count: u64) -> Result<()> {
+pub(crate) async fn expect_dropped(broker: &Broker, reason: &str, count: u64) -> Result<()> {
     let counted = wait_for(async || dropped(broker, reason) >= count, Duration::from_secs(20)).await;
     ensure!(
         counted.is_ok() && dropped(broker, reason) == count,

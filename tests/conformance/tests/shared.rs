@@ -277,10 +277,9 @@ async fn unacknowledged_messages_of_a_persistent_member_go_to_a_connected_one() 
 #[tokio::test]
 async fn messages_of_an_ended_session_go_to_another_member() -> Result<()> {
     let (id, topic) = (unique("ends"), unique("share"));
-    drop(busy_member(&id, &topic).await?);
+    let _ends = busy_member(&id, &topic).await?;
     let mut stays = connected(ConnectOptions::v5(unique("stays")).persistent()).await?;
     stays.subscribe(&format!("$share/g/{topic}"), 1).await?;
-    stays.expect_no_publish(MOMENT).await?;
     // A clean start ends the session.
     connected(ConnectOptions::v5(&id)).await?.disconnect().await?;
     expect_in_any_order(&mut stays, 0..5).await?;

@@ -93,7 +93,7 @@ mod tests {
         for (rules, expected) in [("allow all a", ["a"]), ("deny all a\nallow all #", ["b"])] {
             allow(&wide, rules);
             node.dispatcher.router.renew_routes();
-            receive(&node.dispatcher, both());
+            receive(&node.dispatcher, cluster::NodeId(2), both());
             assert_eq!(payloads(&wide), expected, "{rules}");
             assert_eq!(payloads(&whole), ["a", "b"]);
         }
@@ -110,7 +110,11 @@ mod tests {
             share_filter: "$share/g/#".into(),
             ..message("p", topic, topic, 1)
         };
-        receive(&node.dispatcher, vec![chosen("b"), chosen("a")]);
+        receive(
+            &node.dispatcher,
+            cluster::NodeId(2),
+            vec![chosen("b"), chosen("a")],
+        );
         let mut others = payloads(&second);
         while others.is_empty() {
             tokio::task::yield_now().await;

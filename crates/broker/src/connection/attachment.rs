@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::FILTERS_PER_BATCH;
+use super::borrowing::Borrowing;
 use crate::limits::connection_slots::ConnectionSlot;
 use crate::limits::tenants::{CountedSubscription, Tenant};
 use crate::node::Node;
@@ -32,6 +33,8 @@ pub(super) struct RoutedSubscription {
     pub(super) filter: SubscriptionFilter,
     /// Messages above QoS 0 reach the client through the session's shard.
     pub(super) from_shard: bool,
+    /// It reads a stream, and so is not in the router after all.
+    pub(super) reads_stream: bool,
     /// The subscription's share in the tenant's quota.
     pub(super) counted: Option<CountedSubscription>,
 }
@@ -46,6 +49,10 @@ pub(crate) struct Attachment {
     pub(super) mailbox: Arc<Mailbox>,
     /// Subscriptions of this connection in the router, by the filter as the client wrote it.
     pub(super) subscriptions: HashMap<ByteString, RoutedSubscription>,
+    /// `None`: no subscription is shared or reads a stream.
+    pub(super) borrowing: Option<Box<Borrowing>>,
+    /// The end of the queue when the session was resumed.
+    pub(super) resumed_queue_end: u64,
     /// Whether the will is published: always, unless the client disconnects normally.
     /// [MQTT-3.1.2-10]
     publish_will: bool,
@@ -85,6 +92,8 @@ impl Attachment {
             session_expiry_interval,
             mailbox,
             subscriptions: HashMap::default(),
+            borrowing: None,
+            resumed_queue_end: 0,
             publish_will: true,
             new_expiry: None,
             slots: SmallVec::new(),
@@ -198,6 +207,8 @@ impl Attachment {
 
 impl Drop for Attachment {
     fn drop(&mut self) {
+        // First, because a reader stores its position in the session.
+        self.borrowing = None;
         let stays = self.durable && self.new_expiry.unwrap_or(self.session_expiry_interval) > 0;
         let leaving = if stays { Leaving::Away } else { Leaving::Ended };
         let hand_over = if stays { self.to_hand_over() } else { Vec::new() };

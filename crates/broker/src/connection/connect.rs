@@ -56,6 +56,8 @@ pub(crate) struct Accepted<S> {
     pub(super) read: Read,
     /// Number of the client's last message in the shard's outbox, such as its old will; 0: none.
     pub(super) outbox_number: u64,
+    /// An earlier connection may have left a will or messages in the queues of subscribers.
+    pub(super) has_earlier: bool,
     /// Subscriptions of a resumed session that have not got all their retained messages.
     pub(super) cursors: Vec<(mqtt_session::Subscription, cluster::proto::RetainedPosition)>,
 }

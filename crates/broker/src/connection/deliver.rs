@@ -112,7 +112,9 @@ impl<S: Stream> Connection<S> {
                 self.batches_under_way -= 1;
                 // The first publish of a batch stands for all of them.
                 let exactly_once = packet_ids.first().is_some_and(|id| self.session.is_qos_2(*id));
-                self.node.metrics.ack_duration[usize::from(exactly_once)].record(began.elapsed());
+                if !packet_ids.is_empty() {
+                    self.node.metrics.ack_duration[usize::from(exactly_once)].record(began.elapsed());
+                }
                 for packet_id in packet_ids {
                     let has_room = !without_room.contains(&packet_id);
                     self.committed(packet_id, reason_code, has_room)?;
@@ -193,8 +195,11 @@ impl<S: Stream> Connection<S> {
             }
             let is_value = *retain && self.awaits_copies();
             let retain = *retain && grant.retain_as_published;
+            let follows = batch
+                .follows
+                .filter(|follows| message.qos == QoS::AtMostOnce && self.would_overtake(*follows));
             // Fast path: most messages are encoded without being copied.
-            if goes_as_it_is && self.session.may_send(qos) {
+            if goes_as_it_is && follows.is_none() && self.session.may_send(qos) {
                 let sending = DeliveryRef {
                     publication,
                     qos,
@@ -211,7 +216,7 @@ impl<S: Stream> Connection<S> {
                 }
                 continue;
             }
-            let kept = if self.has_to_wait(qos) {
+            let kept = if follows.is_some() || self.has_to_wait(qos) {
                 batch.compact(&self.queued)
             } else {
                 batch
@@ -224,10 +229,19 @@ impl<S: Stream> Connection<S> {
                 expires_at: *expires_at,
                 share: None,
             };
-            if self.deliver(delivery, now) && is_value {
-                self.superseded
-                    .note(publication.topic().as_str(), publication.payload_slice());
+            match follows {
+                Some(follows) => self.hold(delivery, is_value, follows),
+                None => self.deliver_live(delivery, is_value, now),
             }
+        }
+    }
+
+    /// Delivers a message from a publisher. `is_value`: it replaces a retained one on its way here.
+    pub(super) fn deliver_live(&mut self, delivery: Delivery, is_value: bool, now: u64) {
+        let value = is_value.then(|| delivery.publication.clone());
+        if let (true, Some(value)) = (self.deliver(delivery, now), value) {
+            self.superseded
+                .note(value.topic().as_str(), value.payload_slice());
         }
     }
 
@@ -277,7 +291,7 @@ impl<S: Stream> Connection<S> {
 
     /// Translates a message from the tenant's topic space. `None`: it is not for this tenant.
     #[inline]
-    fn seen(&self, delivery: Delivery) -> Option<Delivery> {
+    pub(super) fn seen(&self, delivery: Delivery) -> Option<Delivery> {
         let Some(tenant) = &self.access.tenant else {
             return Some(delivery);
         };
@@ -298,11 +312,21 @@ impl<S: Stream> Connection<S> {
 
     /// Whether there may be messages that wait for the client.
     pub(super) fn has_waiting(&self) -> bool {
-        self.pull || self.session.queued().0 > 0 || !self.retained.is_empty()
+        self.pull
+            || self.attachment.borrowing.is_some()
+            || self.session.queued().0 > 0
+            || !self.retained.is_empty()
     }
 
     /// Counts the outcome of a delivery. `topic` is empty if the session has taken the message.
-    fn note(&mut self, outcome: DeliveryOutcome, topic: &str, qos: QoS, payload: usize, size: usize) {
+    pub(super) fn note(
+        &mut self,
+        outcome: DeliveryOutcome,
+        topic: &str,
+        qos: QoS,
+        payload: usize,
+        size: usize,
+    ) {
         let metrics = &self.node.metrics;
         match outcome {
             DeliveryOutcome::Sent => {
@@ -327,11 +351,13 @@ impl<S: Stream> Connection<S> {
     /// Sends queued and then retained messages, as far as window, socket and rate limits allow.
     pub(super) fn send_waiting(&mut self, now: u64) {
         let out_max = self.out_max();
+        self.release_held(now);
         while self.out.len() < out_max && self.session.queued().0 > 0 && self.paced_until().is_none() {
             let Some((outcome, qos, payload, size)) = self.session.send_next(now, &mut self.out) else {
                 break;
             };
             self.note(outcome, "", qos, payload, size);
+            self.release_held(now);
         }
         while self.out.len() < out_max && self.session.queued().0 == 0 && self.paced_until().is_none() {
             let Some(next) = self.retained.front() else {
@@ -382,8 +408,11 @@ impl<S: Stream> Connection<S> {
             {
                 Fetch::Gone => return Err(End::Closed(Close::TakenOver)),
                 Fetch::Loading => self.pull = false,
-                Fetch::Ready { messages, .. } if messages.is_empty() => {
-                    self.pull = false;
+                Fetch::Ready {
+                    messages,
+                    next_sequence,
+                } if messages.is_empty() => {
+                    (self.pull, self.sent_to) = (false, self.sent_to.max(next_sequence));
                     self.copies_fetched(usize::MAX);
                     // A SUBSCRIBE under way, or a further page, may still add copies.
                     self.superseded.in_queue &= self.operation.is_some() || self.cursors.is_some();
@@ -398,8 +427,11 @@ impl<S: Stream> Connection<S> {
                             self.fetch_from = queued.sequence;
                             break;
                         }
+                        self.sent_to = queued.sequence;
+                        self.release_held(now);
                         self.send_queued(queued, now);
                     }
+                    self.sent_to = self.fetch_from;
                 }
             }
         }
@@ -448,7 +480,7 @@ impl<S: Stream> Connection<S> {
         }
     }
 
-    fn may_receive(&self, delivery: &Delivery) -> bool {
+    pub(super) fn may_receive(&self, delivery: &Delivery) -> bool {
         let topic = delivery.publication.topic();
         let may_receive = self.access.may_receive(topic);
         match may_receive {

@@ -76,6 +76,15 @@ impl End {
         }
     }
 
+    /// Whether the client may have crashed on a message. A normal DISCONNECT, a takeover and
+    /// everything that this side causes are no failures.
+    fn is_failure(&self) -> bool {
+        match self {
+            End::Left(packet) => packet.reason_code as u8 >= 0x80,
+            end => matches!(end, End::Lost | End::KeepAlive | End::Protocol(_)),
+        }
+    }
+
     /// Whether messages that are still in progress are delivered before the connection closes.
     fn drains_before_close(&self) -> bool {
         !matches!(
@@ -250,7 +259,12 @@ impl<S: Stream> Connection<S> {
             self.attachment.acknowledge(finished);
         }
         self.attachment.sent_before = Some(self.session.next_sequence());
-        let shared_messages = self.undelivered_shared();
+        if let Some(borrowing) = &mut self.attachment.borrowing {
+            borrowing.take_acknowledged(&mut self.session);
+            borrowing.has_failed = end.is_failure();
+        }
+        let transferred = self.end_transfer().await;
+        let shared_messages = self.undelivered_shared(transferred);
         // The client may reconnect at once, and to another node. Commit the end of this connection
         // before the last packet, so that its will and acknowledgements are settled by then.
         let left = has_left && !self.node.cluster.is_alone();
@@ -381,9 +395,19 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Undelivered messages of shared subscriptions, for other members. [MQTT-4.8.2-5]
-    fn undelivered_shared(&mut self) -> Vec<Handover> {
-        let waiting = self.session.in_flight() + self.session.queued().0 + self.retained.len();
-        let messages = self.session.take_shared();
+    fn undelivered_shared(&mut self, transferred: Vec<Delivery>) -> Vec<Handover> {
+        let held = self.live_order.as_ref().map_or(0, |order| order.len());
+        self.node.metrics.dropped_session_ended.increment(held as u64);
+        let borrowed = self
+            .attachment
+            .borrowing
+            .as_ref()
+            .map_or(0, |borrowing| borrowing.in_flight());
+        let waiting =
+            self.session.in_flight() + self.session.queued().0 + self.retained.len() + transferred.len();
+        let waiting = waiting.saturating_sub(borrowed);
+        let mut messages = self.session.take_shared();
+        messages.extend(transferred);
         let mut messages = self.in_cluster_view(messages);
         let mut lost = waiting.saturating_sub(messages.len());
         let left_over = std::mem::take(&mut self.left_over);
@@ -403,11 +427,13 @@ impl<S: Stream> Connection<S> {
 }
 
 /// Passes messages of shared subscriptions on to other members.
-pub(super) fn hand_over(node: &Node, messages: Vec<Handover>) {
+pub(super) fn hand_over(node: &Arc<Node>, messages: Vec<Handover>) {
     if !messages.is_empty() {
         let dispatcher = Arc::clone(&node.dispatcher);
         // The number of messages is bounded by the client's window and queue.
-        tokio::spawn(async move { handover::all(&dispatcher, messages).await });
+        node.finish_later(async move {
+            handover::all(&dispatcher, messages).await;
+        });
     }
 }
 

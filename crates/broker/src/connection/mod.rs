@@ -2,10 +2,13 @@
 //! ends it.
 
 mod attachment;
+mod behind;
+mod borrowing;
 mod connect;
 mod deliver;
 mod ending;
 mod first_page;
+mod live_order;
 mod publish;
 mod read;
 mod reauthentication;
@@ -57,6 +60,7 @@ use attachment::Attachment;
 pub(crate) use connect::{Accepted, accept};
 use ending::End;
 use first_page::AnnounceResult;
+use live_order::LiveOrder;
 use publish::{HeldPublish, PartialAck, RetainedRun};
 use refused_messages::Repeats;
 use retained::Cursors;
@@ -76,8 +80,8 @@ const OUT_SHORT_MAX: usize = 16 * 1024;
 /// Unacknowledged messages of a client without Receive Maximum (before MQTT 5.0). Beyond that
 /// nothing is read.
 const UNACKNOWLEDGED_MAX: usize = 4096;
-/// How long finished deliveries may wait before they are replicated.
-const ACKNOWLEDGE_AFTER_MS: u64 = 200;
+/// Finished deliveries are replicated after one or two of these periods.
+const COMMIT_PERIOD_MS: u64 = 100;
 /// Finished deliveries that may wait.
 const ACKNOWLEDGE_COUNT: u64 = 1000;
 /// Longest time that a timer is set to. It is set again when it fires early.
@@ -155,6 +159,14 @@ struct Connection<S> {
     /// first.
     may_pull: bool,
     fetch_from: u64,
+    /// The replicated queue has no unsent messages before this number.
+    sent_to: u64,
+    /// `None`: no QoS 0 message has had to wait for the queue yet.
+    live_order: Option<Box<LiveOrder>>,
+    /// The next QoS 0 message of the client has to follow its earlier messages, or its will.
+    has_earlier: bool,
+    /// `None`: the client has room for the messages of its groups.
+    behind: Option<behind::Period>,
     /// The current page of retained messages for new subscriptions.
     retained: VecDeque<Delivery>,
     /// `None`: no further pages follow.
@@ -198,6 +210,12 @@ struct TurnCounts {
     /// Bytes of payloads.
     payload_received: u64,
     payload_sent: u64,
+}
+
+/// The time at which deliveries that finish now are replicated. All connections of a node use the
+/// same times, so that they share log entries and syncs.
+fn next_commit_ms(steady: u64) -> u64 {
+    (steady / COMMIT_PERIOD_MS + 2) * COMMIT_PERIOD_MS
 }
 
 /// Messages and bytes that a client may publish in a second; 0: no limit.
@@ -262,12 +280,17 @@ impl<S: Stream> Connection<S> {
             method,
             read,
             outbox_number,
+            has_earlier,
             cursors,
         } = *accepted;
         let publisher = Publisher::new((&*attachment.client).into());
         let (throttle, delivery_limiter) = limiters(&node, &attachment.client, &access);
         let mut connection = Box::new(Self {
             fetch_from: session.next_sequence(),
+            sent_to: session.next_sequence(),
+            live_order: None,
+            has_earlier,
+            behind: None,
             queued: attachment.mailbox.memory(),
             left_over: Vec::new(),
             pull: session.is_durable(),
@@ -412,9 +435,11 @@ impl<S: Stream> Connection<S> {
 
     /// Sends what waits for the client, and reads the next retained messages.
     fn poll_deliveries(&mut self, cx: &mut Context<'_>, now: u64) -> Result<bool, End> {
+        let is_ordered = self.poll_live_order(cx);
         self.pull(now)?;
         self.send_waiting(now);
-        self.poll_retained(cx)
+        self.check_behind();
+        Ok(is_ordered | self.poll_borrowing(cx, now)? | self.poll_retained(cx)?)
     }
 
     /// Handles what the client had sent before another connection took over: acknowledgements, or a
@@ -472,9 +497,7 @@ impl<S: Stream> Connection<S> {
         if !self.session.has_finished() {
             return;
         }
-        let at = *self
-            .acknowledge_at
-            .get_or_insert(self.steady + ACKNOWLEDGE_AFTER_MS);
+        let at = *self.acknowledge_at.get_or_insert(next_commit_ms(self.steady));
         if self.steady >= at || self.session.finished_count() >= ACKNOWLEDGE_COUNT {
             self.acknowledge_at = None;
             self.attachment.acknowledge(self.session.take_finished());
@@ -507,6 +530,11 @@ impl<S: Stream> Connection<S> {
             paced,
             report,
             progress,
+            self.behind.map(|period| period.ends_at),
+            self.attachment
+                .borrowing
+                .as_ref()
+                .and_then(|borrowing| borrowing.deadline()),
         ];
         let Some(deadline) = deadlines.into_iter().flatten().min() else {
             return Poll::Pending;
@@ -576,7 +604,8 @@ impl<S: Stream> Connection<S> {
     /// Counts the memory of waiting messages beyond their buffers, which count themselves.
     fn count_queued(&mut self) {
         let (messages, bytes) = self.session.queued();
-        let slots = messages * (size_of::<Delivery>() * 3 / 2 + BUFFER_OVERHEAD);
+        let held = self.live_order.as_ref().map_or(0, |order| order.len());
+        let slots = (messages + held) * (size_of::<Delivery>() * 3 / 2 + BUFFER_OVERHEAD);
         self.queued.set(slots + self.out.copied_len());
         let is_caught_up = messages == 0 && self.out.is_empty();
         self.attachment.mailbox.note_session(bytes, is_caught_up);

@@ -95,7 +95,7 @@ impl<S: Stream> Connection<S> {
             self.keep(self.stored(&message, owner.as_ref()), packet_id);
             return Ok(());
         }
-        if retain || self.is_publishing() {
+        if retain || self.is_publishing() || qos == QoS::AtMostOnce && self.has_released() {
             self.held.push_back(HeldPublish {
                 message,
                 packet_id,
@@ -105,6 +105,11 @@ impl<S: Stream> Connection<S> {
         }
         self.route(message, packet_id);
         Ok(())
+    }
+
+    /// Whether QoS 2 messages of the client may still be in the outbox.
+    fn has_released(&self) -> bool {
+        self.releases_under_way > 0 || self.released.load(Ordering::Acquire) > 0
     }
 
     /// Whether a new message has to wait for earlier ones.
@@ -153,6 +158,13 @@ impl<S: Stream> Connection<S> {
             if is_retained && (follows || self.releases_under_way > 0) {
                 return Ok(any);
             }
+            if !is_retained && first.message.qos == QoS::AtMostOnce && self.has_released() {
+                if self.releases_under_way > 0 {
+                    return Ok(any);
+                }
+                self.follow_outbox(self.released.swap(0, Ordering::AcqRel));
+                continue;
+            }
             any = true;
             if is_retained {
                 let next_plain = self.held.iter().position(|held| held.owner.is_none());
@@ -183,6 +195,8 @@ impl<S: Stream> Connection<S> {
             )
         };
         let messages = run.iter().map(of).collect();
+        self.has_earlier |= behind > 0 || run.iter().any(|held| held.message.qos > QoS::AtMostOnce);
+        let follows = self.has_earlier || self.publisher.follows_earlier();
         let retained = run.into_iter().map(|held| RetainedPublish {
             stored: self.stored(&held.message, held.owner.as_ref()),
             published: PublishedMessage {
@@ -190,6 +204,7 @@ impl<S: Stream> Connection<S> {
                 message: held.message,
                 source: None,
                 share: None,
+                follows,
             },
         });
         let retained: Vec<_> = retained.collect();
@@ -304,6 +319,12 @@ impl<S: Stream> Connection<S> {
     fn route(&mut self, message: LiveMessage, packet_id: Option<PacketId>) {
         let ticket = packet_id.unwrap_or_else(|| PacketId::new(1).expect("one is not zero"));
         let size = message.publication.size();
+        if std::mem::replace(&mut self.has_earlier, message.qos > QoS::AtMostOnce) && !self.has_earlier {
+            if self.publisher.has_proposals() {
+                self.flush_publishes();
+            }
+            self.publisher.follow_earlier(&self.node.dispatcher);
+        }
         let Routed {
             destinations,
             matched,

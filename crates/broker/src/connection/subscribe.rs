@@ -27,6 +27,7 @@ use crate::routing::router::Subscriber;
 use crate::routing::share::{Leaving, LocalMember};
 
 use super::attachment::{Attachment, RoutedSubscription};
+use super::borrowing::{Joining, join};
 use super::first_page::{AnnounceResult, announce, store_first};
 use super::refused::unconfirmed;
 use super::retained_page::{Part, Reader};
@@ -59,6 +60,7 @@ pub(super) struct Stored {
     requested: std::vec::IntoIter<Result<Subscription, ReasonCode>>,
     existed: std::vec::IntoIter<bool>,
     unannounced: Option<Unannounced>,
+    joinings: Vec<Joining>,
     entering: PendingSubscribe,
 }
 
@@ -117,7 +119,8 @@ impl<S: Stream> Connection<S> {
                 continue;
             }
             let admitted = self
-                .enter_subscription(subscription)
+                .choose_stream(subscription, judged.request.stream_offset.as_deref())
+                .and_then(|()| self.enter_subscription(subscription))
                 .and_then(|()| self.admit(subscription, judged.new, limits));
             match admitted {
                 Ok(is_new) => judged.new += usize::from(is_new),
@@ -174,7 +177,10 @@ impl<S: Stream> Connection<S> {
         let entered = entered.map_err(|limit| {
             self.refuse_long_filter(&self.access.in_cluster_view(&subscription.name), limit)
         })?;
-        subscription.name = entered.to_string().into();
+        subscription.name = match subscription.stream {
+            Some(_) => tenant.space.to_global_topic_text(&subscription.name).into(),
+            None => entered.to_string().into(),
+        };
         subscription.filter = entered;
         Ok(())
     }
@@ -239,6 +245,7 @@ impl<S: Stream> Connection<S> {
             requested: request.entries.into_iter(),
             existed: stored.existed.into_iter(),
             unannounced,
+            joinings: Vec::new(),
             entering: PendingSubscribe {
                 packet_id: request.packet_id,
                 entries: Vec::new(),
@@ -254,6 +261,10 @@ impl<S: Stream> Connection<S> {
                 Err(code) => Entry::refused(code),
                 Ok(subscription) => self.enter_filter(subscription, stored.existed.next()),
             };
+            let subscription = entered.subscription.as_ref();
+            stored
+                .joinings
+                .extend(subscription.and_then(|subscription| self.joining(subscription, entered.new)));
             stored.entering.entries.push(entered);
         }
         if stored.requested.len() > 0 {
@@ -262,12 +273,18 @@ impl<S: Stream> Connection<S> {
         let Stored {
             entering,
             unannounced,
+            joinings,
             ..
         } = stored;
         let cursors = entering.wanted();
         let cursors = cursors.map(|(place, wanted)| (place, self.cursor(wanted.clone(), None)));
         let (reader, room) = (Reader::new(&self.attachment), self.page_room(false));
-        let mut announcing = announce(reader, unannounced, cursors.collect(), room).boxed();
+        let announcing = announce(reader, unannounced, cursors.collect(), room);
+        let mut announcing = async {
+            let told = announcing.await?;
+            join(joinings).await.map(|()| told)
+        }
+        .boxed();
         // A node that is alone seldom has to wait.
         match (&mut announcing).now_or_never() {
             Some(told) => self.subscribe_announced(entering, told, now),
@@ -286,7 +303,7 @@ impl<S: Stream> Connection<S> {
             || (handling == RetainHandling::SendIfNew && !replaced);
         Entry {
             code: granted(subscription.options.qos),
-            wants_retained: send && subscription.filter.share().is_none(),
+            wants_retained: send && subscription.filter.share().is_none() && subscription.stream.is_none(),
             new: !replaced && !known,
             subscription: Some(subscription),
         }
@@ -345,6 +362,9 @@ impl<S: Stream> Connection<S> {
             // The rules have changed while it was stored and announced.
             self.attachment.mailbox.recheck();
         }
+        if let Some(borrowing) = &mut self.attachment.borrowing {
+            borrowing.look_up_streams();
+        }
         let codes = entering.entries.iter().map(|entry| entry.code).collect();
         self.session.subscribed(entering.packet_id, codes, &mut self.out);
         self.take_first_page(page.unwrap_or_default());
@@ -398,6 +418,17 @@ impl<S: Stream> Connection<S> {
     /// Handles all filters of an UNSUBSCRIBE: `filters_per_packet_max` does not apply, since
     /// UNSUBACK has no code for it.
     pub(super) fn unsubscribe(&mut self, mut packet: Unsubscribe) -> Result<(), End> {
+        for name in &mut packet.filters {
+            // A session of an older version may have `$queue/FILTER` as an ordinary filter.
+            if let Some(shared) = mqtt_topic::queue_as_share(name)
+                && !self
+                    .attachment
+                    .subscriptions
+                    .contains_key(&*self.access.in_cluster_view(name))
+            {
+                *name = shared;
+            }
+        }
         if let Some(tenant) = &self.access.tenant {
             let bounds = self.node.topic_bounds();
             for name in &mut packet.filters {
@@ -480,6 +511,9 @@ impl<S: Stream> Connection<S> {
             return ReasonCode::NoSubscriptionExisted;
         };
         self.drop_cursor(name);
+        if let Some(borrowing) = &mut self.attachment.borrowing {
+            borrowing.retire(name);
+        }
         self.attachment
             .withdrawal(Leaving::Unsubscribed)
             .withdraw(name, &entered);
@@ -507,6 +541,9 @@ impl Attachment {
             retain_as_published: options.retain_as_published,
             subscription_ids: SmallVec::from_iter(identifier),
         });
+        if subscription.stream.is_some() || subscription.filter.share().is_some() {
+            self.borrow_for(subscription, Arc::clone(&grant));
+        }
         let (router, cluster, mailbox) = (
             &self.node.dispatcher.router,
             &self.node.cluster,
@@ -517,11 +554,20 @@ impl Attachment {
         let entered = RoutedSubscription {
             filter: filter.clone(),
             from_shard,
+            reads_stream: subscription.stream.is_some(),
             counted: self.tenant.as_ref().map(CountedSubscription::of),
         };
         let previous = self.subscriptions.insert(name.clone(), entered);
         if !self.durable && previous.is_none() {
             self.node.sys.totals.subscribed();
+        }
+        if subscription.stream.is_some() {
+            // It was an ordinary filter while the stream did not exist.
+            if let Some(previous) = previous.filter(|previous| !previous.reads_stream) {
+                router.unsubscribe(previous.filter.filter(), mailbox.id);
+                cluster.routes().unwant(name, previous.from_shard);
+            }
+            return;
         }
         if filter.share().is_some() {
             let shard = self.durable.then_some(self.shard);
@@ -570,7 +616,12 @@ fn to_proto(subscription: &Subscription) -> proto::Subscription {
     let options = subscription.options;
     proto::Subscription {
         filter: subscription.name.to_string(),
-        qos: u32::from(options.qos as u8),
+        // The shard queues nothing for a reader of a stream.
+        qos: if subscription.stream.is_some() {
+            0
+        } else {
+            options.qos as u32
+        },
         no_local: options.no_local,
         retain_as_published: options.retain_as_published,
         retain_handling: options.retain_handling as u32,
@@ -613,6 +664,7 @@ mod tests {
         let (mut connection, _client) = connect(&node, "c", ProtocolVersion::V5, false).await;
         for name in ["a", "b"] {
             connection.attachment.enter(&Subscription {
+                stream: None,
                 filter: SubscriptionFilter::parse(name.into()).unwrap(),
                 name: name.into(),
                 options: SubscriptionOptions {

@@ -44,6 +44,9 @@ impl Withdrawal {
         if !self.durable {
             self.node.sys.totals.unsubscribed();
         }
+        if entered.reads_stream {
+            return;
+        }
         if entered.filter.share().is_none() {
             router.unsubscribe(filter, self.mailbox.id);
             cluster.routes().unwant(name, entered.from_shard);
@@ -119,6 +122,7 @@ mod tests {
         let plain = (0..FILTERS).map(|number| format!("t/{number}"));
         for name in plain.chain((0..SHARES).map(|number| format!("$share/g/s/{number}"))) {
             connection.attachment.enter(&Subscription {
+                stream: None,
                 filter: SubscriptionFilter::parse(name.as_str().into()).unwrap(),
                 name: name.into(),
                 options: SubscriptionOptions {

@@ -26,6 +26,7 @@ use crate::node::drain::Drain;
 use crate::node::sys_topics::SysTopics;
 use crate::observe::audit::Audit;
 use crate::observe::metrics::Metrics;
+use crate::routing::backlog::BacklogLimits;
 use crate::routing::dispatcher::{Dispatcher, SharePolicy};
 use crate::routing::registry::Registry;
 use crate::routing::router::Router;
@@ -60,7 +61,8 @@ pub(crate) struct Node {
     pub(crate) audit: Audit,
     pub(crate) sys: SysTopics,
     pub(crate) drain: Drain,
-    /// Closed connections whose last packets are still being written.
+    /// Closed connections whose last packets are still being written, or whose messages are still
+    /// on their way to other members.
     pub(crate) farewells: AtomicUsize,
     /// Cancelled when the node stops.
     pub(crate) stopping: CancellationToken,
@@ -88,6 +90,9 @@ impl Node {
             Arc::clone(&overload),
             SharePolicy::new(&config.mqtt),
         );
+        dispatcher
+            .backlog_limits
+            .store(Arc::new(BacklogLimits::of(&config.queues)));
         Self {
             live: ArcSwap::from_pointee(ReloadableSettings::of(&config)),
             config,
@@ -129,6 +134,9 @@ impl Node {
             .accepts
             .lock()
             .change(per_second, self.steady_ms() * 1000);
+        self.dispatcher
+            .backlog_limits
+            .store(Arc::new(BacklogLimits::of(&config.queues)));
         self.live.store(Arc::new(ReloadableSettings::of(&config)));
     }
 
@@ -180,6 +188,18 @@ impl Node {
     /// Milliseconds since the node started, independent of the wall clock.
     pub(crate) fn steady_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
+    }
+
+    /// Runs work that a closed connection has left. A stopping node waits for it.
+    pub(crate) fn finish_later(self: &Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {
+        let (node, Ok(runtime)) = (Arc::clone(self), tokio::runtime::Handle::try_current()) else {
+            return;
+        };
+        node.farewells.fetch_add(1, Ordering::Relaxed);
+        runtime.spawn(async move {
+            work.await;
+            node.farewells.fetch_sub(1, Ordering::Relaxed);
+        });
     }
 
     /// A connection id that is unique in this process.

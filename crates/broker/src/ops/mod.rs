@@ -2,6 +2,7 @@
 
 pub(crate) mod access_changes;
 pub(crate) mod drain;
+pub(crate) mod groups;
 pub(crate) mod observer;
 pub mod operator;
 pub(crate) mod outbox;

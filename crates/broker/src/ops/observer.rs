@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use cluster::{
-    ConnectionSummary, Epoch, Kicked, KickedBy, NodeId, Observer, RefusalPage, RetainedDone, ShardId, proto,
+    ConnectionSummary, Epoch, Kicked, KickedBy, NodeId, Observer, RefusalPage, RetainedDone, ShardId,
+    StreamPolicy, proto,
 };
 use mqtt_topic::SubscriptionFilter;
 use tokio::sync::{Notify, Semaphore};
@@ -12,6 +13,7 @@ use tracing::warn;
 
 use crate::node::Node;
 use crate::observe::metrics::Metrics;
+use crate::ops::groups;
 use crate::ops::operator;
 use crate::ops::rebalance;
 use crate::routing::incoming;
@@ -98,15 +100,16 @@ impl Observer for NodeObserver {
     fn dropped(&self, reason: &'static str, count: u64) {
         let counter = match reason {
             "expired" => &self.metrics.dropped_expired,
+            "declined" => &self.metrics.dropped_declined,
             "session_ended" => &self.metrics.dropped_session_ended,
             _ => &self.metrics.dropped_queue_full,
         };
         counter.increment(count);
     }
 
-    fn forwarded(&self, _from: NodeId, messages: Vec<proto::ForwardMessage>) {
+    fn forwarded(&self, from: NodeId, messages: Vec<proto::ForwardMessage>) {
         match self.node.get().and_then(Weak::upgrade) {
-            Some(node) => incoming::receive(&node.dispatcher, messages),
+            Some(node) => incoming::receive(&node.dispatcher, from, messages),
             None => self.metrics.no_subscribers.increment(messages.len() as u64),
         }
     }
@@ -142,6 +145,17 @@ impl Observer for NodeObserver {
                 .shares_left_behind(shard, down, node.cluster.node_id()),
             None => Vec::new(),
         }
+    }
+
+    fn share_members(&self, filter: &str) -> Vec<String> {
+        self.router
+            .group(filter)
+            .map_or_else(Vec::new, |group| group.clients())
+    }
+
+    fn stream_policy(&self) -> StreamPolicy {
+        let node = self.node.get().and_then(Weak::upgrade);
+        node.map_or_else(Default::default, |node| groups::policy(&node))
     }
 
     fn fenced(&self) {

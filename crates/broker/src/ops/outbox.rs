@@ -220,6 +220,7 @@ fn published(shard: ShardId, message: OutboxMessage) -> Option<PublishedMessage>
             number: message.number,
         }),
         share: message.share,
+        follows: true,
     })
 }
 

@@ -184,10 +184,10 @@ mod tests {
         let at_0 = subscribe(&node, "at-0", "t", grant(QoS::AtMostOnce), false);
         let mixed = || vec![message("p", "t", "live", 0), message("p", "t", "kept", 1)];
         node.overload.set(Level::Refuse);
-        receive(&node.dispatcher, mixed());
+        receive(&node.dispatcher, cluster::NodeId(2), mixed());
         assert_eq!((received(&above).len(), received(&at_0).len()), (2, 2));
         node.overload.set(Level::Shed);
-        receive(&node.dispatcher, mixed());
+        receive(&node.dispatcher, cluster::NodeId(2), mixed());
         assert_eq!(received(&above), [("kept".to_owned(), QoS::AtLeastOnce)]);
         assert!(received(&at_0).is_empty());
         assert_eq!(node.metrics.dropped_overload.total(), 3);

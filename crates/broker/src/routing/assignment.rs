@@ -1,13 +1,12 @@
 //! Assignment of an outbox's QoS 2 messages to members of shared subscriptions. The choice is
 //! committed before a message is sent, so that a repetition on any node reaches the same member.
 
-use std::sync::Arc;
-
 use cluster::proto::{
     Assignment, Assignments, ShardCommand, shard_command::Command, shard_response::Response,
 };
 use cluster::{OutboxMessage, ProposeError, ShardId};
 
+use crate::routing::backlog::GroupRoute;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::handover;
 use crate::routing::message::from_stored;
@@ -19,7 +18,8 @@ pub(crate) async fn assign(
     shard: ShardId,
     messages: &[OutboxMessage],
 ) -> Result<(), ProposeError> {
-    if dispatcher.router.groups() == 0 || !dispatcher.cluster.shards().records_assignments() {
+    let has_groups = dispatcher.router.groups() > 0 || messages.iter().any(|message| message.share.is_some());
+    if !has_groups || !dispatcher.cluster.shards().records_assignments() {
         return Ok(());
     }
     let messages = messages.iter().filter(|message| message.publication.qos == 2);
@@ -56,11 +56,23 @@ fn choose(dispatcher: &Dispatcher, shard: ShardId, outboxed: &OutboxMessage) -> 
     let Some(message) = from_stored(stored) else {
         return Vec::new();
     };
-    let groups: Vec<Arc<_>> = match &outboxed.share {
-        Some(name) => router.group(name).into_iter().collect(),
+    let groups: Vec<GroupRoute> = match &outboxed.share {
+        Some(name) => router
+            .group_route(name, &dispatcher.cluster)
+            .into_iter()
+            .collect(),
         None => router.route(&stored.topic, &dispatcher.cluster).groups,
     };
-    let assign = |group: Arc<_>| {
+    let assign = |route: GroupRoute| {
+        let group = route.members;
+        if route.backlog.is_some() {
+            // An earlier assignment to a member stays, and the answer names it.
+            return Some(Assignment {
+                number: outboxed.number,
+                share_filter: group.name.to_string(),
+                ..Assignment::default()
+            });
+        }
         let gone = outboxed
             .share
             .as_ref()

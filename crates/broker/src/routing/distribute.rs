@@ -27,6 +27,8 @@ pub(crate) struct PublishedMessage {
     pub(crate) source: Option<OutboxId>,
     /// Restricts delivery to one member of this shared subscription.
     pub(crate) share: Option<Arc<str>>,
+    /// With QoS 0, it must not overtake earlier messages of its publisher in a queue.
+    pub(crate) follows: bool,
 }
 
 /// The combined answer of a message's destinations.
@@ -115,10 +117,16 @@ fn route(
         message,
         source,
         share,
+        follows,
         ..
     } = published;
     let qos = message.qos;
-    let group = share.as_ref().map(|share| dispatcher.router.group(share));
+    if follows && qos == QoS::AtMostOnce {
+        publisher.follow_earlier(dispatcher);
+    }
+    let group = share
+        .as_ref()
+        .map(|share| dispatcher.router.group_route(share, &dispatcher.cluster));
     let (matched, destinations) = match (group, source) {
         (Some(Some(group)), Some(source)) => {
             publisher.publish_shared(dispatcher, message, index, source, &group);

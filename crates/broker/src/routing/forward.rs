@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::handover::{self, Handover};
 use crate::routing::incoming::outgoing;
-use crate::routing::mailbox::LiveMessage;
+use crate::routing::mailbox::{Follows, LiveMessage};
 use crate::routing::message::to_stored;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::router::Route;
@@ -48,6 +48,15 @@ struct Waiting<T, A> {
 }
 
 impl<T> NodeBatch<T> {
+    /// Marks the messages as following earlier ones of their publisher. A subscription may turn any
+    /// of them into QoS 0.
+    pub(crate) fn follow(&mut self, follows: Follows) {
+        let follows_ms = Some(follows.at.elapsed().as_millis() as u64);
+        self.messages
+            .iter_mut()
+            .for_each(|message| message.follows_ms = follows_ms);
+    }
+
     /// Adds a later batch for the same node.
     pub(crate) fn append(&mut self, later: Self) {
         self.congested = later.congested;

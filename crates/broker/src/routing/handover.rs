@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use cluster::proto::{self, ShardCommand, shard_command::Command};
-use cluster::{NodeId, ProposeError, ShardId};
+use cluster::{Clock, NodeId, ProposeError, ShardId};
+use futures_util::future::join_all;
 use mqtt_codec::{QoS, ReasonCode};
 use mqtt_session::Delivery;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use crate::routing::backlog;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward::reason_code;
 use crate::routing::mailbox::{DeliveryOptions, LiveMessage};
@@ -21,6 +23,9 @@ use crate::routing::share::{Choice, Chosen, MemberRoute, ShareGroup};
 
 /// Most members that are tried for one message.
 const TRIES: usize = 4;
+/// Messages and bytes that are handed over at the same time.
+const BATCH_MESSAGES: usize = 512;
+const BATCH_BYTES: usize = 1 << 20;
 /// Most nodes that pass a message on, because its member has just left, before it is dropped.
 pub(crate) const HOPS_MAX: u32 = 3;
 
@@ -90,21 +95,46 @@ pub(crate) fn gone(dispatcher: &Dispatcher, group: &ShareGroup, shard: ShardId) 
     }
 }
 
-/// Hands over messages in order. Returns the last error, or success.
+/// Hands over messages in order. Returns the highest error, or success.
 pub(crate) async fn all(dispatcher: &Arc<Dispatcher>, messages: Vec<Handover>) -> ReasonCode {
-    let mut worst = ReasonCode::Success;
-    for message in messages {
-        let reason_code = hand_over(dispatcher, message).await;
-        if reason_code as u8 >= 0x80 {
-            worst = reason_code;
+    let (mut worst, mut messages) = (ReasonCode::Success, messages.into_iter().peekable());
+    while messages.peek().is_some() {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while let Some(next) = messages.next_if(|_| batch.len() < BATCH_MESSAGES && bytes < BATCH_BYTES) {
+            bytes += next.message.publication.size();
+            batch.push(hand_over(dispatcher, next));
         }
+        // The futures start in their order.
+        let codes = join_all(batch).await.into_iter().chain([worst]);
+        worst = codes.max_by_key(|code| *code as u8).unwrap_or(worst);
     }
     worst
 }
 
-/// Gives a message to a member that can take it. If there is none, the message is counted as
-/// dropped, which is no error for its publisher.
+/// Gives a message to the group's backlog, or to a member that can take it. Otherwise it is counted
+/// as dropped, which is no error for its publisher.
 pub(crate) async fn hand_over(dispatcher: &Arc<Dispatcher>, mut handover: Handover) -> ReasonCode {
+    if handover
+        .message
+        .expires_at
+        .is_some_and(|at| at <= dispatcher.clock.now_ms())
+    {
+        dispatcher.metrics.dropped_expired.increment(1);
+        return ReasonCode::Success;
+    }
+    if let Some(group) = dispatcher
+        .router
+        .group_route(&handover.group, &dispatcher.cluster)
+        && let Some(stream) = group.backlog_for(handover.message.qos)
+    {
+        let message = (&handover.message, &*handover.publisher);
+        let (shard, command) = backlog::append(dispatcher, (stream, Some(&group.members)), message, None);
+        match dispatcher.cluster.shards().request(shard, command).await {
+            Ok(response) if is_rejected(&response) => {}
+            Ok(_) => return ReasonCode::Success,
+            Err(error) => return reason_code(&error),
+        }
+    }
     for _ in 0..TRIES {
         let Some(group) = dispatcher.router.group(&handover.group) else {
             break;

@@ -2,22 +2,24 @@
 //! them to shards and further nodes itself.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::ShardId;
 use cluster::proto::{ForwardMessage, Publication};
+use cluster::{NodeId, ShardId};
 use mqtt_topic::TopicName;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward::count_of;
 use crate::routing::handover::{self, HOPS_MAX, Handover, delivery_for};
-use crate::routing::mailbox::LiveMessage;
+use crate::routing::local_batch::LocalBatch;
+use crate::routing::mailbox::{Follows, LiveMessage};
 use crate::routing::message::from_stored;
 use crate::routing::outbox_dedup::OutboxId;
-use crate::routing::publisher::LocalBatch;
 use crate::routing::route_cache::RouteCache;
 use crate::routing::router::Route;
 
@@ -60,7 +62,7 @@ impl Default for Lane {
 }
 
 /// Delivers messages to their receivers, in order. Each receiver is woken once.
-pub(crate) fn receive(dispatcher: &Arc<Dispatcher>, messages: Vec<ForwardMessage>) {
+pub(crate) fn receive(dispatcher: &Arc<Dispatcher>, node: NodeId, messages: Vec<ForwardMessage>) {
     let count = messages.iter().map(count_of).sum();
     dispatcher.metrics.forwarded_in.increment(count);
     let mut lane = dispatcher.incoming.resting.lock().pop().unwrap_or_default();
@@ -77,6 +79,11 @@ pub(crate) fn receive(dispatcher: &Arc<Dispatcher>, messages: Vec<ForwardMessage
             lane.local.send(dispatcher, &publisher);
             publisher = stored.publisher;
         }
+        lane.local.follows = message.follows_ms.map(|age_ms| {
+            let now = Instant::now();
+            let at = now.checked_sub(Duration::from_millis(age_ms)).unwrap_or(now);
+            Follows { node, at }
+        });
         if message.only_client.is_empty() {
             lane.plain(dispatcher, &publisher, live, source, message.more_payloads);
         } else {
@@ -136,21 +143,31 @@ impl Lane {
     }
 
     /// Delivers a message of a shared subscription to the member that the publisher's node has
-    /// chosen. If that member has left, or may not read the topic, another one gets it.
-    fn shared(&mut self, dispatcher: &Arc<Dispatcher>, handover: Handover) {
+    /// chosen. If that member has left, may not read the topic or is behind, another one gets it.
+    fn shared(&mut self, dispatcher: &Arc<Dispatcher>, mut handover: Handover) {
         let group = dispatcher.router.group(&handover.group);
-        let here = group.and_then(|group| group.here(&handover.except[0]));
         let topic = handover.message.publication.topic();
-        if let Some(here) = here.filter(|here| here.mailbox.receive_filter.admits(topic)) {
+        let here = group.as_ref().and_then(|group| group.here(&handover.except[0]));
+        let here = here.filter(|here| here.mailbox.receive_filter.admits(topic));
+        let turn = || {
+            Arc::clone(&dispatcher.incoming.handovers)
+                .try_acquire_owned()
+                .ok()
+        };
+        // Once only: the next member may be behind too.
+        let is_behind = here.as_ref().is_some_and(|here| here.mailbox.is_behind()) && handover.hops == 0;
+        let has_other = is_behind && group.is_some_and(|group| group.has_room(dispatcher.cluster.node_id()));
+        let mut permit = has_other.then(turn).flatten();
+        if permit.is_some() {
+            handover.except.clear();
+        } else if let Some(here) = here {
             let delivery = Box::new(delivery_for(&handover.message, &here.grant, &handover.group));
             if here.mailbox.deliver_one(delivery, &mut self.local.wakers).is_ok() {
                 return;
             }
         }
-        let permit = Arc::clone(&dispatcher.incoming.handovers).try_acquire_owned();
-        let (Ok(permit), true) = (permit, handover.hops <= HOPS_MAX) else {
-            dispatcher.metrics.dropped(handover.message.qos, 1);
-            return;
+        let Some(permit) = permit.take().or_else(turn).filter(|_| handover.hops <= HOPS_MAX) else {
+            return dispatcher.metrics.dropped(handover.message.qos, 1);
         };
         let dispatcher = Arc::clone(dispatcher);
         tokio::spawn(async move {
@@ -209,7 +226,7 @@ mod tests {
             ("q", "a/b", "4"),
         ];
         let messages = messages.map(|(publisher, topic, payload)| message(publisher, topic, payload, 1));
-        receive(&node.dispatcher, messages.to_vec());
+        receive(&node.dispatcher, cluster::NodeId(2), messages.to_vec());
         let payloads = |mailbox| {
             received(mailbox)
                 .into_iter()
@@ -248,7 +265,7 @@ mod tests {
         }
         let together: Vec<u64> = sent.messages.iter().map(count_of).collect();
         assert_eq!(together, [3, 2, 1, 1, 1], "what has a number travels alone");
-        receive(&node.dispatcher, sent.messages);
+        receive(&node.dispatcher, cluster::NodeId(2), sent.messages);
         let payloads: Vec<_> = received(&all).into_iter().map(|(payload, _)| payload).collect();
         assert_eq!(payloads, ["1", "2", "3", "4", "5", "6", "7", "7"]);
     }
@@ -257,9 +274,17 @@ mod tests {
     async fn a_session_kept_in_a_shard_gets_only_qos_0_from_other_nodes() {
         let (_files, node) = node().await;
         let durable = subscribe(&node, "durable", "t", grant(QoS::AtLeastOnce), true);
-        receive(&node.dispatcher, vec![message("p", "t", "above", 1)]);
+        receive(
+            &node.dispatcher,
+            cluster::NodeId(2),
+            vec![message("p", "t", "above", 1)],
+        );
         assert!(received(&durable).is_empty());
-        receive(&node.dispatcher, vec![message("p", "t", "live", 0)]);
+        receive(
+            &node.dispatcher,
+            cluster::NodeId(2),
+            vec![message("p", "t", "live", 0)],
+        );
         assert_eq!(received(&durable), [("live".to_owned(), QoS::AtMostOnce)]);
     }
 
@@ -273,6 +298,7 @@ mod tests {
         let mailbox = subscribe(&node, "c", "t", no_local, false);
         receive(
             &node.dispatcher,
+            cluster::NodeId(2),
             vec![message("c", "t", "own", 1), message("d", "t", "other", 1)],
         );
         assert_eq!(received(&mailbox), [("other".to_owned(), QoS::AtLeastOnce)]);
@@ -290,8 +316,8 @@ mod tests {
             };
             numbers.map(from_outbox).collect::<Vec<_>>()
         };
-        receive(&node.dispatcher, batch(1..3));
-        receive(&node.dispatcher, batch(1..4));
+        receive(&node.dispatcher, cluster::NodeId(2), batch(1..3));
+        receive(&node.dispatcher, cluster::NodeId(2), batch(1..4));
         let payloads: Vec<_> = received(&mailbox)
             .into_iter()
             .map(|(payload, _)| payload)
@@ -306,6 +332,7 @@ mod tests {
         let second = subscribe(&node, "b", "$share/g/t", grant(QoS::AtMostOnce), false);
         receive(
             &node.dispatcher,
+            cluster::NodeId(2),
             vec![shared_message("b", "1"), shared_message("a", "2")],
         );
         assert_eq!(received(&first), [("2".to_owned(), QoS::AtLeastOnce)]);
@@ -324,7 +351,11 @@ mod tests {
                 .router
                 .leave("$share/g/t", &filter, &left, leaving, node.cluster.node_id())
         );
-        receive(&node.dispatcher, vec![shared_message("a", "1")]);
+        receive(
+            &node.dispatcher,
+            cluster::NodeId(2),
+            vec![shared_message("a", "1")],
+        );
         let mut found = received(&stays);
         while found.is_empty() {
             tokio::task::yield_now().await;

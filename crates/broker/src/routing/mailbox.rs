@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::auth::receive_filter::ReceiveFilter;
 use crate::limits::queue_memory::{HeldMemory, LARGE_BYTES};
 
-pub(crate) use batch::{BUFFER_OVERHEAD, Batch, LiveMessage};
+pub(crate) use batch::{BUFFER_OVERHEAD, Batch, Follows, LiveMessage};
 
 /// Memory of an event in a mailbox: a slot in a `Vec` that grows by doubling.
 const EVENT_BYTES: usize = size_of::<Event>() * 3 / 2;
@@ -195,6 +195,8 @@ pub(crate) struct Mailbox {
     pub(crate) receive_filter: ReceiveFilter,
     /// The connection has lost messages in a shortage of memory, and has not caught up since.
     caused_shortage: AtomicBool,
+    /// Messages of shared subscriptions pile up for the connection, so other members are preferred.
+    is_behind: AtomicBool,
     /// Bytes of the messages in the connection's session, as of its last turn.
     session_bytes: AtomicUsize,
     inner: Mutex<MailboxState>,
@@ -221,6 +223,7 @@ impl Mailbox {
             queue_bytes_max,
             receive_filter: ReceiveFilter::default(),
             caused_shortage: AtomicBool::new(false),
+            is_behind: AtomicBool::new(false),
             session_bytes: AtomicUsize::new(0),
             inner: Mutex::new(MailboxState {
                 events: Vec::new(),
@@ -302,6 +305,24 @@ impl Mailbox {
         self.inner.lock().held.another()
     }
 
+    pub(crate) fn is_behind(&self) -> bool {
+        self.is_behind.load(Relaxed)
+    }
+
+    pub(crate) fn set_behind(&self, is_behind: bool) {
+        self.is_behind.store(is_behind, Relaxed);
+    }
+
+    /// Number of waiting events.
+    pub(crate) fn len(&self) -> usize {
+        self.inner.lock().events.len()
+    }
+
+    /// Removes the messages of shared subscriptions for which `goes` returns true.
+    pub(crate) fn take_shared(&self, goes: impl Fn(&Delivery) -> bool) -> Vec<Event> {
+        self.take_if(|event| matches!(event, Event::DeliverOne(delivery) if goes(delivery)))
+    }
+
     pub(crate) fn caused_shortage(&self) -> bool {
         self.caused_shortage.load(Relaxed)
     }
@@ -333,18 +354,24 @@ impl Mailbox {
 
     /// Removes the oldest messages of each kind until they have freed these bytes.
     pub(crate) fn take_oldest(&self, mut bytes: Waiting) -> Vec<Event> {
-        let inner = &mut *self.inner.lock();
-        let goes = |event: &mut Event| {
-            let (size, left) = (event.bytes(), &mut bytes[usize::from(event.is_acknowledged())]);
-            let goes = size.all > 0 && *left > 0;
-            if goes {
-                *left = left.saturating_sub(size.all as u64);
-                inner.bytes.all -= size.all;
-                inner.bytes.own -= size.own;
-            }
+        self.take_if(|event| {
+            let (size, left) = (
+                event.bytes().all as u64,
+                &mut bytes[usize::from(event.is_acknowledged())],
+            );
+            let goes = size > 0 && *left > 0;
+            *left = left.saturating_sub(size);
             goes
-        };
-        let taken = inner.events.extract_if(.., goes).collect();
+        })
+    }
+
+    fn take_if(&self, mut goes: impl FnMut(&Event) -> bool) -> Vec<Event> {
+        let inner = &mut *self.inner.lock();
+        let taken: Vec<Event> = inner.events.extract_if(.., |event| goes(event)).collect();
+        for size in taken.iter().map(Event::bytes) {
+            inner.bytes.all -= size.all;
+            inner.bytes.own -= size.own;
+        }
         inner.events.shrink_to_fit();
         inner.held.set(inner.bytes.own);
         taken

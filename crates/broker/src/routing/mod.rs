@@ -1,11 +1,13 @@
 //! Routing of messages: from a topic to this node's mailboxes, to other nodes and to shards.
 
 pub(crate) mod assignment;
+pub(crate) mod backlog;
 pub(crate) mod dispatcher;
 pub(crate) mod distribute;
 pub(crate) mod forward;
 pub(crate) mod handover;
 pub(crate) mod incoming;
+pub(crate) mod local_batch;
 pub(crate) mod mailbox;
 pub(crate) mod message;
 pub(crate) mod outbox_dedup;

@@ -1,11 +1,13 @@
 //! Proposals: commands that store messages in one shard, and the evaluation of its answers for each
 //! message.
 
+use std::ops::Range;
 use std::sync::Arc;
 
+use cluster::proto::rejected::Reason;
 use cluster::proto::{ShardCommand, ShardResponse, shard_response::Response};
 use cluster::{ProposeError, ShardId};
-use mqtt_codec::ReasonCode;
+use mqtt_codec::{QoS, ReasonCode};
 use smallvec::SmallVec;
 
 use crate::routing::dispatcher::Dispatcher;
@@ -24,9 +26,11 @@ pub(crate) struct Proposal<T> {
 pub(crate) struct AckTracker<T> {
     /// The caller's identifier of each message.
     pub(crate) tickets: SmallVec<[T; 4]>,
-    /// For each ticket: the index of its first command, and whether the message also goes directly
-    /// to connections, without the shard.
-    parts: SmallVec<[(u32, bool); 4]>,
+    /// For each ticket: the indexes of its commands, and whether the message also goes directly to
+    /// connections, without the shard.
+    parts: SmallVec<[(Range<usize>, bool); 4]>,
+    /// Number of QoS 0 messages for streams, which have no ticket.
+    unawaited: usize,
     /// Messages for members of shared subscriptions, with the index of their command. If the shard
     /// answers that the member has left, another member gets the message.
     for_members: Vec<(usize, Handover)>,
@@ -58,6 +62,7 @@ impl<T> Proposal<T> {
             acks: AckTracker {
                 tickets: SmallVec::new(),
                 parts: SmallVec::new(),
+                unawaited: 0,
                 for_members: Vec::new(),
             },
         }
@@ -66,11 +71,22 @@ impl<T> Proposal<T> {
     /// Starts the next message: the commands pushed from now on belong to it.
     pub(crate) fn begin(&mut self, ticket: T) {
         self.acks.tickets.push(ticket);
-        self.acks.parts.push((self.commands.len() as u32, false));
+        self.acks
+            .parts
+            .push((self.commands.len()..self.commands.len(), false));
     }
 
     pub(crate) fn push(&mut self, command: ShardCommand) {
         self.commands.push(command);
+        if let Some((commands, _)) = self.acks.parts.last_mut() {
+            commands.end = self.commands.len();
+        }
+    }
+
+    /// Adds a command for a QoS 0 message.
+    pub(crate) fn push_unawaited(&mut self, command: ShardCommand) {
+        self.commands.push(command);
+        self.acks.unawaited += 1;
     }
 
     /// Marks the last command as one for a member of a shared subscription. `handover` is used if
@@ -86,13 +102,15 @@ impl<T> Proposal<T> {
         let AckTracker {
             tickets,
             parts,
+            unawaited,
             for_members,
         } = later.acks;
         self.acks.tickets.extend(tickets);
+        self.acks.unawaited += unawaited;
         let parts = parts.into_iter();
-        self.acks
-            .parts
-            .extend(parts.map(|(first, is_direct)| (first + before as u32, is_direct)));
+        self.acks.parts.extend(
+            parts.map(|(commands, is_direct)| (commands.start + before..commands.end + before, is_direct)),
+        );
         let for_members = for_members.into_iter();
         self.acks
             .for_members
@@ -118,7 +136,10 @@ impl<T: Copy> AckTracker<T> {
     ) {
         let Verdict { failed, to_hand_over } = match result {
             Ok(responses) => self.evaluate(&responses),
-            Err(error) => return then(Err(error)),
+            Err(error) => {
+                dispatcher.metrics.dropped(QoS::AtMostOnce, self.unawaited);
+                return then(Err(error));
+            }
         };
         let settled = move |handed_over| Ok(ProposalResult { failed, handed_over });
         if to_hand_over.is_empty() {
@@ -131,16 +152,23 @@ impl<T: Copy> AckTracker<T> {
     /// Evaluates the answers, one for each command.
     fn evaluate(&mut self, responses: &[ShardResponse]) -> Verdict {
         let for_members = std::mem::take(&mut self.for_members);
-        let rejected = responses.iter().filter(|response| is_rejected(response)).count();
+        // A stream that was deleted meanwhile no longer wants the message.
+        let is_refusal = |(index, response): (usize, &ShardResponse)| match &response.response {
+            Some(Response::Rejected(rejected)) if rejected.reason() == Reason::NoStream => false,
+            _ => {
+                is_rejected(response)
+                    && for_members
+                        .binary_search_by_key(&index, |(index, _)| *index)
+                        .is_err()
+            }
+        };
+        let failed = responses.iter().enumerate().any(is_refusal);
         let to_hand_over: Vec<Handover> = for_members
             .into_iter()
             .filter(|(index, _)| responses.get(*index).is_none_or(is_rejected))
             .map(|(_, handover)| handover)
             .collect();
-        Verdict {
-            failed: rejected > to_hand_over.len(),
-            to_hand_over,
-        }
+        Verdict { failed, to_hand_over }
     }
 
     /// Messages that the shard dropped because the queues of all their receivers are full, and that
@@ -151,10 +179,8 @@ impl<T: Copy> AckTracker<T> {
             _ => false,
         };
         let mut full = SmallVec::new();
-        for (index, (ticket, (first, is_direct))) in self.tickets.iter().zip(&self.parts).enumerate() {
-            let next = self.parts.get(index + 1).map(|(first, _)| *first as usize);
-            let of_ticket = *first as usize..next.unwrap_or(responses.len());
-            let answers = responses.get(of_ticket).unwrap_or_default();
+        for (ticket, (commands, is_direct)) in self.tickets.iter().zip(&self.parts) {
+            let answers = responses.get(commands.clone()).unwrap_or_default();
             if !is_direct && !answers.is_empty() && answers.iter().all(is_dropped) {
                 full.push(*ticket);
             }

@@ -2,7 +2,6 @@
 //! shards and other nodes. Connections, outboxes and `$SYS` use it.
 
 use std::sync::Arc;
-use std::task::Waker;
 
 use bytestring::ByteString;
 use cluster::proto::{self, ShardCommand, shard_command::Command};
@@ -12,16 +11,18 @@ use mqtt_topic::TopicName;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use crate::routing::backlog::{self, GroupRoute};
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward::NodeBatch;
 use crate::routing::handover::{self, Handover, delivery_for};
 use crate::routing::incoming::outgoing;
-use crate::routing::mailbox::{Batch, LiveMessage};
+use crate::routing::local_batch::LocalBatch;
+use crate::routing::mailbox::{Follows, LiveMessage};
 use crate::routing::message::to_stored;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::proposal::Proposal;
 use crate::routing::route_cache::RouteCache;
-use crate::routing::router::{Route, Subscriber};
+use crate::routing::router::Route;
 use crate::routing::share::{MemberRoute, ShareGroup};
 
 /// Routes that one publisher caches.
@@ -120,6 +121,26 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         }
     }
 
+    /// Makes the following QoS 0 messages wait for all that this node has proposed so far.
+    pub(crate) fn follow_earlier(&mut self, dispatcher: &Dispatcher) {
+        self.local.follows = dispatcher.cluster.streams().orders_qos_0().then(|| Follows {
+            node: dispatcher.cluster.node_id(),
+            at: Instant::now(),
+        });
+    }
+
+    pub(crate) fn follows_earlier(&self) -> bool {
+        self.local.follows.is_some()
+    }
+
+    /// Whether commands wait for `flush`.
+    pub(crate) fn has_proposals(&self) -> bool {
+        self.outgoing
+            .proposals
+            .iter()
+            .any(|proposal| !proposal.acks.tickets.is_empty())
+    }
+
     pub(crate) fn lane(&self) -> &Arc<str> {
         &self.lane
     }
@@ -151,12 +172,15 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         let above_0 = pending.message.qos > QoS::AtMostOnce;
         if above_0 {
             for shard in &route.shards {
-                let append = self.append(&pending);
+                let append = cluster::command(Command::Append(self.append(&pending)));
                 self.propose(&mut pending, *shard, append);
             }
         }
         for node in route.nodes.iter().filter(|node| !(above_0 && node.qos_0_only)) {
             self.forward(dispatcher, &mut pending, node.node, &route);
+        }
+        for stream in &route.streams {
+            self.store(dispatcher, &mut pending, stream, None);
         }
         for group in &route.groups {
             self.share(dispatcher, &mut pending, group, SmallVec::new());
@@ -199,23 +223,74 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         }
     }
 
-    fn propose(&mut self, pending: &mut PendingRoute<T>, shard: ShardId, append: proto::Append) {
-        let command = ShardCommand {
-            command: Some(Command::Append(append)),
-        };
+    /// Adds a command of a message, and returns the proposal that has it.
+    fn propose(
+        &mut self,
+        pending: &mut PendingRoute<T>,
+        shard: ShardId,
+        command: ShardCommand,
+    ) -> &mut Proposal<T> {
         let proposals = &mut self.outgoing.proposals;
-        let proposal = match proposals.iter().position(|proposal| proposal.shard == shard) {
-            Some(place) => &mut proposals[place],
-            None => {
+        let place = proposals
+            .iter()
+            .position(|proposal| proposal.shard == shard)
+            .unwrap_or_else(|| {
                 proposals.push(Proposal::new(shard));
-                proposals.last_mut().expect("one was pushed a line above")
-            }
-        };
+                proposals.len() - 1
+            });
+        let proposal = &mut proposals[place];
+        if pending.message.qos == QoS::AtMostOnce {
+            proposal.push_unawaited(command);
+            return proposal;
+        }
         if !pending.shards.contains(&shard) {
             pending.shards.push(shard);
             proposal.begin(pending.ticket);
         }
         proposal.push(command);
+        proposal
+    }
+
+    /// Adds a message for a stream, which is a backlog if it has a group.
+    fn store(
+        &mut self,
+        dispatcher: &Dispatcher,
+        pending: &mut PendingRoute<T>,
+        stream: &proto::Stream,
+        group: Option<&ShareGroup>,
+    ) {
+        let is_qos_0 = pending.message.qos == QoS::AtMostOnce;
+        if is_qos_0 && (dispatcher.overload.sheds() || dispatcher.cluster.is_short_of_disk()) {
+            return dispatcher.metrics.dropped_overload.increment(1);
+        }
+        let (shard, command) = backlog::append(
+            dispatcher,
+            (stream, group),
+            (&pending.message, &self.client),
+            pending.source,
+        );
+        let handover = group
+            .filter(|_| !is_qos_0)
+            .map(|group| self.handover(pending, group, None));
+        let proposal = self.propose(pending, shard, command);
+        handover.into_iter().for_each(|handover| proposal.keep(handover));
+    }
+
+    /// The message for another member, in case its destination no longer exists.
+    fn handover(
+        &self,
+        pending: &PendingRoute<T>,
+        group: &ShareGroup,
+        except: Option<ByteString>,
+    ) -> Handover {
+        Handover {
+            group: Arc::clone(&group.name),
+            message: pending.message.clone(),
+            publisher: Arc::clone(&self.client),
+            source: None,
+            except: SmallVec::from_iter(except),
+            hops: 0,
+        }
     }
 
     /// Routes a message of a shared subscription to another member, because the first one
@@ -227,7 +302,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         message: LiveMessage,
         ticket: T,
         source: OutboxId,
-        group: &ShareGroup,
+        group: &GroupRoute,
     ) {
         let mut pending = PendingRoute {
             message,
@@ -237,7 +312,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             nodes: SmallVec::new(),
             is_taken: false,
         };
-        let gone = handover::gone(dispatcher, group, source.shard);
+        let gone = handover::gone(dispatcher, &group.members, source.shard);
         self.share(dispatcher, &mut pending, group, gone);
     }
 
@@ -290,9 +365,11 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         pending: &mut PendingRoute<T>,
         shard: ShardId,
         client: ByteString,
-        group: &ShareGroup,
+        route: &GroupRoute,
     ) {
+        let group = &route.members;
         let append = proto::Append {
+            is_borrowed: route.backlog.is_some(),
             only_client: client.to_string(),
             share_filter: group.name.to_string(),
             source_floor: pending
@@ -300,29 +377,21 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                 .and_then(|source| dispatcher.cluster.shards().source_floor(source.number)),
             ..self.append(pending)
         };
-        self.propose(pending, shard, append);
-        let mut proposals = self.outgoing.proposals.iter_mut();
-        if let Some(proposal) = proposals.find(|proposal| proposal.shard == shard) {
-            proposal.keep(Handover {
-                group: Arc::clone(&group.name),
-                message: pending.message.clone(),
-                publisher: Arc::clone(&self.client),
-                source: None,
-                except: SmallVec::from_iter([client]),
-                hops: 0,
-            });
-        }
+        let handover = self.handover(pending, group, Some(client));
+        self.propose(pending, shard, cluster::command(Command::Append(append)))
+            .keep(handover);
     }
 
-    /// Gives a message to one member of a shared subscription. Members in `gone` are chosen only if
-    /// there is no other.
+    /// Gives a message to the backlog or to one member of a shared subscription. Members in `gone`
+    /// are chosen only if there is no other.
     fn share(
         &mut self,
         dispatcher: &Dispatcher,
         pending: &mut PendingRoute<T>,
-        group: &ShareGroup,
+        route: &GroupRoute,
         mut gone: SmallVec<[ByteString; 1]>,
     ) {
+        let group = &route.members;
         if pending
             .source
             .is_some_and(|source| dispatcher.outbox_dedup.is_share_taken(source, &group.name))
@@ -332,13 +401,19 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         if pending.message.qos == QoS::AtMostOnce && dispatcher.overload.sheds() {
             return dispatcher.metrics.dropped_overload.increment(1);
         }
-        let mut except = gone.clone();
         let mut assigned = pending
             .source
             .and_then(|source| dispatcher.outbox_dedup.assigned(source, &group.name))
             .and_then(|assignment| {
                 group.assigned(assignment, pending.message.qos, dispatcher.cluster.node_id())
             });
+        if let Some(stream) = route
+            .backlog_for(pending.message.qos)
+            .filter(|_| assigned.is_none())
+        {
+            return self.store(dispatcher, pending, stream, Some(group));
+        }
+        let mut except = gone.clone();
         for _ in 0..2 + usize::from(!gone.is_empty()) {
             let choose = || handover::choose(dispatcher, group, &self.client, &pending.message, &except);
             let Some(chosen) = assigned.take().or_else(choose) else {
@@ -351,7 +426,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             };
             match chosen.place {
                 MemberRoute::Shard(shard) => {
-                    return self.queue_for(dispatcher, pending, shard, chosen.client, group);
+                    return self.queue_for(dispatcher, pending, shard, chosen.client, route);
                 }
                 MemberRoute::Local { mailbox, grant } => {
                     let delivery = Box::new(delivery_for(&pending.message, &grant, &group.name));
@@ -409,98 +484,14 @@ impl<T: Copy + Send + 'static> Publisher<T> {
     /// sent.
     pub(crate) fn flush(&mut self, dispatcher: &Dispatcher) -> Outgoing<T> {
         self.local.flush(dispatcher, &self.client);
+        if let Some(follows) = self.local.follows {
+            self.outgoing
+                .forwards
+                .iter_mut()
+                .for_each(|batch| batch.follow(follows));
+        }
         std::mem::replace(&mut self.outgoing, Outgoing::new())
     }
-}
-
-/// Maximum number of messages in a batch.
-const BATCH_MAX: usize = 512;
-/// One batch in this many is measured for the latency metric.
-const LATENCY_SAMPLE_BATCHES: u32 = 64;
-
-/// Consecutive messages of one publisher with the same route, and the receivers to be woken.
-#[derive(Default, Debug)]
-pub(crate) struct LocalBatch {
-    current: Option<(Arc<Route>, SmallVec<[LiveMessage; 1]>)>,
-    pub(crate) wakers: Vec<Waker>,
-    /// Batches since the last measured one.
-    unmeasured: u32,
-}
-
-impl LocalBatch {
-    /// Adds a message for the subscribers of a route.
-    pub(crate) fn push(
-        &mut self,
-        dispatcher: &Dispatcher,
-        publisher: &str,
-        route: Arc<Route>,
-        message: LiveMessage,
-    ) {
-        if let Some((current, messages)) = &mut self.current
-            && Arc::ptr_eq(current, &route)
-            && messages.len() < BATCH_MAX
-        {
-            messages.push(message);
-            return;
-        }
-        self.send(dispatcher, publisher);
-        self.current = Some((route, SmallVec::from_iter([message])));
-    }
-
-    /// Puts the batch into the mailboxes of its receivers.
-    pub(crate) fn send(&mut self, dispatcher: &Dispatcher, publisher: &str) {
-        let Some((route, mut messages)) = self.current.take() else {
-            return;
-        };
-        let sheds = dispatcher.overload.sheds();
-        if sheds {
-            shed(dispatcher, &route, &mut messages);
-        }
-        if messages.is_empty() {
-            return;
-        }
-        let is_measured = self.unmeasured == 0;
-        self.unmeasured = (self.unmeasured + 1) % LATENCY_SAMPLE_BATCHES;
-        let batch = Arc::new(Batch::new(messages, is_measured.then(Instant::now)));
-        for subscriber in &route.subscribers {
-            let Some(grant) = subscriber.granted(publisher) else {
-                continue;
-            };
-            let Subscriber { mailbox, durable, .. } = subscriber;
-            let by_shard = *durable && batch.qos_min.min(grant.qos) > QoS::AtMostOnce;
-            if by_shard {
-                continue;
-            }
-            if sheds && batch.qos.min(grant.qos) == QoS::AtMostOnce {
-                dispatcher
-                    .metrics
-                    .dropped_overload
-                    .increment(batch.messages.len() as u64);
-                continue;
-            }
-            if !mailbox.deliver(&batch, grant, &mut self.wakers) {
-                dispatcher
-                    .metrics
-                    .dropped(batch.qos.min(grant.qos), batch.messages.len());
-            }
-        }
-    }
-
-    /// Sends the last batch, and wakes each receiver once.
-    pub(crate) fn flush(&mut self, dispatcher: &Dispatcher, publisher: &str) {
-        self.send(dispatcher, publisher);
-        for waker in self.wakers.drain(..) {
-            waker.wake();
-        }
-    }
-}
-
-/// Drops QoS 0 messages because memory is used up.
-fn shed(dispatcher: &Dispatcher, route: &Route, messages: &mut SmallVec<[LiveMessage; 1]>) {
-    let before = messages.len();
-    messages.retain(|message| message.qos > QoS::AtMostOnce);
-    let dropped = (before - messages.len()) * route.subscribers.len();
-    dispatcher.metrics.dropped_overload.increment(dropped as u64);
 }
 
 #[cfg(test)]
@@ -509,9 +500,7 @@ mod tests {
     use mqtt_codec::Publication;
 
     use super::*;
-    use crate::routing::mailbox::{DeliveryOptions, Event};
-    use crate::routing::message::from_stored;
-    use crate::testing::{grant, message, node, received, subscribe};
+    use crate::testing::{grant, node, received, subscribe};
 
     /// Read buffers are shared by many connections. A cached topic would pin a whole one.
     #[tokio::test]
@@ -541,84 +530,5 @@ mod tests {
         assert_eq!(received(&mailbox).len(), 2);
         assert_eq!(publisher.routes.len(), 1);
         assert!(buffer.is_unique());
-    }
-
-    /// Each subscription has its own No Local. [MQTT-3.8.3-3]
-    #[tokio::test]
-    async fn a_client_gets_its_own_messages_only_by_its_subscriptions_without_no_local() {
-        let (_files, node) = node().await;
-        let with = |qos, no_local, identifier| DeliveryOptions {
-            no_local,
-            subscription_ids: SmallVec::from_iter([identifier]),
-            ..grant(qos)
-        };
-        for durable in [false, true] {
-            let mailbox = subscribe(&node, "c", "a/#", with(QoS::ExactlyOnce, true, 1), durable);
-            for (filter, grant) in [
-                ("a/b", with(QoS::AtMostOnce, false, 2)),
-                ("+/b", with(QoS::AtLeastOnce, true, 3)),
-            ] {
-                let filter = mqtt_topic::TopicFilter::parse(filter.into()).unwrap();
-                let subscriber = Subscriber {
-                    mailbox: Arc::clone(&mailbox),
-                    grant: Arc::new(grant),
-                    own_grant: None,
-                    durable,
-                };
-                node.dispatcher.router.subscribe(&filter, subscriber);
-            }
-            let granted = |publisher: &str, topic: &str, qos| {
-                let stored = message(publisher, topic, "x", qos).publication.unwrap();
-                let route = Arc::new(node.dispatcher.router.route_here(topic));
-                let mut run = LocalBatch::default();
-                run.push(&node.dispatcher, publisher, route, from_stored(&stored).unwrap());
-                run.flush(&node.dispatcher, publisher);
-                let mut events = Vec::new();
-                mailbox.take(&mut events, Waker::noop());
-                let of = |event| match event {
-                    Event::Deliver { grant, .. } => {
-                        let mut identifiers = grant.subscription_ids.to_vec();
-                        identifiers.sort_unstable();
-                        (grant.qos, identifiers)
-                    }
-                    other => panic!("{other:?}"),
-                };
-                events.into_iter().map(of).collect::<Vec<_>>()
-            };
-            assert_eq!(granted("c", "a/b", 2), [(QoS::AtMostOnce, vec![2])]);
-            assert_eq!(granted("c", "a/c", 2), []);
-            let others = match durable {
-                // It comes through the shard.
-                true => vec![],
-                false => vec![(QoS::ExactlyOnce, vec![1, 2, 3])],
-            };
-            assert_eq!(granted("d", "a/b", 2), others);
-            assert_eq!(granted("c", "a/b", 0), [(QoS::AtMostOnce, vec![2])]);
-            for filter in ["a/#", "a/b", "+/b"] {
-                let filter = mqtt_topic::TopicFilter::parse(filter.into()).unwrap();
-                node.dispatcher.router.unsubscribe(&filter, mailbox.id);
-            }
-        }
-    }
-
-    #[tokio::test]
-    async fn the_first_batch_of_so_many_is_measured() {
-        let (_files, node) = node().await;
-        let mailbox = subscribe(&node, "all", "t", grant(QoS::AtMostOnce), false);
-        let mut run = LocalBatch::default();
-        let mut measured = Vec::new();
-        for place in 0..=LATENCY_SAMPLE_BATCHES {
-            let stored = message("p", "t", "x", 0).publication.unwrap();
-            let route = Arc::new(node.dispatcher.router.route_here("t"));
-            run.push(&node.dispatcher, "p", route, from_stored(&stored).unwrap());
-            run.flush(&node.dispatcher, "p");
-            let mut events = Vec::new();
-            mailbox.take(&mut events, Waker::noop());
-            let [Event::Deliver { batch, .. }] = &events[..] else {
-                panic!("{events:?}");
-            };
-            measured.extend(batch.measured_from.map(|_| place));
-        }
-        assert_eq!(measured, [0, LATENCY_SAMPLE_BATCHES]);
     }
 }

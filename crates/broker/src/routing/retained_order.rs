@@ -123,6 +123,7 @@ async fn publish_there(
         publication: Some(message.stored.clone()),
         source_shard: message.published.source.map(|source| u32::from(source.shard)),
         source_number: message.published.source.map_or(0, |source| source.number),
+        follows: message.published.follows,
     });
     match dispatcher
         .cluster
@@ -186,6 +187,7 @@ fn from_peer(message: RetainedMessage) -> Option<RetainedPublish> {
                 number: message.source_number,
             }),
             share: None,
+            follows: message.follows,
         },
         stored,
     })

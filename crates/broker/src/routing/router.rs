@@ -1,14 +1,17 @@
 //! The router: which connections of this node, other nodes and shards get messages of a topic.
 //! Publishers cache the answers, which are valid until the generation changes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use cluster::proto::Stream;
 use cluster::{Cluster, NodeId, NodeRoute, ShardId};
 use foldhash::{HashMap, HashMapExt};
-use mqtt_topic::{FilterTree, SubscriptionFilter, TopicFilter, TopicName};
+use mqtt_topic::{FilterTree, TopicFilter, TopicName};
 use parking_lot::RwLock;
 
+use crate::routing::backlog::GroupRoute;
 use crate::routing::mailbox::{DeliveryOptions, Mailbox};
 use crate::routing::share::{ClusterMember, Leaving, LocalMember, ShareGroup};
 
@@ -34,7 +37,9 @@ pub(crate) struct Route {
     pub(crate) subscribers: Vec<Subscriber>,
     /// There is a subscriber without a queue in a shard.
     pub(crate) is_live: bool,
-    pub(crate) groups: Vec<Arc<ShareGroup>>,
+    pub(crate) groups: Vec<GroupRoute>,
+    /// Declared streams that are no groups.
+    pub(crate) streams: Vec<Arc<Stream>>,
     /// Other nodes with connected subscribers.
     pub(crate) nodes: Vec<NodeRoute>,
     pub(crate) shards: Vec<ShardId>,
@@ -55,6 +60,7 @@ impl Route {
     pub(crate) fn is_empty(&self) -> bool {
         self.subscribers.is_empty()
             && self.groups.is_empty()
+            && self.streams.is_empty()
             && self.nodes.is_empty()
             && self.shards.is_empty()
     }
@@ -72,8 +78,8 @@ struct Entry {
 pub(crate) struct Router {
     table: RwLock<FilterTree<Entry>>,
     generation: AtomicU64,
-    /// Shared subscriptions with members.
-    groups: AtomicUsize,
+    /// Shared subscriptions with members, by name. Changed while `table` is locked.
+    groups: RwLock<BTreeMap<Arc<str>, Arc<ShareGroup>>>,
 }
 
 impl Router {
@@ -81,7 +87,7 @@ impl Router {
         Self {
             table: RwLock::new(FilterTree::new()),
             generation: AtomicU64::new(1),
-            groups: AtomicUsize::new(0),
+            groups: RwLock::default(),
         }
     }
 
@@ -105,8 +111,26 @@ impl Router {
         };
         self.table.read().for_each_match(topic, |entry| {
             route.subscribers.extend_from_slice(&entry.subscribers);
-            route.groups.extend_from_slice(&entry.groups);
+            let groups = entry.groups.iter().cloned();
+            route.groups.extend(groups.map(|members| GroupRoute {
+                members,
+                backlog: None,
+            }));
         });
+        for group in &mut route.groups {
+            group.backlog = cluster.streams().find(&group.members.name);
+        }
+        for stream in cluster.streams().declared_for(topic) {
+            if !stream.is_group() {
+                route.streams.push(stream);
+            } else if !route
+                .groups
+                .iter()
+                .any(|group| *group.members.name == stream.name)
+            {
+                route.groups.push(without_members(stream));
+            }
+        }
         leave_out_unreadable(&mut route.subscribers, topic);
         merge_overlapping(&mut route.subscribers);
         route.is_live = route.subscribers.iter().any(|subscriber| !subscriber.durable);
@@ -211,10 +235,13 @@ impl Router {
         let group = match groups.iter().find(|group| &*group.name == name) {
             Some(group) => group,
             None => {
-                groups.push(Arc::new(ShareGroup::new(name)));
-                self.groups.fetch_add(1, Ordering::Relaxed);
+                let group = Arc::new(ShareGroup::new(name));
+                self.groups
+                    .write()
+                    .insert(Arc::clone(&group.name), Arc::clone(&group));
+                groups.push(group);
                 self.generation.fetch_add(1, Ordering::Release);
-                groups.last().expect("one was pushed two lines above")
+                groups.last().expect("one was pushed above")
             }
         };
         add(group);
@@ -234,7 +261,7 @@ impl Router {
             return;
         }
         entry.groups.remove(place);
-        self.groups.fetch_sub(1, Ordering::Relaxed);
+        self.groups.write().remove(name);
         if entry.subscribers.is_empty() && entry.groups.is_empty() {
             table.remove(filter);
         }
@@ -243,24 +270,31 @@ impl Router {
 
     /// Finds the group of a shared subscription.
     pub(crate) fn group(&self, name: &str) -> Option<Arc<ShareGroup>> {
-        let filter = SubscriptionFilter::parse(name.into()).ok()?;
-        let table = self.table.read();
-        let entry = table.get(filter.filter())?;
-        entry.groups.iter().find(|group| &*group.name == name).cloned()
+        self.groups.read().get(name).cloned()
+    }
+
+    /// A group as a destination. `None`: it has no members, and is not declared.
+    pub(crate) fn group_route(&self, name: &str, cluster: &Cluster) -> Option<GroupRoute> {
+        let backlog = cluster.streams().find(name);
+        match self.group(name) {
+            Some(members) => Some(GroupRoute { members, backlog }),
+            None => backlog.filter(|stream| stream.is_declared).map(without_members),
+        }
+    }
+
+    /// The groups with members on any node, ordered by name.
+    pub(crate) fn all_groups(&self) -> Vec<Arc<ShareGroup>> {
+        self.groups.read().values().cloned().collect()
     }
 
     /// Shared subscriptions that have messages left behind by a dead node: the shard keeps the
     /// session of a disconnected member, and another member is connected.
     pub(crate) fn shares_left_behind(&self, shard: ShardId, down: NodeId, this_node: NodeId) -> Vec<String> {
-        let mut left = Vec::new();
-        if self.groups() > 0 {
-            self.for_each_entry(|_, entry| {
-                let groups = entry.groups.iter();
-                let behind = groups.filter(|group| group.is_left_behind(shard, down, this_node));
-                left.extend(behind.map(|group| group.name.to_string()));
-            });
-        }
-        left
+        let behind = self
+            .all_groups()
+            .into_iter()
+            .filter(|group| group.is_left_behind(shard, down, this_node));
+        behind.map(|group| group.name.to_string()).collect()
     }
 
     /// Visits this node's subscriptions that are not stored in a shard, including shared ones, with
@@ -292,12 +326,19 @@ impl Router {
 
     /// Number of shared subscriptions with members on any node.
     pub(crate) fn groups(&self) -> usize {
-        self.groups.load(Ordering::Relaxed)
+        self.groups.read().len()
     }
 
     /// Number of filters with a connected subscriber or a group.
     pub(crate) fn filters(&self) -> usize {
         self.table.read().len()
+    }
+}
+
+fn without_members(stream: Arc<Stream>) -> GroupRoute {
+    GroupRoute {
+        members: Arc::new(ShareGroup::new(&stream.name)),
+        backlog: Some(stream),
     }
 }
 

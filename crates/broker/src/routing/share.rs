@@ -1,11 +1,10 @@
 //! Shared subscriptions: one member of a group gets each message (MQTT 5.0 section 4.8.2). The
-//! publisher's node chooses among the members of the whole cluster.
+//! publisher's node chooses among the members of the whole cluster, unless the group has a backlog.
 
-use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use cluster::{NodeId, ShardId, proto};
+use cluster::{NodeId, ShardId, key_of, proto, rank};
 use config::SharedStrategy;
 use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
@@ -49,6 +48,8 @@ impl From<&proto::ShareMember> for ClusterMember {
 #[derive(Debug)]
 struct Member {
     client: ByteString,
+    /// The hash of `client`.
+    key: u32,
     here: Option<LocalMember>,
     known: Option<ClusterMember>,
 }
@@ -116,6 +117,19 @@ impl Member {
         here.is_none_or(|here| here.mailbox.receive_filter.admits(topic))
     }
 
+    /// The granted QoS, if its session is persistent.
+    fn persistent_qos(&self) -> Option<QoS> {
+        match &self.here {
+            Some(here) => here.shard.map(|_| here.grant.qos),
+            None => self.known.and_then(|known| known.shard.map(|_| known.qos)),
+        }
+    }
+
+    /// Whether messages pile up for it. Other nodes check this for their own members.
+    fn is_behind(&self) -> bool {
+        self.here.as_ref().is_some_and(|here| here.mailbox.is_behind())
+    }
+
     fn is_connected(&self, this_node: NodeId) -> bool {
         self.here.is_some() || self.elsewhere(this_node).is_some()
     }
@@ -123,7 +137,7 @@ impl Member {
 
 #[derive(Default, Debug)]
 struct Members {
-    /// Sorted by client id, so that a hash selects the same member on every node.
+    /// Sorted by client id.
     list: Vec<Member>,
     next: usize,
     sticky: Option<ByteString>,
@@ -136,6 +150,7 @@ impl Members {
             Err(place) => {
                 let member = Member {
                     client: client.into(),
+                    key: key_of(client),
                     here: None,
                     known: None,
                 };
@@ -304,6 +319,35 @@ impl ShareGroup {
         others.any(|member| !connected || member.is_connected(this_node))
     }
 
+    /// Whether a connected member has room, as far as this node knows.
+    pub(crate) fn has_room(&self, this_node: NodeId) -> bool {
+        let members = self.members.lock();
+        members
+            .list
+            .iter()
+            .any(|member| member.is_connected(this_node) && !member.is_behind())
+    }
+
+    /// The client ids of all members.
+    pub(crate) fn clients(&self) -> Vec<String> {
+        self.members
+            .lock()
+            .list
+            .iter()
+            .map(|member| member.client.to_string())
+            .collect()
+    }
+
+    /// Number of members with a persistent session and QoS 1 or 2.
+    pub(crate) fn persistent(&self) -> usize {
+        let members = self.members.lock();
+        members
+            .list
+            .iter()
+            .filter(|member| member.persistent_qos() > Some(QoS::AtMostOnce))
+            .count()
+    }
+
     /// All members: client id, node, and whether a shard keeps the session.
     pub(crate) fn list(&self, this_node: NodeId) -> Vec<(ByteString, Option<NodeId>, bool)> {
         let members = self.members.lock();
@@ -360,6 +404,12 @@ impl ShareGroup {
         if choice.prefer_connected && candidates.iter().any(|member| member.is_connected(node)) {
             candidates.retain(|member| member.is_connected(node));
         }
+        if candidates
+            .iter()
+            .any(|member| member.is_connected(node) && !member.is_behind())
+        {
+            candidates.retain(|member| !member.is_behind());
+        }
         if choice.prefer_local && candidates.iter().any(|member| member.here.is_some()) {
             candidates.retain(|member| member.here.is_some());
         }
@@ -376,8 +426,8 @@ impl ShareGroup {
                     .and_then(|sticky| candidates.iter().position(|m| m.client == *sticky))
                     .unwrap_or(0)
             }
-            SharedStrategy::HashClient => hash(choice.publisher) % count,
-            SharedStrategy::HashTopic => hash(choice.topic.as_str()) % count,
+            SharedStrategy::HashClient => owner(&candidates, choice.publisher),
+            SharedStrategy::HashTopic => owner(&candidates, choice.topic.as_str()),
         };
         let member = candidates[index];
         let chosen = Chosen {
@@ -393,15 +443,11 @@ impl ShareGroup {
     }
 }
 
-fn hash(value: &str) -> usize {
-    struct Once<'a>(&'a str);
-    impl Hash for Once<'_> {
-        fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-            state.write(self.0.as_bytes());
-        }
-    }
-    // A fixed seed: the choice must not change with a restart, nor from node to node.
-    foldhash::fast::FixedState::with_seed(17).hash_one(Once(value)) as usize
+/// The position of the member for a key. A group's backlog chooses the same one.
+fn owner(candidates: &[&Member], text: &str) -> usize {
+    let key = key_of(text);
+    let ranked = (0..candidates.len()).max_by_key(|place| rank(candidates[*place].key, key));
+    ranked.unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Checkpoints of the meta state. The first letter of a key is the kind of record: `c` cluster, `n`
-//! member, `p` placement, `f` route, `g` member of a shared subscription. `access` has the others.
+//! member, `p` placement, `f` route, `g` member of a shared subscription, `t` stream. `access` has
+//! the others.
 
 use bytestring::ByteString;
 use cluster_proto::{Member, MetaRecord, PlacementRecord, RouteRecord, ShareMemberRecord};
@@ -9,6 +10,7 @@ use prost::Message;
 use super::MetaState;
 use super::routes::{Destination, Destinations};
 use super::shares::{Key, VersionedMember};
+use super::streams::STREAM;
 use crate::encoding::{Changes, DirtyPart, RestoreError, decode, fault, name_of, named};
 use crate::placement::Fnv;
 
@@ -41,6 +43,7 @@ impl MetaState {
         }
         self.access.take_dirty(room, &mut changes);
         self.take_dirty_members(&mut changes);
+        self.streams.take_dirty(&mut changes);
         DirtyPart {
             changes,
             is_last: self.unsaved() == 0 && !self.has_gone(),
@@ -97,6 +100,7 @@ impl MetaState {
                 .map(|(key, share)| (share_key(key), share.encode().encode_to_vec())),
         );
         records.extend(self.access.records());
+        records.extend(self.streams.records());
         records.sort();
         records
     }
@@ -135,6 +139,7 @@ impl MetaState {
                 Some(&PLACEMENT) => state.restore_placement(key, value)?,
                 Some(&ROUTE) => state.restore_route(key, value)?,
                 Some(&SHARE) => state.restore_share(key, value)?,
+                Some(&STREAM) => state.streams.restore(decode(key, value)?),
                 _ => state.access.restore(key, value)?,
             }
         }
@@ -150,6 +155,7 @@ impl MetaState {
             routes_generation: self.routes.generation(),
             protocol: self.protocol,
             tenants: self.tenants.clone(),
+            streams_version: self.streams.version,
         }
         .encode_to_vec()
     }
@@ -161,6 +167,7 @@ impl MetaState {
         self.retired = record.retired.into_iter().collect();
         self.protocol = record.protocol;
         self.tenants = record.tenants;
+        self.streams.version = record.streams_version;
         Ok(record.routes_generation)
     }
 

@@ -8,6 +8,7 @@ mod members;
 mod routes;
 mod settings;
 mod shares;
+mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +19,7 @@ use cluster_proto::{
 
 pub use routes::{Destination, Destinations, RouteTarget};
 pub use settings::SettingDifference;
+pub use streams::{Catalog, NO_SUCH_STREAM, PARTITIONS_MAX, STREAMS_MAX, check_declaration};
 
 use crate::ApplyContext;
 use crate::access::AccessState;
@@ -63,6 +65,8 @@ pub enum MetaEffect {
     },
     /// Users, rules, bans or the tenant settings changed.
     AccessChanged,
+    /// A stream or a group was created, changed or deleted.
+    StreamsChanged,
     /// A member of a shared subscription was added, changed or removed.
     ShareMember {
         /// The complete `$share/name/filter`.
@@ -92,6 +96,7 @@ pub struct MetaState {
     tenants: Option<TenantSettings>,
     routes: Routes,
     shares: Shares,
+    streams: Catalog,
     access: AccessState,
     dirty: Dirty,
 }
@@ -130,6 +135,7 @@ impl MetaState {
             Some(Command::Recover(recover)) => self.recover(recover, effects),
             Some(Command::RaiseProtocol(raise)) => self.raise_protocol(&raise),
             Some(Command::ChangeRoutes(change)) => self.change_routes(change, effects),
+            Some(Command::ChangeStream(change)) => self.change_stream(change, effects),
             Some(Command::ChangeAccess(change)) => self
                 .access
                 .change(change)

@@ -68,6 +68,7 @@ impl ShardState {
         let selection = Selection {
             share: (!all && !command.retained).then_some(command.share_filter.as_str()),
             retained: command.retained,
+            is_borrowed: command.is_borrowed,
         };
         let counts = self.deliver(context, publication, &matches, selection, effects);
         self.matches = matches;
@@ -174,7 +175,7 @@ impl ShardState {
             return;
         };
         let size = size_of(publication);
-        if !self.make_room(id, size, counts, effects) {
+        if !selection.is_borrowed && !self.make_room(id, size, counts, effects) {
             counts.dropped += 1;
             return;
         }
@@ -259,6 +260,7 @@ struct Selection<'a> {
     /// The shared subscription that selected the session.
     share: Option<&'a str>,
     retained: bool,
+    is_borrowed: bool,
 }
 
 /// Subscription identifiers of all matching subscriptions. [MQTT-3.3.4-3]

@@ -37,6 +37,8 @@ pub struct SessionCopy {
     pub next_sequence: u64,
     /// Messages below this number may have been sent.
     pub sent_before: u64,
+    /// The positions of subscriptions that read a stream.
+    pub streams: Vec<cluster_proto::StreamPosition>,
 }
 
 /// A message of a session's queue, without its body.
@@ -65,6 +67,7 @@ impl ShardState {
             subscriptions: subscriptions
                 .map(|(filter, options)| options.with_filter(filter))
                 .collect(),
+            streams: session.positions(),
             next_sequence: session.queue.next_sequence(),
             // A connected client may have been sent any of its messages.
             sent_before: match session.connected {
@@ -150,6 +153,9 @@ impl ShardState {
         self.sessions.session_changed(id);
         for (parsed, filter, options) in &subscriptions {
             self.add_subscription(context, id, parsed, filter, *options, effects);
+        }
+        if let Some((_, session)) = self.sessions.get_mut(id) {
+            session.set_positions(command.streams);
         }
         self.subscribed(context, id, &subscriptions, vec![false])
     }

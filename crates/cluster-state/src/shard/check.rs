@@ -24,6 +24,7 @@ impl ShardState {
         self.check_filters()?;
         self.check_announcements()?;
         self.origins.check()?;
+        self.partitions.check()?;
         self.check_pinned_bytes()?;
         self.check_totals()
     }
@@ -39,7 +40,11 @@ impl ShardState {
             .iter()
             .flat_map(|(_, _, session)| session.inbound.values().copied());
         let elsewhere = self.outbox.messages().chain(self.messages.digests.pinned());
-        for message in queued.chain(inbound).chain(elsewhere) {
+        for message in queued
+            .chain(inbound)
+            .chain(elsewhere)
+            .chain(self.partitions.messages())
+        {
             *references.entry(message).or_default() += 1;
         }
         let counted: BTreeMap<_, _> = self

@@ -14,6 +14,7 @@ use super::assignments::Assignments;
 use super::messages::{MessageId, Messages};
 use super::origins::Origins;
 use super::outbox::Outbox;
+use super::partition::Partitions;
 use super::queue::Queue;
 use super::record;
 use super::session::{Options, QueueLimits, Session, SessionId, Sweep};
@@ -39,6 +40,7 @@ impl ShardState {
         is_last &= self.outbox.take_dirty(max, &mut changes);
         is_last &= self.retained.take_dirty(max, &mut changes);
         is_last &= self.announcements.take_dirty(max, &mut changes);
+        self.partitions.take_dirty(&mut changes);
         if std::mem::take(&mut self.dirty) {
             changes.insert(vec![record::SHARD], Some(self.encode_shard()));
         }
@@ -52,6 +54,7 @@ impl ShardState {
         self.sessions.records(&mut changes);
         self.messages.records(&mut changes);
         self.outbox.records(&mut changes);
+        self.partitions.records(&mut changes);
         self.retained.records(&mut changes);
         self.announcements.records(&mut changes);
         changes
@@ -82,6 +85,7 @@ impl ShardState {
             assignments: self.assignments.encode(),
             origins: self.origins.encode(),
             unannounced_at: self.announcements.withdrawn_at(),
+            streams_version: self.partitions.version,
         }
         .encode_to_vec()
     }
@@ -119,6 +123,7 @@ struct RecordsByKind {
     outbox: Records<OutboxRecord>,
     announced: Vec<Arc<str>>,
     digests: Records<DigestRecord>,
+    partitions: Records<Vec<u8>>,
 }
 
 impl RecordsByKind {
@@ -137,6 +142,9 @@ impl RecordsByKind {
             Some(&record::OUTBOX) => self.outbox.push((owned, decode(key, value)?)),
             Some(&record::ANNOUNCED) => self.announced.push(name_of(key)?.into()),
             Some(&record::DIGEST) => self.digests.push((owned, decode(key, value)?)),
+            Some(&(record::PARTITION | record::BLOCK | record::DEAD_LETTER)) => {
+                self.partitions.push((owned, value.to_vec()))
+            }
             _ => return Err(fault(key, "unknown kind of record")),
         }
         Ok(())
@@ -159,6 +167,7 @@ impl RecordsByKind {
             assignments: Assignments::restore(shard.assignments),
             origins: Origins::restore(shard.origins),
             announcements: Announcements::restore(shard.unannounced_at),
+            partitions: Partitions::restore(shard.streams_version, self.partitions, &mut self.messages)?,
             messages: self.messages,
             ..ShardState::default()
         };
@@ -254,6 +263,7 @@ impl ShardState {
         for cursor in record.retained {
             session.set_cursor(cursor);
         }
+        session.set_positions(record.streams);
         for inbound in record.inbound {
             let packet_id = u16::try_from(inbound.packet_id).map_err(|_| fault(key, "invalid packet id"))?;
             let message = inbound.message.map(MessageId::decode).unwrap_or_default();

@@ -351,6 +351,7 @@ pub(super) fn connected(session: &Session, session_present: bool, previous: Opti
         outbox_number: 0,
         window_before: session.window,
         retained: session.cursors(),
+        streams: session.positions(),
     }
 }
 

@@ -54,6 +54,21 @@ pub enum Effect {
         /// The message.
         publication: Publication,
     },
+    /// A partition refers to this message. Its payload is the concatenation of those of its parts,
+    /// which must stay readable until it is stored itself.
+    MessagesJoined {
+        /// The message's id. No command has this position.
+        id: MessageId,
+        /// The parts, which are released next.
+        parts: Arc<[MessageId]>,
+        /// Whether it is likely to be read soon.
+        is_wanted: bool,
+    },
+    /// A stream's partition was created, changed or deleted.
+    PartitionChanged {
+        /// The stream's id.
+        stream: u64,
+    },
     /// Nothing refers to this message any more, so its body can be deleted.
     MessageReleased {
         /// The message's id.
@@ -111,6 +126,8 @@ pub enum DropReason {
     Expired,
     /// The session ended before the message was delivered.
     SessionEnded,
+    /// The rules or the packet size of all members of a group forbid the message.
+    Declined,
 }
 
 impl DropReason {
@@ -120,6 +137,7 @@ impl DropReason {
             Self::QueueFull => "queue_full",
             Self::Expired => "expired",
             Self::SessionEnded => "session_ended",
+            Self::Declined => "declined",
         }
     }
 }

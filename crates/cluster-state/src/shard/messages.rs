@@ -103,6 +103,16 @@ impl Messages {
         effects.push(Effect::MessageStored { id, publication });
     }
 
+    /// Adds a message with one reference, whose body is made of other messages' bodies.
+    pub(crate) fn insert_joined(&mut self, id: MessageId, size: u64) {
+        let stored = Stored {
+            size,
+            expires_at_ms: 0,
+            references: 1,
+        };
+        self.stored.insert(id, stored);
+    }
+
     /// Removes one reference. The last one releases the message.
     pub(crate) fn release(&mut self, id: MessageId, effects: &mut Vec<Effect>) {
         let Some(stored) = self.stored.get_mut(id) else {

@@ -1,5 +1,5 @@
-//! The replicated state of one shard: sessions with their subscriptions and queues, and retained
-//! messages.
+//! The replicated state of one shard: sessions with their subscriptions and queues, retained
+//! messages, and partitions of streams.
 //!
 //! The state has no bodies of queued messages. Effects tell the caller which bodies to store, and
 //! when to delete them.
@@ -22,7 +22,9 @@ mod inbound;
 mod messages;
 mod origins;
 mod outbox;
+mod partition;
 mod queue;
+mod readers;
 mod record;
 mod retained;
 mod retained_copies;
@@ -47,6 +49,7 @@ pub use effect::{DropReason, Effect, EndReason};
 pub use messages::MessageId;
 pub use origins::EntryKind;
 pub use outbox::{OutboxBody, OutboxItem};
+pub use partition::{Block, Partition};
 pub use view::{OwnedSession, QueueItem, SessionView};
 
 use announce::Announcements;
@@ -55,6 +58,7 @@ use assignments::Assignments;
 use messages::Messages;
 use origins::Origins;
 use outbox::Outbox;
+use partition::Partitions;
 use retained::Retained;
 use session::{SessionId, Sessions};
 use sources::Sources;
@@ -97,6 +101,7 @@ pub struct ShardState {
     shares: BTreeMap<Arc<str>, BTreeSet<SessionId>>,
     messages: Messages,
     outbox: Outbox,
+    partitions: Partitions,
     retained: Retained,
     sources: Sources,
     assignments: Assignments,
@@ -188,6 +193,9 @@ impl ShardState {
             Command::KeepBody(keep) => self.keep_body(context, keep, effects),
             Command::QueueRetained(queue) => self.queue_retained(context, queue, effects),
             Command::TrackRetained(track) => self.track_retained(track),
+            Command::Partition(command) => self.change_partition(context, command, effects),
+            Command::SyncPartitions(sync) => self.sync_partitions(&sync, effects),
+            Command::TrackStream(track) => self.track_stream(track),
             Command::Tick(tick) => self.tick(context, &tick, effects),
             Command::EndSession(end) => self.end_session(context, &end, effects),
             Command::NodeDown(down) => self.node_down(context, &down, effects),

@@ -2,7 +2,8 @@
 //! number, as far as the kind needs them.
 //!
 //! `c` shard, `s` session, `k` queue numbers, `u` subscription, `q` queue chunk, `i` message, `r`
-//! retained message, `o` outbox, `n` announced filter, `d` digest.
+//! retained message, `o` outbox, `n` announced filter, `d` digest, `p` partition, `t` block of a
+//! partition, `x` dead letter.
 
 use cluster_proto::Publication;
 
@@ -19,6 +20,9 @@ pub(crate) const RETAINED: u8 = b'r';
 pub(crate) const OUTBOX: u8 = b'o';
 pub(crate) const ANNOUNCED: u8 = b'n';
 pub(crate) const DIGEST: u8 = b'd';
+pub(crate) const PARTITION: u8 = b'p';
+pub(crate) const BLOCK: u8 = b't';
+pub(crate) const DEAD_LETTER: u8 = b'x';
 
 /// Client ids, topics and filters have a two-byte length, as on the wire. [MQTT-1.5.4]
 pub(crate) const NAME_BYTES_MAX: usize = u16::MAX as usize;

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use cluster_proto::{InboundRecord, Owner, QueueRecord, RetainedPosition, SessionRecord, Subscription, Will};
+use cluster_proto::{
+    InboundRecord, Owner, QueueRecord, RetainedPosition, SessionRecord, StreamPosition, Subscription, Will,
+};
 use prost::Message;
 
 use super::MessageId;
@@ -89,6 +91,8 @@ pub(crate) struct Session {
     pub(crate) subscriptions: BTreeMap<Arc<str>, Options>,
     /// The position of each subscription that has not got all its retained messages, by filter.
     pub(crate) retained: BTreeMap<Arc<str>, RetainedPosition>,
+    /// The position of each subscription that reads a stream, by filter.
+    pub(crate) streams: BTreeMap<Arc<str>, StreamPosition>,
     pub(crate) queue: Queue,
     pub(crate) sweep: Sweep,
     /// QoS 2 messages from the client that await their PUBREL.
@@ -168,6 +172,7 @@ impl Session {
             inbound: self.inbound.iter().map(inbound).collect(),
             subscription_ids: self.queue.encode_sets(),
             retained: self.cursors(),
+            streams: self.positions(),
         }
         .encode_to_vec()
     }

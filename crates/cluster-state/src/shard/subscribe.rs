@@ -176,6 +176,7 @@ impl ShardState {
             return false;
         };
         session.retained.remove(&filter);
+        session.streams.remove(&filter);
         match parse(&filter) {
             Some(SubscriptionFilter::Plain(plain)) => {
                 if let Some(subscribers) = self.filters.get_mut(&plain) {

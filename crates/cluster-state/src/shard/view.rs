@@ -121,6 +121,12 @@ impl ShardState {
         (items, session.queue.next_sequence().max(from_sequence))
     }
 
+    /// The sequence number of a session's next message. 0 for an unknown client.
+    pub fn queue_end(&self, client: &str) -> u64 {
+        let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
+        session.map_or(0, |session| session.queue.next_sequence())
+    }
+
     /// Number of sessions whose queue is more than 80 % full, by messages or bytes. Checks every
     /// session.
     pub fn queues_near_limit(&self) -> u64 {

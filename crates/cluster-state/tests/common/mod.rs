@@ -60,23 +60,45 @@ impl Shard {
         for (position, command) in commands.into_iter().enumerate() {
             responses.push(self.apply_one(position as u32, command));
         }
+        let mut effects = Vec::new();
+        self.state
+            .end_entry(&self.context(responses.len() as u32), &mut effects);
+        self.follow(effects);
         responses
     }
 
-    fn apply_one(&mut self, position: u32, command: Command) -> Response {
-        let context = ApplyContext {
+    fn context(&self, position: u32) -> ApplyContext {
+        ApplyContext {
             index: self.index,
             command: position,
             now_ms: self.now_ms,
             shard: 7,
-        };
+        }
+    }
+
+    fn apply_one(&mut self, position: u32, command: Command) -> Response {
+        let context = self.context(position);
         let mut effects = Vec::new();
         let command = ShardCommand {
             command: Some(command),
         };
         let response = self.state.apply(&context, command, &mut effects);
+        self.follow(effects);
+        response.response.expect("every command has a response")
+    }
+
+    /// Stores and releases bodies as a node would, and checks the state.
+    fn follow(&mut self, mut effects: Vec<Effect>) {
         for effect in &effects {
             match effect {
+                Effect::MessagesJoined { id, parts, .. } => {
+                    let payloads = parts.iter().flat_map(|part| self.bodies[part].payload.clone());
+                    let block = Publication {
+                        payload: payloads.collect(),
+                        ..Publication::default()
+                    };
+                    assert!(self.bodies.insert(*id, block).is_none(), "{id:?} stored twice");
+                }
                 Effect::MessageStored { id, publication } => {
                     assert!(
                         self.bodies.insert(*id, publication.clone()).is_none(),
@@ -96,7 +118,6 @@ impl Shard {
         self.state
             .check()
             .unwrap_or_else(|rule| panic!("after command {}: {rule}", self.index));
-        response.response.expect("every command has a response")
     }
 
     pub fn connect_with(&mut self, connect: Connect) -> Connected {

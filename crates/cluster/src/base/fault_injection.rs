@@ -132,4 +132,12 @@ flags! {
     trusts_old_placement,
     /// A resumed session forgets which retained messages it still has to get.
     forgets_retained,
+    /// A partition's leader takes the messages that a member has returned for finished.
+    forgets_loans,
+    /// A QoS 2 message of a group that is finished already is given to a member again.
+    transfers_twice,
+    /// A read of a stream skips its first message.
+    skips_blocks,
+    /// A QoS 0 message does not wait for its publisher's messages in the subscriber's queue.
+    overtakes_queues,
 }

@@ -29,6 +29,33 @@ pub struct Kicked {
     pub address: String,
 }
 
+/// The way in which a group's messages are divided among its members.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub enum ShareStrategy {
+    /// Each member with room in turn.
+    #[default]
+    RoundRobin,
+    /// Any member with room.
+    Random,
+    /// The member that has been connected longest.
+    Sticky,
+    /// The same member for all messages of a publisher.
+    HashClient,
+    /// The same member for all messages of a topic.
+    HashTopic,
+}
+
+/// The settings of this node that concern streams.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct StreamPolicy {
+    /// The strategy of all groups.
+    pub strategy: ShareStrategy,
+    /// Disk space for all streams. 0: half of the volume.
+    pub bytes_max: u64,
+    /// A full group refuses new messages. Otherwise it drops the oldest.
+    pub refuses: bool,
+}
+
 /// Called once, with one answer for each message.
 pub type RetainedDone = Box<dyn FnOnce(Vec<RetainedAnswer>) + Send>;
 
@@ -45,7 +72,7 @@ pub trait Observer: Send + Sync + 'static {
     fn owner_lost(&self, client: &str, epoch: Epoch);
     /// A session was deleted.
     fn session_ended(&self, client: &str, reason: &'static str);
-    /// Messages were dropped, with the reason "queue_full" or "expired".
+    /// Messages were dropped, with the name of a `DropReason`.
     fn dropped(&self, reason: &'static str, count: u64);
     /// Messages from another node's publishers for connections on this node, in order. They are
     /// acknowledged when this returns.
@@ -63,6 +90,17 @@ pub trait Observer: Send + Sync + 'static {
         let _ = (shard, node);
         Vec::new()
     }
+    /// The client ids of all members of a shared subscription.
+    fn share_members(&self, filter: &str) -> Vec<String> {
+        let _ = filter;
+        Vec::new()
+    }
+
+    /// The present settings for streams.
+    fn stream_policy(&self) -> StreamPolicy {
+        StreamPolicy::default()
+    }
+
     /// The node has lost its lease. Close all connections.
     fn fenced(&self);
     /// The node is leaving the cluster for good. Ask its clients to reconnect to other nodes.

@@ -33,6 +33,8 @@ pub(crate) mod since {
     pub(crate) const SETTINGS: u32 = 4;
     /// `Append.source_floor`.
     pub(crate) const SOURCE_FLOOR: u32 = 4;
+    /// Streams, the backlogs of groups, and `FlushProposals`.
+    pub(crate) const STREAMS: u32 = 4;
     /// `RecordVoters`.
     pub(crate) const VOTERS: u32 = 4;
     /// `Connect.window`.

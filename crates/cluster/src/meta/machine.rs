@@ -49,6 +49,10 @@ pub(crate) struct Meta {
     pub(crate) access_generation: AtomicU64,
     /// Notified after `access_generation` has changed. For one waiter.
     pub(crate) access_changed: Notify,
+    /// Counts changes of streams.
+    pub(crate) streams_generation: AtomicU64,
+    /// Wakes all its waiters after `streams_generation` has changed.
+    pub(crate) streams_changed: Notify,
     /// Notified when a dead node has routes to remove.
     has_gone: Notify,
     /// Held from a change of the state until the observer has been told, so that it hears of
@@ -92,6 +96,8 @@ impl Meta {
             changed: Notify::new(),
             access_generation: AtomicU64::new(0),
             access_changed: Notify::new(),
+            streams_generation: AtomicU64::new(0),
+            streams_changed: Notify::new(),
             has_gone: Notify::new(),
             telling: Mutex::default(),
         })
@@ -195,6 +201,7 @@ impl Meta {
                 MetaEffect::RoutesChanged { .. } => {
                     self.routes_generation.fetch_add(1, Ordering::AcqRel);
                 }
+                MetaEffect::StreamsChanged => self.notify_streams_changed(),
                 MetaEffect::AccessChanged => self.notify_access_changed(),
                 MetaEffect::ShareMember {
                     filter,
@@ -211,6 +218,12 @@ impl Meta {
         if changed {
             self.changed.notify_waiters();
         }
+    }
+
+    fn notify_streams_changed(&self) {
+        self.routes_generation.fetch_add(1, Ordering::AcqRel);
+        self.streams_generation.fetch_add(1, Ordering::AcqRel);
+        self.streams_changed.notify_waiters();
     }
 
     fn notify_access_changed(&self) {
@@ -234,7 +247,7 @@ impl Meta {
         for (filter, member) in &after {
             self.observer.share_member(filter, member, true);
         }
-        self.routes_generation.fetch_add(1, Ordering::AcqRel);
+        self.notify_streams_changed();
         self.notify_access_changed();
         self.changed.notify_waiters();
     }

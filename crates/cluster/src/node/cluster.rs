@@ -12,6 +12,7 @@ use crate::ops::Ops;
 use crate::routes::Routes;
 use crate::sessions::Sessions;
 use crate::shard::Shards;
+use crate::streams::Streams;
 use crate::time::ClusterClock;
 
 /// A running node's part in the cluster. Cheap to clone.
@@ -43,6 +44,11 @@ impl Cluster {
     /// The routing table, and forwarding to other nodes.
     pub fn routes(&self) -> &Routes {
         &self.0.routes
+    }
+
+    /// Streams, and the backlogs of shared subscriptions.
+    pub fn streams(&self) -> &Arc<Streams> {
+        &self.0.streams
     }
 
     /// The owners of sessions.

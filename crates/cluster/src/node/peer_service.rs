@@ -307,6 +307,12 @@ impl Node {
                 self.shards.queues_grew(&grew);
                 reply.send(call_response::Body::Done(Empty {}));
             }
+            Body::Partition(request) => {
+                let answer = self.streams.answer(request);
+                tokio::spawn(async move { reply.send(answer.await) });
+            }
+            Body::AskStreams(_) => reply.send(call_response::Body::Streams(self.streams.local_facts())),
+            Body::AskQueueEnd(ask) => reply.send(self.shards.answer_queue_end(&ask)),
             Body::Kick(kick) => self.answer_kick(kick, reply),
             Body::AskNumbers(_) => reply.send(call_response::Body::Numbers(self.local.observer.numbers())),
             Body::AskToMove(asked) => {
@@ -347,6 +353,7 @@ impl Node {
             Body::ReadSessions(request) => self.ops.answer_sessions(request).await,
             Body::Inspect(request) => self.ops.answer_inspect(request).await,
             Body::FetchQueue(request) => self.shards.answer_fetch(request).await,
+            Body::FlushProposals(flush) => self.shards.answer_flush(flush).await,
             Body::AwaitOutbox(request) => self.shards.answer_outbox(request).await,
             Body::AskConnection(asked) => {
                 call_response::Body::Connection(self.ops.observed_connection(asked.client).await)

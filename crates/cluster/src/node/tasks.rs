@@ -57,6 +57,7 @@ impl Node {
         self.spawn(async |node| node.routes.run_announcer().await);
         self.spawn(async |node| node.routes.run_removals().await);
         self.spawn(async |node| node.shards.run_remote_queues().await);
+        self.spawn(async |node| node.streams.run_upkeep().await);
         self.spawn(async |node| node.meta_duties().run().await);
         self.spawn(async |node| node.shard_duties().run().await);
         self.spawn(async |node| node.checkpointer().run().await);

@@ -82,7 +82,15 @@ impl Bodies {
         Arc::new(body)
     }
 
-    /// The same for a retained message or a will, which is never evicted.
+    /// Counts a payload from another node for as long as it exists.
+    pub(crate) fn count(&self, payload: Bytes) -> Bytes {
+        match payload.len() > COPIED_BYTES_MAX {
+            true => self.account.share(self.pool(), payload),
+            false => payload,
+        }
+    }
+
+    /// Like `adopt`, for a retained message or a will, which is never evicted.
     pub(crate) fn adopt_pinned(&self, body: &mut Publication, buffer_bytes: usize) {
         compact(body, buffer_bytes);
         if body.payload.len() > SESSION_READ_BYTES {

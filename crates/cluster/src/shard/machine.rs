@@ -7,7 +7,9 @@ mod checkpoint;
 mod copies;
 mod faults;
 mod fetch;
+mod joined;
 mod loading;
+mod partitions;
 mod snapshot;
 mod spilled;
 #[cfg(test)]
@@ -77,6 +79,8 @@ pub(crate) struct Shard {
     bodies: BodyReader,
     wakers: Mutex<Wakers>,
     loads: Loads,
+    /// Notified when a partition changes, by stream.
+    partition_signals: Mutex<HashMap<u64, Arc<tokio::sync::Notify>>>,
     /// Bytes of entries applied since the last checkpoint.
     log_bytes: AtomicU64,
     /// The part of `log_bytes` that is message bodies.
@@ -125,7 +129,7 @@ impl Shard {
     ) -> Result<Self, StorageError> {
         let (state, disk) = Disk::restore(&node, group)?;
         disk.check_log(&state, &log)?;
-        let bodies = BodyReader::new(disk.spilled.segments.clone(), &disk.spilled.tree, log.clone());
+        let bodies = BodyReader::new(&disk.spilled, log.clone());
         let checkpointed = crate::meta::read_applied(&disk.store)?;
         let memory = AppliedState {
             state,
@@ -137,7 +141,7 @@ impl Shard {
             node,
             saved_pinned_bytes: AtomicU64::new(memory.state.pinned_bytes()),
             unspilled_bytes: AtomicU64::new(memory.state.live_bytes_after(disk.spilled.up_to)),
-            purgeable: AtomicU64::new(disk.spilled.up_to),
+            purgeable: AtomicU64::new(disk.spilled.purgeable()),
             memory: Mutex::new(memory),
             disk: Mutex::new(disk),
             checkpointed: Mutex::new(checkpointed),
@@ -145,6 +149,7 @@ impl Shard {
             bodies,
             wakers: Mutex::default(),
             loads: Loads::default(),
+            partition_signals: Mutex::default(),
             log_bytes: AtomicU64::new(0),
             body_bytes: AtomicU64::new(0),
             live: AtomicBool::new(false),
@@ -336,7 +341,7 @@ impl Shard {
 
     fn keep_bodies(&self, effects: &mut [Effect], entry_bytes: usize) {
         let (cache, mut stored) = (&self.node.bodies, Vec::new());
-        for effect in effects {
+        for effect in &mut *effects {
             let Effect::MessageStored { id, publication } = effect else {
                 continue;
             };
@@ -350,6 +355,7 @@ impl Shard {
         if !stored.is_empty() {
             cache.insert(self.id, stored);
         }
+        self.keep_blocks(effects);
     }
 
     /// Carries out the effects of an applied entry on this node. The caller must not hold a lock.
@@ -367,7 +373,8 @@ impl Shard {
                 Effect::RoutesChanged { .. } => {
                     self.node.routes_generation.fetch_add(1, Ordering::AcqRel);
                 }
-                Effect::MessageStored { .. } => {}
+                Effect::PartitionChanged { stream } => self.signal_partition(stream),
+                Effect::MessageStored { .. } | Effect::MessagesJoined { .. } => {}
                 notice => notices.push(notice),
             }
         }
@@ -434,7 +441,10 @@ impl Shard {
                 // Otherwise the meta group notifies all nodes.
                 observer.share_member(&filter, &member, added);
             }
-            Effect::Dropped { reason, count } => observer.dropped(reason.as_str(), count),
+            // Every replica applies the drop, and one counts it.
+            Effect::Dropped { reason, count } if self.node.far.leads(self.id) => {
+                observer.dropped(reason.as_str(), count)
+            }
             _ => {}
         }
     }
@@ -466,16 +476,18 @@ impl Machine for Shard {
                 ..Responses::default()
             });
         }
-        for (position, mut command) in commands.into_iter().enumerate() {
+        let mut context = ApplyContext {
+            index,
+            command: 0,
+            now_ms,
+            shard: self.id.0,
+        };
+        for mut command in commands {
             detach_from_entry(&self.node.bodies, &mut command, bytes);
-            let context = ApplyContext {
-                index,
-                command: position as u32,
-                now_ms,
-                shard: self.id.0,
-            };
             responses.push(memory.state.apply(&context, command, &mut effects));
+            context.command += 1;
         }
+        memory.state.end_entry(&context, &mut effects);
         entry.note(&mut memory.applied);
         // Store the bodies before the lock is released: readers of the queues need them.
         self.keep_bodies(&mut effects, bytes);

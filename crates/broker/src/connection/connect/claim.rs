@@ -16,7 +16,7 @@ use mqtt_codec::{
     DecodeLimits, Decoder, PacketId, ProtocolVersion, ReasonCode, RetainHandling, SubscriptionOptions, Will,
     WriteQueue,
 };
-use mqtt_session::{ResumedSession, Session, Subscription};
+use mqtt_session::{ResumedSession, Session, StreamChoice, Subscription};
 use mqtt_topic::SubscriptionFilter;
 use tokio::time::Instant;
 use tracing::{debug, info};
@@ -227,6 +227,10 @@ impl<S: Stream> PendingConnection<'_, S> {
             out,
             attachment,
             access: connect.access,
+            has_earlier: connect.will_topic.is_some()
+                || connected.outbox_number > 0
+                || connected.session_present
+                || connected.previous.is_some(),
             will_topic: connect.will_topic,
             origin: self.origin.clone(),
             facts,
@@ -498,12 +502,19 @@ impl Attachment {
         let positions = connected.retained.iter();
         let positions = positions.filter_map(|cursor| Some((cursor.filter.as_str(), cursor.next.clone()?)));
         let mut positions: HashMap<_, _> = positions.collect();
+        let readers = connected.streams.iter();
+        let readers: HashMap<_, _> = readers
+            .map(|position| (position.subscription.as_str(), position))
+            .collect();
+        self.resumed_queue_end = connected.next_sequence;
         let (mut cursors, mut denied, mut hand_over) = (Vec::new(), Vec::new(), Vec::new());
         for (number, stored) in (1..).zip(&connected.subscriptions) {
             if number % FILTERS_PER_BATCH == 0 {
                 tokio::task::yield_now().await;
             }
-            let Ok(filter) = SubscriptionFilter::parse(stored.filter.as_str().into()) else {
+            let reader = readers.get(stored.filter.as_str()).copied();
+            let filter = reader.map_or(&stored.filter, |reader| &reader.filter);
+            let Ok(filter) = SubscriptionFilter::parse(filter.as_str().into()) else {
                 continue;
             };
             let coverage = access.coverage_of_entered(filter.filter());
@@ -520,8 +531,11 @@ impl Attachment {
                 }
                 continue;
             }
-            let subscription = to_subscription(stored, filter);
+            let subscription = to_subscription(stored, filter, reader);
             self.enter(&subscription);
+            reader
+                .into_iter()
+                .for_each(|position| self.read_from(position.clone()));
             cursors.extend(
                 positions
                     .remove(stored.filter.as_str())
@@ -554,7 +568,11 @@ impl Attachment {
     }
 }
 
-fn to_subscription(stored: &proto::Subscription, filter: SubscriptionFilter) -> Subscription {
+fn to_subscription(
+    stored: &proto::Subscription,
+    filter: SubscriptionFilter,
+    reader: Option<&proto::StreamPosition>,
+) -> Subscription {
     let retain_handling = match stored.retain_handling {
         0 => RetainHandling::SendAtSubscribe,
         1 => RetainHandling::SendIfNew,
@@ -564,11 +582,18 @@ fn to_subscription(stored: &proto::Subscription, filter: SubscriptionFilter) -> 
         name: stored.filter.as_str().into(),
         filter,
         options: SubscriptionOptions {
-            qos: qos_of(stored.qos),
+            qos: qos_of(reader.map_or(stored.qos, |reader| reader.qos)),
             no_local: stored.no_local,
             retain_as_published: stored.retain_as_published,
             retain_handling,
         },
         subscription_id: stored.subscription_id,
+        stream: reader.map(|reader| {
+            Box::new(StreamChoice {
+                name: reader.stream_name.clone(),
+                is_filtered: reader.is_filtered,
+                from_ms: Some(reader.from_ms),
+            })
+        }),
     }
 }

@@ -87,6 +87,7 @@ impl Operator {
             message,
             source: None,
             share: None,
+            follows: false,
         });
         if !retain {
             return distribute(&self.node.dispatcher, &publisher, messages.collect())

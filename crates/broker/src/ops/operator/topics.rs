@@ -244,7 +244,12 @@ impl Operator {
             here_count: receivers.count() as u64,
             nodes: route.nodes.clone(),
             shards: join_all(route.shards.iter().map(keeper)).await,
-            groups: route.groups.iter().map(group).collect(),
+            groups: route
+                .groups
+                .iter()
+                .map(|route| &route.members)
+                .map(group)
+                .collect(),
             strategy: node.config.mqtt.shared_strategy,
             matched: !route.is_empty(),
             retained_shard: node.cluster.shards().shard_of_topic(topic),

@@ -19,6 +19,15 @@ pub(crate) struct LiveMessage {
     pub(crate) expires_at: Option<u64>,
 }
 
+/// The earlier messages of a publisher that its QoS 0 messages must not overtake.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Follows {
+    /// The node that has proposed them to the subscribers' shards.
+    pub(crate) node: cluster::NodeId,
+    /// It had done so at this time.
+    pub(crate) at: Instant,
+}
+
 /// Memory of a waiting message beyond its bytes: its struct, the buffer's reference count,
 /// allocator overhead.
 const MESSAGE_OVERHEAD: usize = size_of::<LiveMessage>() - size_of::<Publication>() + BUFFER_OVERHEAD;
@@ -38,6 +47,7 @@ pub(crate) struct Batch {
     pub(crate) qos_min: QoS,
     /// Time of arrival, if the latency of this batch is measured.
     pub(crate) measured_from: Option<Instant>,
+    pub(crate) follows: Option<Follows>,
     /// A copy that does not pin the publisher's read buffer, shared by all slow receivers.
     compact: OnceLock<Arc<Batch>>,
     /// Only set for a compact copy: its memory beyond the messages' buffers, which count
@@ -64,6 +74,7 @@ impl Batch {
             qos,
             qos_min,
             measured_from,
+            follows: None,
             compact: OnceLock::new(),
             counted: None,
         }

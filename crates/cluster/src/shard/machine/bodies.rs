@@ -8,9 +8,11 @@ use bytes::Bytes;
 use cluster_proto::{Publication, ShardEntry, raft::entry::Payload, shard_command::Command};
 use cluster_state::MessageId;
 use prost::Message;
-use storage::{GroupLog, SegmentKey, Segments, StateStore, StorageError};
+use storage::{GroupLog, SegmentKey, Segments, StorageError};
 
 use super::Shard;
+use super::joined::{Joined, join};
+use super::spilled::Spilled;
 
 /// Prefix of bodies in the tree and in whole snapshots. The rest of the key is the message id.
 pub(super) const BODY: u8 = b'm';
@@ -76,13 +78,15 @@ pub(super) struct BodyReader {
     segments: ArcSwap<Segments>,
     tree: ReadRecord,
     log: GroupLog,
+    pub(super) joined: Joined,
 }
 
 impl BodyReader {
-    pub(super) fn new(segments: Segments, tree: &StateStore, log: GroupLog) -> Self {
+    pub(super) fn new(spilled: &Spilled, log: GroupLog) -> Self {
         Self {
-            segments: ArcSwap::from_pointee(segments),
-            tree: Box::new(tree.reader()),
+            segments: ArcSwap::from_pointee(spilled.segments.clone()),
+            tree: Box::new(spilled.tree.reader()),
+            joined: Joined::restore(&spilled.blocks),
             log,
         }
     }
@@ -97,11 +101,32 @@ impl BodyReader {
         if let Ok(Some(body)) = self.spilled(id) {
             return Ok(Some(body));
         }
-        if let Some(body) = self.logged(id, entry)? {
-            return Ok(Some(body));
+        let unspilled = match self.joined.parts(id) {
+            Some(parts) => self.put_together(&parts, entry)?,
+            None => self.logged(id, entry)?,
+        };
+        if unspilled.is_some() {
+            return Ok(unspilled);
         }
         // The body may have moved out of the log or the tree meanwhile.
         self.spilled(id)
+    }
+
+    fn put_together(
+        &self,
+        parts: &[MessageId],
+        entry: &mut DecodedEntry,
+    ) -> Result<Option<Publication>, StorageError> {
+        let mut payloads = Vec::with_capacity(parts.len());
+        for part in parts {
+            let body = match self.logged(*part, entry)? {
+                Some(body) => Some(body),
+                None => self.spilled(*part)?,
+            };
+            let Some(body) = body else { return Ok(None) };
+            payloads.push(body.payload);
+        }
+        Ok(Some(join(&payloads)))
     }
 
     fn spilled(&self, id: MessageId) -> Result<Option<Publication>, StorageError> {
@@ -150,6 +175,7 @@ impl DecodedEntry {
         match self.entry.commands.get(command as usize)?.command.as_ref()? {
             Command::Append(append) => append.publication.as_ref(),
             Command::Inbound(inbound) => inbound.publication.as_ref(),
+            Command::Partition(command) => command.body.as_ref(),
             Command::KeepBody(keep) => keep.publication.as_ref(),
             Command::RestoreMessage(restore) => restore.publication.as_ref(),
             _ => None,
@@ -177,7 +203,7 @@ pub(super) fn message_of(key: &[u8]) -> Option<MessageId> {
     })
 }
 
-fn damaged(error: prost::DecodeError) -> StorageError {
+pub(super) fn damaged(error: prost::DecodeError) -> StorageError {
     StorageError::Damaged {
         what: "a message",
         detail: error.to_string(),

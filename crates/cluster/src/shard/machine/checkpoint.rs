@@ -242,6 +242,7 @@ impl Shard {
             }
             disk.store.move_to_segments(MOVED_BYTES_MAX)?;
         }
+        disk.spilled.blocks = self.bodies.joined.records(needed, up_to);
         disk.spilled.retain(needed, up_to)?;
         disk.store
             .apply(changes.into_iter().chain([disk.spilled.change()]))?;
@@ -249,7 +250,8 @@ impl Shard {
         self.bodies.set_segments(&disk.spilled.segments);
         disk.spilled.release()?;
         disk.failed = false;
-        self.purgeable.store(up_to, Ordering::Relaxed);
+        self.bodies.joined.forget(up_to);
+        self.purgeable.store(disk.spilled.purgeable(), Ordering::Relaxed);
         let in_log = self.read(|state| state.live_bytes_after(up_to));
         let unspilled = in_log.saturating_sub(self.body_bytes.load(Ordering::Relaxed));
         self.unspilled_bytes.store(unspilled, Ordering::Relaxed);

@@ -107,6 +107,7 @@ fn session_part(session: SessionCopy, now_ms: u64) -> RestoreSession {
         subscriptions: session.subscriptions,
         next_sequence: session.next_sequence,
         sent_before: session.sent_before,
+        streams: session.streams,
         ..RestoreSession::default()
     }
 }

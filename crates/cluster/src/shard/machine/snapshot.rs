@@ -118,6 +118,7 @@ impl Shard {
             Some(segments) => disk.spilled.segments = segments,
             None => write_included_bodies(&mut disk, &mut snapshot)?,
         }
+        disk.spilled.blocks.clear();
         disk.spilled
             .retain(&ids_with_prefix(&snapshot, MESSAGE), index_of(&applied))?;
         let (key, value) = (Spilled::KEY.into(), disk.spilled.record().into());
@@ -138,6 +139,7 @@ impl Shard {
         drop(memory);
         // Dropped without the lock, because freeing many records takes long.
         drop(replaced);
+        self.bodies.joined.forget(index_of(&applied));
         disk.spilled.release()?;
         self.note_outbox(outbox_passed);
         *self.checkpointed.lock() = Some(applied);

@@ -13,6 +13,7 @@ use storage::{Change, GroupId, SegmentKey, Segments, StateStore, StorageError};
 
 use super::ShardContext;
 use super::bodies::{body_key, segment_key};
+use super::joined::parts_up_to;
 
 /// Limits for one batch of the tree, by size and number. The store keeps the replaced data of a
 /// batch in memory until the batch is written.
@@ -34,6 +35,8 @@ pub(super) struct Spilled {
     pub(super) in_tree: BTreeSet<MessageId>,
     /// Other bodies in the tree. They are to be removed.
     loose: BTreeSet<MessageId>,
+    /// Blocks that the checkpoint refers to, and that follow `up_to`.
+    pub(super) blocks: Vec<proto::UnspilledBlock>,
 }
 
 impl Spilled {
@@ -65,6 +68,7 @@ impl Spilled {
             loose: loose
                 .map(|(index, command)| MessageId { index, command })
                 .collect(),
+            blocks: record.blocks,
             durable: segments.clone(),
             segments,
         })
@@ -77,6 +81,7 @@ impl Spilled {
             loose_indexes: self.loose.iter().map(|id| id.index).collect(),
             loose_commands: self.loose.iter().map(|id| id.command).collect(),
             segments: self.segments.keep(),
+            blocks: self.blocks.clone(),
         };
         record.encode_to_vec()
     }
@@ -84,6 +89,13 @@ impl Spilled {
     /// The record as a change of the store.
     pub(super) fn change(&self) -> Change {
         (Self::KEY.to_vec(), Some(self.record()))
+    }
+
+    /// The index up to which the log may be purged. It has the parts of unspilled blocks.
+    pub(super) fn purgeable(&self) -> u64 {
+        let is_logged = |id: &MessageId| !self.segments.contains(&segment_key(*id));
+        let logged = parts_up_to(&self.blocks, self.up_to).filter(is_logged);
+        logged.map(|id| id.index - 1).fold(self.up_to, u64::min)
     }
 
     pub(super) fn uses_segments(&self) -> bool {
@@ -136,6 +148,9 @@ impl Spilled {
     /// are spilled up to a log index. All other bodies are given up.
     pub(super) fn retain(&mut self, needed: &[MessageId], up_to: u64) -> Result<(), StorageError> {
         self.up_to = up_to;
+        let mut needed = needed.to_vec();
+        needed.extend(parts_up_to(&self.blocks, up_to));
+        needed.sort();
         let keys: Vec<SegmentKey> = needed.iter().copied().map(segment_key).collect();
         self.segments = self.segments.compacted(&keys)?;
         let segments = &self.segments;

@@ -1,0 +1,158 @@
+//! Messages from streams. A connection borrows them from the partitions of its groups as its client
+//! has room, and reads those of `$stream` subscriptions in the same way.
+
+mod joining;
+mod membership;
+mod partition;
+mod sending;
+mod transfer;
+
+use std::sync::Arc;
+
+use bytestring::ByteString;
+use cluster::proto::{StreamPosition, StreamRecord};
+use foldhash::HashMap;
+use futures_util::future::BoxFuture;
+use mqtt_codec::PacketId;
+use mqtt_session::Subscription;
+
+pub(super) use joining::{Joining, join};
+
+use super::attachment::Attachment;
+use crate::node::Node;
+use crate::routing::mailbox::DeliveryOptions;
+use membership::Membership;
+use transfer::Transfer;
+
+/// A message is sent alone after this many failures, which other messages may have caused.
+const SUSPECT_FAILURES: u32 = 2;
+
+/// The memberships of one connection. Dropping it returns their messages.
+pub(super) struct Borrowing {
+    borrower: Arc<Borrower>,
+    memberships: Vec<Membership>,
+    /// Unacknowledged messages, with the id of their membership.
+    in_flight: HashMap<PacketId, (u64, Loan)>,
+    /// The message in flight is a suspect, so no other one may follow it.
+    is_alone: bool,
+    /// QoS 2 messages on their way to the session, the oldest first.
+    transfers: Vec<Transfer>,
+    /// Messages of the session's queue before this number go first.
+    queue_end: u64,
+    /// The wait for a change of the streams. `None`: the memberships have to look them up.
+    catalog: Option<BoxFuture<'static, ()>>,
+    /// The connection has broken, which counts against its unacknowledged messages.
+    pub(super) has_failed: bool,
+}
+
+/// The connection, as its requests name it.
+struct Borrower {
+    node: Arc<Node>,
+    client: ByteString,
+    epoch: u64,
+    since_ms: u64,
+    is_durable: bool,
+}
+
+/// A message that a connection holds.
+struct Loan {
+    /// The id of the stream, the position of the partition in it, and the partition's rewinds.
+    stream: u64,
+    partition: usize,
+    rewinds: u64,
+    offset: u64,
+    failures: u32,
+    is_repeated: bool,
+    /// Emptied once it is sent, unless it may become a dead letter.
+    record: StreamRecord,
+}
+
+impl Attachment {
+    /// Adds a subscription that may get messages from a stream, or changes its options.
+    pub(super) fn borrow_for(&mut self, subscription: &Subscription, grant: Arc<DeliveryOptions>) {
+        let borrowing = self.borrowing.get_or_insert_with(|| {
+            let borrower = Borrower {
+                node: Arc::clone(&self.node),
+                client: self.client.clone(),
+                epoch: self.epoch.0,
+                since_ms: self.node.clock.now_ms(),
+                is_durable: self.durable,
+            };
+            Box::new(Borrowing {
+                borrower: Arc::new(borrower),
+                memberships: Vec::new(),
+                in_flight: HashMap::default(),
+                is_alone: false,
+                transfers: Vec::new(),
+                queue_end: self.resumed_queue_end,
+                catalog: None,
+                has_failed: false,
+            })
+        });
+        borrowing.catalog = None;
+        match borrowing
+            .named(&subscription.name)
+            .filter(|known| known.reader.is_none() || !known.is_retiring)
+        {
+            Some(known) => (known.grant, known.is_retiring) = (grant, false),
+            None => borrowing
+                .memberships
+                .push(Membership::new(&borrowing.borrower, subscription, grant)),
+        }
+    }
+
+    /// Continues a stored subscription that reads a stream.
+    pub(super) fn read_from(&mut self, position: StreamPosition) {
+        let membership = self
+            .borrowing
+            .as_mut()
+            .and_then(|borrowing| borrowing.named(&position.subscription));
+        if let Some(start) = membership.and_then(|membership| membership.reader.as_ref()) {
+            let _ = start.set(position);
+        }
+    }
+}
+
+impl Borrowing {
+    fn named(&mut self, name: &str) -> Option<&mut Membership> {
+        let named = self
+            .memberships
+            .iter_mut()
+            .filter(|membership| membership.name == name);
+        named.max_by_key(|membership| membership.id)
+    }
+
+    /// Ends a membership, once its client has finished what it was sent. [MQTT-3.10.4-3]
+    pub(super) fn retire(&mut self, name: &str) {
+        if let Some(membership) = self.named(name) {
+            membership.retire();
+        }
+    }
+
+    /// Makes new readers find their streams, once their starts are set.
+    pub(super) fn look_up_streams(&mut self) {
+        self.catalog = None;
+    }
+
+    /// Number of unacknowledged messages.
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.len()
+    }
+
+    /// The next time at which something is due, on the node's steady clock.
+    pub(super) fn deadline(&self) -> Option<u64> {
+        self.memberships.iter().filter_map(Membership::deadline).min()
+    }
+}
+
+impl Drop for Borrowing {
+    fn drop(&mut self) {
+        let mut in_flight: Vec<_> = self.in_flight.drain().map(|(_, sent)| sent).collect();
+        in_flight.sort_unstable_by_key(|(_, loan)| loan.offset);
+        for membership in self.memberships.drain(..) {
+            let sent = in_flight.extract_if(.., |(id, _)| *id == membership.id);
+            let sent = sent.map(|(_, loan)| loan).collect();
+            membership.leave(sent, self.has_failed);
+        }
+    }
+}

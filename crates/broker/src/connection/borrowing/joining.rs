@@ -1,0 +1,193 @@
+//! The steps of a SUBSCRIBE that concern streams: a group gets its backlog, and a reader its start.
+
+use std::sync::{Arc, OnceLock};
+
+use cluster::proto::{OpenGroup, ReadRecords, Stream as StreamDefinition, StreamPosition};
+use cluster::{ProposeError, RefusalKind, StreamError};
+use futures_util::future::try_join_all;
+use mqtt_codec::{QoS, ReasonCode};
+use mqtt_session::{StreamChoice, Subscription};
+use mqtt_topic::{SubscriptionFilter, TopicFilter};
+
+use super::Borrower;
+use super::partition::track;
+use crate::connection::{Connection, Stream};
+use crate::observe::cause::Cause;
+use crate::routing::backlog::opening;
+
+/// Work that has to be complete before a SUBACK.
+pub(in crate::connection) struct Joining(Arc<Borrower>, Step);
+
+enum Step {
+    Open(String, OpenGroup),
+    /// The group had ended before this member came, so its messages are deleted. (4.8.2)
+    Close(Arc<StreamDefinition>),
+    /// Sets a reader's start. True: it begins with the next message.
+    Start(Arc<OnceLock<StreamPosition>>, StreamPosition, bool),
+}
+
+/// The time in milliseconds for a `stream-offset`. `Some(None)`: the next message.
+fn parse_offset(text: &str) -> Option<Option<u64>> {
+    match text {
+        "latest" => Some(None),
+        "earliest" => Some(Some(0)),
+        micros => micros.parse::<u64>().ok().map(|micros| Some(micros / 1000)),
+    }
+}
+
+impl<S: Stream> Connection<S> {
+    /// Turns `$stream/NAME` or `$stream/NAME/FILTER` into a reader, if there is such a stream. Its
+    /// filter becomes the one that access rules are asked about. A reader stays one.
+    pub(in crate::connection) fn choose_stream(
+        &self,
+        subscription: &mut Subscription,
+        offset: Option<&str>,
+    ) -> Result<(), ReasonCode> {
+        let Some(rest) = subscription.name.strip_prefix("$stream/") else {
+            return Ok(());
+        };
+        let (name, filter) = rest
+            .split_once('/')
+            .map_or((rest, None), |(name, filter)| (name, Some(filter)));
+        let space = self.access.tenant.as_ref().map(|tenant| &tenant.space);
+        let name = space.map_or_else(|| name.to_owned(), |space| space.to_global_text(name));
+        let stream = self
+            .node
+            .cluster
+            .streams()
+            .find(&name)
+            .filter(|stream| !stream.is_group());
+        let known = self
+            .attachment
+            .subscriptions
+            .get(&*self.access.in_cluster_view(&subscription.name));
+        if stream.is_none() && !known.is_some_and(|known| known.reads_stream) {
+            return Ok(());
+        }
+        let offset = offset.unwrap_or("latest");
+        let Some(from_ms) = parse_offset(offset) else {
+            let (code, shown) = (
+                ReasonCode::ImplementationSpecificError,
+                offset.chars().take(40).collect::<String>(),
+            );
+            let advice = "use earliest, latest, or microseconds since the Unix epoch";
+            let cause = Cause::new(
+                RefusalKind::Protocol,
+                format!("the stream-offset {shown:?} is invalid"),
+                advice,
+            );
+            self.record_refused("subscribe", &subscription.name, code, cause);
+            return Err(code);
+        };
+        let only = stream
+            .as_ref()
+            .and_then(|stream| stream.filters.first().filter(|_| stream.filters.len() == 1));
+        let only =
+            only.and_then(|only| space.map_or(Some(only.as_str()), |space| space.to_local_topic_text(only)));
+        let checked = TopicFilter::parse(filter.or(only).unwrap_or("#").into())
+            .map_err(|_| ReasonCode::TopicFilterInvalid)?;
+        subscription.stream = Some(Box::new(StreamChoice {
+            name,
+            is_filtered: filter.is_some(),
+            from_ms,
+        }));
+        subscription.filter = SubscriptionFilter::Plain(checked);
+        // QoS 2 would need an entry in the log for each message.
+        subscription.options.qos = subscription.options.qos.min(QoS::AtLeastOnce);
+        Ok(())
+    }
+
+    /// The work for a subscription that was just entered. `is_new`: the session did not have it.
+    pub(in crate::connection) fn joining(
+        &mut self,
+        subscription: &Subscription,
+        is_new: bool,
+    ) -> Option<Joining> {
+        let (name, dispatcher) = (&subscription.name, &self.node.dispatcher);
+        if subscription.stream.is_none() {
+            subscription.filter.share()?;
+        }
+        // The version is read before the members: one that joins later changes it.
+        let stream = self
+            .node
+            .cluster
+            .streams()
+            .find(name)
+            .filter(|stream| !stream.is_declared);
+        let abandoned = stream.filter(|_| is_new && !self.attachment.has_other_member(name, false));
+        let is_persistent = self.session.is_durable() && subscription.options.qos > QoS::AtMostOnce;
+        let borrowing = self.attachment.borrowing.as_mut()?;
+        let step = match &subscription.stream {
+            Some(stream) => {
+                let start = borrowing
+                    .named(name)?
+                    .reader
+                    .clone()
+                    .filter(|start| start.get().is_none())?;
+                Step::Start(start, position_of(subscription, stream), stream.from_ms.is_none())
+            }
+            None if is_persistent && dispatcher.share_policy.prefer_connected => Step::Open(
+                name.to_string(),
+                opening(dispatcher, abandoned.map_or(0, |stream| stream.version)),
+            ),
+            None => Step::Close(abandoned?),
+        };
+        Some(Joining(Arc::clone(&borrowing.borrower), step))
+    }
+}
+
+fn position_of(subscription: &Subscription, stream: &StreamChoice) -> StreamPosition {
+    StreamPosition {
+        subscription: subscription.name.to_string(),
+        qos: subscription.options.qos as u32,
+        stream_name: stream.name.clone(),
+        filter: subscription.filter.filter().as_str().to_owned(),
+        is_filtered: stream.is_filtered,
+        from_ms: stream.from_ms.unwrap_or(0),
+        ..StreamPosition::default()
+    }
+}
+
+/// Does the work of new subscriptions. Their members are announced already.
+pub(in crate::connection) async fn join(joinings: Vec<Joining>) -> Result<(), ProposeError> {
+    match try_join_all(joinings.into_iter().map(Joining::run)).await {
+        Ok(_) => Ok(()),
+        Err(StreamError::Unavailable(error)) => Err(error),
+        Err(_) => Err(ProposeError::NoQuorum),
+    }
+}
+
+impl Joining {
+    async fn run(self) -> Result<(), StreamError> {
+        let Self(borrower, step) = self;
+        let cluster = &borrower.node.cluster;
+        let streams = cluster.streams();
+        match step {
+            Step::Open(name, open) => streams.open_group(&name, open).await.map(drop),
+            Step::Close(stream) => match streams.close(&stream).await {
+                // A persistent member has joined meanwhile.
+                Err(StreamError::Conflict(_)) => Ok(()),
+                result => result,
+            },
+            Step::Start(start, mut position, is_latest) => {
+                if let Some(stream) = streams.find(&position.stream_name).filter(|_| is_latest) {
+                    let end = ReadRecords {
+                        from: u64::MAX,
+                        ..ReadRecords::default()
+                    };
+                    let ends =
+                        try_join_all((0..stream.shards.len()).map(|place| streams.read(&stream, place, end)))
+                            .await?;
+                    (position.stream, position.offsets) =
+                        (stream.id, ends.iter().map(|answer| answer.end).collect());
+                }
+                if borrower.is_durable {
+                    let (shard, command) = track(&borrower, position.clone());
+                    cluster.shards().request(shard, command).await?;
+                }
+                let _ = start.set(position);
+                Ok(())
+            }
+        }
+    }
+}

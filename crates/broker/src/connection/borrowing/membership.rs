@@ -1,0 +1,359 @@
+//! One subscription of a connection that gets its messages from a stream: a member of a group, or a
+//! reader. It divides the client's room among the partitions.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
+use std::task::Context;
+
+use bytestring::ByteString;
+use cluster::proto::{Borrow, ReadRecords, Stream, StreamPosition, partition_request::Request};
+use futures_util::future::join_all;
+use mqtt_codec::{PacketId, QoS};
+use mqtt_session::{Subscription, packet_id_of};
+use mqtt_topic::TopicFilter;
+
+use super::partition::{Outcome, Partition, track};
+use super::{Borrower, Loan, SUSPECT_FAILURES};
+use crate::connection::next_commit_ms;
+use crate::routing::mailbox::DeliveryOptions;
+
+/// Beyond the client's window, a member holds as many messages as it has finished in this time.
+const PACE_MS: u64 = 100;
+const WAITING_MAX: usize = 2048;
+const WAITING_BYTES_MAX: usize = 1 << 20;
+/// Messages that a member has not sent in this time go back to its group.
+const RETURN_AFTER_MS: u64 = 250;
+/// With little room, the partition that has waited longest is asked this much earlier. Otherwise
+/// the nearest one would always win.
+const HEAD_START_MS: u64 = 30;
+
+pub(super) struct Membership {
+    pub(super) id: u64,
+    pub(super) name: ByteString,
+    /// The hash of `name`.
+    key: u64,
+    pub(super) grant: Arc<DeliveryOptions>,
+    borrower: Arc<Borrower>,
+    /// Present for a reader. Its start is set before the SUBACK.
+    pub(super) reader: Option<Arc<OnceLock<StreamPosition>>>,
+    /// Selects among the stream's messages.
+    pub(super) filter: Option<TopicFilter>,
+    pub(super) is_retiring: bool,
+    pub(super) stream: Option<Arc<Stream>>,
+    partitions: Vec<Partition>,
+    /// Messages that are not sent yet, with the time of their arrival.
+    waiting: VecDeque<(u64, Loan)>,
+    waiting_bytes: usize,
+    /// Messages finished in the present and in the previous period, and the number of the period.
+    pace: (usize, usize, u64),
+    commit_at: Option<u64>,
+    /// The end of the head start, while there is room, and whether it is over.
+    head_start: Option<(u64, bool)>,
+    requests: u64,
+}
+
+impl Membership {
+    pub(super) fn new(
+        borrower: &Arc<Borrower>,
+        subscription: &Subscription,
+        grant: Arc<DeliveryOptions>,
+    ) -> Self {
+        let stream = subscription.stream.as_deref();
+        Self {
+            id: borrower.node.next_connection(),
+            name: subscription.name.clone(),
+            key: cluster::key_of(&subscription.name).into(),
+            grant,
+            borrower: Arc::clone(borrower),
+            reader: stream.map(|_| Arc::default()),
+            filter: stream
+                .filter(|stream| stream.is_filtered)
+                .map(|_| subscription.filter.filter().clone()),
+            is_retiring: false,
+            stream: None,
+            partitions: Vec::new(),
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            pace: (0, 0, 0),
+            commit_at: None,
+            head_start: None,
+            requests: 0,
+        }
+    }
+
+    fn start(&self) -> Option<&StreamPosition> {
+        self.reader.as_ref()?.get()
+    }
+
+    /// Turns to the stream that has its name now.
+    pub(super) fn follow_catalog(&mut self) {
+        let name = self.start().map_or(&*self.name, |start| &start.stream_name);
+        let stream = self.borrower.node.cluster.streams().find(name);
+        let id = |stream: &Option<Arc<Stream>>| stream.as_ref().map(|stream| stream.id);
+        if id(&stream) != id(&self.stream) {
+            self.return_waiting(0);
+            let partitions = stream.iter().flat_map(|stream| {
+                let start = self.start().filter(|start| start.stream == stream.id);
+                let offset = move |place| {
+                    start
+                        .and_then(|start| start.offsets.get(place).copied())
+                        .unwrap_or(0)
+                };
+                (0..stream.shards.len()).map(move |place| Partition::new(stream, place, offset(place)))
+            });
+            self.partitions = partitions.collect();
+            (self.commit_at, self.head_start) = (None, None);
+        }
+        self.stream = stream;
+    }
+
+    pub(super) fn retire(&mut self) {
+        self.is_retiring = true;
+        self.return_waiting(0);
+        self.partitions.iter_mut().for_each(Partition::report_now);
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.is_retiring && self.partitions.iter().all(Partition::is_idle)
+    }
+
+    /// A message keeps its packet id on every connection, without anything being stored for that.
+    /// [MQTT-4.4.0-1]
+    pub(super) fn packet_id(&self, loan: &Loan) -> PacketId {
+        packet_id_of(self.key + loan.offset * self.partitions.len() as u64 + loan.partition as u64)
+    }
+
+    pub(super) fn peek(&self) -> Option<&Loan> {
+        self.waiting.front().map(|(_, loan)| loan)
+    }
+
+    /// Whether its next message has to be sent alone.
+    pub(super) fn has_suspect(&self) -> bool {
+        self.peek().is_some_and(|loan| loan.failures >= SUSPECT_FAILURES)
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Loan> {
+        let (_, loan) = self.waiting.pop_front()?;
+        self.waiting_bytes -= loan.record.publication.len();
+        self.partitions[loan.partition].served = self.requests;
+        Some(loan)
+    }
+
+    /// Returns the waiting messages but the first `kept` ones.
+    fn return_waiting(&mut self, kept: usize) {
+        for (_, loan) in self.waiting.split_off(kept) {
+            self.waiting_bytes -= loan.record.publication.len();
+            self.end(&loan, Outcome::Returned);
+        }
+    }
+
+    /// The time at which the waiting messages go back. A suspect stays until it can be sent alone.
+    fn returns_at(&self) -> Option<u64> {
+        let oldest = self.waiting.get(self.has_suspect().into());
+        oldest
+            .filter(|_| self.reader.is_none())
+            .map(|(at, _)| at + RETURN_AFTER_MS)
+    }
+
+    /// Records what has become of a message, unless its group was rewound or replaced since.
+    pub(super) fn end(&mut self, loan: &Loan, outcome: Outcome) {
+        self.pace.0 += usize::from(outcome != Outcome::Returned);
+        if let Some(partition) = self
+            .partitions
+            .get_mut(loan.partition)
+            .filter(|partition| partition.has_lent(loan))
+        {
+            let is_skipped = self.reader.is_some() && outcome != Outcome::Returned;
+            partition.end(loan.offset, if is_skipped { Outcome::Finished } else { outcome });
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<u64> {
+        let head_start = self
+            .head_start
+            .filter(|(_, is_over)| !is_over)
+            .map(|(ends_at, _)| ends_at);
+        [self.returns_at(), self.commit_at, head_start]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Takes in the answers of the partitions, and asks them again. `room`: the messages that the
+    /// client can be sent now. True: messages have arrived.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, room: usize, steady: u64) -> bool {
+        let period = steady / PACE_MS;
+        self.pace = match period - self.pace.2 {
+            0 => self.pace,
+            1 => (0, self.pace.0, period),
+            _ => (0, 0, period),
+        };
+        let target = if self.is_retiring {
+            0
+        } else {
+            (room + self.pace.0.max(self.pace.1)).min(WAITING_MAX)
+        };
+        if self.returns_at().is_some_and(|at| at <= steady) {
+            self.return_waiting(self.has_suspect().into());
+        }
+        self.commit(cx, steady);
+        let before = self.waiting.len();
+        for place in 0..self.partitions.len() {
+            self.ask(place, target, steady);
+            while let Some(loans) = self.partitions[place].poll_answer(cx) {
+                self.accept(loans, target, steady);
+                self.ask(place, target, steady);
+            }
+        }
+        self.waiting.len() > before
+    }
+
+    /// Several partitions may answer at once. What is far too much goes back.
+    fn accept(&mut self, loans: Vec<Loan>, target: usize, steady: u64) {
+        for loan in loans {
+            if self.reader.is_none() && self.waiting.len() >= 2 * target {
+                self.end(&loan, Outcome::Returned);
+                continue;
+            }
+            self.waiting_bytes += loan.record.publication.len();
+            self.waiting.push_back((steady, loan));
+            self.head_start = None;
+        }
+    }
+
+    /// The number of messages to ask a partition for.
+    fn credit(&mut self, place: usize, target: usize, steady: u64) -> u32 {
+        if 2 * self.waiting.len() > target || self.waiting_bytes >= WAITING_BYTES_MAX || target == 0 {
+            self.head_start = None;
+            return 0;
+        }
+        let wanted = target - self.waiting.len();
+        let busy = || {
+            self.partitions
+                .iter()
+                .enumerate()
+                .filter(|(_, partition)| partition.is_busy)
+        };
+        let count = busy().count();
+        if wanted >= count || self.reader.is_some() {
+            self.head_start = None;
+            return wanted.div_ceil(count.max(1)) as u32;
+        }
+        let (ends_at, is_over) = self.head_start.get_or_insert((steady + HEAD_START_MS, false));
+        *is_over = steady >= *ends_at;
+        let next = busy()
+            .min_by_key(|(_, partition)| partition.served)
+            .map(|(next, _)| next);
+        u32::from(*is_over || next == Some(place) || !self.partitions[place].is_busy)
+    }
+
+    fn ask(&mut self, place: usize, target: usize, steady: u64) {
+        let credit = self.credit(place, target, steady);
+        // A member always has a request open, which keeps its loans alive.
+        if !self.partitions[place].needs_request(credit) || self.reader.is_some() && credit == 0 {
+            return;
+        }
+        let request = match self.start() {
+            Some(start) => Request::Read(ReadRecords {
+                from: self.partitions[place].next,
+                from_ms: start.from_ms,
+                count_max: credit,
+                waits: true,
+            }),
+            None => Request::Borrow(self.borrow(place, credit)),
+        };
+        self.partitions[place].request(&self.borrower, request, credit);
+    }
+
+    fn borrow(&mut self, place: usize, credit: u32) -> Borrow {
+        let Borrower {
+            client,
+            epoch,
+            since_ms,
+            ..
+        } = &*self.borrower;
+        self.requests += 1;
+        Borrow {
+            client: client.to_string(),
+            epoch: *epoch,
+            membership: self.id,
+            number: self.requests,
+            credit,
+            is_qos_0: self.grant.qos == QoS::AtMostOnce,
+            is_retiring: self.is_retiring,
+            since_ms: *since_ms,
+            ..self.partitions[place].holdings()
+        }
+    }
+
+    /// Replicates which messages are finished, in batches.
+    fn commit(&mut self, cx: &mut Context<'_>, steady: u64) {
+        self.partitions
+            .iter_mut()
+            .for_each(|partition| partition.poll_commit(cx));
+        if !self.partitions.iter().any(Partition::may_commit) {
+            return self.commit_at = None;
+        }
+        if steady < *self.commit_at.get_or_insert(next_commit_ms(steady)) {
+            return;
+        }
+        self.commit_at = None;
+        if self.reader.is_some() {
+            return self.store_position();
+        }
+        for partition in self
+            .partitions
+            .iter_mut()
+            .filter(|partition| partition.may_commit())
+        {
+            partition.commit(&self.borrower);
+            partition.poll_commit(cx);
+        }
+    }
+
+    fn store_position(&mut self) {
+        let offsets = self.partitions.iter_mut().map(Partition::take_position).collect();
+        let current = self
+            .start()
+            .zip(self.stream.as_ref())
+            .filter(|_| self.borrower.is_durable && !self.is_retiring);
+        if let Some((start, stream)) = current {
+            let position = StreamPosition {
+                stream: stream.id,
+                offsets,
+                qos: self.grant.qos as u32,
+                ..start.clone()
+            };
+            let (shard, command) = track(&self.borrower, position);
+            self.borrower
+                .node
+                .cluster
+                .shards()
+                .propose_soon(shard, command, std::time::Duration::ZERO);
+        }
+    }
+
+    /// Commits what is finished, and gives the rest back. `sent`: the unacknowledged messages.
+    pub(super) fn leave(mut self, mut sent: Vec<Loan>, has_failed: bool) {
+        if self.reader.is_some() {
+            return self.store_position();
+        }
+        let Some(deliveries_max) = self.stream.as_ref().map(|stream| stream.deliveries_max) else {
+            return;
+        };
+        let last: Vec<Borrow> = (0..self.partitions.len())
+            .map(|place| self.borrow(place, 0))
+            .collect();
+        let leaving = self.partitions.into_iter().zip(last).map(|(partition, last)| {
+            let sent: Vec<Loan> = sent.extract_if(.., |loan| partition.has_lent(loan)).collect();
+            partition.leave(
+                Arc::clone(&self.borrower),
+                last,
+                sent,
+                has_failed.then_some(deliveries_max),
+            )
+        });
+        let leaving = join_all(leaving);
+        self.borrower.node.finish_later(async { drop(leaving.await) });
+    }
+}

@@ -1,0 +1,192 @@
+//! Puts the messages of one publisher into the mailboxes of this node, in batches.
+
+use std::sync::Arc;
+use std::task::Waker;
+
+use mqtt_codec::QoS;
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use crate::routing::dispatcher::Dispatcher;
+use crate::routing::mailbox::{Batch, Follows, LiveMessage};
+use crate::routing::router::{Route, Subscriber};
+
+/// Maximum number of messages in a batch.
+const BATCH_MAX: usize = 512;
+/// One batch in this many is measured for the latency metric.
+const LATENCY_SAMPLE_BATCHES: u32 = 64;
+
+/// Consecutive messages of one publisher with the same route, and the receivers to be woken.
+#[derive(Default, Debug)]
+pub(crate) struct LocalBatch {
+    current: Option<(Arc<Route>, SmallVec<[LiveMessage; 1]>)>,
+    pub(crate) wakers: Vec<Waker>,
+    pub(crate) follows: Option<Follows>,
+    /// Batches since the last measured one.
+    unmeasured: u32,
+}
+
+impl LocalBatch {
+    /// Adds a message for the subscribers of a route.
+    pub(crate) fn push(
+        &mut self,
+        dispatcher: &Dispatcher,
+        publisher: &str,
+        route: Arc<Route>,
+        message: LiveMessage,
+    ) {
+        if let Some((current, messages)) = &mut self.current
+            && Arc::ptr_eq(current, &route)
+            && messages.len() < BATCH_MAX
+        {
+            messages.push(message);
+            return;
+        }
+        self.send(dispatcher, publisher);
+        self.current = Some((route, SmallVec::from_iter([message])));
+    }
+
+    /// Puts the batch into the mailboxes of its receivers.
+    pub(crate) fn send(&mut self, dispatcher: &Dispatcher, publisher: &str) {
+        let Some((route, mut messages)) = self.current.take() else {
+            return;
+        };
+        let sheds = dispatcher.overload.sheds();
+        if sheds {
+            shed(dispatcher, &route, &mut messages);
+        }
+        if messages.is_empty() {
+            return;
+        }
+        let is_measured = self.unmeasured == 0;
+        self.unmeasured = (self.unmeasured + 1) % LATENCY_SAMPLE_BATCHES;
+        let mut batch = Batch::new(messages, is_measured.then(Instant::now));
+        batch.follows = self.follows;
+        let batch = Arc::new(batch);
+        for subscriber in &route.subscribers {
+            let Some(grant) = subscriber.granted(publisher) else {
+                continue;
+            };
+            let Subscriber { mailbox, durable, .. } = subscriber;
+            let by_shard = *durable && batch.qos_min.min(grant.qos) > QoS::AtMostOnce;
+            if by_shard {
+                continue;
+            }
+            if sheds && batch.qos.min(grant.qos) == QoS::AtMostOnce {
+                dispatcher
+                    .metrics
+                    .dropped_overload
+                    .increment(batch.messages.len() as u64);
+                continue;
+            }
+            if !mailbox.deliver(&batch, grant, &mut self.wakers) {
+                dispatcher
+                    .metrics
+                    .dropped(batch.qos.min(grant.qos), batch.messages.len());
+            }
+        }
+    }
+
+    /// Sends the last batch, and wakes each receiver once.
+    pub(crate) fn flush(&mut self, dispatcher: &Dispatcher, publisher: &str) {
+        self.send(dispatcher, publisher);
+        for waker in self.wakers.drain(..) {
+            waker.wake();
+        }
+    }
+}
+
+/// Drops QoS 0 messages because memory is used up.
+fn shed(dispatcher: &Dispatcher, route: &Route, messages: &mut SmallVec<[LiveMessage; 1]>) {
+    let before = messages.len();
+    messages.retain(|message| message.qos > QoS::AtMostOnce);
+    let dropped = (before - messages.len()) * route.subscribers.len();
+    dispatcher.metrics.dropped_overload.increment(dropped as u64);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::routing::mailbox::{DeliveryOptions, Event};
+    use crate::routing::message::from_stored;
+    use crate::testing::{grant, message, node, subscribe};
+
+    /// Each subscription has its own No Local. [MQTT-3.8.3-3]
+    #[tokio::test]
+    async fn a_client_gets_its_own_messages_only_by_its_subscriptions_without_no_local() {
+        let (_files, node) = node().await;
+        let with = |qos, no_local, identifier| DeliveryOptions {
+            no_local,
+            subscription_ids: SmallVec::from_iter([identifier]),
+            ..grant(qos)
+        };
+        for durable in [false, true] {
+            let mailbox = subscribe(&node, "c", "a/#", with(QoS::ExactlyOnce, true, 1), durable);
+            for (filter, grant) in [
+                ("a/b", with(QoS::AtMostOnce, false, 2)),
+                ("+/b", with(QoS::AtLeastOnce, true, 3)),
+            ] {
+                let filter = mqtt_topic::TopicFilter::parse(filter.into()).unwrap();
+                let subscriber = Subscriber {
+                    mailbox: Arc::clone(&mailbox),
+                    grant: Arc::new(grant),
+                    own_grant: None,
+                    durable,
+                };
+                node.dispatcher.router.subscribe(&filter, subscriber);
+            }
+            let granted = |publisher: &str, topic: &str, qos| {
+                let stored = message(publisher, topic, "x", qos).publication.unwrap();
+                let route = Arc::new(node.dispatcher.router.route_here(topic));
+                let mut run = LocalBatch::default();
+                run.push(&node.dispatcher, publisher, route, from_stored(&stored).unwrap());
+                run.flush(&node.dispatcher, publisher);
+                let mut events = Vec::new();
+                mailbox.take(&mut events, Waker::noop());
+                let of = |event| match event {
+                    Event::Deliver { grant, .. } => {
+                        let mut identifiers = grant.subscription_ids.to_vec();
+                        identifiers.sort_unstable();
+                        (grant.qos, identifiers)
+                    }
+                    other => panic!("{other:?}"),
+                };
+                events.into_iter().map(of).collect::<Vec<_>>()
+            };
+            assert_eq!(granted("c", "a/b", 2), [(QoS::AtMostOnce, vec![2])]);
+            assert_eq!(granted("c", "a/c", 2), []);
+            let others = match durable {
+                // It comes through the shard.
+                true => vec![],
+                false => vec![(QoS::ExactlyOnce, vec![1, 2, 3])],
+            };
+            assert_eq!(granted("d", "a/b", 2), others);
+            assert_eq!(granted("c", "a/b", 0), [(QoS::AtMostOnce, vec![2])]);
+            for filter in ["a/#", "a/b", "+/b"] {
+                let filter = mqtt_topic::TopicFilter::parse(filter.into()).unwrap();
+                node.dispatcher.router.unsubscribe(&filter, mailbox.id);
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn the_first_batch_of_so_many_is_measured() {
+        let (_files, node) = node().await;
+        let mailbox = subscribe(&node, "all", "t", grant(QoS::AtMostOnce), false);
+        let mut run = LocalBatch::default();
+        let mut measured = Vec::new();
+        for place in 0..=LATENCY_SAMPLE_BATCHES {
+            let stored = message("p", "t", "x", 0).publication.unwrap();
+            let route = Arc::new(node.dispatcher.router.route_here("t"));
+            run.push(&node.dispatcher, "p", route, from_stored(&stored).unwrap());
+            run.flush(&node.dispatcher, "p");
+            let mut events = Vec::new();
+            mailbox.take(&mut events, Waker::noop());
+            let [Event::Deliver { batch, .. }] = &events[..] else {
+                panic!("{events:?}");
+            };
+            measured.extend(batch.measured_from.map(|_| place));
+        }
+        assert_eq!(measured, [0, LATENCY_SAMPLE_BATCHES]);
+    }
+}

@@ -1,0 +1,39 @@
+//! Conveniences for the messages of streams.
+
+use crate::{
+    PartitionCommand, PartitionPlan, Publication, ShardCommand, Stream, partition_command::Action,
+    shard_command::Command,
+};
+
+impl Stream {
+    /// Whether it is the backlog of a shared subscription.
+    pub fn is_group(&self) -> bool {
+        self.name.starts_with('$')
+    }
+
+    /// The part that its shards need.
+    pub fn plan(&self) -> PartitionPlan {
+        PartitionPlan {
+            stream: self.id,
+            is_group: self.is_group(),
+            keeps_finished: !self.is_group() || self.keep_for_ms > 0,
+            rewinds: self.rewinds,
+            rewound_to_ms: self.rewound_to_ms,
+        }
+    }
+}
+
+impl Action {
+    /// The command for a stream's partition.
+    pub fn command(self, stream: u64, rewinds: u64, body: Option<Publication>) -> ShardCommand {
+        let command = PartitionCommand {
+            stream,
+            body,
+            rewinds,
+            action: Some(self),
+        };
+        ShardCommand {
+            command: Some(Command::Partition(command)),
+        }
+    }
+}

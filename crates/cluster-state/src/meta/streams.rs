@@ -1,0 +1,306 @@
+//! The definitions of streams, and of the groups that have a backlog.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cluster_proto::{ChangeStream, DeclareStream, OpenGroup, RewindGroup, Stream, change_stream::Change};
+use mqtt_topic::{FilterTree, SubscriptionFilter, TopicFilter};
+use prost::Message;
+
+use super::{MetaEffect, MetaState};
+use crate::encoding::{Changes, named};
+use crate::placement::shard_of;
+
+/// Most streams and groups in a cluster.
+pub const STREAMS_MAX: usize = 1000;
+/// Most partitions of a stream.
+pub const PARTITIONS_MAX: u32 = 16;
+const PARTITIONS: u32 = 4;
+const FILTERS_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 200;
+const DELIVERIES: u32 = 20;
+/// The first two failures may be the fault of other messages, so they are never enough.
+const DELIVERIES_RANGE: std::ops::RangeInclusive<u32> = 3..=1000;
+/// A recovery skips so many ids and versions, which the lost entries may have used.
+const SKIPPED_BY_RECOVERY: u64 = 1 << 32;
+/// The first letter of a stream's key in a checkpoint.
+pub(super) const STREAM: u8 = b't';
+
+/// The reason for refusing a change of a stream that does not exist.
+pub const NO_SUCH_STREAM: &str = "there is no stream or group with this name";
+
+/// All streams by name.
+#[derive(Default, Debug)]
+pub struct Catalog {
+    streams: BTreeMap<String, Arc<Stream>>,
+    /// The names of declared streams by filter. The others get messages through their members.
+    declared: FilterTree<Vec<String>>,
+    pub(super) version: u64,
+    changed: BTreeSet<String>,
+}
+
+/// Checks a declaration, as far as that needs no cluster.
+///
+/// # Errors
+/// A description that names the wrong value.
+pub fn check_declaration(name: &str, declare: &DeclareStream) -> Result<(), String> {
+    let is_group = group_filter(name).is_some();
+    if name.starts_with('$') && !is_group {
+        return Err(format!(
+            "{name:?} is not a group: write $share/NAME/FILTER, or a stream's name without $"
+        ));
+    }
+    if is_group && !declare.filters.is_empty() {
+        return Err(format!(
+            "the group {name:?} has its filter in its name: leave out the filters"
+        ));
+    }
+    if !is_group {
+        check_stream(name, declare)?;
+    }
+    if let Some(count) = declare
+        .partitions
+        .filter(|count| !(1..=PARTITIONS_MAX).contains(count))
+    {
+        return Err(format!("partitions is {count}: use 1 to {PARTITIONS_MAX}"));
+    }
+    match declare.deliveries_max {
+        0 => Ok(()),
+        _ if !is_group => Err(format!(
+            "the stream {name:?} has no dead letters: leave out deliveries_max"
+        )),
+        count if DELIVERIES_RANGE.contains(&count) => Ok(()),
+        count => Err(format!("deliveries_max is {count}: use 3 to 1000")),
+    }
+}
+
+fn check_stream(name: &str, declare: &DeclareStream) -> Result<(), String> {
+    let is_level =
+        |level: &str| !level.is_empty() && !level.contains(|c: char| "+#".contains(c) || c.is_control());
+    if name.len() > NAME_BYTES_MAX || name.split('/').count() > 2 || !name.split('/').all(is_level) {
+        return Err(format!(
+            "{name:?} is not a stream's name: use NAME or TENANT/NAME, with up to {NAME_BYTES_MAX} bytes and without + and #"
+        ));
+    }
+    if !(1..=FILTERS_MAX).contains(&declare.filters.len()) {
+        let count = declare.filters.len();
+        return Err(format!(
+            "the stream {name:?} has {count} filters: give it 1 to {FILTERS_MAX}"
+        ));
+    }
+    for filter in &declare.filters {
+        match SubscriptionFilter::parse(filter.as_str().into()) {
+            Ok(SubscriptionFilter::Plain(_)) => {}
+            Ok(_) => {
+                return Err(format!(
+                    "the filter {filter:?} is a shared subscription: declare it as a group"
+                ));
+            }
+            Err(error) => return Err(format!("the filter {filter:?} is invalid: {error}")),
+        }
+    }
+    Ok(())
+}
+
+fn group_filter(name: &str) -> Option<String> {
+    let parsed = SubscriptionFilter::parse(name.into()).ok()?;
+    parsed.share().map(|_| parsed.filter().as_str().to_owned())
+}
+
+impl Catalog {
+    /// The stream or group with this name.
+    pub fn get(&self, name: &str) -> Option<&Arc<Stream>> {
+        self.streams.get(name)
+    }
+
+    /// All streams and groups, ordered by name.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Stream>> {
+        self.streams.values()
+    }
+
+    /// The highest id or version so far.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// The declared streams and groups that store the messages of a topic, each once.
+    pub fn declared_for(&self, topic: &str) -> Vec<Arc<Stream>> {
+        let mut names = BTreeSet::new();
+        self.declared
+            .for_each_match(topic, |matching| names.extend(matching));
+        names
+            .into_iter()
+            .filter_map(|name| self.get(name).cloned())
+            .collect()
+    }
+
+    pub(super) fn restore(&mut self, stream: Stream) {
+        for filter in declared_filters(&stream) {
+            self.declared
+                .get_or_insert_with(&filter, Vec::new)
+                .push(stream.name.clone());
+        }
+        self.streams.insert(stream.name.clone(), Arc::new(stream));
+    }
+
+    fn remove(&mut self, name: &str) {
+        self.changed.insert(name.to_owned());
+        self.version += 1;
+        let removed = self.streams.remove(name);
+        for filter in removed.iter().flat_map(|stream| declared_filters(stream)) {
+            let names = self.declared.get_or_insert_with(&filter, Vec::new);
+            names.retain(|known| known != name);
+            if names.is_empty() {
+                self.declared.remove(&filter);
+            }
+        }
+    }
+
+    fn set(&mut self, mut stream: Stream) {
+        self.remove(&stream.name);
+        stream.version = self.version;
+        self.restore(stream);
+    }
+
+    pub(super) fn skip_versions(&mut self) {
+        if self.version > 0 {
+            self.version += SKIPPED_BY_RECOVERY;
+        }
+    }
+
+    pub(super) fn take_dirty(&mut self, changes: &mut Changes) {
+        for name in std::mem::take(&mut self.changed) {
+            changes.insert(
+                named(STREAM, &name),
+                self.get(&name).map(|stream| stream.encode_to_vec()),
+            );
+        }
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+        self.iter()
+            .map(|stream| (named(STREAM, &stream.name), stream.encode_to_vec()))
+    }
+}
+
+fn declared_filters(stream: &Stream) -> impl Iterator<Item = TopicFilter> {
+    let filters = stream.filters.iter().filter(|_| stream.is_declared);
+    filters.filter_map(|filter| TopicFilter::parse(filter.as_str().into()).ok())
+}
+
+impl MetaState {
+    /// The streams and groups.
+    pub fn streams(&self) -> &Catalog {
+        &self.streams
+    }
+
+    pub(super) fn change_stream(
+        &mut self,
+        command: ChangeStream,
+        effects: &mut Vec<MetaEffect>,
+    ) -> Result<(), &'static str> {
+        let name = command.name;
+        let known = self.streams.get(&name).map(|known| Stream::clone(known));
+        let before = known.clone();
+        let after = match command.change.ok_or("the command is empty")? {
+            Change::Open(open) => Some(self.opened(&name, known, &open)?),
+            Change::Declare(declare) => Some(self.declared(&name, known, declare)?),
+            Change::Rewind(rewind) => Some(rewound(known.ok_or(NO_SUCH_STREAM)?, &rewind)?),
+            Change::Delete(delete) if known.ok_or(NO_SUCH_STREAM)?.version == delete.version => None,
+            Change::Delete(_) => return Err("the stream has changed meanwhile: try again"),
+        };
+        if before != after {
+            effects.push(MetaEffect::StreamsChanged);
+        }
+        self.dirty.cluster = true;
+        match after {
+            Some(stream) => self.streams.set(stream),
+            None => self.streams.remove(&name),
+        }
+        Ok(())
+    }
+
+    fn opened(&self, name: &str, known: Option<Stream>, open: &OpenGroup) -> Result<Stream, &'static str> {
+        group_filter(name).ok_or("the name is not that of a shared subscription")?;
+        match known.filter(|known| known.is_declared || known.version != open.abandoned_version) {
+            Some(known) => Ok(known),
+            None => self.new_stream(name, open.partitions, open.is_keyed_by_topic),
+        }
+    }
+
+    fn declared(
+        &self,
+        name: &str,
+        known: Option<Stream>,
+        declare: DeclareStream,
+    ) -> Result<Stream, &'static str> {
+        check_declaration(name, &declare).map_err(|_| "the declaration is invalid")?;
+        let (partitions, is_keyed_by_topic) = (declare.partitions, declare.is_keyed_by_topic);
+        let mut stream = match known {
+            Some(known) => known,
+            None => self.new_stream(name, partitions.unwrap_or(0), is_keyed_by_topic == Some(true))?,
+        };
+        if partitions.is_some_and(|count| usize::from(self.partitions(count)) != stream.shards.len()) {
+            return Err(
+                "it exists with another number of partitions, which cannot be changed: leave that out, or delete it",
+            );
+        }
+        if is_keyed_by_topic.is_some_and(|by_topic| by_topic != stream.is_keyed_by_topic) {
+            return Err("it exists with another key, which cannot be changed: leave that out, or delete it");
+        }
+        if !stream.is_group() {
+            stream.filters = declare.filters;
+        }
+        stream.deliveries_max = match declare.deliveries_max {
+            0 if stream.is_group() => DELIVERIES,
+            count => count,
+        };
+        (stream.is_declared, stream.keep_for_ms, stream.bytes_max) =
+            (true, declare.keep_for_ms, declare.bytes_max);
+        Ok(stream)
+    }
+
+    /// The number of partitions for a wish. 0: the default.
+    fn partitions(&self, wanted: u32) -> u16 {
+        let wanted = if wanted == 0 { PARTITIONS } else { wanted };
+        self.shards.min(wanted.min(PARTITIONS_MAX) as u16)
+    }
+
+    fn new_stream(
+        &self,
+        name: &str,
+        partitions: u32,
+        is_keyed_by_topic: bool,
+    ) -> Result<Stream, &'static str> {
+        if self.streams.get(name).is_none() && self.streams.iter().len() >= STREAMS_MAX {
+            return Err("the cluster has 1,000 streams and groups, which is the limit: delete one");
+        }
+        let (first, count) = (shard_of(name, self.shards), self.partitions(partitions));
+        if count == 0 {
+            return Err("the cluster is not founded yet");
+        }
+        Ok(Stream {
+            id: self.streams.version + 1,
+            name: name.to_owned(),
+            filters: Vec::from_iter(group_filter(name)),
+            shards: (first..first + count)
+                .map(|shard| u32::from(shard % self.shards))
+                .collect(),
+            is_keyed_by_topic,
+            deliveries_max: DELIVERIES,
+            ..Stream::default()
+        })
+    }
+}
+
+fn rewound(mut stream: Stream, rewind: &RewindGroup) -> Result<Stream, &'static str> {
+    let is_repeated = (rewind.rewinds, rewind.to_ms) == (stream.rewinds, stream.rewound_to_ms);
+    if !stream.is_group() {
+        return Err("only a group can be rewound: readers of a stream choose their own start");
+    }
+    if !is_repeated && rewind.rewinds != stream.rewinds + 1 {
+        return Err("the group was rewound meanwhile: try again");
+    }
+    (stream.rewinds, stream.rewound_to_ms) = (rewind.rewinds, rewind.to_ms);
+    Ok(stream)
+}

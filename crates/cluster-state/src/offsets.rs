@@ -1,0 +1,148 @@
+//! A set of a partition's offsets, stored as ranges.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use cluster_proto::SequenceRange;
+
+/// A set of offsets. Consecutive ones take no further memory.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Offsets {
+    /// The end of each range by its start. Ranges neither overlap nor touch.
+    ranges: BTreeMap<u64, u64>,
+    len: u64,
+}
+
+impl Offsets {
+    /// The number of offsets.
+    pub fn len(&self) -> u64 {
+        self.len
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The lowest offset.
+    pub fn first(&self) -> Option<u64> {
+        self.ranges.keys().next().copied()
+    }
+
+    /// The longest range of the set that contains an offset.
+    pub fn around(&self, offset: u64) -> Option<Range<u64>> {
+        let (start, end) = self.ranges.range(..=offset).next_back()?;
+        (offset < *end).then_some(*start..*end)
+    }
+
+    /// Whether the set has this offset.
+    pub fn contains(&self, offset: u64) -> bool {
+        self.around(offset).is_some()
+    }
+
+    /// The lowest offset from this one on that is not in the set.
+    pub fn next_missing(&self, from: u64) -> u64 {
+        self.around(from).map_or(from, |range| range.end)
+    }
+
+    /// Adds one offset.
+    pub fn add(&mut self, offset: u64) {
+        match self.ranges.last_entry() {
+            Some(mut last) if *last.get() == offset => {
+                *last.get_mut() += 1;
+                self.len += 1;
+            }
+            _ => drop(self.insert(offset..offset + 1)),
+        }
+    }
+
+    /// Adds offsets. Returns how many of them are new.
+    pub fn insert(&mut self, range: Range<u64>) -> u64 {
+        let (before, Range { mut start, mut end }) = (self.len, range);
+        if start >= end {
+            return 0;
+        }
+        while let Some((&from, &to)) = self.ranges.range(..=end).next_back()
+            && to >= start
+        {
+            self.ranges.remove(&from);
+            self.len -= to - from;
+            (start, end) = (start.min(from), end.max(to));
+        }
+        self.ranges.insert(start, end);
+        self.len += end - start;
+        self.len - before
+    }
+
+    /// Removes offsets.
+    pub fn remove(&mut self, range: Range<u64>) {
+        while let Some((&from, &to)) = self.ranges.range(..range.end).next_back()
+            && to > range.start
+            && !range.is_empty()
+        {
+            self.ranges.remove(&from);
+            self.len -= to - from;
+            self.insert(from..range.start);
+            self.insert(range.end..to);
+        }
+    }
+
+    /// The ranges, in order.
+    pub fn ranges(&self) -> impl Iterator<Item = Range<u64>> + '_ {
+        self.ranges.iter().map(|(start, end)| *start..*end)
+    }
+
+    /// The ranges for a command or a record.
+    pub fn encode(&self) -> Vec<SequenceRange> {
+        let encode = |range: Range<u64>| SequenceRange {
+            first: range.start,
+            last: range.end - 1,
+        };
+        self.ranges().map(encode).collect()
+    }
+
+    /// The set with these ranges.
+    pub fn decode(ranges: &[SequenceRange]) -> Self {
+        let mut offsets = Self::default();
+        for range in ranges {
+            offsets.insert(range.first..range.last.saturating_add(1));
+        }
+        offsets
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn ranges_behave_like_a_set_of_numbers() {
+        let (mut offsets, mut model, mut dice) = (Offsets::default(), BTreeSet::new(), 1_u64);
+        for step in 0..5000 {
+            dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            let start = (dice >> 33) % 60;
+            let range = start..start + (dice >> 50) % 7;
+            match step % 3 {
+                0 => {
+                    let new = range.clone().filter(|offset| model.insert(*offset)).count();
+                    assert_eq!(offsets.insert(range), new as u64);
+                }
+                1 => {
+                    model.retain(|offset| !range.contains(offset));
+                    offsets.remove(range);
+                }
+                _ => {
+                    model.insert(start);
+                    offsets.add(start);
+                }
+            }
+            assert!(offsets.ranges().flatten().eq(model.iter().copied()));
+            assert_eq!(offsets.len(), model.len() as u64);
+            let missing = (start..).find(|offset| !model.contains(offset));
+            assert_eq!(Some(offsets.next_missing(start)), missing);
+            assert_eq!(Offsets::decode(&offsets.encode()), offsets);
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! A stream's partition: messages under ascending offsets, and the progress of its group.
+//!
+//! Memory holds an entry for each block, and nothing for each message. A block is a message of the
+//! shard like any other, so its body is stored, copied and verified in the same way.
+
+mod blocks;
+mod checkpoint;
+mod commands;
+mod dead_letters;
+mod trim;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use cluster_proto::{Attempt, DeadLetter, PartitionFacts, PartitionPlan};
+
+pub use blocks::Block;
+
+use super::messages::{MessageId, Messages};
+use super::{DropReason, Effect, ShardState};
+use crate::Offsets;
+use crate::encoding::Changes;
+
+/// The partitions of a shard. Each stream has at most one.
+#[derive(Default, Debug)]
+pub(super) struct Partitions {
+    by_stream: BTreeMap<u64, Partition>,
+    /// A stream up to this id that has no partition here was deleted.
+    pub(super) version: u64,
+    /// Streams whose partition the current entry has changed.
+    touched: BTreeSet<u64>,
+    /// Records of partitions that were deleted since the last checkpoint.
+    gone: Changes,
+}
+
+/// A partition of a stream.
+#[derive(Default, Debug)]
+pub struct Partition {
+    plan: PartitionPlan,
+    blocks: blocks::Blocks,
+    /// Offsets that the group has finished, and all that are no longer stored.
+    finished: Offsets,
+    /// Unfinished messages that a member has left without an acknowledgement.
+    attempts: BTreeMap<u64, Attempt>,
+    dead_letters: dead_letters::DeadLetters,
+    skips_before: u64,
+    refuses_until_ms: u64,
+    finished_total: u64,
+    dropped_total: u64,
+    /// The backup that was restored last, and the next number of each of its series.
+    restored: (u64, BTreeMap<u32, u64>),
+    is_dirty: bool,
+}
+
+/// The shard's messages, and the effects of the command that changes them.
+struct Store<'a> {
+    messages: &'a mut Messages,
+    effects: &'a mut Vec<Effect>,
+}
+
+impl Store<'_> {
+    fn release(&mut self, message: MessageId) {
+        self.messages.release(message, self.effects);
+    }
+}
+
+impl Partition {
+    /// The stream's settings.
+    pub fn plan(&self) -> &PartitionPlan {
+        &self.plan
+    }
+
+    /// The offset of the next message.
+    pub fn end(&self) -> u64 {
+        self.blocks.end
+    }
+
+    /// Offsets that the group has finished, and all that are no longer stored.
+    pub fn finished(&self) -> &Offsets {
+        &self.finished
+    }
+
+    /// The last attempt to deliver an unfinished message.
+    pub fn attempt(&self, offset: u64) -> Option<&Attempt> {
+        self.attempts.get(&offset)
+    }
+
+    /// Whether a message lies before the time of the last rewind. The leader finishes these,
+    /// because the state knows only the times of blocks.
+    pub fn skips(&self, offset: u64, stored_at_ms: u64) -> bool {
+        offset < self.skips_before && stored_at_ms < self.plan.rewound_to_ms
+    }
+
+    /// The blocks that have messages from this offset on.
+    pub fn blocks_from(&self, offset: u64) -> impl Iterator<Item = &Block> {
+        self.blocks.from(offset)
+    }
+
+    /// The dead letters from this offset on, with their bodies.
+    pub fn dead_letters_from(&self, offset: u64) -> impl Iterator<Item = (&DeadLetter, MessageId)> {
+        self.dead_letters.from(offset)
+    }
+
+    /// The figures that every replica knows.
+    pub fn facts(&self) -> PartitionFacts {
+        let first = if self.plan.is_group {
+            self.finished.next_missing(0)
+        } else {
+            0
+        };
+        let oldest = self.blocks.from(first).next();
+        PartitionFacts {
+            stream: self.plan.stream,
+            messages: self.blocks.messages,
+            bytes: self.bytes(),
+            backlog: self.backlog(),
+            oldest_ms: oldest.map_or(0, |block| block.time_of(first)),
+            dead_letters: self.dead_letters.len() as u64,
+            appended_total: self.end(),
+            finished_total: self.finished_total,
+            dropped_total: self.dropped_total,
+            ..PartitionFacts::default()
+        }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.blocks.bytes + self.dead_letters.bytes
+    }
+
+    fn backlog(&self) -> u64 {
+        if self.plan.is_group {
+            self.end() - self.finished.len()
+        } else {
+            0
+        }
+    }
+
+    /// The size of the backlog, by the average size of the stored messages.
+    fn backlog_bytes(&self) -> u64 {
+        self.backlog() * (self.blocks.bytes / self.blocks.messages.max(1))
+    }
+
+    /// Marks messages as finished, and releases the blocks that are no longer needed. Returns how
+    /// many were unfinished.
+    fn finish(&mut self, range: Range<u64>, store: &mut Store<'_>) -> u64 {
+        let range = range.start..range.end.min(self.end());
+        let count = self.finished.insert(range.clone());
+        if count == 0 {
+            return 0;
+        }
+        self.attempts
+            .extract_if(range.clone(), |_, _| true)
+            .for_each(drop);
+        if !self.plan.keeps_finished {
+            self.release_finished(range, store);
+        }
+        count
+    }
+
+    /// Releases the finished blocks that overlap a range of finished offsets.
+    fn release_finished(&mut self, range: Range<u64>, store: &mut Store<'_>) {
+        let around = self.finished.around(range.start).unwrap_or_default();
+        let overlapping = self
+            .blocks
+            .from(range.start)
+            .take_while(|block| block.first < range.end);
+        let within = overlapping.filter(|block| around.start <= block.first && block.end() <= around.end);
+        for first in within.map(|block| block.first).collect::<Vec<_>>() {
+            self.blocks.remove(first, store);
+        }
+    }
+
+    fn count_dropped(&mut self, reason: DropReason, count: u64, store: &mut Store<'_>) {
+        if count > 0 {
+            self.dropped_total += count;
+            store.effects.push(Effect::Dropped { reason, count });
+        }
+    }
+}
+
+impl Partitions {
+    /// The references of all partitions to messages.
+    pub(super) fn messages(&self) -> impl Iterator<Item = MessageId> {
+        self.by_stream.values().flat_map(|partition| {
+            let letters = partition.dead_letters.from(0).map(|(_, message)| message);
+            partition.blocks.from(0).map(|block| block.message).chain(letters)
+        })
+    }
+
+    /// Checks that every unfinished message is stored, and that the totals are right.
+    pub(super) fn check(&self) -> Result<(), String> {
+        for (stream, partition) in &self.by_stream {
+            let (mut covered, mut messages, mut bytes) = (partition.finished.clone(), 0, 0);
+            for block in partition.blocks.from(0) {
+                covered.insert(block.first..block.end());
+                (messages, bytes) = (messages + u64::from(block.count), bytes + block.bytes);
+            }
+            let end = partition.end();
+            let is_whole = covered.len() == end && covered.next_missing(0) == end;
+            if !is_whole || (messages, bytes) != (partition.blocks.messages, partition.blocks.bytes) {
+                return Err(format!(
+                    "stream {stream} has lost count of its messages: {partition:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ShardState {
+    /// A stream's partition in this shard.
+    pub fn partition(&self, stream: u64) -> Option<&Partition> {
+        self.partitions.by_stream.get(&stream)
+    }
+
+    /// All partitions, ordered by stream.
+    pub fn partitions(&self) -> impl Iterator<Item = &Partition> {
+        self.partitions.by_stream.values()
+    }
+
+    /// The version of the list of partitions.
+    pub fn streams_version(&self) -> u64 {
+        self.partitions.version
+    }
+}

@@ -1,0 +1,183 @@
+//! The index of a partition's messages. A new message is a block of its own, and is joined with its
+//! neighbours when there are enough of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Store;
+use crate::shard::{Effect, MessageId};
+
+/// Messages are joined when they reach this size or number. A block is read as a whole.
+const BLOCK_BYTES: u64 = 128 << 10;
+const BLOCK_MESSAGES: u64 = 512;
+
+/// Consecutive messages of a partition. The payload of their body is a `StreamBlock`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Block {
+    /// The body.
+    pub message: MessageId,
+    /// The first offset.
+    pub first: u64,
+    /// The number of messages.
+    pub count: u32,
+    /// The size of the body.
+    pub bytes: u64,
+    /// The time of the first message.
+    pub first_ms: u64,
+    /// The time of the latest message.
+    pub last_ms: u64,
+}
+
+impl Block {
+    /// The offset after the last message.
+    pub fn end(&self) -> u64 {
+        self.first + u64::from(self.count)
+    }
+
+    /// An estimate of the time of a message.
+    pub(super) fn time_of(&self, offset: u64) -> u64 {
+        let step_ms = self.last_ms.saturating_sub(self.first_ms) / u64::from(self.count.max(2) - 1);
+        self.first_ms + step_ms * offset.saturating_sub(self.first)
+    }
+}
+
+#[derive(Default, Debug)]
+pub(super) struct Blocks {
+    by_first: BTreeMap<u64, Block>,
+    /// The offset of the next message.
+    pub(super) end: u64,
+    /// All offsets from here to the end are stored as single messages.
+    pub(super) open_from: u64,
+    open_bytes: u64,
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
+    /// `end` as of the last checkpoint, and the blocks before it that have changed since.
+    checkpointed: u64,
+    changed: BTreeSet<u64>,
+}
+
+impl Blocks {
+    pub(super) fn restore(end: u64, open_from: u64) -> Self {
+        Self {
+            end,
+            open_from,
+            checkpointed: end,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn from(&self, offset: u64) -> impl Iterator<Item = &Block> + use<'_> {
+        let before = self.by_first.range(..offset).next_back();
+        let around = before.filter(|(_, block)| block.end() > offset);
+        around
+            .into_iter()
+            .chain(self.by_first.range(offset..))
+            .map(|(_, block)| block)
+    }
+
+    /// The first block with messages from an offset on.
+    pub(super) fn at(&self, offset: u64) -> Option<Block> {
+        self.from(offset).next().copied()
+    }
+
+    /// Appends a message, and takes over a reference to it.
+    pub(super) fn push(&mut self, message: MessageId, bytes: u64, at_ms: u64) {
+        self.insert(Block {
+            message,
+            first: self.end,
+            count: 1,
+            bytes,
+            first_ms: at_ms,
+            last_ms: at_ms,
+        });
+        self.end += 1;
+    }
+
+    /// Leaves out the next offset.
+    pub(super) fn skip(&mut self) {
+        self.end += 1;
+        self.close_before(self.end);
+    }
+
+    pub(super) fn insert(&mut self, block: Block) {
+        self.messages += u64::from(block.count);
+        self.bytes += block.bytes;
+        if block.first >= self.open_from {
+            self.open_bytes += block.bytes;
+        }
+        self.by_first.insert(block.first, block);
+    }
+
+    pub(super) fn remove(&mut self, first: u64, store: &mut Store<'_>) {
+        self.close_before(first + 1);
+        let Some(block) = self.by_first.remove(&first) else {
+            return;
+        };
+        self.messages -= u64::from(block.count);
+        self.bytes -= block.bytes;
+        if first < self.checkpointed {
+            self.changed.insert(first);
+        }
+        store.release(block.message);
+    }
+
+    /// Excludes the messages before an offset from being joined.
+    fn close_before(&mut self, offset: u64) {
+        if offset > self.open_from {
+            let closed = self.by_first.range(self.open_from..offset);
+            self.open_bytes -= closed.map(|(_, block)| block.bytes).sum::<u64>();
+            self.open_from = offset;
+        }
+    }
+
+    /// Joins messages while there are enough for a block. The blocks get the ids from `id` on.
+    /// `is_wanted`: they are likely to be read soon.
+    pub(super) fn join(&mut self, id: &mut MessageId, is_wanted: bool, store: &mut Store<'_>) {
+        while self.open_bytes >= BLOCK_BYTES || self.end - self.open_from >= BLOCK_MESSAGES {
+            let (mut parts, mut bytes) = (Vec::new(), 0);
+            for part in self.from(self.open_from).take(BLOCK_MESSAGES as usize) {
+                // A large message stays alone, so that it is not copied.
+                if bytes >= BLOCK_BYTES || bytes > 0 && part.bytes >= BLOCK_BYTES {
+                    break;
+                }
+                bytes += part.bytes;
+                parts.push(*part);
+            }
+            self.close_before(self.open_from + parts.len().max(1) as u64);
+            if parts.len() > 1 {
+                self.replace(&parts, *id, is_wanted, store);
+                id.command += 1;
+            }
+        }
+    }
+
+    fn replace(&mut self, parts: &[Block], message: MessageId, is_wanted: bool, store: &mut Store<'_>) {
+        let block = Block {
+            message,
+            count: parts.len() as u32,
+            bytes: parts.iter().map(|part| part.bytes).sum(),
+            last_ms: parts.iter().map(|part| part.last_ms).max().unwrap_or(0),
+            ..parts[0]
+        };
+        store.messages.insert_joined(message, block.bytes);
+        store.effects.push(Effect::MessagesJoined {
+            id: message,
+            parts: parts.iter().map(|part| part.message).collect(),
+            is_wanted,
+        });
+        for part in parts {
+            self.remove(part.first, store);
+        }
+        self.insert(block);
+    }
+
+    /// The first offsets that have changed since the last call, and their blocks.
+    pub(super) fn take_dirty(&mut self) -> impl Iterator<Item = (u64, Option<&Block>)> {
+        let new_from = std::mem::replace(&mut self.checkpointed, self.end);
+        let (changed, all) = (std::mem::take(&mut self.changed), &self.by_first);
+        let new = all.range(new_from..).map(|(first, block)| (*first, Some(block)));
+        changed
+            .into_iter()
+            .map(|first| (first, all.get(&first)))
+            .chain(new)
+    }
+}

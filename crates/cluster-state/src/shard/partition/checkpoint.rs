@@ -1,0 +1,198 @@
+//! The checkpoint records of partitions.
+
+use cluster_proto::{
+    BlockRecord, DeadLetter, DeadLetterRecord, MessageReference, PartitionRecord, RestoredSeries,
+};
+use prost::Message;
+
+use super::blocks::{Block, Blocks};
+use super::dead_letters::Stored;
+use super::{Partition, Partitions, Store};
+use crate::Offsets;
+use crate::encoding::{Changes, RestoreError, decode, fault};
+use crate::shard::messages::{MessageId, Messages};
+use crate::shard::record::{self, BLOCK, DEAD_LETTER, PARTITION};
+
+fn key(letter: u8, numbers: &[u64]) -> Vec<u8> {
+    let numbers = numbers.iter().flat_map(|number| number.to_be_bytes());
+    std::iter::once(letter).chain(numbers).collect()
+}
+
+impl Partitions {
+    pub(in crate::shard) fn take_dirty(&mut self, changes: &mut Changes) {
+        changes.extend(std::mem::take(&mut self.gone));
+        for partition in self.by_stream.values_mut().filter(|partition| partition.is_dirty) {
+            partition.take_dirty(changes);
+        }
+    }
+
+    pub(in crate::shard) fn records(&self, changes: &mut Changes) {
+        for partition in self.by_stream.values() {
+            changes.extend(partition.records().map(|(key, value)| (key, Some(value))));
+        }
+    }
+
+    /// Restores the partitions from their records, and counts their references to messages.
+    pub(in crate::shard) fn restore(
+        version: u64,
+        mut records: Vec<(Vec<u8>, Vec<u8>)>,
+        messages: &mut Messages,
+    ) -> Result<Self, RestoreError> {
+        let mut partitions = Self {
+            version,
+            ..Self::default()
+        };
+        // A partition sorts before its blocks and dead letters.
+        records.sort_unstable();
+        for (key, value) in &records {
+            let (stream, rest) = key[1..].split_at_checked(8).unwrap_or_default();
+            let stream = record::number(key, stream)?;
+            if key[0] == PARTITION {
+                partitions
+                    .by_stream
+                    .insert(stream, Partition::restore(decode(key, value)?));
+                continue;
+            }
+            let partition = partitions.by_stream.get_mut(&stream);
+            let partition = partition.ok_or_else(|| fault(key, "unknown partition"))?;
+            partition.restore_part(key, record::number(key, rest)?, value, messages)?;
+        }
+        Ok(partitions)
+    }
+}
+
+impl Partition {
+    fn take_dirty(&mut self, changes: &mut Changes) {
+        let stream = self.plan.stream;
+        self.is_dirty = false;
+        changes.insert(key(PARTITION, &[stream]), Some(self.encode()));
+        for (first, block) in self.blocks.take_dirty() {
+            changes.insert(key(BLOCK, &[stream, first]), block.map(encode_block));
+        }
+        for (offset, letter) in self.dead_letters.take_dirty() {
+            changes.insert(key(DEAD_LETTER, &[stream, offset]), letter.map(encode_letter));
+        }
+    }
+
+    fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+        let stream = self.plan.stream;
+        let block = move |block: &Block| (key(BLOCK, &[stream, block.first]), encode_block(block));
+        let letter =
+            move |dead: (&DeadLetter, _)| (key(DEAD_LETTER, &[stream, dead.0.offset]), encode_letter(dead));
+        let parts = self
+            .blocks
+            .from(0)
+            .map(block)
+            .chain(self.dead_letters.from(0).map(letter));
+        parts.chain([(key(PARTITION, &[stream]), self.encode())])
+    }
+
+    /// Releases all messages, and adds deletions of all records that a checkpoint may have.
+    pub(super) fn release_all(mut self, gone: &mut Changes, store: &mut Store<'_>) {
+        let mut changed = Changes::new();
+        self.take_dirty(&mut changed);
+        let keys = changed.into_keys().chain(self.records().map(|(key, _)| key));
+        gone.extend(keys.map(|key| (key, None)));
+        self.blocks.from(0).for_each(|block| store.release(block.message));
+        self.dead_letters
+            .from(0)
+            .for_each(|(_, message)| store.release(message));
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let series = |(series, next): (&u32, &u64)| RestoredSeries {
+            series: *series,
+            next: *next,
+        };
+        let record = PartitionRecord {
+            plan: Some(self.plan),
+            next_offset: self.end(),
+            open_from: self.blocks.open_from,
+            finished: self.finished.encode(),
+            attempts: self.attempts.values().copied().collect(),
+            skips_before: self.skips_before,
+            refuses_until_ms: self.refuses_until_ms,
+            finished_total: self.finished_total,
+            dropped_total: self.dropped_total,
+            backup: self.restored.0,
+            restored: self.restored.1.iter().map(series).collect(),
+        };
+        record.encode_to_vec()
+    }
+
+    fn restore(record: PartitionRecord) -> Self {
+        let series = record.restored.iter().map(|series| (series.series, series.next));
+        Self {
+            plan: record.plan.unwrap_or_default(),
+            blocks: Blocks::restore(record.next_offset, record.open_from),
+            finished: Offsets::decode(&record.finished),
+            attempts: record
+                .attempts
+                .iter()
+                .map(|attempt| (attempt.offset, *attempt))
+                .collect(),
+            skips_before: record.skips_before,
+            refuses_until_ms: record.refuses_until_ms,
+            finished_total: record.finished_total,
+            dropped_total: record.dropped_total,
+            restored: (record.backup, series.collect()),
+            ..Self::default()
+        }
+    }
+
+    /// Restores a block or a dead letter.
+    fn restore_part(
+        &mut self,
+        key: &[u8],
+        offset: u64,
+        value: &[u8],
+        messages: &mut Messages,
+    ) -> Result<(), RestoreError> {
+        let mut refer = |reference: Option<MessageReference>| {
+            let id = reference
+                .map(MessageId::decode)
+                .filter(|id| messages.add_reference(*id));
+            let found = id.and_then(|id| Some((id, messages.get(id)?.size)));
+            found.ok_or_else(|| fault(key, "the record's message is missing"))
+        };
+        if key[0] == DEAD_LETTER {
+            let record: DeadLetterRecord = decode(key, value)?;
+            let ((message, bytes), letter) = (refer(record.message)?, record.letter.unwrap_or_default());
+            self.dead_letters.restore(Stored {
+                letter,
+                message,
+                bytes,
+            });
+            return Ok(());
+        }
+        let record: BlockRecord = decode(key, value)?;
+        let (message, bytes) = refer(record.message)?;
+        self.blocks.insert(Block {
+            message,
+            first: offset,
+            count: record.count,
+            bytes,
+            first_ms: record.first_ms,
+            last_ms: record.last_ms,
+        });
+        Ok(())
+    }
+}
+
+fn encode_block(block: &Block) -> Vec<u8> {
+    let record = BlockRecord {
+        message: Some(block.message.encode()),
+        count: block.count,
+        first_ms: block.first_ms,
+        last_ms: block.last_ms,
+    };
+    record.encode_to_vec()
+}
+
+fn encode_letter((letter, message): (&DeadLetter, MessageId)) -> Vec<u8> {
+    let record = DeadLetterRecord {
+        message: Some(message.encode()),
+        letter: Some(letter.clone()),
+    };
+    record.encode_to_vec()
+}

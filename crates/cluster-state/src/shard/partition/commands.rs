@@ -1,0 +1,292 @@
+//! Applies the commands of partitions.
+
+use cluster_proto::{
+    AppendRecord, Appended, Assignment, DeadLetter, Done, PartitionCommand, PartitionPlan, Publication,
+    RestoreRecord, Settle, ShardResponse, SyncPartitions, Transfer, partition_command::Action,
+    rejected::Reason, shard_response::Response,
+};
+
+use super::dead_letters::Stored;
+use super::{Partition, Partitions, Store};
+use crate::Offsets;
+use crate::shard::messages::size_of;
+use crate::shard::sources::SourceCommand;
+use crate::shard::{ApplyContext, DropReason, Effect, OutboxBody, ShardState, answer, record};
+
+/// New blocks of a backlog up to this size are kept in memory for its members.
+const CACHED_BACKLOG_BYTES: u64 = 8 << 20;
+
+impl Partitions {
+    /// The partition that a command changes. The first message may arrive before the stream's plan.
+    fn touch(&mut self, stream: u64) -> Option<&mut Partition> {
+        if stream > self.version {
+            self.by_stream.entry(stream).or_insert_with(|| unplanned(stream));
+        }
+        let partition = self.by_stream.get_mut(&stream)?;
+        partition.is_dirty = true;
+        self.touched.insert(stream);
+        Some(partition)
+    }
+}
+
+/// A partition that keeps everything until it has its plan.
+fn unplanned(stream: u64) -> Partition {
+    let plan = PartitionPlan {
+        stream,
+        is_group: true,
+        keeps_finished: true,
+        ..PartitionPlan::default()
+    };
+    Partition {
+        plan,
+        ..Partition::default()
+    }
+}
+
+impl ShardState {
+    pub(in crate::shard) fn sync_partitions(
+        &mut self,
+        command: &SyncPartitions,
+        effects: &mut Vec<Effect>,
+    ) -> ShardResponse {
+        let partitions = &mut self.partitions;
+        if command.version <= partitions.version {
+            return answer::done();
+        }
+        partitions.version = command.version;
+        let store = &mut Store {
+            messages: &mut self.messages,
+            effects,
+        };
+        let is_deleted =
+            |stream: &u64, _: &mut Partition| !command.plans.iter().any(|plan| plan.stream == *stream);
+        for (stream, mut partition) in partitions.by_stream.extract_if(..=command.version, is_deleted) {
+            partition.count_dropped(DropReason::SessionEnded, partition.backlog(), store);
+            partition.release_all(&mut partitions.gone, store);
+            partitions.touched.insert(stream);
+        }
+        for plan in &command.plans {
+            let partition = partitions
+                .by_stream
+                .entry(plan.stream)
+                .or_insert_with(|| unplanned(plan.stream));
+            if partition.plan != *plan || partition.end() == 0 {
+                partition.follow(*plan, store);
+                partition.is_dirty = true;
+                partitions.touched.insert(plan.stream);
+            }
+        }
+        answer::done()
+    }
+
+    pub(in crate::shard) fn change_partition(
+        &mut self,
+        context: &ApplyContext,
+        command: PartitionCommand,
+        effects: &mut Vec<Effect>,
+    ) -> ShardResponse {
+        let (stream, body) = (command.stream, command.body.unwrap_or_default());
+        let Some(partition) = self.partitions.touch(stream) else {
+            return answer::rejected(Reason::NoStream);
+        };
+        let store = &mut Store {
+            messages: &mut self.messages,
+            effects,
+        };
+        let is_stale = command.rewinds != partition.plan.rewinds;
+        match command.action {
+            Some(Action::Append(_) | Action::Bury(_) | Action::Restore(_)) if body.payload.is_empty() => {
+                answer::malformed()
+            }
+            Some(Action::Settle(_) | Action::Bury(_) | Action::Transfer(_)) if is_stale => {
+                answer::rejected(Reason::StaleEpoch)
+            }
+            Some(Action::Append(append)) => {
+                let name = append
+                    .source_shard
+                    .map(|_| stream.to_string())
+                    .unwrap_or_default();
+                let source = SourceCommand::ShareFrom(&name, append.source_floor);
+                if self
+                    .sources
+                    .has(append.source_shard, append.source_number, source)
+                {
+                    return appended(0, 0);
+                }
+                self.sources
+                    .note(append.source_shard, append.source_number, source);
+                partition.append(context, &append, body, store)
+            }
+            Some(Action::Settle(settle)) => partition.settle(settle, store),
+            Some(Action::Bury(letter)) => {
+                if partition.finish(letter.offset..letter.offset.saturating_add(1), store) > 0 {
+                    partition.bury(dead_letter(context, letter, body, store), store);
+                }
+                answer::done()
+            }
+            Some(Action::Transfer(transfer)) => match partition.transfer(&transfer, &body, store) {
+                Ok(()) => self.send_to_member(context, transfer, body, effects),
+                Err(reason) => answer::rejected(reason),
+            },
+            Some(Action::Requeue(requeue)) => appended(partition.requeue(requeue, context.now_ms, store), 0),
+            Some(Action::Trim(trim)) => {
+                partition.trim(&trim, store);
+                answer::done()
+            }
+            Some(Action::Restore(restore)) => partition.restore_record(context, restore, body, store),
+            None => answer::malformed(),
+        }
+    }
+
+    /// Puts a QoS 2 message into the outbox, for this member only.
+    fn send_to_member(
+        &mut self,
+        context: &ApplyContext,
+        transfer: Transfer,
+        body: Publication,
+        effects: &mut Vec<Effect>,
+    ) -> ShardResponse {
+        let number = transfer.shard.map_or(0, |_| self.outbox.next_number());
+        if number > 0 {
+            self.messages.insert(context.message(), body, 1, effects);
+            let shared = OutboxBody::Shared(context.message(), transfer.share_filter.as_str().into());
+            self.put_in_outbox(shared, "", effects);
+            self.assign(vec![Assignment {
+                number,
+                share_filter: transfer.share_filter,
+                client: transfer.client,
+                shard: transfer.shard,
+            }]);
+        }
+        answer::of(Response::Done(Done {
+            existed: vec![true],
+            outbox_number: number,
+        }))
+    }
+
+    /// Ends an entry, after its last command: joins messages of partitions to blocks. `context` has
+    /// the position behind that command.
+    pub fn end_entry(&mut self, context: &ApplyContext, effects: &mut Vec<Effect>) {
+        let mut id = context.message();
+        for stream in std::mem::take(&mut self.partitions.touched) {
+            if let Some(partition) = self.partitions.by_stream.get_mut(&stream) {
+                let is_wanted = partition.plan.is_group && partition.backlog_bytes() <= CACHED_BACKLOG_BYTES;
+                let store = &mut Store {
+                    messages: &mut self.messages,
+                    effects,
+                };
+                partition.blocks.join(&mut id, is_wanted, store);
+            }
+            effects.push(Effect::PartitionChanged { stream });
+        }
+    }
+}
+
+impl Partition {
+    fn append(
+        &mut self,
+        context: &ApplyContext,
+        append: &AppendRecord,
+        body: Publication,
+        store: &mut Store<'_>,
+    ) -> ShardResponse {
+        let bytes = size_of(&body);
+        if !self.make_room(append, bytes, context.now_ms, store) {
+            self.count_dropped(DropReason::QueueFull, 1, store);
+            return appended(0, 1);
+        }
+        store.messages.insert(context.message(), body, 1, store.effects);
+        self.blocks.push(context.message(), bytes, append.stored_at_ms);
+        appended(1, 0)
+    }
+
+    fn settle(&mut self, settle: Settle, store: &mut Store<'_>) -> ShardResponse {
+        let [finished, expired, declined] =
+            [settle.finished, settle.expired, settle.declined].map(|ranges| {
+                let offsets = Offsets::decode(&ranges);
+                offsets.ranges().map(|range| self.finish(range, store)).sum()
+            });
+        self.finished_total += finished;
+        self.count_dropped(DropReason::Expired, expired, store);
+        self.count_dropped(DropReason::Declined, declined, store);
+        for mut attempt in settle.attempts {
+            if attempt.offset < self.end() && !self.finished.contains(attempt.offset) {
+                let known = self.attempts.entry(attempt.offset).or_default();
+                attempt.failures = attempt.failures.max(known.failures);
+                *known = attempt;
+            }
+        }
+        answer::done()
+    }
+
+    fn transfer(
+        &mut self,
+        transfer: &Transfer,
+        body: &Publication,
+        store: &mut Store<'_>,
+    ) -> Result<(), Reason> {
+        if transfer.shard.is_some() && !record::is_storable(body) {
+            return Err(Reason::Malformed);
+        }
+        if self.finish(transfer.offset..transfer.offset.saturating_add(1), store) == 0 {
+            return Err(Reason::NoBody);
+        }
+        self.finished_total += 1;
+        Ok(())
+    }
+
+    fn restore_record(
+        &mut self,
+        context: &ApplyContext,
+        restore: RestoreRecord,
+        body: Publication,
+        store: &mut Store<'_>,
+    ) -> ShardResponse {
+        if self.restored.0 != restore.backup {
+            self.restored = (restore.backup, Default::default());
+        }
+        let next = self.restored.1.entry(restore.series).or_default();
+        if restore.number < *next {
+            return appended(0, 0);
+        }
+        *next = restore.number.saturating_add(1);
+        let offset = self.end();
+        if let Some(letter) = restore.dead_letter {
+            // It needs an offset as its name, but no place in the stream.
+            self.blocks.skip();
+            self.finished.add(offset);
+            self.bury(
+                dead_letter(context, DeadLetter { offset, ..letter }, body, store),
+                store,
+            );
+            return appended(1, 0);
+        }
+        self.blocks
+            .push(context.message(), size_of(&body), restore.stored_at_ms);
+        store.messages.insert(context.message(), body, 1, store.effects);
+        if restore.is_finished && self.plan.is_group {
+            self.finish(offset..offset + 1, store);
+        }
+        appended(1, 0)
+    }
+}
+
+/// Stores the body of a dead letter.
+fn dead_letter(
+    context: &ApplyContext,
+    letter: DeadLetter,
+    body: Publication,
+    store: &mut Store<'_>,
+) -> Stored {
+    let (message, bytes) = (context.message(), size_of(&body));
+    store.messages.insert(message, body, 1, store.effects);
+    Stored {
+        letter,
+        message,
+        bytes,
+    }
+}
+
+fn appended(sessions: u32, dropped: u32) -> ShardResponse {
+    answer::of(Response::Appended(Appended { sessions, dropped }))
+}

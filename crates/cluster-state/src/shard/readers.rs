@@ -1,0 +1,38 @@
+//! The positions of a persistent session's subscriptions that read a stream.
+
+use std::sync::Arc;
+
+use cluster_proto::{ShardResponse, StreamPosition, TrackStream};
+
+use super::session::Session;
+use super::{ShardState, answer};
+
+impl ShardState {
+    /// Accepted from a closed connection too, as long as no other one has taken over.
+    pub(super) fn track_stream(&mut self, command: TrackStream) -> ShardResponse {
+        let id = match self.last_owned(&command.client, command.epoch) {
+            Ok(id) => id,
+            Err(reason) => return answer::rejected(reason),
+        };
+        if let Some((_, session)) = self.sessions.get_mut(id) {
+            session.set_positions(command.position);
+            self.sessions.queue_changed(id);
+        }
+        answer::done()
+    }
+}
+
+impl Session {
+    /// Records positions, for those of their subscriptions that exist.
+    pub(super) fn set_positions(&mut self, positions: impl IntoIterator<Item = StreamPosition>) {
+        for position in positions {
+            if let Some((name, _)) = self.subscriptions.get_key_value(position.subscription.as_str()) {
+                self.streams.insert(Arc::clone(name), position);
+            }
+        }
+    }
+
+    pub(super) fn positions(&self) -> Vec<StreamPosition> {
+        self.streams.values().cloned().collect()
+    }
+}

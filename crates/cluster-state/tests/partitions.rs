@@ -1,0 +1,359 @@
+//! Partitions of streams: blocks, the progress of a group, limits, dead letters and rewinds.
+
+use std::collections::BTreeSet;
+
+use cluster_proto::partition_command::Action;
+use cluster_proto::shard_command::Command;
+use cluster_proto::shard_response::Response;
+use cluster_proto::{
+    AppendRecord, DeadLetter, PartitionFacts, PartitionPlan, Publication, Requeue, RestoreRecord,
+    SequenceRange, Settle, StreamBlock, StreamRecord, SyncPartitions, Transfer, Trim, rejected::Reason,
+};
+use cluster_state::{OutboxBody, ShardState};
+use prost::Message;
+
+use crate::common::Shard;
+
+const STREAM: u64 = 1;
+const GROUP: PartitionPlan = PartitionPlan {
+    stream: STREAM,
+    is_group: true,
+    keeps_finished: false,
+    rewinds: 0,
+    rewound_to_ms: 0,
+};
+const KEEPING: PartitionPlan = PartitionPlan {
+    keeps_finished: true,
+    ..GROUP
+};
+
+/// A message whose time is its number.
+fn body(number: u64, bytes: usize) -> Option<Publication> {
+    let record = StreamRecord {
+        stored_at_ms: number,
+        publication: vec![0; bytes].into(),
+        ..StreamRecord::default()
+    };
+    Some(Publication {
+        payload: StreamBlock {
+            records: vec![record],
+        }
+        .encode_to_vec()
+        .into(),
+        ..Publication::default()
+    })
+}
+
+fn command(action: Action, body: Option<Publication>) -> Command {
+    action.command(STREAM, 0, body).command.unwrap()
+}
+
+fn append(number: u64, bytes: usize, limits: AppendRecord) -> Command {
+    command(
+        Action::Append(AppendRecord {
+            stored_at_ms: number,
+            ..limits
+        }),
+        body(number, bytes),
+    )
+}
+
+fn finish(first: u64, last: u64) -> Command {
+    let finished = vec![SequenceRange { first, last }];
+    command(
+        Action::Settle(Settle {
+            finished,
+            ..Settle::default()
+        }),
+        None,
+    )
+}
+
+fn trim(before_ms: u64, bytes_max: Option<u64>, refuses_until_ms: u64) -> Command {
+    command(
+        Action::Trim(Trim {
+            before_ms,
+            bytes_max,
+            refuses_until_ms,
+        }),
+        None,
+    )
+}
+
+fn sync(version: u64, plans: &[PartitionPlan]) -> Command {
+    Command::SyncPartitions(SyncPartitions {
+        version,
+        plans: plans.to_vec(),
+    })
+}
+
+/// A shard with so many messages of 10 KiB, of which 13 make a block.
+fn filled(plan: PartitionPlan, count: u64) -> Shard {
+    let mut shard = Shard::new();
+    shard.apply(sync(1, &[plan]));
+    for number in 0..count {
+        shard.apply(append(number, 10 << 10, AppendRecord::default()));
+    }
+    shard
+}
+
+fn facts(shard: &Shard) -> PartitionFacts {
+    shard.state.partition(STREAM).unwrap().facts()
+}
+
+/// The offsets and numbers of the unfinished messages, read from their bodies.
+fn unfinished(shard: &Shard) -> Vec<(u64, u64)> {
+    let partition = shard.state.partition(STREAM).unwrap();
+    let stored = partition.blocks_from(0).flat_map(|block| {
+        let records = StreamBlock::decode(shard.bodies[&block.message].payload.clone())
+            .unwrap()
+            .records;
+        assert_eq!(records.len(), block.count as usize);
+        (block.first..).zip(records.into_iter().map(|record| record.stored_at_ms))
+    });
+    stored
+        .filter(|(offset, _)| !partition.finished().contains(*offset))
+        .collect()
+}
+
+fn numbers(shard: &Shard) -> Vec<u64> {
+    unfinished(shard).into_iter().map(|(_, number)| number).collect()
+}
+
+fn is_rejected(response: &Response, reason: Reason) -> bool {
+    matches!(response, Response::Rejected(rejected) if rejected.reason() == reason)
+}
+
+#[test]
+fn memory_holds_blocks_and_not_messages() {
+    let mut shard = filled(GROUP, 0);
+    for number in 0..1100 {
+        shard.apply(append(number, 10, AppendRecord::default()));
+    }
+    assert_eq!(shard.bodies.len(), 2 + 1100 - 2 * 512);
+    assert_eq!(numbers(&shard), Vec::from_iter(0..1100));
+}
+
+#[test]
+fn one_unfinished_message_keeps_only_its_block() {
+    let mut shard = filled(GROUP, 100);
+    shard.apply(finish(1, 99));
+    assert_eq!((numbers(&shard), shard.bodies.len()), (vec![0], 1));
+    shard.apply(finish(0, u64::MAX));
+    assert_eq!((facts(&shard).finished_total, shard.bodies.len()), (100, 0));
+}
+
+#[test]
+fn a_message_may_precede_the_plan_but_not_follow_the_deletion() {
+    let mut shard = Shard::new();
+    shard.apply(append(7, 10, AppendRecord::default()));
+    shard.apply(sync(1, &[GROUP]));
+    assert_eq!(numbers(&shard), [7]);
+    shard.apply(sync(3, &[]));
+    shard.apply(sync(2, &[GROUP]));
+    assert!(is_rejected(
+        &shard.apply(append(8, 10, AppendRecord::default())),
+        Reason::NoStream
+    ));
+    assert!(shard.bodies.is_empty());
+}
+
+#[test]
+fn a_repeated_message_of_an_outbox_is_stored_once() {
+    let mut shard = filled(GROUP, 0);
+    for source_number in [2, 1, 2, 1] {
+        let source = AppendRecord {
+            source_shard: Some(3),
+            source_number,
+            ..AppendRecord::default()
+        };
+        shard.apply(append(source_number, 10, source));
+    }
+    assert_eq!(numbers(&shard), [2, 1]);
+}
+
+#[test]
+fn limits_of_queues_drop_the_oldest_or_the_new_message() {
+    for (drop_oldest, kept) in [(true, [3, 4]), (false, [0, 1])] {
+        let mut shard = filled(GROUP, 0);
+        for number in 0..5 {
+            shard.apply(append(
+                number,
+                10,
+                AppendRecord {
+                    messages_max: 2,
+                    drop_oldest,
+                    ..AppendRecord::default()
+                },
+            ));
+        }
+        assert_eq!((numbers(&shard), facts(&shard).dropped_total), (kept.to_vec(), 3));
+    }
+}
+
+#[test]
+fn age_deletes_no_unfinished_message_and_size_deletes_finished_ones_first() {
+    let mut shard = filled(KEEPING, 39);
+    shard.apply(finish(13, 25));
+    shard.apply(trim(u64::MAX, None, 0));
+    assert_eq!((facts(&shard).messages, facts(&shard).backlog), (26, 26));
+    shard.apply(finish(26, 38));
+    shard.apply(trim(0, Some(200 << 10), 0));
+    assert_eq!(
+        (numbers(&shard), facts(&shard).messages),
+        (Vec::from_iter(0..13), 13)
+    );
+    shard.apply(trim(0, Some(0), 0));
+    assert_eq!((facts(&shard).messages, facts(&shard).dropped_total), (0, 13));
+}
+
+#[test]
+fn a_full_group_may_refuse_messages_for_a_while() {
+    let mut shard = filled(GROUP, 3);
+    shard.apply(trim(0, Some(0), shard.now_ms + 10));
+    shard.apply(append(3, 10, AppendRecord::default()));
+    shard.now_ms += 10;
+    shard.apply(append(4, 10, AppendRecord::default()));
+    assert_eq!(
+        (numbers(&shard), facts(&shard).dropped_total),
+        (vec![0, 1, 2, 4], 1)
+    );
+}
+
+#[test]
+fn a_rewind_reopens_messages_and_voids_earlier_acknowledgements() {
+    let mut shard = filled(KEEPING, 39);
+    shard.apply(finish(0, 38));
+    shard.apply(sync(
+        2,
+        &[PartitionPlan {
+            rewinds: 1,
+            rewound_to_ms: 20,
+            ..KEEPING
+        }],
+    ));
+    assert!(is_rejected(&shard.apply(finish(0, 38)), Reason::StaleEpoch));
+    let partition = shard.state.partition(STREAM).unwrap();
+    let lent = unfinished(&shard)
+        .into_iter()
+        .filter(|(offset, at_ms)| !partition.skips(*offset, *at_ms));
+    assert!(lent.map(|(_, number)| number).eq(20..39));
+}
+
+#[test]
+fn a_qos_2_message_is_transferred_once() {
+    let mut shard = filled(GROUP, 1);
+    let transfer = |client: &str| {
+        let transfer = Transfer {
+            offset: 0,
+            share_filter: "$share/g/t".into(),
+            client: client.into(),
+            shard: Some(1),
+        };
+        command(
+            Action::Transfer(transfer),
+            Some(Publication {
+                topic: "t".into(),
+                ..Publication::default()
+            }),
+        )
+    };
+    assert!(matches!(shard.apply(transfer("a")), Response::Done(done) if done.outbox_number == 1));
+    assert!(is_rejected(&shard.apply(transfer("b")), Reason::NoBody));
+    let outbox: Vec<_> = shard.state.outbox().map(|item| item.body).collect();
+    assert!(matches!(outbox[..], [OutboxBody::Shared(..)]), "{outbox:?}");
+}
+
+#[test]
+fn restoring_a_backup_twice_stores_nothing_twice() {
+    let mut shard = filled(GROUP, 0);
+    for number in [0, 1, 2, 0, 1, 2] {
+        let dead_letter = (number == 1).then(DeadLetter::default);
+        let restore = RestoreRecord {
+            backup: 9,
+            number,
+            dead_letter,
+            ..RestoreRecord::default()
+        };
+        shard.apply(command(Action::Restore(restore), body(number, 10)));
+    }
+    assert_eq!((numbers(&shard), facts(&shard).dead_letters), (vec![0, 2], 1));
+}
+
+/// Appends, acknowledgements, dead letters and restarts from checkpoints, in random order.
+#[test]
+fn no_history_loses_or_repeats_a_message() {
+    for seed in 0..20_u64 {
+        let (mut shard, mut dice, mut next) =
+            (filled(if seed % 2 == 0 { GROUP } else { KEEPING }, 0), seed, 0);
+        let (mut open, mut dead) = (BTreeSet::new(), BTreeSet::new());
+        let mut roll = |sides: u64| {
+            dice = dice
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
+            (dice >> 33) % sides
+        };
+        for _ in 0..150 {
+            let waiting = unfinished(&shard);
+            let chosen = &waiting[roll(waiting.len() as u64 + 1) as usize..];
+            match (roll(8), chosen.first()) {
+                (0 | 1, Some((first, _))) => {
+                    let last = first + roll(20);
+                    chosen
+                        .iter()
+                        .filter(|(offset, _)| *offset <= last)
+                        .for_each(|(_, number)| _ = open.remove(number));
+                    shard.apply(finish(*first, last));
+                }
+                (2, Some(&(offset, number))) => {
+                    dead.extend(open.take(&number));
+                    shard.apply(command(
+                        Action::Bury(DeadLetter {
+                            offset,
+                            ..DeadLetter::default()
+                        }),
+                        body(number, 9),
+                    ));
+                }
+                (3, _) => {
+                    open.append(&mut dead);
+                    shard.apply(command(Action::Requeue(Requeue::default()), None));
+                }
+                (4, _) => restart(&mut shard),
+                _ => {
+                    let new = next..next + 1 + roll(12);
+                    let size = |roll| [10, 9 << 10, 30 << 10, 200 << 10][roll as usize / 3];
+                    let appends = new
+                        .clone()
+                        .map(|number| append(number, size(roll(10)), AppendRecord::default()));
+                    shard.entry(None, appends.collect());
+                    next = new.end;
+                    open.extend(new);
+                }
+            }
+            let mut numbers = numbers(&shard);
+            numbers.sort_unstable();
+            assert!(
+                numbers.iter().eq(&open),
+                "seed {seed}: {numbers:?}, expected {open:?}"
+            );
+            assert_eq!(facts(&shard).dead_letters, dead.len() as u64, "seed {seed}");
+        }
+        shard.apply(sync(2, &[]));
+        restart(&mut shard);
+        assert!(shard.bodies.is_empty(), "seed {seed}");
+    }
+}
+
+/// Writes the changes over the earlier checkpoints, and continues with the state that they give.
+fn restart(shard: &mut Shard) {
+    for (key, value) in shard.state.take_dirty() {
+        match value {
+            Some(value) => shard.records.insert(key, value),
+            None => shard.records.remove(&key),
+        };
+    }
+    let restored = ShardState::restore(&shard.records).unwrap();
+    assert_eq!(restored.records(), shard.state.records());
+    shard.state = restored;
+}

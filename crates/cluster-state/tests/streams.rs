@@ -1,0 +1,136 @@
+//! The definitions of streams and groups in the meta group.
+
+use cluster_proto::{
+    ChangeStream, DeclareStream, DeleteStream, Found, MetaCommand, OpenGroup, Stream, change_stream::Change,
+    meta_command::Command,
+};
+use cluster_state::meta::{STREAMS_MAX, check_declaration};
+use cluster_state::{ApplyContext, MetaState};
+
+const GROUP: &str = "$share/g/a/#";
+
+fn apply(state: &mut MetaState, command: Command) -> bool {
+    let context = ApplyContext {
+        index: 0,
+        command: 0,
+        now_ms: 0,
+        shard: 0,
+    };
+    state
+        .apply(
+            &context,
+            MetaCommand {
+                command: Some(command),
+            },
+            &mut Vec::new(),
+        )
+        .accepted
+}
+
+fn founded() -> MetaState {
+    let mut state = MetaState::new();
+    apply(
+        &mut state,
+        Command::Found(Found {
+            cluster_id: "c".into(),
+            shards: 16,
+        }),
+    );
+    state
+}
+
+fn change(state: &mut MetaState, name: &str, change: Change) -> Option<Stream> {
+    let command = ChangeStream {
+        name: name.into(),
+        change: Some(change),
+    };
+    let is_accepted = apply(state, Command::ChangeStream(command));
+    state
+        .streams()
+        .get(name)
+        .filter(|_| is_accepted)
+        .map(|stream| Stream::clone(stream))
+}
+
+fn open(abandoned_version: u64) -> Change {
+    Change::Open(OpenGroup {
+        abandoned_version,
+        ..OpenGroup::default()
+    })
+}
+
+#[test]
+fn a_member_that_joins_saves_its_group_from_those_who_saw_it_abandoned() {
+    let mut state = founded();
+    let seen = change(&mut state, GROUP, open(0)).unwrap();
+    let joined = change(&mut state, GROUP, open(0)).unwrap();
+    change(
+        &mut state,
+        GROUP,
+        Change::Delete(DeleteStream {
+            version: seen.version,
+        }),
+    );
+    let late = change(&mut state, GROUP, open(seen.version)).unwrap();
+    assert_eq!((joined.id, late.id), (seen.id, seen.id));
+    assert!(change(&mut state, GROUP, open(late.version)).unwrap().id > seen.id);
+}
+
+#[test]
+fn declaring_a_group_keeps_its_backlog_and_collects_without_members() {
+    let mut state = founded();
+    let automatic = change(&mut state, GROUP, open(0)).unwrap();
+    assert!(state.streams().declared_for("a/b").is_empty());
+    let other_partitions = DeclareStream {
+        partitions: Some(2),
+        ..DeclareStream::default()
+    };
+    assert_eq!(change(&mut state, GROUP, Change::Declare(other_partitions)), None);
+    let declared = change(&mut state, GROUP, Change::Declare(DeclareStream::default())).unwrap();
+    let joined = change(&mut state, GROUP, open(declared.version)).unwrap();
+    assert_eq!((declared.id, joined.id), (automatic.id, automatic.id));
+    let restored = MetaState::restore(state.records()).unwrap();
+    assert_eq!(*restored.streams().declared_for("a/b")[0], joined);
+    assert_eq!(restored.streams().version(), joined.version);
+}
+
+#[test]
+fn the_number_of_streams_is_limited() {
+    let mut state = founded();
+    let opened =
+        (0..=STREAMS_MAX).filter_map(|number| change(&mut state, &format!("$share/{number}/t"), open(0)));
+    assert_eq!(opened.count(), STREAMS_MAX);
+}
+
+#[test]
+fn an_invalid_declaration_names_the_wrong_value() {
+    let with = |filter: &str| DeclareStream {
+        filters: vec![filter.into()],
+        ..DeclareStream::default()
+    };
+    for (name, declare, wrong) in [
+        ("s", with("a/#/b"), "a/#/b"),
+        ("s", with("$share/g/a"), "$share/g/a"),
+        ("s#", with("a"), "s#"),
+        ("$share/g", DeclareStream::default(), "$share/g"),
+        (
+            "s",
+            DeclareStream {
+                partitions: Some(17),
+                ..with("a")
+            },
+            "17",
+        ),
+        (
+            GROUP,
+            DeclareStream {
+                deliveries_max: 2,
+                ..DeclareStream::default()
+            },
+            "deliveries_max is 2",
+        ),
+    ] {
+        let error = check_declaration(name, &declare).unwrap_err();
+        assert!(error.contains(wrong), "{error}");
+    }
+}

@@ -1,0 +1,69 @@
+//! Blocks of streams that are not spilled yet. No log entry has the body of a block, so it is put
+//! together from the bodies of its messages. These stay on the disk until the block is spilled.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cluster_proto::Publication;
+use cluster_proto::raft::UnspilledBlock;
+use cluster_state::MessageId;
+use parking_lot::Mutex;
+
+/// The parts of each block.
+#[derive(Default)]
+pub(super) struct Joined(Mutex<BTreeMap<MessageId, Arc<[MessageId]>>>);
+
+impl Joined {
+    pub(super) fn restore(records: &[UnspilledBlock]) -> Self {
+        let block = |record: &UnspilledBlock| {
+            let ids = record.indexes.iter().zip(&record.commands);
+            let mut ids = ids.map(|(&index, &command)| MessageId { index, command });
+            Some((ids.next()?, ids.collect()))
+        };
+        Self(Mutex::new(records.iter().filter_map(block).collect()))
+    }
+
+    pub(super) fn insert(&self, id: MessageId, parts: Arc<[MessageId]>) {
+        self.0.lock().insert(id, parts);
+    }
+
+    pub(super) fn parts(&self, id: MessageId) -> Option<Arc<[MessageId]>> {
+        self.0.lock().get(&id).cloned()
+    }
+
+    /// The records of the blocks among `needed` that follow a log index.
+    pub(super) fn records(&self, needed: &[MessageId], after: u64) -> Vec<UnspilledBlock> {
+        let record = |(id, parts): (&MessageId, &Arc<[MessageId]>)| {
+            let ids = std::iter::once(id).chain(parts.iter());
+            let (indexes, commands) = ids.map(|id| (id.index, id.command)).unzip();
+            UnspilledBlock { indexes, commands }
+        };
+        let blocks = self.0.lock().clone();
+        let kept = blocks
+            .iter()
+            .filter(|(id, _)| id.index > after && needed.binary_search(id).is_ok());
+        kept.map(record).collect()
+    }
+
+    /// Forgets the blocks up to a log index.
+    pub(super) fn forget(&self, up_to: u64) {
+        self.0.lock().retain(|id, _| id.index > up_to);
+    }
+}
+
+/// The parts of these blocks that lie at or before a log index.
+pub(super) fn parts_up_to(blocks: &[UnspilledBlock], up_to: u64) -> impl Iterator<Item = MessageId> {
+    let ids = blocks
+        .iter()
+        .flat_map(|block| block.indexes.iter().zip(&block.commands).skip(1));
+    ids.filter(move |(index, _)| **index <= up_to)
+        .map(|(&index, &command)| MessageId { index, command })
+}
+
+/// The body of a block with these payloads.
+pub(super) fn join(payloads: &[bytes::Bytes]) -> Publication {
+    Publication {
+        payload: payloads.concat().into(),
+        ..Publication::default()
+    }
+}

@@ -1,0 +1,131 @@
+//! Streams and the backlogs of groups: their definitions, requests to their partitions, and the
+//! lending of a group's messages to its members.
+
+mod budget;
+mod changes;
+mod facts;
+mod ledger;
+mod lender;
+mod reads;
+mod records;
+mod requests;
+mod upkeep;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use cluster_proto::Stream;
+
+pub use facts::StreamStatus;
+pub use records::{publication_of, record_body, record_of};
+
+use crate::base::protocol::since;
+use crate::base::{FaultInjection, ProposeError};
+use crate::local::LocalNode;
+use crate::meta::MetaGroup;
+use crate::routes::Routes;
+use crate::shard::Shards;
+
+/// The reason why a request for a stream has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum StreamError {
+    /// The name or the partition is unknown.
+    #[error("there is no such stream or group")]
+    NotFound,
+    /// The request is wrong in itself.
+    #[error("{0}")]
+    Invalid(String),
+    /// The present state does not permit it.
+    #[error("{0}")]
+    Conflict(String),
+    /// A member may not know the commands.
+    #[error(
+        "streams can be used once all members have been up with this version of Flotilla: check \
+         `flotilla ctl cluster status`, and upgrade or start the others"
+    )]
+    OldProtocol,
+    /// There was no answer. A change may still take effect.
+    #[error("the request was not confirmed ({0}): check `flotilla ctl cluster status`, and repeat it")]
+    Unavailable(#[from] ProposeError),
+}
+
+/// All streams of the cluster.
+pub struct Streams {
+    local: Arc<LocalNode>,
+    meta: Arc<MetaGroup>,
+    shards: Arc<Shards>,
+    routes: Arc<Routes>,
+    lenders: lender::Lenders,
+    samples: facts::Samples,
+}
+
+impl Streams {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        meta: &Arc<MetaGroup>,
+        shards: &Arc<Shards>,
+        routes: &Arc<Routes>,
+    ) -> Self {
+        Self {
+            local: local.clone(),
+            meta: meta.clone(),
+            shards: shards.clone(),
+            routes: routes.clone(),
+            lenders: lender::Lenders::default(),
+            samples: facts::Samples::default(),
+        }
+    }
+
+    /// Whether all members support streams.
+    pub fn are_available(&self) -> bool {
+        self.meta.protocol() >= since::STREAMS
+    }
+
+    /// Whether this node decides for the cluster which groups begin and end.
+    pub fn are_managed_here(&self) -> bool {
+        self.meta.group.leads() && self.local.is_ready() && !self.local.lease.is_growing()
+    }
+
+    /// The stream or group with this name, in this node's copy.
+    pub fn find(&self, name: &str) -> Option<Arc<Stream>> {
+        self.meta.read(|state| state.streams().get(name).cloned())
+    }
+
+    /// All streams and groups, ordered by name.
+    pub fn all(&self) -> Vec<Arc<Stream>> {
+        self.meta.read(|state| state.streams().iter().cloned().collect())
+    }
+
+    /// The declared streams and groups that store the messages of a topic. A change increases
+    /// [`Routes::generation`].
+    pub fn declared_for(&self, topic: &str) -> Vec<Arc<Stream>> {
+        self.meta.read(|state| state.streams().declared_for(topic))
+    }
+
+    /// A number that grows after each change of this node's copy.
+    pub fn generation(&self) -> u64 {
+        self.meta.group.machine.streams_generation.load(Ordering::Acquire)
+    }
+
+    /// Returns when the generation is another than this one.
+    pub async fn changed(&self, generation: u64) {
+        let changed = self.meta.group.machine.streams_changed.notified();
+        if self.generation() == generation {
+            changed.await;
+        }
+    }
+
+    /// Whether QoS 0 messages keep their order behind stored ones. Only tests turn that off.
+    pub fn orders_qos_0(&self) -> bool {
+        !self.faults().overtakes_queues()
+    }
+
+    /// Whether a QoS 2 message goes to one member only. Only tests turn that off.
+    pub fn transfers_once(&self) -> bool {
+        !self.faults().transfers_twice()
+    }
+
+    fn faults(&self) -> FaultInjection {
+        self.local.config.faults
+    }
+}

@@ -1,0 +1,81 @@
+//! Divides disk space among partitions. The largest tenants lose first, among a tenant's streams the
+//! largest, and among a stream's partitions the largest.
+
+use std::collections::BTreeMap;
+
+/// A replica of a partition.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Usage<'a> {
+    pub(super) tenant: &'a str,
+    pub(super) stream: u64,
+    pub(super) shard: u32,
+    pub(super) bytes: u64,
+}
+
+/// The size to which partitions have to shrink, by stream and shard.
+pub(super) type Limits = BTreeMap<(u64, u32), u64>;
+
+/// Adds the limits that bring these partitions within a budget.
+pub(super) fn divide(usage: &mut [Usage<'_>], budget: u64, limits: &mut Limits) {
+    usage.sort_unstable_by_key(|usage| (usage.tenant, usage.stream, usage.shard));
+    let tenants = usage.chunk_by(|one, other| one.tenant == other.tenant);
+    for (tenant, budget) in above_their_share(tenants, budget) {
+        let streams = tenant.chunk_by(|one, other| one.stream == other.stream);
+        for (stream, budget) in above_their_share(streams, budget) {
+            for (partition, budget) in above_their_share(stream.chunks(1), budget) {
+                let limit = limits.entry((partition[0].stream, partition[0].shard));
+                limit
+                    .and_modify(|known| *known = budget.min(*known))
+                    .or_insert(budget);
+            }
+        }
+    }
+}
+
+/// The holders that exceed an equal share, and that share. Smaller ones leave their rest to them.
+fn above_their_share<'a, 'b>(
+    holders: impl Iterator<Item = &'a [Usage<'b>]>,
+    mut budget: u64,
+) -> Vec<(&'a [Usage<'b>], u64)> {
+    let size = |holder: &[Usage<'_>]| holder.iter().map(|usage| usage.bytes).sum::<u64>();
+    let mut holders: Vec<_> = holders.map(|holder| (holder, size(holder))).collect();
+    holders.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+    while let Some((_, bytes)) = holders.last()
+        && *bytes <= budget / holders.len() as u64
+    {
+        budget -= bytes;
+        holders.pop();
+    }
+    let share = budget / holders.len().max(1) as u64;
+    holders.into_iter().map(|(holder, _)| (holder, share)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limits(usage: &[(&str, u64, u32, u64)], budget: u64) -> Vec<((u64, u32), u64)> {
+        let usage = usage.iter().map(|&(tenant, stream, shard, bytes)| Usage {
+            tenant,
+            stream,
+            shard,
+            bytes,
+        });
+        let mut limits = Limits::new();
+        divide(&mut usage.collect::<Vec<_>>(), budget, &mut limits);
+        limits.into_iter().collect()
+    }
+
+    #[test]
+    fn one_partition_may_use_the_whole_budget() {
+        let usage = [("", 1, 0, 90), ("", 1, 1, 0), ("", 2, 0, 10)];
+        assert_eq!(limits(&usage, 100), []);
+        assert_eq!(limits(&usage, 80), [((1, 0), 70)]);
+    }
+
+    #[test]
+    fn a_tenant_gains_nothing_by_having_many_streams() {
+        let usage = [("a", 1, 0, 30), ("a", 2, 0, 30), ("a", 3, 0, 30), ("b", 4, 0, 40)];
+        assert_eq!(limits(&usage, 100), [((1, 0), 20), ((2, 0), 20), ((3, 0), 20)]);
+    }
+}

@@ -1,0 +1,172 @@
+//! Creates, changes and deletes streams, and changes their messages on behalf of an operator.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_proto::{
+    ChangeStream, DeclareStream, DeleteStream, OpenGroup, Publication, Requeue, RestoreRecord, RewindGroup,
+    ShardCommand, Stream, change_stream::Change, meta_command::Command, partition_command::Action,
+    shard_response::Response,
+};
+use cluster_state::meta::{NO_SUCH_STREAM, STREAMS_MAX, check_declaration};
+use tokio::time::timeout;
+
+use super::requests::shard_of;
+use super::{StreamError, Streams, record_body, record_of};
+
+/// Time for a cluster that was just started or upgraded to raise its protocol version.
+const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Streams {
+    /// Creates or changes a stream or a group. On return, every node stores its messages.
+    ///
+    /// # Errors
+    /// The declaration is invalid, does not fit the existing stream, or was not confirmed.
+    pub async fn declare(&self, name: &str, declare: DeclareStream) -> Result<Arc<Stream>, StreamError> {
+        check_declaration(name, &declare).map_err(StreamError::Invalid)?;
+        let mut applied = self.meta.group.machine.watch_applied();
+        let raised = async { while !self.are_available() && applied.changed().await.is_ok() {} };
+        timeout(PROTOCOL_TIMEOUT, raised)
+            .await
+            .map_err(|_| StreamError::OldProtocol)?;
+        self.change(name, Change::Declare(declare)).await?;
+        self.sync_shards_of(name).await
+    }
+
+    /// Gives a shared subscription a stream, unless it has one. `None`: the cluster has no room for
+    /// it, or does not support streams yet.
+    ///
+    /// # Errors
+    /// The change was not confirmed.
+    pub async fn open_group(&self, name: &str, open: OpenGroup) -> Result<Option<Arc<Stream>>, StreamError> {
+        let is_full = self
+            .meta
+            .read(|state| state.streams().iter().len() >= STREAMS_MAX);
+        if !self.are_available() || is_full && self.find(name).is_none() {
+            return Ok(None);
+        }
+        match self.change(name, Change::Open(open)).await {
+            Ok(()) | Err(StreamError::Conflict(_)) => Ok(self.find(name)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Deletes a stream or a group with its messages.
+    ///
+    /// # Errors
+    /// It is unknown, or the change was not confirmed.
+    pub async fn delete(&self, name: &str) -> Result<(), StreamError> {
+        self.close(&*self.find(name).ok_or(StreamError::NotFound)?).await
+    }
+
+    /// Deletes a stream, unless it has changed or got a member since it was read.
+    ///
+    /// # Errors
+    /// It has changed, or the change was not confirmed.
+    pub async fn close(&self, stream: &Stream) -> Result<(), StreamError> {
+        let delete = DeleteStream {
+            version: stream.version,
+        };
+        match self.change(&stream.name, Change::Delete(delete)).await {
+            // The command may be applied twice.
+            Err(StreamError::NotFound) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Makes a group's stored messages unfinished from a time on, and the earlier ones finished.
+    ///
+    /// # Errors
+    /// It is no group, or the change was not confirmed.
+    pub async fn rewind(&self, name: &str, to_ms: u64) -> Result<(), StreamError> {
+        let rewinds = self.find(name).ok_or(StreamError::NotFound)?.rewinds + 1;
+        self.change(name, Change::Rewind(RewindGroup { to_ms, rewinds }))
+            .await?;
+        self.sync_shards_of(name).await.map(drop)
+    }
+
+    /// Appends dead letters to the backlog again, or discards them. Returns their number.
+    ///
+    /// # Errors
+    /// The partition is unknown, or its shard is not available.
+    pub async fn requeue(
+        &self,
+        stream: &Stream,
+        partition: usize,
+        requeue: Requeue,
+    ) -> Result<u64, StreamError> {
+        let command = Action::Requeue(requeue).command(stream.id, 0, None);
+        self.append(stream, partition, vec![command]).await
+    }
+
+    /// Stores messages from a backup in one log entry. Returns how many of them are new.
+    ///
+    /// # Errors
+    /// The partition is unknown, or its shard is not available.
+    pub async fn restore(
+        &self,
+        stream: &Stream,
+        partition: usize,
+        records: Vec<(RestoreRecord, Publication)>,
+    ) -> Result<u64, StreamError> {
+        if self.local.is_short_of_disk() {
+            return Err(StreamError::Conflict(
+                "the disk is nearly full: free some space".to_owned(),
+            ));
+        }
+        let command = |(restore, publication): (RestoreRecord, Publication)| {
+            let body = record_body(record_of(&publication, restore.stored_at_ms));
+            Action::Restore(restore).command(stream.id, 0, Some(body))
+        };
+        self.append(stream, partition, records.into_iter().map(command).collect())
+            .await
+    }
+
+    async fn append(
+        &self,
+        stream: &Stream,
+        partition: usize,
+        commands: Vec<ShardCommand>,
+    ) -> Result<u64, StreamError> {
+        let shard = shard_of(stream, partition)?;
+        let mut count = 0;
+        for response in self.shards.request_batch(shard, commands).await? {
+            match response.response {
+                Some(Response::Appended(appended)) => count += u64::from(appended.sessions),
+                Some(Response::Rejected(_)) => return Err(StreamError::NotFound),
+                // The answer to a repeated entry has no number.
+                _ => {}
+            }
+        }
+        Ok(count)
+    }
+
+    /// Commits a change, and waits until every node that serves clients has applied it.
+    async fn change(&self, name: &str, change: Change) -> Result<(), StreamError> {
+        let command = Command::ChangeStream(ChangeStream {
+            name: name.to_owned(),
+            change: Some(change),
+        });
+        let (index, response) = self.meta.propose(command, COMMIT_TIMEOUT).await?;
+        match response.reason.as_str() {
+            _ if response.accepted => Ok(self
+                .routes
+                .barrier
+                .wait(&self.meta, &self.local.links, index)
+                .await?),
+            NO_SUCH_STREAM => Err(StreamError::NotFound),
+            reason => Err(StreamError::Conflict(format!("{name:?}: {reason}"))),
+        }
+    }
+
+    /// Returns when the shards of a stream follow its settings.
+    async fn sync_shards_of(&self, name: &str) -> Result<Arc<Stream>, StreamError> {
+        let stream = self.find(name).ok_or(StreamError::NotFound)?;
+        for partition in 0..stream.shards.len() {
+            let shard = shard_of(&stream, partition)?;
+            self.shards.request(shard, self.sync_command(shard)).await?;
+        }
+        Ok(stream)
+    }
+}

@@ -1,0 +1,155 @@
+//! The figures of streams, for operators and for the disk budget.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use cluster_proto::{AskStreams, NodeStreams, PartitionFacts, Stream, call_request, call_response};
+use cluster_state::Partition;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use transport::Channel;
+
+use super::Streams;
+use crate::base::simulation_env;
+
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Rates are averaged over the time between the oldest and the newest of so many samples.
+const SAMPLES: usize = 6;
+
+/// A stream and the figures of its partitions.
+#[derive(Clone, Debug)]
+pub struct StreamStatus {
+    /// The definition.
+    pub stream: Arc<Stream>,
+    /// `None`: the partition's leader has not answered.
+    pub partitions: Vec<Option<PartitionFacts>>,
+}
+
+/// The numbers of appended and of finished messages, by stream and shard.
+type Totals = BTreeMap<(u64, u32), (u64, u64)>;
+
+/// Measurements that are taken every second.
+#[derive(Default)]
+pub(super) struct Samples {
+    totals: Mutex<VecDeque<(Instant, Totals)>>,
+    volume_bytes: AtomicU64,
+}
+
+impl Streams {
+    /// The figures of this node's replicas.
+    pub fn local_facts(&self) -> NodeStreams {
+        let (streams, mut partitions) = (self.all(), Vec::new());
+        for slot in &self.shards.slots {
+            let Some(replica) = slot.replica() else { continue };
+            let (mut facts, version): (Vec<_>, _) = replica.machine.read(|state| {
+                (
+                    state.partitions().map(Partition::facts).collect(),
+                    state.streams_version(),
+                )
+            });
+            // The partition of a new stream is empty until the shard has its plan.
+            for stream in streams
+                .iter()
+                .filter(|stream| stream.id > version && stream.shards.contains(&slot.id.into()))
+            {
+                if facts.iter().all(|known| known.stream != stream.id) {
+                    facts.push(PartitionFacts {
+                        stream: stream.id,
+                        ..PartitionFacts::default()
+                    });
+                }
+            }
+            partitions.extend(facts.into_iter().map(|facts| PartitionFacts {
+                shard: slot.id.into(),
+                leads: replica.leads(),
+                members: self.lenders.loans(slot.id, facts.stream),
+                ..facts
+            }));
+        }
+        if let Some((at, totals)) = self.samples.totals.lock().front() {
+            let seconds = at.elapsed().as_secs_f64().max(1.0);
+            for facts in partitions.iter_mut().filter(|facts| facts.leads) {
+                let (appended, finished) = totals
+                    .get(&(facts.stream, facts.shard))
+                    .copied()
+                    .unwrap_or_default();
+                facts.appended_per_second = facts.appended_total.saturating_sub(appended) as f64 / seconds;
+                facts.finished_per_second = facts.finished_total.saturating_sub(finished) as f64 / seconds;
+            }
+        }
+        let bytes_max = match self.local.observer.stream_policy().bytes_max {
+            0 => self.samples.volume_bytes.load(Relaxed) / 2,
+            bytes => bytes,
+        };
+        NodeStreams {
+            bytes_max,
+            partitions,
+        }
+    }
+
+    /// All streams and groups, with the figures of their partitions' leaders.
+    pub async fn status(&self) -> Vec<StreamStatus> {
+        let nodes = self.ask_nodes().await;
+        let led = nodes
+            .into_iter()
+            .flat_map(|node| node.partitions)
+            .filter(|facts| facts.leads);
+        let mut led: BTreeMap<_, _> = led.map(|facts| ((facts.stream, facts.shard), facts)).collect();
+        let status = |stream: Arc<Stream>| StreamStatus {
+            partitions: stream
+                .shards
+                .iter()
+                .map(|shard| led.remove(&(stream.id, *shard)))
+                .collect(),
+            stream,
+        };
+        self.all().into_iter().map(status).collect()
+    }
+
+    /// The figures of all nodes that answer.
+    pub(super) async fn ask_nodes(&self) -> Vec<NodeStreams> {
+        let has_streams = self.meta.read(|state| state.streams().iter().len() > 0);
+        let Some(peers) = self.local.links.peers.as_ref().filter(|_| has_streams) else {
+            return vec![self.local_facts()];
+        };
+        let ask = |node| {
+            peers.call(
+                node,
+                Channel::Data,
+                call_request::Body::AskStreams(AskStreams {}),
+                ASK_TIMEOUT,
+            )
+        };
+        let answers = join_all(self.meta.live_members().into_iter().map(ask)).await;
+        let facts = answers.into_iter().filter_map(|answer| match answer {
+            Ok(call_response::Body::Streams(facts)) => Some(facts),
+            _ => None,
+        });
+        facts.chain([self.local_facts()]).collect()
+    }
+
+    pub(super) async fn sample(&self) {
+        let partitions = self.local_facts().partitions;
+        // A volume can be enlarged while the node runs.
+        if !partitions.is_empty() || self.samples.volume_bytes.load(Relaxed) == 0 {
+            let segments = self.shards.context.segments.clone();
+            if let Ok(Ok(space)) = simulation_env::blocking(move || segments.space()).await {
+                self.samples.volume_bytes.store(space.total_bytes, Relaxed);
+            }
+        }
+        let total = |facts: PartitionFacts| {
+            (
+                (facts.stream, facts.shard),
+                (facts.appended_total, facts.finished_total),
+            )
+        };
+        let mut samples = self.samples.totals.lock();
+        samples.push_back((Instant::now(), partitions.into_iter().map(total).collect()));
+        if samples.len() > SAMPLES {
+            samples.pop_front();
+        }
+    }
+}

@@ -1,0 +1,475 @@
+//! The task that lends the messages of one partition to the members of its group. It runs on the
+//! shard's leader while members ask.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_proto::{
+    Borrow, MemberLoans, OffsetRecord, Records, Settle, ShardId, StreamRecord, partition_command::Action,
+};
+use cluster_state::placement::key_of;
+use cluster_state::{Offsets, Partition};
+use parking_lot::Mutex;
+use storage::StorageError;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::ledger::{Ledger, MemberId, id_of};
+use super::requests::{ANSWER_BYTES, POLL_TIMEOUT};
+use super::{Streams, reads};
+use crate::raft::Group;
+use crate::shard::Shard;
+use crate::time::Clock;
+
+/// A member that is silent for this long loses its loans.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time for which a new leader waits for the connected members to state their loans.
+const COLLECT_TIMEOUT: Duration = Duration::from_secs(1);
+const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
+const FACTS_INTERVAL: Duration = Duration::from_millis(250);
+const REQUESTS_MAX: usize = 4096;
+/// Pages that are read before further requests are taken.
+const PAGES_PER_ROUND: usize = 8;
+/// Messages that are kept after they were read, for lending them or lending them again.
+const KEPT_BYTES_MAX: usize = 2 << 20;
+
+type Request = (Borrow, oneshot::Sender<Records>);
+type Loans = Arc<Mutex<Vec<MemberLoans>>>;
+
+/// The running lenders of this node, by shard and stream.
+#[derive(Default)]
+pub(super) struct Lenders(Mutex<BTreeMap<(ShardId, u64), Handle>>);
+
+struct Handle {
+    requests: mpsc::Sender<Request>,
+    loans: Loans,
+}
+
+impl Lenders {
+    /// The members that ask a partition, with the number of their unfinished messages.
+    pub(super) fn loans(&self, shard: ShardId, stream: u64) -> Vec<MemberLoans> {
+        let lenders = self.0.lock();
+        let running = lenders
+            .get(&(shard, stream))
+            .filter(|handle| !handle.requests.is_closed());
+        running.map_or_else(Vec::new, |handle| handle.loans.lock().clone())
+    }
+}
+
+impl Streams {
+    /// The keys of all members of a group, connected or not.
+    fn member_keys(&self, stream: u64) -> Vec<u32> {
+        let group = self.all().into_iter().find(|known| known.id == stream);
+        let members = group.map(|group| self.local.observer.share_members(&group.name));
+        members
+            .into_iter()
+            .flatten()
+            .map(|client| key_of(&client))
+            .collect()
+    }
+
+    /// Passes a member's request to the partition's lender. The answer fails if that ends or is busy.
+    pub(super) fn lend(
+        self: &Arc<Self>,
+        shard: ShardId,
+        stream: u64,
+        group: Arc<Group<Shard>>,
+        borrow: Borrow,
+    ) -> oneshot::Receiver<Records> {
+        let (reply, answer) = oneshot::channel();
+        let mut lenders = self.lenders.0.lock();
+        if lenders
+            .get(&(shard, stream))
+            .is_none_or(|handle| handle.requests.is_closed())
+        {
+            lenders.retain(|_, handle| !handle.requests.is_closed());
+            let (requests, received) = mpsc::channel(REQUESTS_MAX);
+            let lender = Lender::new(self.clone(), (shard, stream), group);
+            let loans = lender.loans.clone();
+            lenders.insert((shard, stream), Handle { requests, loans });
+            let stop = self.local.lifecycle.stop.clone();
+            tokio::spawn(stop.run_until_cancelled_owned(lender.run(received)));
+        }
+        let _ = lenders[&(shard, stream)].requests.try_send((borrow, reply));
+        answer
+    }
+}
+
+/// A member's last request.
+struct Poll {
+    at: Instant,
+    /// `None`: it is answered.
+    reply: Option<oneshot::Sender<Records>>,
+}
+
+struct Lender {
+    streams: Arc<Streams>,
+    shard: ShardId,
+    stream: u64,
+    group: Arc<Group<Shard>>,
+    ledger: Ledger,
+    rewinds: u64,
+    polls: BTreeMap<MemberId, Poll>,
+    /// The ledger has all unfinished messages before this offset.
+    read_to: u64,
+    kept: BTreeMap<u64, StreamRecord>,
+    kept_bytes: usize,
+    /// Connected members that may have loans of an earlier leader, and the end of the wait for them.
+    awaited: (BTreeSet<String>, Instant),
+    /// Messages that no member gets: skipped after a rewind, expired, and declined.
+    settled: [Offsets; 3],
+    loans: Loans,
+}
+
+impl Lender {
+    fn new(streams: Arc<Streams>, (shard, stream): (ShardId, u64), group: Arc<Group<Shard>>) -> Self {
+        let has_backlog = group.machine.read(|state| {
+            state
+                .partition(stream)
+                .is_some_and(|partition| partition.facts().backlog > 0)
+        });
+        let awaited = streams.meta.read(|state| {
+            let definition = state
+                .streams()
+                .iter()
+                .find(|known| known.id == stream && has_backlog)?;
+            let members = state
+                .share_members_after(&definition.name, "")
+                .take_while(|(name, _)| *name == definition.name);
+            let connected = members.filter_map(|(name, client)| {
+                state.share_member(name, client).filter(|member| member.node != 0)
+            });
+            Some(connected.map(|member| member.client).collect())
+        });
+        Self {
+            ledger: Ledger::new(streams.local.observer.stream_policy().strategy),
+            streams,
+            shard,
+            stream,
+            group,
+            rewinds: 0,
+            polls: BTreeMap::new(),
+            read_to: 0,
+            kept: BTreeMap::new(),
+            kept_bytes: 0,
+            awaited: (awaited.unwrap_or_default(), Instant::now() + COLLECT_TIMEOUT),
+            settled: Default::default(),
+            loans: Loans::default(),
+        }
+    }
+
+    async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
+        let signal = self.group.machine.partition_signal(self.stream);
+        let (mut next, mut facts_at) = (requests.recv().await, Instant::now());
+        while self.group.leads() {
+            let changed = signal.notified();
+            self.follow_rewind();
+            while let Some(request) = next.take().or_else(|| requests.try_recv().ok()) {
+                self.take(request);
+            }
+            let due = self.expire();
+            let round = self.round().await;
+            self.propose_settled();
+            if Instant::now() >= facts_at {
+                self.publish_loans();
+                facts_at = Instant::now() + FACTS_INTERVAL;
+            }
+            let Some(due) = due else {
+                // No request is lost: its sender holds the lock, and then starts another lender.
+                let _starting = self.streams.lenders.0.lock();
+                if requests.is_empty() {
+                    return requests.close();
+                }
+                continue;
+            };
+            match round {
+                Ok(true) => tokio::task::yield_now().await,
+                Ok(false) => tokio::select! {
+                    biased;
+                    request = requests.recv() => next = request,
+                    () = changed => {}
+                    () = sleep_until(due) => {}
+                },
+                Err(error) => {
+                    reads::report(&error, self.stream);
+                    sleep(READ_RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    fn read<T: Default>(&self, look: impl FnOnce(&Partition) -> T) -> T {
+        self.group
+            .machine
+            .read(|state| state.partition(self.stream).map(look))
+            .unwrap_or_default()
+    }
+
+    /// Starts again after a rewind. The members ask again at once.
+    fn follow_rewind(&mut self) {
+        let rewinds = self.read(|partition| partition.plan().rewinds);
+        if std::mem::replace(&mut self.rewinds, rewinds) != rewinds {
+            self.ledger = Ledger::new(self.streams.local.observer.stream_policy().strategy);
+            self.read_to = 0;
+            for reply in self.polls.values_mut().filter_map(|poll| poll.reply.take()) {
+                answer(reply, Vec::new(), rewinds);
+            }
+        }
+    }
+
+    fn take(&mut self, (mut borrow, reply): Request) {
+        let id = id_of(&borrow);
+        if self.ledger.has_seen(&id, borrow.number) {
+            return answer(reply, Vec::new(), self.rewinds);
+        }
+        if borrow.rewinds != self.rewinds {
+            borrow.held.clear();
+        }
+        self.awaited.0.remove(&borrow.client);
+        let leaves = borrow.leaves;
+        let forgets = self.streams.faults().forgets_loans();
+        let finished = self.group.machine.read(|state| {
+            let finished = state.partition(self.stream).map(Partition::finished);
+            let is_finished = |offset| forgets || finished.is_none_or(|finished| finished.contains(offset));
+            self.ledger.report(&id, borrow, is_finished)
+        });
+        finished.iter().for_each(|offset| self.forget(*offset));
+        let mut poll = Poll {
+            at: Instant::now(),
+            reply: Some(reply),
+        };
+        let earlier = self.polls.remove(&id).and_then(|earlier| earlier.reply);
+        for reply in earlier.into_iter().chain(poll.reply.take_if(|_| leaves)) {
+            answer(reply, Vec::new(), self.rewinds);
+        }
+        if !leaves {
+            self.polls.insert(id, poll);
+        }
+    }
+
+    /// Ends requests that have waited long enough, and removes silent members. Returns the next
+    /// time at which something ends, or `None` if there are no members.
+    fn expire(&mut self) -> Option<Instant> {
+        let now = Instant::now();
+        if now >= self.awaited.1 {
+            self.awaited.0.clear();
+        }
+        for (id, _) in self
+            .polls
+            .extract_if(.., |_, poll| now >= poll.at + MEMBER_TIMEOUT)
+        {
+            self.ledger.remove(&id);
+        }
+        for poll in self
+            .polls
+            .values_mut()
+            .filter(|poll| now >= poll.at + POLL_TIMEOUT)
+        {
+            poll.reply
+                .take()
+                .into_iter()
+                .for_each(|reply| answer(reply, Vec::new(), self.rewinds));
+        }
+        let due = |poll: &Poll| {
+            poll.at
+                + if poll.reply.is_some() {
+                    POLL_TIMEOUT
+                } else {
+                    MEMBER_TIMEOUT
+                }
+        };
+        let due = self.polls.values().map(due).min()?;
+        Some(if self.awaited.0.is_empty() {
+            due
+        } else {
+            due.min(self.awaited.1)
+        })
+    }
+
+    /// Reads as far as members have room, and answers them. True: there is more to do.
+    async fn round(&mut self) -> Result<bool, StorageError> {
+        if !self.awaited.0.is_empty() {
+            return Ok(false);
+        }
+        let mut pages = 0;
+        loop {
+            self.ledger
+                .assign(|| self.streams.member_keys(self.stream))
+                .into_iter()
+                .for_each(|offset| self.settled[2].add(offset));
+            if pages == PAGES_PER_ROUND || !self.ledger.wants_more() || !self.read_on().await? {
+                break;
+            }
+            pages += 1;
+        }
+        let mut has_more = pages == PAGES_PER_ROUND;
+        let waiting = self.polls.iter().filter(|(_, poll)| poll.reply.is_some());
+        let lendable = waiting
+            .map(|(id, _)| (id, self.ledger.lendable(id)))
+            .filter(|(_, offsets)| !offsets.is_empty());
+        for (id, offsets) in lendable
+            .map(|(id, offsets)| (id.clone(), offsets))
+            .collect::<Vec<_>>()
+        {
+            let (records, gone) = self.gather(&offsets, key_of(&id.0)).await?;
+            self.ledger
+                .lend(&id, records.iter().map(|lent| lent.offset), &gone);
+            gone.iter().for_each(|offset| self.forget(*offset));
+            match self
+                .polls
+                .get_mut(&id)
+                .and_then(|poll| poll.reply.take_if(|_| !records.is_empty()))
+            {
+                Some(reply) => answer(reply, records, self.rewinds),
+                None => has_more = true,
+            }
+        }
+        Ok(has_more)
+    }
+
+    /// Adds the next page to the ledger. False: the partition has no further messages.
+    async fn read_on(&mut self) -> Result<bool, StorageError> {
+        let (from, end) =
+            self.read(|partition| (partition.finished().next_missing(self.read_to), partition.end()));
+        if from >= end {
+            return Ok(false);
+        }
+        let page = self.load(from).await?;
+        let claims = self.ledger.claims_from(from);
+        self.group.machine.read(|state| {
+            let Some(partition) = state.partition(self.stream) else {
+                return;
+            };
+            for (offset, record) in self.kept.range(from..page.max(from)) {
+                let holder = claims.iter().find(|(_, claimed)| claimed.contains(*offset));
+                match () {
+                    () if partition.finished().contains(*offset) => {}
+                    () if partition.skips(*offset, record.stored_at_ms) => self.settled[0].add(*offset),
+                    () => self.ledger.add(*offset, record, holder.map(|(id, _)| id)),
+                }
+            }
+        });
+        self.read_to = page.max(from);
+        Ok(true)
+    }
+
+    /// Keeps the page that begins at an offset. Returns the offset after it.
+    async fn load(&mut self, from: u64) -> Result<u64, StorageError> {
+        // The read may wait for memory, so it must not hold much itself.
+        let is_short = self.streams.shards.context.bodies.pool().is_exhausted();
+        while self.kept_bytes > if is_short { 0 } else { KEPT_BYTES_MAX }
+            && let Some((_, record)) = self.kept.pop_first()
+        {
+            self.kept_bytes -= record.publication.len();
+        }
+        let page = reads::page(&self.group.machine, self.stream, from, 0).await?;
+        for (offset, record) in page.records {
+            self.kept_bytes += record.publication.len();
+            self.kept_bytes -= self
+                .kept
+                .insert(offset, record)
+                .map_or(0, |known| known.publication.len());
+        }
+        Ok(page.next)
+    }
+
+    fn forget(&mut self, offset: u64) {
+        self.kept_bytes -= self
+            .kept
+            .remove(&offset)
+            .map_or(0, |record| record.publication.len());
+    }
+
+    /// The first of these messages, for a member. Also returns those that nobody gets any more.
+    async fn gather(
+        &mut self,
+        offsets: &[u64],
+        member_key: u32,
+    ) -> Result<(Vec<OffsetRecord>, Vec<u64>), StorageError> {
+        let (mut found, mut bytes) = (Vec::with_capacity(offsets.len()), 0);
+        for offset in offsets {
+            if !self.kept.contains_key(offset)
+                && self.read(|partition| !partition.finished().contains(*offset))
+            {
+                self.load(*offset).await?;
+            }
+            let record = self.kept.get(offset).cloned();
+            bytes += record.as_ref().map_or(0, |record| record.publication.len());
+            found.push((*offset, record));
+            if bytes >= ANSWER_BYTES {
+                break;
+            }
+        }
+        let (mut records, mut gone, now_ms) = (
+            Vec::with_capacity(found.len()),
+            Vec::new(),
+            self.streams.local.clock.now_ms(),
+        );
+        self.group.machine.read(|state| {
+            for (offset, record) in found {
+                let partition = state
+                    .partition(self.stream)
+                    .filter(|partition| !partition.finished().contains(offset));
+                match (partition, record) {
+                    (None, _) => gone.push(offset),
+                    // Its block was replaced during the read. The later ones wait for it.
+                    (_, None) => break,
+                    (_, Some(record)) if (1..=now_ms).contains(&record.expires_at_ms) => {
+                        self.settled[1].add(offset);
+                        gone.push(offset);
+                    }
+                    (Some(partition), record) => records.push(lent(partition, offset, record, member_key)),
+                }
+            }
+        });
+        Ok((records, gone))
+    }
+
+    /// If the command is lost, the next lender finds the same messages.
+    fn propose_settled(&mut self) {
+        if self.settled.iter().any(|offsets| !offsets.is_empty()) {
+            let [finished, expired, declined] =
+                std::mem::take(&mut self.settled).map(|offsets| offsets.encode());
+            let settle = Settle {
+                finished,
+                expired,
+                declined,
+                attempts: Vec::new(),
+            };
+            let command = Action::Settle(settle).command(self.stream, self.rewinds, None);
+            self.streams
+                .shards
+                .propose_soon(self.shard, command, Duration::ZERO);
+        }
+    }
+
+    fn publish_loans(&self) {
+        let finished = self.read(|partition| partition.finished().clone());
+        let loans = self.ledger.loans().map(|(client, offsets)| MemberLoans {
+            client: client.to_owned(),
+            unfinished: offsets.filter(|offset| !finished.contains(*offset)).count() as u64,
+        });
+        *self.loans.lock() = loans.collect();
+    }
+}
+
+fn lent(partition: &Partition, offset: u64, record: Option<StreamRecord>, member_key: u32) -> OffsetRecord {
+    let attempt = partition.attempt(offset);
+    OffsetRecord {
+        offset,
+        record,
+        failures: attempt.map_or(0, |attempt| attempt.failures),
+        is_repeated: attempt.is_some_and(|attempt| attempt.member_key == member_key),
+        ..OffsetRecord::default()
+    }
+}
+
+/// The member may no longer wait. Its next request then returns the messages.
+fn answer(reply: oneshot::Sender<Records>, records: Vec<OffsetRecord>, rewinds: u64) {
+    let _ = reply.send(Records {
+        records,
+        rewinds,
+        ..Records::default()
+    });
+}

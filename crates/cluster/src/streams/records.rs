@@ -1,0 +1,35 @@
+//! The form in which streams store messages.
+
+use cluster_proto::{Publication, StreamBlock, StreamRecord};
+use cluster_state::placement::key_of;
+use prost::Message;
+
+/// The record of a message that is stored at this time.
+pub fn record_of(publication: &Publication, stored_at_ms: u64) -> StreamRecord {
+    StreamRecord {
+        stored_at_ms,
+        expires_at_ms: publication.expires_at_ms,
+        publisher_key: key_of(&publication.publisher),
+        topic_key: key_of(&publication.topic),
+        publication: publication.encode_to_vec().into(),
+    }
+}
+
+/// The body of a command that stores a record.
+pub fn record_body(record: StreamRecord) -> Publication {
+    let block = StreamBlock {
+        records: vec![record],
+    };
+    Publication {
+        payload: block.encode_to_vec().into(),
+        ..Publication::default()
+    }
+}
+
+/// The message of a record.
+///
+/// # Errors
+/// The record is damaged.
+pub fn publication_of(record: &StreamRecord) -> Result<Publication, prost::DecodeError> {
+    Publication::decode(record.publication.clone())
+}

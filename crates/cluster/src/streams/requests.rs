@@ -1,0 +1,131 @@
+//! Requests to the leader of a partition, on this node or another.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_proto::{
+    PartitionRequest, ReadDeadLetters, ReadRecords, Records, ShardId, Stream, call_request, call_response,
+    failed::Reason, partition_request::Request,
+};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use transport::Channel;
+
+use super::{StreamError, Streams, reads};
+use crate::local::{Delivery, failed, retry};
+use crate::shard::{PAUSE, READ_TIMEOUT};
+
+/// The longest time that a request waits for messages.
+pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// An answer ends after the record that reaches this size.
+pub(super) const ANSWER_BYTES: usize = 512 << 10;
+const ASK: Delivery = Delivery {
+    channel: Channel::Waiting,
+    within: Duration::from_millis(2500),
+};
+
+pub(super) fn shard_of(stream: &Stream, partition: usize) -> Result<ShardId, StreamError> {
+    let shard = stream.shards.get(partition).copied().and_then(ShardId::decode);
+    shard.ok_or(StreamError::NotFound)
+}
+
+impl Streams {
+    /// Sends one request to a partition's leader. `None`: it has failed, and may be repeated after
+    /// a pause.
+    pub async fn ask(self: &Arc<Self>, shard: ShardId, stream: u64, request: Request) -> Option<Records> {
+        let slot = self.shards.slot(shard)?;
+        let request = PartitionRequest {
+            shard: shard.into(),
+            stream,
+            request: Some(request),
+        };
+        let accept = |answer| match answer {
+            call_response::Body::Records(records) => Some(records),
+            _ => None,
+        };
+        if slot.led_here().is_some() {
+            return accept(self.answer(request).await);
+        }
+        let body = call_request::Body::Partition(request);
+        let mut answer = self
+            .local
+            .links
+            .ask_leader(slot.as_ref(), ASK, body, accept)
+            .await
+            .ok()?;
+        let records = answer.records.iter_mut().filter_map(|lent| lent.record.as_mut());
+        for record in records {
+            record.publication = self
+                .shards
+                .context
+                .bodies
+                .count(std::mem::take(&mut record.publication));
+        }
+        Some(answer)
+    }
+
+    /// Reads a page of a partition's messages.
+    ///
+    /// # Errors
+    /// The partition is unknown, or its shard is not available.
+    pub async fn read(
+        self: &Arc<Self>,
+        stream: &Stream,
+        partition: usize,
+        read: ReadRecords,
+    ) -> Result<Records, StreamError> {
+        self.insist(stream, partition, Request::Read(read)).await
+    }
+
+    /// Reads a page of a partition's dead letters.
+    ///
+    /// # Errors
+    /// The partition is unknown, or its shard is not available.
+    pub async fn dead_letters(
+        self: &Arc<Self>,
+        stream: &Stream,
+        partition: usize,
+        read: ReadDeadLetters,
+    ) -> Result<Records, StreamError> {
+        self.insist(stream, partition, Request::DeadLetters(read)).await
+    }
+
+    async fn insist(
+        self: &Arc<Self>,
+        stream: &Stream,
+        partition: usize,
+        request: Request,
+    ) -> Result<Records, StreamError> {
+        let shard = shard_of(stream, partition)?;
+        Ok(retry(READ_TIMEOUT, PAUSE, || {
+            self.ask(shard, stream.id, request.clone())
+        })
+        .await?)
+    }
+
+    /// Answers as a partition's leader. A member's request has its place in line on return.
+    pub(crate) fn answer(
+        self: &Arc<Self>,
+        request: PartitionRequest,
+    ) -> BoxFuture<'static, call_response::Body> {
+        let Some(slot) = self.shards.slot_of_number(request.shard) else {
+            return std::future::ready(failed(Reason::NoReplica, None)).boxed();
+        };
+        let refusal = slot.refusal(Reason::NotLeader);
+        let Some(group) = slot.replica().filter(|group| group.is_established_leader()) else {
+            return std::future::ready(refusal).boxed();
+        };
+        let (stream, faults) = (request.stream, self.faults());
+        let answer = match request.request {
+            Some(Request::Borrow(borrow)) => {
+                self.lend(slot.id, stream, group, borrow).map(Result::ok).boxed()
+            }
+            Some(Request::Read(read)) => reads::records(group, stream, read, faults).boxed(),
+            Some(Request::DeadLetters(read)) => reads::dead_letters(group, stream, read).boxed(),
+            None => std::future::ready(None).boxed(),
+        };
+        answer
+            .map(|records| records.map_or(refusal, call_response::Body::Records))
+            .boxed()
+    }
+}

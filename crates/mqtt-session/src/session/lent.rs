@@ -1,0 +1,73 @@
+//! Messages that a stream lends to the session. The stream keeps them, and chooses their packet ids.
+
+use mqtt_codec::{PacketId, PublishHead, WriteQueue};
+
+use super::Session;
+use crate::outbound::{Delivery, DeliveryOutcome, packet_id_of};
+
+impl Session {
+    /// Number of lent messages that the client's window has room for.
+    pub fn lend_quota(&self) -> usize {
+        self.outbound.room()
+    }
+
+    /// Whether a lent message can be sent under this packet id now.
+    pub fn may_lend(&self, packet_id: PacketId) -> bool {
+        self.outbound.room() > 0
+            && !self.outbound.is_lent(packet_id)
+            && self.outbound.find(packet_id).is_none()
+    }
+
+    /// Sends a lent message, which has QoS 1 if it has a packet id. The caller has checked `may_lend`.
+    pub fn send_lent(
+        &mut self,
+        delivery: &Delivery,
+        packet_id: Option<PacketId>,
+        is_repeated: bool,
+        now_ms: u64,
+        out: &mut WriteQueue,
+    ) -> DeliveryOutcome {
+        if delivery.expires_at.is_some_and(|at| at <= now_ms) {
+            return DeliveryOutcome::Expired;
+        }
+        if !self.encode(
+            delivery.sending(),
+            packet_id,
+            is_repeated && packet_id.is_some(),
+            now_ms,
+            out,
+        ) {
+            return DeliveryOutcome::TooLarge;
+        }
+        packet_id
+            .into_iter()
+            .for_each(|packet_id| self.outbound.lend(packet_id));
+        DeliveryOutcome::Sent
+    }
+
+    /// Whether a message is within the client's Maximum Packet Size. [MQTT-3.1.2-24]
+    pub fn accepts_size(&self, delivery: &Delivery) -> bool {
+        let head = PublishHead {
+            dup: false,
+            qos: delivery.qos,
+            retain: delivery.retain,
+            packet_id: Some(packet_id_of(0)),
+            subscription_ids: &delivery.subscription_ids,
+            topic_alias: None,
+            omit_topic: false,
+            message_expiry_interval: delivery.expires_at.map(|_| 1),
+        };
+        self.fits(&delivery.publication, &head)
+    }
+
+    /// The lent messages that were acknowledged since the last call, with any reason code.
+    /// [MQTT-4.8.2-6]
+    pub fn take_lent_acknowledged(&mut self) -> impl Iterator<Item = PacketId> {
+        self.outbound.take_acknowledged()
+    }
+
+    /// Whether one of the session's own deliveries below this number is in flight.
+    pub fn has_in_flight_before(&self, sequence: u64) -> bool {
+        self.outbound.oldest().is_some_and(|oldest| oldest < sequence)
+    }
+}
