@@ -16,6 +16,7 @@ use crate::{flags, step};
 pub(crate) use broker::Kind;
 use broker::Running;
 use cases::{CASES, Case};
+pub(crate) use cluster::nodes::{Nodes, three_ports};
 use report::{Results, Section};
 
 const FLAGS: [&str; 5] = ["--seconds", "--rounds", "--peers", "--only", "--flotilla"];
@@ -147,7 +148,7 @@ fn measure(options: &Options, case: &Case, kind: Kind) -> Result<Value> {
 }
 
 /// Runs the load generator on running brokers. Addresses and process ids are separated by commas.
-fn bench<'a>(
+pub(crate) fn bench<'a>(
     flotilla: &Path,
     seconds: u64,
     load: impl IntoIterator<Item = &'a str>,

@@ -15,6 +15,7 @@ mod release;
 mod simulate;
 mod step;
 mod storm;
+mod streams;
 mod test;
 mod tools;
 mod upgrade;
@@ -52,6 +53,9 @@ cargo xtask COMMAND
   growth [--sizes N,N,..] [--only KIND] [--minutes N]
                          measures time, memory and waiting clients for 10,000 to a million sessions, retained
                          messages, filters and queued references
+  streams [--messages N] [--seconds N] [--only backlog|rates|failover|jetstream] [--flotilla FILE]
+                         measures a backlog of N messages (default 10 million), durable groups on one and three
+                         nodes, and JetStream
   users [--flotilla FILE]
                          imports a million users into three nodes, exports them, and replaces a node
   release [--only archive,deb,image,chart] [--out FOLDER] [--compression 1..9] [--tag vVERSION]
@@ -99,6 +103,7 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
         "cluster" => cluster::run(rest),
         "compare" => compare::run(rest),
         "growth" => growth::run(rest),
+        "streams" => streams::run(rest),
         "users" => users::run(rest),
         "release" => release::run(rest),
         "help" | "-h" | "--help" => {

@@ -23,12 +23,23 @@ pub struct Args {
     /// of retained messages.
     #[arg(long, default_value_t = 10)]
     pub pairs: usize,
-    /// Number of publishers (fan-in).
+    /// Number of publishers (fan-in, workers, backlog).
     #[arg(long, default_value_t = 100)]
     pub publishers: usize,
     /// Number of subscribers (fan-out, retained, rollout).
     #[arg(long, default_value_t = 100)]
     pub subscribers: usize,
+    /// Number of members of the shared subscription (workers, backlog).
+    #[arg(long, default_value_t = 4)]
+    pub workers: usize,
+    /// Give each worker an ordinary subscription to a part of the publishers, for comparison
+    /// (workers, backlog).
+    #[arg(long)]
+    pub unshared: bool,
+    /// Run only one phase, for example to restart the broker in between (backlog). Both phases need
+    /// the same options; requires --run.
+    #[arg(long, value_enum, requires = "run")]
+    pub phase: Option<BacklogPhase>,
     /// Number of idle connections (idle), or of concurrent clients (connect-cycle, takeover,
     /// subscribe).
     #[arg(long)]
@@ -54,9 +65,10 @@ pub struct Args {
     #[arg(long, default_value_t = 2.0)]
     pub warm_up: f64,
     /// Use persistent sessions for subscribers (clean session 0, or a session expiry interval).
+    /// The workers of a backlog always have them; there it applies to the bystanders.
     #[arg(long)]
     pub persistent: bool,
-    /// Messages per publisher (offline, retained).
+    /// Messages per publisher (offline, retained, backlog).
     #[arg(long, default_value_t = 1000)]
     pub messages: u64,
     /// Additional subscriptions per connection that match no published message (wildcards, idle).
@@ -83,6 +95,9 @@ pub struct Args {
     /// Prefix of the client identifiers, and first level of the topics.
     #[arg(long, default_value = "bench")]
     pub prefix: String,
+    /// Name of the run in client identifiers, and second level of the topics. Default: random.
+    #[arg(long)]
+    pub run: Option<String>,
     /// Keep alive in seconds; 0 for none.
     #[arg(long, default_value_t = 60)]
     pub keep_alive: u16,
@@ -137,6 +152,20 @@ pub enum Scenario {
     /// One message for many persistent subscribers: while they are connected, while they are away,
     /// and as a retained message.
     Rollout,
+    /// Many publishers and a few connected workers behind a shared subscription.
+    Workers,
+    /// Messages that wait for the absent workers of a shared subscription, and are read when these
+    /// return. Two other clients measure their longest pause.
+    Backlog,
+}
+
+/// Phase of the backlog scenario.
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BacklogPhase {
+    /// The workers subscribe and leave, and the publishers write. The backlog stays in the broker.
+    Write,
+    /// The workers return and read the backlog.
+    Read,
 }
 
 impl fmt::Display for Scenario {
@@ -154,6 +183,8 @@ impl fmt::Display for Scenario {
             Self::Offline => "offline",
             Self::Retained => "retained",
             Self::Rollout => "rollout",
+            Self::Workers => "workers",
+            Self::Backlog => "backlog",
         })
     }
 }
@@ -207,19 +238,19 @@ impl Args {
             self.pairs
                 .min(self.publishers)
                 .min(self.subscribers)
+                .min(self.workers)
                 .min(self.threads)
                 > 0,
             "counts must be at least 1"
         );
         ensure!(self.subscribers < 65_535, "--subscribers must be below 65535");
         ensure!(self.connections != Some(0), "--connections must be at least 1");
+        self.check_scenario()?;
         ensure!(
-            !(self.scenario == Scenario::Offline && self.qos == 0),
-            "the offline scenario needs --qos 1 or 2: QoS 0 messages are not queued"
-        );
-        ensure!(
-            self.scenario != Scenario::Rollout || self.qos == 1,
-            "the rollout scenario needs --qos 1"
+            self.run
+                .as_ref()
+                .is_none_or(|run| !run.is_empty() && !run.contains(['+', '#', '/', '\0'])),
+            "--run must be one level of a topic name"
         );
         ensure!(
             !self.prefix.is_empty() && !self.prefix.contains(['+', '#', '\0']),
@@ -229,6 +260,27 @@ impl Args {
         ensure!(
             !uses_tls || self.ca.is_some() || self.insecure_tls,
             "--tls needs --ca FILE or --insecure-tls"
+        );
+        Ok(())
+    }
+
+    fn check_scenario(&self) -> anyhow::Result<()> {
+        let scenario = self.scenario;
+        ensure!(
+            !(matches!(scenario, Scenario::Offline | Scenario::Backlog) && self.qos == 0),
+            "the {scenario} scenario needs --qos 1 or 2: QoS 0 messages are not queued"
+        );
+        ensure!(
+            scenario != Scenario::Rollout || self.qos == 1,
+            "the rollout scenario needs --qos 1"
+        );
+        ensure!(
+            scenario == Scenario::Backlog || self.phase.is_none(),
+            "--phase applies only to the backlog scenario"
+        );
+        ensure!(
+            !self.unshared || matches!(scenario, Scenario::Workers | Scenario::Backlog),
+            "--unshared applies only to the workers and backlog scenarios"
         );
         Ok(())
     }

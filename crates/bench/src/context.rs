@@ -24,7 +24,7 @@ pub(crate) struct Context {
     pub(crate) args: Args,
     pub(crate) stats: Arc<Stats>,
     pub(crate) workers: Workers,
-    /// Random part of the topics and client identifiers, which distinguishes this run from others.
+    /// Part of the topics and client identifiers that distinguishes this run from others.
     pub(crate) run: String,
     tls: Option<Arc<ClientConfig>>,
 }
@@ -37,7 +37,8 @@ impl Context {
             ..TlsOptions::default()
         };
         let tls = args.uses_tls().then(|| options.config()).transpose()?;
-        let run = format!("{:06x}", rand::rng().random_range(0..0x100_0000));
+        let random = || format!("{:06x}", rand::rng().random_range(0..0x100_0000));
+        let run = args.run.clone().unwrap_or_else(random);
         Ok(Self {
             args,
             stats: Arc::new(Stats::new()),

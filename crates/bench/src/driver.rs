@@ -114,6 +114,8 @@ impl Driver {
     }
 
     async fn run_stage(&mut self, stage: Stage, stages: &mut watch::Receiver<Stage>) -> anyhow::Result<()> {
+        // A resumed session may have got a whole window of messages in the same read as CONNACK.
+        self.receive_batch()?;
         let mut changed = pin!(stages.changed());
         poll_fn(|context| {
             // If the sender is gone, the run was aborted.

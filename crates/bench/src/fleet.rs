@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::context::Context;
 use crate::driver::{Driver, Outcome, Stage};
 use crate::flow::Flow;
-use crate::oracle::Tracker;
+use crate::oracle::{GroupTrackers, Tracker};
 use crate::plan::{Plan, SubscriberPlan};
 use crate::publisher::{PublishSchedule, Publisher, Starvation, Topics};
 use crate::stats::Stats;
@@ -32,6 +32,10 @@ pub(crate) struct Fleet {
     publishers: Vec<JoinHandle<Outcome>>,
     flows: Vec<Arc<Flow>>,
     receivers: u16,
+    /// Set if the subscribers are the members of a shared subscription.
+    group: Option<GroupTrackers>,
+    /// Messages of each publisher, if limited. Another fleet may have published them.
+    limit: Option<u64>,
 }
 
 /// Totals of all subscribers and publishers.
@@ -39,7 +43,8 @@ pub(crate) struct Fleet {
 pub(crate) struct RunTotals {
     pub(crate) lost: u64,
     pub(crate) duplicated: u64,
-    pub(crate) out_of_order: u64,
+    /// `None` for a shared subscription, whose members receive in any order.
+    pub(crate) out_of_order: Option<u64>,
     pub(crate) unexpected: u64,
     pub(crate) given_up: u64,
     pub(crate) failures: Vec<String>,
@@ -79,6 +84,8 @@ impl Fleet {
             publishers: Vec::new(),
             flows: plan.topics.iter().map(flow).collect(),
             receivers: plan.receivers,
+            group: plan.is_shared.then(|| GroupTrackers::new(plan.topics.len())),
+            limit: options.limit,
         }
     }
 
@@ -112,7 +119,10 @@ impl Fleet {
             } else {
                 Vec::new()
             };
-            let subscriber = Subscriber::new(plan.sources.start as u32, plan.sources.len(), flows);
+            let subscriber = match &self.group {
+                Some(group) => Subscriber::member(group.clone(), flows),
+                None => Subscriber::new(plan.sources.start as u32, plan.sources.len(), flows),
+            };
             let handle = context.workers.handle(number);
             let (stats, stage) = (context.stats.clone(), self.stage.subscribe());
             // Create the driver on the worker, because its timers belong to the worker's runtime.
@@ -185,19 +195,29 @@ impl Fleet {
         for publisher in self.publishers {
             totals.add_outcome(publisher.await?);
         }
+        let count = |flow: &Arc<Flow>| self.limit.unwrap_or_else(|| flow.published());
+        let published: Vec<u64> = self.flows.iter().map(count).collect();
         for (subscriber, plan) in self.subscribers.into_iter().zip(&plan.subscribers) {
             let trackers = totals.add_outcome(subscriber.await?);
-            for (tracker, flow) in trackers.iter().zip(&self.flows[plan.sources.clone()]) {
-                totals.lost += tracker.lost(flow.published());
-                totals.duplicated += tracker.duplicates();
-                totals.out_of_order += tracker.out_of_order();
-            }
+            totals.add_trackers(&trackers, &published[plan.sources.clone()]);
+        }
+        if let Some(group) = self.group {
+            totals.add_trackers(&group.lock(), &published);
+            totals.out_of_order = None;
         }
         Ok(totals)
     }
 }
 
 impl RunTotals {
+    fn add_trackers(&mut self, trackers: &[Tracker], published: &[u64]) {
+        for (tracker, published) in trackers.iter().zip(published) {
+            self.lost += tracker.lost(*published);
+            self.duplicated += tracker.duplicates();
+            *self.out_of_order.get_or_insert(0) += tracker.out_of_order();
+        }
+    }
+
     fn add_outcome(&mut self, outcome: Outcome) -> Vec<Tracker> {
         self.unexpected += outcome.unexpected;
         self.given_up += outcome.given_up;

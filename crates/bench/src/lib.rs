@@ -7,6 +7,8 @@
 //! duplicates, order and latency.
 
 mod args;
+mod backlog;
+mod bystanders;
 mod client;
 mod context;
 mod cycle;
@@ -35,7 +37,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-pub use args::{Args, Protocol, Scenario};
+pub use args::{Args, BacklogPhase, Protocol, Scenario};
 pub use report::{Latency, Phase, ProcessUse, Report};
 pub use smoke::{Refused, SmokeTest};
 
@@ -62,13 +64,16 @@ pub fn measure(args: Args) -> anyhow::Result<Report> {
     let context = context::Context::new(args, workers)?;
     let outcome = runtime.block_on(async {
         match scenario {
-            Scenario::Pairs | Scenario::FanIn | Scenario::FanOut | Scenario::Wildcards => {
-                load::run(&context).await
-            }
+            Scenario::Pairs
+            | Scenario::FanIn
+            | Scenario::FanOut
+            | Scenario::Wildcards
+            | Scenario::Workers => load::run(&context).await,
             Scenario::Idle => idle::run(&context).await,
             Scenario::ConnectCycle | Scenario::Takeover | Scenario::Subscribe => cycle::run(&context).await,
             Scenario::Failover => failover::run(&context).await,
             Scenario::Offline => offline::run(&context).await,
+            Scenario::Backlog => backlog::run(&context).await,
             Scenario::Retained => retained::run(&context).await,
             Scenario::Rollout => rollout::run(&context).await,
         }

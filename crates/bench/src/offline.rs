@@ -15,49 +15,21 @@ use crate::report::{Phase, Report};
 /// Queues the messages, and then has them delivered.
 pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     let plan = Plan::new(&context.args, &context.root());
-    let options = PublishOptions {
-        limit: Some(context.args.messages),
-        ..PublishOptions::default()
-    };
     let (broker_before, own_before) = (context.sample_broker()?, process::sample(std::process::id())?);
     leave_sessions(context, &plan).await?;
 
-    let mut fleet = Fleet::new(context, &plan, options);
+    let mut fleet = Fleet::new(context, &plan, options(context));
     let queueing = Instant::now();
-    fleet.start_publishers(context, &plan, options).await?;
-    let is_queued = wait_until(context, || fleet.has_published(context.args.messages)).await;
-    let queued = Phase::new("queued", fleet.published(), queueing.elapsed());
-    ensure!(
-        is_queued,
-        "the broker stopped acknowledging after {} messages",
-        fleet.published()
-    );
-    context.progress(|| format!("queued {} messages, {:.0}/s", queued.count, queued.per_second));
-
-    let draining = Instant::now();
-    let clients = connect_all(context, 's', true, vec![Vec::new(); plan.subscribers.len()]).await?;
-    ensure!(
-        clients.iter().all(|client| client.session_present()),
-        "the broker did not resume a session"
-    );
-    fleet.drive_subscribers(context, clients, &plan.subscribers, options);
-    let mut last_arrival = (0, draining.elapsed());
-    wait_until(context, || {
-        let delivered = context.stats.delivered();
-        if delivered > last_arrival.0 {
-            last_arrival = (delivered, draining.elapsed());
-        }
-        fleet.has_all(&context.stats)
-    })
-    .await;
-    let (delivered, drain_time) = last_arrival;
+    let queued = fill(context, &plan, &mut fleet, "queued").await?;
+    let drained = drain(context, &plan, &mut fleet, "drained").await?;
+    let delivered = drained.count;
     let (broker_after, own_after) = (context.sample_broker()?, process::sample(std::process::id())?);
 
     let mut report = Report::new(&context.args);
     report.persistent = true;
     report.connections = plan.subscribers.len() * 2;
     report.set_throughput(queueing.elapsed(), fleet.published(), delivered);
-    report.phases = vec![queued, Phase::new("drained", delivered, drain_time)];
+    report.phases = vec![queued, drained];
     report.broker = broker_before
         .zip(broker_after)
         .map(|(before, after)| Context::process_use(before, after, delivered));
@@ -67,7 +39,64 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     Ok(report.with_totals(totals))
 }
 
-async fn leave_sessions(context: &Context, plan: &Plan) -> anyhow::Result<()> {
+/// Each publisher sends `--messages` messages.
+pub(crate) fn options(context: &Context) -> PublishOptions {
+    PublishOptions {
+        limit: Some(context.args.messages),
+        ..PublishOptions::default()
+    }
+}
+
+/// Publishes until the broker has acknowledged all messages.
+pub(crate) async fn fill(
+    context: &Context,
+    plan: &Plan,
+    fleet: &mut Fleet,
+    name: &str,
+) -> anyhow::Result<Phase> {
+    let began = Instant::now();
+    fleet.start_publishers(context, plan, options(context)).await?;
+    let is_queued = wait_until(context, || fleet.has_published(context.args.messages)).await;
+    let phase = Phase::new(name, fleet.published(), began.elapsed());
+    ensure!(
+        is_queued,
+        "the broker stopped acknowledging after {} messages",
+        phase.count
+    );
+    context.progress(|| format!("{name} {} messages, {:.0}/s", phase.count, phase.per_second));
+    Ok(phase)
+}
+
+/// Resumes the sessions, and receives until all messages have arrived or no more come. The phase
+/// ends with the last arrival.
+pub(crate) async fn drain(
+    context: &Context,
+    plan: &Plan,
+    fleet: &mut Fleet,
+    name: &str,
+) -> anyhow::Result<Phase> {
+    let began = Instant::now();
+    let clients = connect_all(context, 's', true, vec![Vec::new(); plan.subscribers.len()]).await?;
+    ensure!(
+        clients.iter().all(|client| client.session_present()),
+        "the broker did not resume a session"
+    );
+    fleet.drive_subscribers(context, clients, &plan.subscribers, options(context));
+    let expected = context.args.messages * plan.topics.len() as u64;
+    let (mut count, mut length) = (0, began.elapsed());
+    wait_until(context, || {
+        let delivered = context.stats.delivered();
+        if delivered > count {
+            (count, length) = (delivered, began.elapsed());
+        }
+        delivered >= expected
+    })
+    .await;
+    Ok(Phase::new(name, count, length))
+}
+
+/// Subscribes with persistent sessions, and disconnects.
+pub(crate) async fn leave_sessions(context: &Context, plan: &Plan) -> anyhow::Result<()> {
     let filters = plan
         .subscribers
         .iter()

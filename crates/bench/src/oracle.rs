@@ -1,6 +1,7 @@
 //! Checks the messages of one publisher at one subscriber for losses, duplicates and order.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Classification of an arrived message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +74,22 @@ impl Tracker {
             self.gaps.insert(sequence + 1, end);
         }
         true
+    }
+}
+
+/// The trackers that the members of a shared subscription have in common, one for each publisher.
+/// Their memory depends on how far the members are apart, and not on the number of messages.
+#[derive(Clone, Debug)]
+pub(crate) struct GroupTrackers(Arc<Mutex<Vec<Tracker>>>);
+
+impl GroupTrackers {
+    pub(crate) fn new(publishers: usize) -> Self {
+        let trackers = (0..publishers).map(|_| Tracker::default());
+        Self(Arc::new(Mutex::new(trackers.collect())))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Vec<Tracker>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

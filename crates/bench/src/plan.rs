@@ -12,6 +12,8 @@ pub(crate) struct Plan {
     pub(crate) subscribers: Vec<SubscriberPlan>,
     /// Number of subscribers that receive each message.
     pub(crate) receivers: u16,
+    /// The subscribers are the members of one shared subscription.
+    pub(crate) is_shared: bool,
 }
 
 /// Filters and publishers of one subscriber.
@@ -30,6 +32,7 @@ impl Plan {
             Scenario::FanIn => fan_in(args, root),
             Scenario::FanOut => fan_out(args, root),
             Scenario::Wildcards => wildcards(args, root),
+            Scenario::Workers | Scenario::Backlog => workers(args, root),
             _ => pairs(args, root),
         }
     }
@@ -45,6 +48,7 @@ fn pairs(args: &Args, root: &str) -> Plan {
         subscribers: subscribers.collect(),
         topics,
         receivers: 1,
+        is_shared: false,
     }
 }
 
@@ -58,6 +62,7 @@ fn fan_in(args: &Args, root: &str) -> Plan {
         topics: vec![topic; args.publishers],
         subscribers: vec![subscriber],
         receivers: 1,
+        is_shared: false,
     }
 }
 
@@ -72,6 +77,7 @@ fn fan_out(args: &Args, root: &str) -> Plan {
         topics: vec![topic],
         subscribers: vec![subscriber; args.subscribers],
         receivers,
+        is_shared: false,
     }
 }
 
@@ -103,5 +109,65 @@ fn wildcards(args: &Args, root: &str) -> Plan {
         topics,
         subscribers: (0..args.pairs).map(subscriber).collect(),
         receivers: 1,
+        is_shared: false,
+    }
+}
+
+/// Each worker has an equal part of the publishers below a topic level of its own. Only with
+/// `--unshared` it subscribes to that part, so the topics are the same in both cases.
+fn workers(args: &Args, root: &str) -> Plan {
+    let part = |worker: usize| {
+        worker * args.publishers / args.workers..(worker + 1) * args.publishers / args.workers
+    };
+    let topics = |worker| part(worker).map(move |index| format!("{root}/data/{worker}/{index}"));
+    let subscriber = |worker| match args.unshared {
+        true => SubscriberPlan {
+            filters: vec![format!("{root}/data/{worker}/#")],
+            sources: part(worker),
+        },
+        false => SubscriberPlan {
+            filters: vec![format!("$share/workers/{root}/data/#")],
+            sources: 0..args.publishers,
+        },
+    };
+    Plan {
+        topics: (0..args.workers).flat_map(topics).collect(),
+        subscribers: (0..args.workers).map(subscriber).collect(),
+        receivers: 1,
+        is_shared: !args.unshared,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: Args,
+    }
+
+    fn plan(line: &str) -> Plan {
+        Plan::new(&Line::parse_from(line.split(' ')).args, "root")
+    }
+
+    #[test]
+    fn unshared_workers_divide_the_same_publishers_among_them() {
+        let unshared = plan("bench workers --publishers 10 --workers 3 --unshared");
+        assert_eq!(
+            unshared.topics,
+            plan("bench workers --publishers 10 --workers 3").topics
+        );
+        let mut covered = Vec::new();
+        for worker in &unshared.subscribers {
+            let prefix = worker.filters[0].trim_end_matches('#');
+            let matching = (0..10).filter(|index| unshared.topics[*index].starts_with(prefix));
+            assert!(matching.eq(worker.sources.clone()), "{worker:?}");
+            covered.extend(worker.sources.clone());
+        }
+        assert!(covered.into_iter().eq(0..10));
     }
 }

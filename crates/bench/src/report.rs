@@ -92,6 +92,12 @@ pub struct Phase {
     pub seconds: f64,
     /// Messages or connections per second.
     pub per_second: f64,
+    /// Longest time that a message between two other clients took, if it was measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pause_ms: Option<f64>,
+    /// Resource use of the broker's processes during the phase, if it was measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub broker: Option<ProcessUse>,
 }
 
 /// CPU time and memory of a process.
@@ -134,6 +140,8 @@ impl Phase {
             count,
             seconds,
             per_second: count as f64 / seconds,
+            pause_ms: None,
+            broker: None,
         }
     }
 }
@@ -183,7 +191,7 @@ impl Report {
     pub(crate) fn with_totals(mut self, totals: RunTotals) -> Self {
         self.lost = totals.lost;
         self.duplicated = totals.duplicated;
-        self.out_of_order = Some(totals.out_of_order);
+        self.out_of_order = totals.out_of_order;
         self.unexpected = totals.unexpected;
         self.given_up = totals.given_up;
         self.failures = totals.failures;
@@ -254,6 +262,12 @@ impl Report {
                     phase.count, phase.seconds, phase.per_second
                 ),
             )?;
+            if let Some(pause) = phase.pause_ms {
+                row(f, "  bystanders", format_args!("paused at worst {pause:.1} ms"))?;
+            }
+            if let Some(broker) = &phase.broker {
+                row(f, "  broker", broker)?;
+            }
         }
         if let Some(latency) = &self.latency_us {
             row(f, "latency", latency)?;

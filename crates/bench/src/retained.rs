@@ -81,6 +81,7 @@ fn plan(context: &Context) -> Plan {
         topics,
         subscribers: vec![subscriber; context.args.subscribers],
         receivers,
+        is_shared: false,
     }
 }
 

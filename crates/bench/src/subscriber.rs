@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mqtt_codec::{Acknowledgement, Packet, PacketId, Publish, QoS, ReasonCode};
 
 use crate::flow::Flow;
-use crate::oracle::{Arrival, Tracker};
+use crate::oracle::{Arrival, GroupTrackers, Tracker};
 use crate::payload::Head;
 use crate::stats::Stats;
 
@@ -15,6 +15,8 @@ pub(crate) struct Subscriber {
     first_source: u32,
     /// Trackers of the publishers that it subscribes to, in order.
     pub(crate) trackers: Vec<Tracker>,
+    /// Replaces `trackers` in a member of a shared subscription.
+    group: Option<GroupTrackers>,
     flows: Vec<Arc<Flow>>,
     unreleased: PacketIdSet,
     latencies_ns: Vec<u64>,
@@ -29,10 +31,19 @@ impl Subscriber {
         Self {
             first_source,
             trackers: (0..count).map(|_| Tracker::default()).collect(),
+            group: None,
             flows,
             unreleased: PacketIdSet::default(),
             latencies_ns: Vec::new(),
             unexpected: 0,
+        }
+    }
+
+    /// Creates a member of a shared subscription to all publishers.
+    pub(crate) fn member(group: GroupTrackers, flows: Vec<Arc<Flow>>) -> Self {
+        Self {
+            group: Some(group),
+            ..Self::new(0, 0, flows)
         }
     }
 
@@ -63,11 +74,13 @@ impl Subscriber {
             self.unexpected += 1;
             return;
         };
-        let Some(tracker) = self.trackers.get_mut(index) else {
-            self.unexpected += 1;
-            return;
+        let record = |tracker: &mut Tracker| tracker.arrived(head.sequence);
+        let arrival = match &self.group {
+            Some(group) => group.lock().get_mut(index).map(record),
+            None => self.trackers.get_mut(index).map(record),
         };
-        if tracker.arrived(head.sequence) == Arrival::New {
+        self.unexpected += u64::from(arrival.is_none());
+        if arrival == Some(Arrival::New) {
             self.latencies_ns.push(now_ns.saturating_sub(head.sent_ns));
             if let Some(flow) = self.flows.get(index) {
                 flow.finish_part(head.sequence);
@@ -184,6 +197,21 @@ mod tests {
             .receive(&publish(7, sequence, QoS::ExactlyOnce), 25)
             .unwrap();
         assert_eq!(subscriber.trackers[0].duplicates(), 1);
+    }
+
+    #[test]
+    fn members_of_a_group_count_losses_and_duplicates_together() {
+        let group = GroupTrackers::new(1);
+        for sequences in [[0, 2], [1, 2]] {
+            let mut member = Subscriber::member(group.clone(), Vec::new());
+            for sequence in sequences {
+                member
+                    .receive(&publish(0, sequence, QoS::AtLeastOnce), 25)
+                    .unwrap();
+            }
+        }
+        let trackers = group.lock();
+        assert_eq!((trackers[0].lost(4), trackers[0].duplicates()), (1, 1));
     }
 
     #[test]

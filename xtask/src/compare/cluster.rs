@@ -1,7 +1,7 @@
 //! `cargo xtask compare --cluster`: measures three nodes on this machine, and compares them with
 //! one node and with their targets.
 
-mod nodes;
+pub(super) mod nodes;
 
 use std::fmt::Write as _;
 use std::path::Path;

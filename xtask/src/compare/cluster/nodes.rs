@@ -1,4 +1,4 @@
-//! A cluster on free loopback ports, started from empty directories.
+//! A cluster or a single node on free loopback ports, started from empty directories.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -25,15 +25,16 @@ struct Node {
 }
 
 /// A running cluster. Dropping it ends the nodes and removes their directories.
-pub(super) struct Nodes {
+pub(crate) struct Nodes {
     nodes: Vec<Node>,
+    flotilla: PathBuf,
     directory: PathBuf,
     /// Time from the first start until all nodes were ready.
-    pub(super) formed_in: Duration,
+    pub(crate) formed_in: Duration,
 }
 
 impl Nodes {
-    pub(super) fn start(flotilla: &Path, count: usize) -> Result<Self> {
+    pub(crate) fn start(flotilla: &Path, count: usize) -> Result<Self> {
         let directory = step::target_dir().join("compare/cluster");
         // An interrupted run may have left the directory. Usually it does not exist.
         let _ = fs::remove_dir_all(&directory);
@@ -43,15 +44,16 @@ impl Nodes {
             .iter()
             .map(|[.., peer]| format!("\"127.0.0.1:{peer}\""))
             .collect();
-        let seeds = seeds.join(", ");
+        let seeds = (count > 1).then(|| seeds.join(", "));
         let begun = Instant::now();
         let mut nodes = Self {
             nodes: Vec::new(),
+            flotilla: flotilla.to_owned(),
             directory,
             formed_in: Duration::ZERO,
         };
         for (number, ports) in ports.iter().enumerate() {
-            let node = nodes.start_node(flotilla, number + 1, *ports, &seeds)?;
+            let node = nodes.start_node(number + 1, *ports, seeds.as_deref())?;
             nodes.nodes.push(node);
         }
         nodes.wait_until_ready()?;
@@ -60,33 +62,37 @@ impl Nodes {
         Ok(nodes)
     }
 
-    fn start_node(
-        &self,
-        flotilla: &Path,
-        number: usize,
-        [mqtt, admin, peer]: [u16; 3],
-        seeds: &str,
-    ) -> Result<Node> {
-        let file = self.directory.join(format!("node{number}.toml"));
+    fn start_node(&self, number: usize, [mqtt, admin, peer]: [u16; 3], seeds: Option<&str>) -> Result<Node> {
+        let cluster = seeds.map_or(String::new(), |seeds| {
+            format!("[cluster]\nlisten = \"127.0.0.1:{peer}\"\nseeds = [{seeds}]\n")
+        });
         fs::write(
-            &file,
+            self.config(number),
             format!(
                 "[node]\nname = \"node-{number}\"\ndata_dir = \"data-{number}\"\n\n\
                  [[listeners]]\nname = \"mqtt\"\nbind = \"127.0.0.1:{mqtt}\"\n\n[admin]\nbind = \"127.0.0.1:{admin}\"\n\n\
-                 [cluster]\nlisten = \"127.0.0.1:{peer}\"\nseeds = [{seeds}]\n"
+                 {cluster}"
             ),
         )?;
+        let child = self.spawn(number)?;
+        Ok(Node { child, mqtt, admin })
+    }
+
+    fn config(&self, number: usize) -> PathBuf {
+        self.directory.join(format!("node{number}.toml"))
+    }
+
+    fn spawn(&self, number: usize) -> Result<Child> {
         let log = fs::File::create(log(&self.directory, number))?;
-        let child = Command::new(flotilla)
+        Command::new(&self.flotilla)
             .args(["start", "--config"])
-            .arg(file)
+            .arg(self.config(number))
             .current_dir(&self.directory)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()
-            .context("a node was not started")?;
-        Ok(Node { child, mqtt, admin })
+            .context("a node was not started")
     }
 
     fn wait_until_ready(&mut self) -> Result<()> {
@@ -105,24 +111,29 @@ impl Nodes {
     }
 
     /// MQTT addresses, for `flotilla bench --address`.
-    pub(super) fn addresses(&self) -> String {
+    pub(crate) fn addresses(&self) -> String {
         self.joined(|node| format!("127.0.0.1:{}", node.mqtt))
     }
 
     /// Process ids, for `flotilla bench --pid`.
-    pub(super) fn pids(&self) -> String {
+    pub(crate) fn pids(&self) -> String {
         self.joined(|node| node.child.id().to_string())
     }
 
+    /// Port of the first node's admin listener.
+    pub(crate) fn first_admin(&self) -> u16 {
+        self.nodes[0].admin
+    }
+
     /// Process id of the last node.
-    pub(super) fn last_pid(&self) -> String {
+    pub(crate) fn last_pid(&self) -> String {
         self.nodes
             .last()
             .map_or(String::new(), |node| node.child.id().to_string())
     }
 
     /// Kills the first node (SIGKILL) and removes it from the list.
-    pub(super) fn kill_first(&mut self) {
+    pub(crate) fn kill_first(&mut self) {
         let mut node = self.nodes.remove(0);
         // Both calls fail only if the node has already ended.
         let _ = node.child.kill();
@@ -134,7 +145,7 @@ impl Nodes {
     }
 
     /// Bytes that all nodes have written to their logs.
-    pub(super) fn log_bytes(&self) -> Result<f64> {
+    pub(crate) fn log_bytes(&self) -> Result<f64> {
         let mut sum = 0.0;
         for node in &self.nodes {
             let page = http::get(node.admin, "/metrics")?;
@@ -147,7 +158,23 @@ impl Nodes {
     }
 
     /// Stops all nodes and waits until they have ended.
-    pub(super) fn stop(mut self) -> Result<()> {
+    pub(crate) fn stop(mut self) -> Result<()> {
+        self.signal_and_wait("-TERM")
+    }
+
+    /// Ends all nodes with a signal such as `-TERM`, and starts them with their data. Returns the
+    /// time from their start until all are ready.
+    pub(crate) fn restart(&mut self, signal: &str) -> Result<Duration> {
+        self.signal_and_wait(signal)?;
+        let begun = Instant::now();
+        for index in 0..self.nodes.len() {
+            self.nodes[index].child = self.spawn(index + 1)?;
+        }
+        self.wait_until_ready()?;
+        Ok(begun.elapsed())
+    }
+
+    fn signal_and_wait(&mut self, signal: &str) -> Result<()> {
         for node in &mut self.nodes {
             ensure!(
                 matches!(node.child.try_wait(), Ok(None)),
@@ -160,7 +187,7 @@ impl Nodes {
             .iter()
             .map(|node| node.child.id().to_string())
             .collect();
-        let _ = Command::new("kill").args(pids).status();
+        let _ = Command::new("kill").arg(signal).args(pids).status();
         let deadline = Instant::now() + PATIENCE;
         while self
             .nodes
@@ -190,7 +217,7 @@ fn log(directory: &Path, number: usize) -> PathBuf {
 }
 
 /// All three listeners stay open until their ports are known, so that the ports differ.
-fn three_ports() -> Result<[u16; 3]> {
+pub(crate) fn three_ports() -> Result<[u16; 3]> {
     let held = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
     let mut ports = [0; 3];
     for (port, held) in ports.iter_mut().zip(&held) {
