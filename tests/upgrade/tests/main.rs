@@ -3,3 +3,4 @@
 mod data;
 mod queries;
 mod rolling;
+mod shared;
