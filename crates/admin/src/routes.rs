@@ -9,7 +9,9 @@ mod messages;
 mod node;
 pub(crate) mod overview;
 mod refusals;
+mod saved;
 mod sessions;
+mod streams;
 mod topics;
 mod trace;
 
@@ -41,6 +43,7 @@ pub(crate) fn all() -> Routes {
         overview::routes(),
         refusals::routes(),
         sessions::routes(),
+        streams::routes(),
         topics::routes(),
         trace::routes(),
     ];

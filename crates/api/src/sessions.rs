@@ -44,6 +44,28 @@ pub struct SavedSession {
     pub sent_before: u64,
     /// Subscriptions, sorted by topic filter.
     pub subscriptions: Vec<SavedSubscription>,
+    /// Details of the subscriptions that read a stream.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub streams: Vec<SavedStreamReader>,
+}
+
+/// A `$stream` subscription in a backup. Restored messages have other offsets, so it has no
+/// position and starts again at `from_ms`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SavedStreamReader {
+    /// `filter` of its entry in `subscriptions`.
+    pub subscription: String,
+    /// Maximum QoS.
+    pub qos: u8,
+    /// Name of the stream.
+    pub stream: String,
+    /// Topic filter that access rules are asked about.
+    pub filter: String,
+    /// The client has named `filter`, so it selects among the stream's messages.
+    pub is_filtered: bool,
+    /// Time of its first message, in milliseconds since the Unix epoch.
+    pub from_ms: u64,
 }
 
 /// A subscription in a backup.

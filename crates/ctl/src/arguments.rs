@@ -11,6 +11,8 @@ use terminal::Output;
 
 use super::bans::{BanFlags, BansCommand};
 use super::rules::RulesCommand;
+use super::shares::SharesCommand;
+use super::streams::{StreamFlags, StreamsCommand};
 use super::users::{GroupsCommand, UserFlags, UsersCommand};
 
 /// Default of `--limit`.
@@ -115,7 +117,7 @@ pub(crate) enum CtlAbout {
     },
     /// List, show and disconnect clients. Includes offline clients whose session is kept.
     Clients(Noun<ClientFlags, ClientsCommand>),
-    /// List, back up and restore sessions.
+    /// List sessions. Back up and restore them, together with streams and groups.
     Sessions(Noun<ClientFlags, SessionsCommand>),
     /// List, change, import and export the users that are stored in the cluster.
     Users(Noun<UserFlags, UsersCommand>),
@@ -133,6 +135,11 @@ pub(crate) enum CtlAbout {
     Refusals(Noun<RefusalFlags>),
     /// List subscriptions, including shared and non-persistent ones.
     Subscriptions(Noun<SubscriptionFlags>),
+    /// Groups of shared subscriptions: show their backlogs and members, declare and rewind them,
+    /// and handle their dead letters.
+    Shares(Noun<StreamFlags, SharesCommand>),
+    /// List, declare and delete streams, which store messages for clients to replay.
+    Streams(Noun<StreamFlags, StreamsCommand>),
     /// Routing table: the nodes and shards that receive the messages of each topic filter.
     Routes(Noun<RouteFlags>),
     /// Show where a message would be delivered if it were published on this node. Publishes
@@ -397,16 +404,16 @@ pub(crate) enum SessionsCommand {
     /// List sessions. The same as `clients list`.
     List(ClientFlags),
     /// Back up all persistent sessions, with their subscriptions and queued messages, as JSON
-    /// lines.
+    /// lines. Includes streams, and the backlogs and dead letters of shared subscriptions.
     Backup {
         #[command(flatten)]
         progress: ProgressFlag,
         /// Output file. Default: standard output.
         file: Option<PathBuf>,
     },
-    /// Restore sessions from a backup. Sessions that exist already are left unchanged. An
-    /// interrupted restore can be repeated. Exit code 3: something was not restored, or the backup
-    /// is incomplete.
+    /// Restore sessions, streams and groups from a backup. Sessions that exist already are left
+    /// unchanged. An interrupted restore can be repeated. Exit code 3: something was not restored,
+    /// or the backup is incomplete.
     Restore {
         /// Maximum number of backup lines to restore per second.
         #[arg(long, value_name = "COUNT", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]

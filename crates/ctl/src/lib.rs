@@ -4,11 +4,14 @@ mod arguments;
 mod backup;
 mod backup_lines;
 mod backup_output;
+mod backup_pace;
 mod backup_payloads;
+mod backup_streams;
 mod bans;
 mod clients;
 mod cluster;
 mod connection;
+mod dead_letters;
 mod drain;
 mod endpoint;
 pub mod http;
@@ -23,6 +26,8 @@ mod retained;
 mod rules;
 mod scale_in;
 mod sessions;
+mod shares;
+mod streams;
 mod topics;
 mod trace;
 mod transfer;
@@ -101,6 +106,8 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
         CtlAbout::Bans(noun) => bans::run(&ctl, noun),
         CtlAbout::Refusals(noun) => refusals::list(&ctl, noun.list_flags()),
         CtlAbout::Subscriptions(noun) => topics::subscriptions(&ctl, noun.list_flags()),
+        CtlAbout::Shares(noun) => shares::run(&ctl, noun),
+        CtlAbout::Streams(noun) => streams::run(&ctl, noun),
         CtlAbout::Routes(noun) => topics::routes(&ctl, noun.list_flags()),
         CtlAbout::Explain {
             topic,

@@ -62,6 +62,12 @@ pub(super) fn fetch_all<Q: Serialize + Default>(
 }
 
 impl Listed {
+    /// Reads the items, for a command that shows them in its own way. Prints the notes.
+    pub(super) fn typed<T: DeserializeOwned>(self) -> anyhow::Result<Vec<T>> {
+        print_notes(&self.notes);
+        self.items.iter().map(typed).collect()
+    }
+
     pub(super) fn print<T: DeserializeOwned, const COLUMNS: usize>(
         self,
         ctl: &Ctl<'_>,

@@ -1,9 +1,11 @@
 //! Backup and restore of sessions as JSON lines. The first line identifies the backup, and the last
 //! one shows that it is complete. A restore has a rate limit.
+//!
+//! Declared streams and groups precede the sessions, whose members would create a group with
+//! default settings. Undeclared groups follow them, since they do not exist without members.
 
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use api::SessionLine;
@@ -12,7 +14,9 @@ use serde_json::{Value, json};
 use super::arguments::{ClientFlags, Noun, SessionsCommand};
 use super::backup_lines::{BackupLine, BackupLines};
 use super::backup_output::BackupOutput;
+use super::backup_pace::Pace;
 use super::backup_payloads::{Earlier, Written};
+use super::backup_streams::{self, StreamCount, StreamRestore, is_stream_line};
 use super::http::escaped;
 use super::progress::Progress;
 use super::publish::send;
@@ -21,10 +25,9 @@ use super::{clients, items};
 use terminal::plain;
 
 /// Version of the backup format. Version 1 repeats all payloads.
-const VERSION: u64 = 2;
-/// Maximum number and size of the lines in one request, well below the limits of the API.
-const BATCH: usize = 500;
-const BATCH_BYTES: usize = 2 * 1024 * 1024;
+const VERSION: u64 = 3;
+/// Version of a backup without streams and groups, so that older programs can restore it.
+const VERSION_WITHOUT_STREAMS: u64 = 2;
 
 pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, SessionsCommand>) -> anyhow::Result<ExitCode> {
     let Some(command) = noun.command() else {
@@ -65,8 +68,47 @@ impl Count {
     }
 }
 
+/// The content of the last line.
+fn end_of(sessions: &Count, streams: &StreamCount) -> Value {
+    let mut end = sessions.to_json();
+    if *streams != StreamCount::default() {
+        (end["streams"], end["stream_messages"]) = (streams.streams.into(), streams.messages.into());
+    }
+    end
+}
+
 fn back_up(ctl: &Ctl<'_>, file: Option<&Path>, mut progress: Progress) -> anyhow::Result<ExitCode> {
     let mut lines = BackupOutput::open(file)?;
+    let definitions = backup_streams::definitions(ctl)?;
+    let version = match definitions.is_empty() {
+        true => VERSION_WITHOUT_STREAMS,
+        false => VERSION,
+    };
+    lines.write_line(&json!({ "flotilla_sessions": head(ctl, version)? }))?;
+    let (declared, undeclared): (Vec<_>, Vec<_>) = definitions.into_iter().partition(|one| one.is_declared);
+    let mut streams = StreamCount::default();
+    for stream in declared {
+        backup_streams::back_up(ctl, stream, &mut lines, &mut streams, &mut progress)?;
+    }
+    let count = write_sessions(ctl, &mut lines, &mut progress)?;
+    for group in undeclared {
+        backup_streams::back_up(ctl, group, &mut lines, &mut streams, &mut progress)?;
+    }
+    lines.write_line(&json!({ "end": end_of(&count, &streams) }))?;
+    lines.commit()?;
+    progress.finish(|| format!("writing {}", count.summary()));
+    eprintln!(
+        "{} sessions with {} messages written",
+        count.sessions, count.messages
+    );
+    if streams.streams > 0 {
+        eprintln!("{} written", streams.summary());
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The content of the first line.
+fn head(ctl: &Ctl<'_>, version: u64) -> anyhow::Result<Value> {
     let status: Value = ctl.get("/api/v1/cluster")?;
     #[allow(clippy::disallowed_methods, reason = "the time only labels the backup")]
     let taken_ms = std::time::SystemTime::now()
@@ -74,13 +116,19 @@ fn back_up(ctl: &Ctl<'_>, file: Option<&Path>, mut progress: Progress) -> anyhow
         .as_millis() as u64;
     // The process id makes backups taken at the same time different.
     let backup = taken_ms << 20 | u64::from(std::process::id() & 0xf_ffff);
-    let head = json!({
-        "version": VERSION,
+    Ok(json!({
+        "version": version,
         "backup": format!("{backup:016x}"),
         "cluster_id": status["cluster_id"],
         "taken_at_s": taken_ms / 1000,
-    });
-    lines.write_line(&json!({ "flotilla_sessions": head }))?;
+    }))
+}
+
+fn write_sessions(
+    ctl: &Ctl<'_>,
+    lines: &mut BackupOutput<'_>,
+    progress: &mut Progress,
+) -> anyhow::Result<Count> {
     let (mut count, mut after, mut written) = (Count::default(), String::new(), Written::default());
     loop {
         let part: Value = ctl.get(&format!("/api/v1/sessions?after={}", escaped(&after)))?;
@@ -93,17 +141,9 @@ fn back_up(ctl: &Ctl<'_>, file: Option<&Path>, mut progress: Progress) -> anyhow
         progress.update(|| format!("writing {}", count.summary()));
         match part["next"].as_str() {
             Some(next) => next.clone_into(&mut after),
-            None => break,
+            None => return Ok(count),
         }
     }
-    lines.write_line(&json!({ "end": count.to_json() }))?;
-    lines.commit()?;
-    progress.finish(|| format!("writing {}", count.summary()));
-    eprintln!(
-        "{} sessions with {} messages written",
-        count.sessions, count.messages
-    );
-    Ok(ExitCode::SUCCESS)
 }
 
 fn restore(
@@ -115,8 +155,7 @@ fn restore(
     let mut lines = BackupLines::open(file)?;
     let head = lines.next_line()?.context("the backup is empty")?;
     let mut restoring = Restoring::new(ctl, rate, backup_of(&head)?);
-    let (mut batch, mut bytes, mut end) = (Vec::new(), 0, None);
-    let mut earlier = Earlier::new(file)?;
+    let (mut earlier, mut end) = (Earlier::new(file)?, None);
     while let Some(mut line) = lines.next_line()? {
         let mut value: Value = line.parse()?;
         if value["end"].is_object() {
@@ -126,32 +165,14 @@ fn restore(
         if earlier.complete(&line, &mut value)? {
             line.text = value.to_string();
         }
-        // Validated here, so that the error can name the line.
-        line.parse::<SessionLine>()?;
-        restoring.read.add(value["session"].is_object());
-        bytes += line.text.len();
-        batch.push(value);
-        if batch.len() >= BATCH.min(rate as usize) || bytes >= BATCH_BYTES {
-            restoring.send(std::mem::take(&mut batch))?;
-            progress.update(|| {
-                format!(
-                    "restoring: {}{}",
-                    restoring.restored.summary(),
-                    lines.percentage()
-                )
-            });
-            bytes = 0;
+        if restoring.add(&line, value)? {
+            progress.update(|| restoring.progress(&lines.percentage()));
         }
     }
-    restoring.send(batch)?;
-    progress.finish(|| {
-        format!(
-            "restoring: {}{}",
-            restoring.restored.summary(),
-            lines.percentage()
-        )
-    });
-    restoring.finish(end.is_some_and(|end| end == restoring.read.to_json()))
+    restoring.send()?;
+    restoring.streams.end_stream()?;
+    progress.finish(|| restoring.progress(&lines.percentage()));
+    restoring.finish(end == Some(end_of(&restoring.read, &restoring.streams.read)))
 }
 
 /// Reads the backup id from the first line. Fails for an unknown version.
@@ -175,9 +196,11 @@ fn backup_of(line: &BackupLine) -> anyhow::Result<String> {
 struct Restoring<'a> {
     ctl: &'a Ctl<'a>,
     backup: String,
-    rate: u32,
-    /// Time at which the rate limit permits the next request.
-    due: Instant,
+    pace: Pace,
+    /// Unsent lines of sessions, and their size.
+    batch: Vec<Value>,
+    batch_bytes: usize,
+    streams: StreamRestore<'a>,
     read: Count,
     restored: Count,
     known: Count,
@@ -190,9 +213,11 @@ impl<'a> Restoring<'a> {
     fn new(ctl: &'a Ctl<'a>, rate: u32, backup: String) -> Self {
         Self {
             ctl,
+            streams: StreamRestore::new(ctl, rate, backup.clone()),
             backup,
-            rate,
-            due: Instant::now(),
+            pace: Pace::new(rate),
+            batch: Vec::new(),
+            batch_bytes: 0,
             read: Count::default(),
             restored: Count::default(),
             known: Count::default(),
@@ -202,12 +227,41 @@ impl<'a> Restoring<'a> {
         }
     }
 
-    fn send(&mut self, batch: Vec<Value>) -> anyhow::Result<()> {
-        if batch.is_empty() {
+    /// Restores a line, or keeps it for the next request. Returns whether there may be progress.
+    fn add(&mut self, line: &BackupLine, value: Value) -> anyhow::Result<bool> {
+        // Sessions and streams have requests of their own, which keep the order of the file.
+        if is_stream_line(&value) {
+            self.send()?;
+            return self.streams.add(line).map(|()| true);
+        }
+        self.streams.end_stream()?;
+        // Validated here, so that the error can name the line.
+        line.parse::<SessionLine>()?;
+        self.read.add(value["session"].is_object());
+        self.batch_bytes += line.text.len();
+        self.batch.push(value);
+        let is_full = self.pace.is_full(self.batch.len(), self.batch_bytes);
+        if is_full {
+            self.send()?;
+        }
+        Ok(is_full)
+    }
+
+    fn progress(&self, percentage: &str) -> String {
+        let streams = match self.streams.read.streams {
+            0 => String::new(),
+            _ => format!(", {}", self.streams.results.restored.summary()),
+        };
+        format!("restoring: {}{streams}{percentage}", self.restored.summary())
+    }
+
+    fn send(&mut self) -> anyhow::Result<()> {
+        if self.batch.is_empty() {
             return Ok(());
         }
-        std::thread::sleep(self.due.saturating_duration_since(Instant::now()));
-        self.due = Instant::now() + Duration::from_secs_f64(batch.len() as f64 / f64::from(self.rate));
+        let batch = std::mem::take(&mut self.batch);
+        self.batch_bytes = 0;
+        self.pace.wait(batch.len());
         let body = json!({"backup": self.backup, "items": batch});
         let outcomes = send(self.ctl, "/api/v1/sessions", &body)?;
         for outcome in items(&outcomes) {
@@ -248,10 +302,14 @@ impl<'a> Restoring<'a> {
 
     fn finish(&self, is_complete: bool) -> anyhow::Result<ExitCode> {
         if self.ctl.is_json() {
-            self.ctl.write_json(&json!({
+            let mut results = json!({
                 "restored": self.restored.to_json(), "known": self.known.to_json(), "newer": self.newer.to_json(),
                 "full": self.full, "failed": self.failed, "whole": is_complete,
-            }))?;
+            });
+            if self.streams.read.streams > 0 {
+                results["streams"] = json!(self.streams.results);
+            }
+            self.ctl.write_json(&results)?;
         } else {
             self.ctl.write(&self.summary())?;
         }
@@ -261,7 +319,8 @@ impl<'a> Restoring<'a> {
                  lines that it has are restored"
             );
         }
-        Ok(exit_code(is_complete && self.full == 0 && self.failed == 0))
+        let missing = self.full + self.failed + self.streams.results.failed.streams;
+        Ok(exit_code(is_complete && missing == 0))
     }
 
     fn summary(&self) -> String {
@@ -278,6 +337,9 @@ impl<'a> Restoring<'a> {
                 "not restored: {} because of full queues, {} failed\n",
                 self.full, self.failed
             );
+        }
+        if self.streams.read.streams > 0 {
+            lines += &self.streams.results.summary();
         }
         lines
     }
@@ -298,8 +360,8 @@ mod tests {
         for (head, reason) in [
             (r#"{"topic":"a"}"#, "not a backup of sessions"),
             (
-                r#"{"flotilla_sessions":{"version":3,"backup":"00ff"}}"#,
-                "unsupported version 3 of",
+                r#"{"flotilla_sessions":{"version":4,"backup":"00ff"}}"#,
+                "unsupported version 4 of",
             ),
             (r#"{"flotilla_sessions":{"version":1}}"#, "`backup` is missing"),
             ("", "line 1"),

@@ -1,8 +1,8 @@
 //! Backup and restore of sessions for the API. A backup reads all shards one after the other,
 //! whichever node is asked.
 
-use api::encoding::{Encoding, decode, encode, to_base64};
-use api::{Items, SessionsQuery};
+use api::encoding::encode;
+use api::{Items, SavedStreamReader, SessionsQuery};
 use api::{
     Restore, RestoreOutcome, RestoreResult, SavedMessage, SavedSession, SavedSubscription, SessionLine,
     SessionLines,
@@ -11,11 +11,13 @@ use axum::response::{IntoResponse, Response};
 use broker::operator::Restored;
 use cluster::ShardId;
 use cluster::proto::{
-    Publication, RestoreMessage, RestoreSession, SessionPart, SessionPlace, Subscription, session_part::Part,
+    Publication, RestoreMessage, RestoreSession, SessionPart, SessionPlace, StreamPosition, Subscription,
+    session_part::Part,
 };
 use utoipa_axum::routes;
 
 use super::Routes;
+use super::saved::{decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, batch_status, check_count};
 use crate::node::{Node, ThisNode};
@@ -93,14 +95,7 @@ async fn restore_sessions(this: ThisNode, Json(restore): Json<Restore>) -> Resul
 
 async fn restore_lines(this: &Node, restore: Restore) -> Result<Vec<RestoreOutcome>, AdminError> {
     let operator = this.ready()?;
-    let backup = u64::from_str_radix(&restore.backup, 16)
-        .ok()
-        .filter(|backup| *backup != 0);
-    let backup = backup.ok_or_else(|| {
-        AdminError::Invalid(
-            "`backup` is not a valid backup id: use the value in the first line of the backup".to_owned(),
-        )
-    })?;
+    let backup = parse_backup_id(&restore.backup)?;
     let now_ms = operator.now_ms();
     let names: Vec<_> = restore.items.iter().map(name_of).collect();
     let parts = restore.items.into_iter().map(|line| part_of(line, now_ms));
@@ -155,24 +150,22 @@ fn line_of(part: Part, now_ms: u64) -> SessionLine {
             next_sequence: session.next_sequence,
             sent_before: session.sent_before,
             subscriptions: session.subscriptions.into_iter().map(saved).collect(),
+            streams: session.streams.into_iter().map(saved_reader).collect(),
         }),
         Part::Message(message) => {
             let publication = message.publication.unwrap_or_default();
             let (payload, encoding) = encode(&publication.payload);
-            let has_properties = !publication.properties.is_empty();
-            let left_ms = publication.expires_at_ms.saturating_sub(now_ms);
-            let left_s = u32::try_from(left_ms.div_ceil(1000)).unwrap_or(u32::MAX);
             SessionLine::Message(SavedMessage {
                 client_id: message.client,
                 sequence: message.sequence,
+                properties: properties_text(&publication),
+                expires_in_s: lifetime_s(&publication, now_ms),
                 topic: publication.topic,
                 payload,
                 encoding,
                 published_qos: publication.qos as u8,
                 published_retain: publication.retain,
                 publisher: publication.publisher,
-                properties: has_properties.then(|| to_base64(&publication.properties)),
-                expires_in_s: (publication.expires_at_ms != 0).then_some(left_s),
                 qos: message.qos as u8,
                 retain: message.retain,
                 subscription_ids: message.subscription_ids,
@@ -191,6 +184,7 @@ fn part_of(line: SessionLine, now_ms: u64) -> Result<SessionPart, String> {
             session_expiry_s: session.session_expiry_s,
             expires_in_s: session.expires_in_s,
             subscriptions: session.subscriptions.into_iter().map(subscription).collect(),
+            streams: session.streams.into_iter().map(reader_position).collect(),
             next_sequence: session.next_sequence,
             sent_before: session.sent_before,
             ..RestoreSession::default()
@@ -201,25 +195,16 @@ fn part_of(line: SessionLine, now_ms: u64) -> Result<SessionPart, String> {
 }
 
 fn message_of(message: SavedMessage, now_ms: u64) -> Result<RestoreMessage, String> {
-    let wrong = |what: &str| {
-        format!(
-            "`{}`, {}: {what} is not valid base64",
-            message.client_id, message.sequence
-        )
-    };
-    let payload = decode(&message.payload, message.encoding).ok_or_else(|| wrong("the payload"))?;
-    let properties = match &message.properties {
-        Some(text) => decode(text, Encoding::Base64).ok_or_else(|| wrong("`properties`"))?,
-        None => Vec::new(),
-    };
-    let expires = message.expires_in_s;
+    let content = decode_content(&message.payload, message.encoding, message.properties.as_deref());
+    let (payload, properties) =
+        content.map_err(|reason| format!("`{}`, {}: {reason}", message.client_id, message.sequence))?;
     let publication = Publication {
         topic: message.topic,
-        properties: properties.into(),
-        payload: payload.into(),
+        properties,
+        payload,
         qos: message.published_qos.into(),
         retain: message.published_retain,
-        expires_at_ms: expires.map_or(0, |seconds| now_ms + u64::from(seconds) * 1000),
+        expires_at_ms: expiry_ms(message.expires_in_s, now_ms),
         publisher: message.publisher,
         // Used only for retained messages; this one is queued.
         owner: String::new(),
@@ -256,6 +241,31 @@ fn subscription(saved: SavedSubscription) -> Subscription {
         retain_as_published: saved.retain_as_published,
         retain_handling: saved.retain_handling.into(),
         subscription_id: saved.subscription_id,
+    }
+}
+
+fn saved_reader(position: StreamPosition) -> SavedStreamReader {
+    SavedStreamReader {
+        subscription: position.subscription,
+        qos: position.qos as u8,
+        stream: position.stream_name,
+        filter: position.filter,
+        is_filtered: position.is_filtered,
+        from_ms: position.from_ms,
+    }
+}
+
+fn reader_position(saved: SavedStreamReader) -> StreamPosition {
+    StreamPosition {
+        subscription: saved.subscription,
+        qos: saved.qos.into(),
+        stream_name: saved.stream,
+        filter: saved.filter,
+        is_filtered: saved.is_filtered,
+        from_ms: saved.from_ms,
+        // No stream has the id 0, so the restored one is read from its start.
+        stream: 0,
+        offsets: Vec::new(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod publish;
 mod sessions;
+mod streams;
 mod topics;
 mod trace;
 mod watch;

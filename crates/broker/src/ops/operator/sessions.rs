@@ -184,6 +184,21 @@ impl Operator {
         let Some(publication) = message.publication else {
             return Err("a message without content".to_owned());
         };
+        Ok(RestoreMessage {
+            backup,
+            publication: Some(self.checked_message(publication)?),
+            ..message
+        })
+    }
+
+    /// Checks a message from a backup, and normalizes its properties.
+    ///
+    /// # Errors
+    /// The topic is invalid, or the message is too large.
+    pub fn checked_message(
+        &self,
+        publication: cluster::proto::Publication,
+    ) -> Result<cluster::proto::Publication, String> {
         let topic = TopicName::parse(publication.topic.as_str().into()).map_err(|error| error.to_string())?;
         // Encode the properties again, because those from a file may be invalid.
         let wire = Publication::with_properties(topic.clone(), publication.properties, None, Bytes::new());
@@ -191,14 +206,10 @@ impl Operator {
         if encoded.size() > self.node.live().limits.packet_size_max.as_usize() {
             return Err("the message exceeds limits.packet_size_max".to_owned());
         }
-        Ok(RestoreMessage {
-            backup,
-            publication: Some(cluster::proto::Publication {
-                properties: encoded.properties_wire(),
-                payload: encoded.payload(),
-                ..publication
-            }),
-            ..message
+        Ok(cluster::proto::Publication {
+            properties: encoded.properties_wire(),
+            payload: encoded.payload(),
+            ..publication
         })
     }
 }

@@ -1,0 +1,265 @@
+//! Streams and groups for the API: list, declare and delete.
+
+mod backup;
+mod dead_letters;
+mod rewind;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::{GroupMemberView, OneStream, PartitionKey, StreamDeclaration};
+use api::{StreamKind, StreamList, StreamView, StreamsQuery};
+use axum::response::NoContent;
+use broker::operator::Operator;
+use cluster::proto::{DeclareStream, OffsetRecord, PartitionFacts, Publication, Stream};
+use cluster::{StreamError, StreamStatus};
+use tracing::info;
+use utoipa_axum::routes;
+
+use super::Routes;
+use crate::error::AdminError;
+use crate::http::{Done, Json, Query, Reply};
+use crate::node::ThisNode;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(streams, declare_stream, delete_stream))
+        .merge(backup::routes())
+        .merge(dead_letters::routes())
+        .merge(rewind::routes())
+}
+
+/// Streams and the groups of shared subscriptions, with their backlogs, rates and members.
+#[utoipa::path(
+    get, path = "/api/v1/streams",
+    params(StreamsQuery),
+    responses((status = 200, body = StreamList), (status = 404)),
+)]
+async fn streams(this: ThisNode, Query(query): Query<StreamsQuery>) -> Reply<StreamList> {
+    let operator = this.operator()?;
+    let name = query.name.as_deref().map(full_name);
+    let is_wanted = |stream: &Stream| {
+        name.as_ref().is_none_or(|name| *name == stream.name)
+            && query.kind.is_none_or(|kind| kind == kind_of(stream))
+            && stream.name.contains(&query.filter)
+    };
+    let all = operator.cluster().streams().status().await;
+    let now_ms = operator.now_ms();
+    let wanted = all.iter().filter(|status| is_wanted(&status.stream));
+    let streams: Vec<_> = wanted.map(|status| stream_view(status, now_ms)).collect();
+    match name {
+        Some(name) if streams.is_empty() => Err(not_found(&name)),
+        _ => Ok(Json(StreamList { streams })),
+    }
+}
+
+/// Creates a stream or group, or changes its settings.
+///
+/// It collects messages without any client, and stays until it is deleted. A group that its members
+/// have created keeps its backlog.
+#[utoipa::path(
+    post, path = "/api/v1/streams",
+    request_body = StreamDeclaration,
+    responses((status = 204, description = "All nodes store its messages."), (status = 409)),
+)]
+async fn declare_stream(this: ThisNode, Json(request): Json<StreamDeclaration>) -> Done {
+    let operator = this.ready()?;
+    let (streams, name) = (operator.cluster().streams(), full_name(&request.name));
+    let declaration = declaration_of(request, &streams.find(&name).unwrap_or_default())?;
+    let stream = streams.declare(&name, declaration).await;
+    let stream = stream.map_err(|error| failure(&name, &error))?;
+    info!(target: "audit", event = "stream declared", name = ?name, filters = ?stream.filters,
+        keep_for_s = stream.keep_for_ms / 1000, bytes_max = stream.bytes_max,
+        deliveries_max = stream.deliveries_max);
+    Ok(NoContent)
+}
+
+/// Deletes a stream or group with its messages and dead letters.
+///
+/// A group that has persistent members starts again, empty and undeclared.
+#[utoipa::path(
+    delete, path = "/api/v1/streams",
+    params(OneStream),
+    responses((status = 204, description = "Deleted."), (status = 404), (status = 409)),
+)]
+async fn delete_stream(this: ThisNode, Query(query): Query<OneStream>) -> Done {
+    let (operator, name) = (this.ready()?, full_name(&query.name));
+    let deleted = operator.cluster().streams().delete(&name).await;
+    deleted.map_err(|error| failure(&name, &error))?;
+    info!(target: "audit", event = "stream deleted", name = ?name);
+    Ok(NoContent)
+}
+
+/// Completes a request with the present settings, so that a change of one limit keeps the others.
+fn declaration_of(request: StreamDeclaration, present: &Stream) -> Result<DeclareStream, AdminError> {
+    if request.deliveries_max == Some(0) {
+        let reason = "`deliveries_max` is 0: use a number from 3 to 1000";
+        return Err(AdminError::Invalid(reason.to_owned()));
+    }
+    let keep_for_ms = request.keep_for_seconds.map(|seconds| {
+        let too_long = || AdminError::Invalid(format!("`keep_for_seconds` is too large: {seconds}"));
+        seconds.checked_mul(1000).ok_or_else(too_long)
+    });
+    let (filters, deliveries_max) = settings_of_kind(present);
+    Ok(DeclareStream {
+        filters: request.filters.unwrap_or(filters),
+        partitions: request.partitions,
+        is_keyed_by_topic: request.key.map(|key| key == PartitionKey::Topic),
+        keep_for_ms: keep_for_ms.transpose()?.unwrap_or(present.keep_for_ms),
+        bytes_max: request.bytes_max.unwrap_or(present.bytes_max),
+        deliveries_max: request.deliveries_max.unwrap_or(deliveries_max),
+    })
+}
+
+/// The filters and `deliveries_max` as a declaration has them: each belongs to one kind only.
+fn settings_of_kind(stream: &Stream) -> (Vec<String>, u32) {
+    match stream.is_group() {
+        true => (Vec::new(), stream.deliveries_max),
+        false => (stream.filters.clone(), 0),
+    }
+}
+
+fn stream_view(status: &StreamStatus, now_ms: u64) -> StreamView {
+    let stream = &status.stream;
+    let answered = || status.partitions.iter().flatten();
+    let sum = |value: fn(&PartitionFacts) -> u64| answered().map(value).sum();
+    let rate = |value: fn(&PartitionFacts) -> f64| answered().map(value).fold(0.0, |sum, rate| sum + rate);
+    let oldest_ms = answered()
+        .map(|facts| facts.oldest_ms)
+        .filter(|at| *at != 0)
+        .min();
+    let mut members: BTreeMap<&str, u64> = BTreeMap::new();
+    for member in answered().flat_map(|facts| &facts.members) {
+        *members.entry(&member.client).or_default() += member.unfinished;
+    }
+    let members = members.into_iter().map(|(client, unfinished)| GroupMemberView {
+        client_id: client.to_owned(),
+        unfinished,
+    });
+    StreamView {
+        name: stream.name.clone(),
+        kind: kind_of(stream),
+        is_declared: stream.is_declared,
+        filters: stream.filters.clone(),
+        partitions: stream.shards.len() as u32,
+        key: key_of(stream),
+        keep_for_seconds: stream.keep_for_ms.div_ceil(1000),
+        bytes_max: stream.bytes_max,
+        deliveries_max: stream.deliveries_max,
+        is_complete: status.partitions.iter().all(Option::is_some),
+        messages: sum(|facts| facts.messages),
+        bytes: sum(|facts| facts.bytes),
+        backlog: sum(|facts| facts.backlog),
+        oldest_age_seconds: oldest_ms.map(|at| now_ms.saturating_sub(at) / 1000),
+        dead_letters: sum(|facts| facts.dead_letters),
+        appended_total: sum(|facts| facts.appended_total),
+        finished_total: sum(|facts| facts.finished_total),
+        dropped_total: sum(|facts| facts.dropped_total),
+        appended_per_second: rate(|facts| facts.appended_per_second),
+        finished_per_second: rate(|facts| facts.finished_per_second),
+        members: members.collect(),
+    }
+}
+
+fn kind_of(stream: &Stream) -> StreamKind {
+    match stream.is_group() {
+        true => StreamKind::Group,
+        false => StreamKind::Stream,
+    }
+}
+
+fn key_of(stream: &Stream) -> PartitionKey {
+    match stream.is_keyed_by_topic {
+        true => PartitionKey::Topic,
+        false => PartitionKey::Client,
+    }
+}
+
+/// The name as the cluster stores it: `$queue/FILTER` is short for `$share/$queue/FILTER`.
+fn full_name(name: &str) -> String {
+    match name.starts_with("$queue/") {
+        true => format!("$share/{name}"),
+        false => name.to_owned(),
+    }
+}
+
+fn find(operator: &Operator, name: &str) -> Result<Arc<Stream>, AdminError> {
+    let name = full_name(name);
+    let found = operator.cluster().streams().find(&name);
+    found.ok_or_else(|| not_found(&name))
+}
+
+fn find_group(operator: &Operator, name: &str) -> Result<Arc<Stream>, AdminError> {
+    let stream = find(operator, name)?;
+    match stream.is_group() {
+        true => Ok(stream),
+        false => Err(AdminError::Invalid(format!(
+            "{name:?} is a stream, not a group: write a group as `$share/NAME/FILTER`"
+        ))),
+    }
+}
+
+fn not_found(name: &str) -> AdminError {
+    AdminError::NotFound(match name.starts_with("$share/") {
+        true => format!("there is no group {name:?}: a group needs a declaration or a persistent member"),
+        false => format!("there is no stream {name:?}"),
+    })
+}
+
+/// The response for an operation on the stream with this name that has failed.
+fn failure(name: &str, error: &StreamError) -> AdminError {
+    let reason = error.to_string();
+    match error {
+        StreamError::NotFound => not_found(name),
+        StreamError::Invalid(_) => AdminError::Invalid(reason),
+        StreamError::Conflict(_) | StreamError::OldProtocol => AdminError::Conflict(reason),
+        StreamError::Unavailable(_) => AdminError::Unavailable(reason),
+    }
+}
+
+/// The message of a record, and the time at which it was stored.
+fn message_of(
+    stream: &Stream,
+    partition: usize,
+    one: &OffsetRecord,
+) -> Result<(Publication, u64), AdminError> {
+    let unreadable = |reason: String| {
+        let (name, offset) = (&stream.name, one.offset);
+        AdminError::Unavailable(format!(
+            "{name:?}: message {partition}-{offset} is unreadable: {reason}"
+        ))
+    };
+    let record = one.record.as_ref();
+    let record = record.ok_or_else(|| unreadable("it has no content".to_owned()))?;
+    let publication = cluster::publication_of(record).map_err(|error| unreadable(error.to_string()))?;
+    Ok((publication, record.stored_at_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster::proto::MemberLoans;
+
+    use super::*;
+
+    #[test]
+    fn partitions_are_summed_and_a_silent_one_makes_the_view_incomplete() {
+        let facts = |backlog, oldest_ms, unfinished| PartitionFacts {
+            backlog,
+            oldest_ms,
+            members: vec![MemberLoans {
+                client: "worker".to_owned(),
+                unfinished,
+            }],
+            ..PartitionFacts::default()
+        };
+        let answers = [facts(5, 9_000, 2), facts(0, 0, 0), facts(7, 4_000, 1)];
+        let status = StreamStatus {
+            stream: Arc::default(),
+            partitions: answers.into_iter().map(Some).chain([None]).collect(),
+        };
+        let view = stream_view(&status, 10_000);
+        assert_eq!((view.backlog, view.oldest_age_seconds), (12, Some(6)));
+        assert_eq!((view.members.len(), view.members[0].unfinished), (1, 3));
+        assert!(!view.is_complete);
+    }
+}

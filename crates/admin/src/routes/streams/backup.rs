@@ -1,0 +1,336 @@
+//! Backup and restore of streams and groups. A backup reads one partition after the other: first its
+//! messages, then its dead letters. So a message that fails meanwhile is repeated, not lost.
+
+use std::sync::Arc;
+
+use api::encoding::encode;
+use api::{Items, PartitionKey, RestoreStream, StreamMessages, StreamMessagesQuery, StreamRestored};
+use api::{SavedFailure, SavedStream, SavedStreamMessage};
+use broker::operator::Operator;
+use cluster::proto::{DeadLetter, DeclareStream, OffsetRecord, OpenGroup, Publication};
+use cluster::proto::{ReadDeadLetters, ReadRecords, RestoreRecord, Stream};
+use utoipa_axum::routes;
+
+use super::{Routes, failure, find, key_of, message_of, not_found, settings_of_kind};
+use crate::error::AdminError;
+use crate::http::{Json, Query, Reply, check_count};
+use crate::node::ThisNode;
+use crate::routes::saved::{decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
+
+/// Maximum number of messages in one part of a backup.
+const PART_MESSAGES_MAX: u32 = 1000;
+/// Added to a partition's number for the series of its dead letters, which have their own order.
+const DEAD_LETTER_SERIES: u32 = 1000;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(save_streams, restore_stream))
+        .routes(routes!(save_stream_messages))
+}
+
+/// The definitions of all streams and groups, for a backup.
+#[utoipa::path(
+    get, path = "/api/v1/streams/backup",
+    responses((status = 200, body = Items<SavedStream>)),
+)]
+async fn save_streams(this: ThisNode) -> Reply<Items<SavedStream>> {
+    let operator = this.ready()?;
+    let cluster_id = operator.cluster().cluster_id();
+    let saved = |stream: Arc<Stream>| {
+        let (filters, deliveries_max) = settings_of_kind(&stream);
+        SavedStream {
+            name: stream.name.clone(),
+            origin: origin_of(&cluster_id, &stream),
+            is_declared: stream.is_declared,
+            filters,
+            partitions: stream.shards.len() as u32,
+            key: key_of(&stream),
+            keep_for_ms: stream.keep_for_ms,
+            bytes_max: stream.bytes_max,
+            deliveries_max,
+        }
+    };
+    let items = operator
+        .cluster()
+        .streams()
+        .all()
+        .into_iter()
+        .map(saved)
+        .collect();
+    Ok(Json(Items { items }))
+}
+
+/// One part of the messages and dead letters of a stream or group, for a backup.
+///
+/// Together, the parts contain every message that was stored before the first request and is still
+/// kept.
+#[utoipa::path(
+    get, path = "/api/v1/streams/backup/messages",
+    params(StreamMessagesQuery),
+    responses((status = 200, body = StreamMessages), (status = 404)),
+)]
+async fn save_stream_messages(
+    this: ThisNode,
+    Query(query): Query<StreamMessagesQuery>,
+) -> Reply<StreamMessages> {
+    let operator = this.ready()?;
+    let stream = find(&operator, &query.name)?;
+    let position = match query.after.as_str() {
+        "" => Position::start_of(0),
+        after => Position::parse(&stream, after)?,
+    };
+    let (records, next) = read_part(&operator, &stream, position).await?;
+    // Without `keep_for_ms`, a finished message only waits for its deletion.
+    let is_kept = |record: &&OffsetRecord| {
+        !record.is_finished || record.dead_letter.is_some() || stream.keep_for_ms != 0
+    };
+    let now_ms = operator.now_ms();
+    let kept = records.iter().filter(is_kept);
+    let items = kept.map(|record| saved_message(&stream, position.partition, record, now_ms));
+    Ok(Json(StreamMessages {
+        items: items.collect::<Result<_, _>>()?,
+        next: (next.partition < stream.shards.len()).then(|| next.format(&stream)),
+    }))
+}
+
+/// Restores a stream or group, and appends a part of its messages.
+///
+/// Restore the sessions first: an undeclared group needs its members. After an error, repeat the
+/// request before any later part, since earlier messages count as restored once a later one is.
+#[utoipa::path(
+    post, path = "/api/v1/streams/backup",
+    request_body = RestoreStream,
+    responses((status = 200, body = StreamRestored), (status = 404), (status = 409)),
+)]
+async fn restore_stream(this: ThisNode, Json(request): Json<RestoreStream>) -> Reply<StreamRestored> {
+    check_count(request.items.len(), "messages")?;
+    let (operator, saved) = (this.ready()?, &request.stream);
+    let backup = parse_backup_id(&request.backup)?;
+    let present = operator.cluster().streams().find(&saved.name);
+    if present
+        .as_ref()
+        .is_some_and(|stream| origin_of(&operator.cluster().cluster_id(), stream) == saved.origin)
+    {
+        return Ok(Json(StreamRestored {
+            is_newer: true,
+            restored: 0,
+        }));
+    }
+    let records = request.items.into_iter().map(|message| {
+        let place = (message.partition, message.offset);
+        record_of(&operator, saved, backup, message).map_err(|reason| {
+            AdminError::Invalid(format!(
+                "{:?}: message {}-{}: {reason}",
+                saved.name, place.0, place.1
+            ))
+        })
+    });
+    let records = records.collect::<Result<Vec<_>, _>>()?;
+    let stream = target_of(&operator, saved, present).await?;
+    let count = stream.shards.len();
+    let mut partitions = vec![Vec::new(); count];
+    for record in records {
+        partitions[(record.0.series % DEAD_LETTER_SERIES) as usize % count].push(record);
+    }
+    let restored = operator.restore_records(&stream, partitions).await;
+    Ok(Json(StreamRestored {
+        is_newer: false,
+        restored: restored.map_err(|error| failure(&saved.name, &error))?,
+    }))
+}
+
+/// The place at which a backup of a stream continues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Position {
+    partition: usize,
+    from: u64,
+    /// The partition's end at its first read, so that a backup ends although publishers go on.
+    end: u64,
+    is_in_dead_letters: bool,
+}
+
+impl Position {
+    fn start_of(partition: usize) -> Self {
+        Self {
+            partition,
+            from: 0,
+            end: u64::MAX,
+            is_in_dead_letters: false,
+        }
+    }
+
+    fn format(self, stream: &Stream) -> String {
+        let section = u8::from(self.is_in_dead_letters);
+        format!(
+            "{}.{}.{section}.{}.{}",
+            stream.id, self.partition, self.from, self.end
+        )
+    }
+
+    fn parse(stream: &Stream, after: &str) -> Result<Self, AdminError> {
+        let numbers: Option<Vec<u64>> = after.split('.').map(|number| number.parse().ok()).collect();
+        match numbers.as_deref() {
+            // The stream was deleted, and another one has its name.
+            Some(&[id, _, _, _, _]) if id != stream.id => Err(not_found(&stream.name)),
+            Some(&[_, partition, section, from, end]) if partition < stream.shards.len() as u64 => Ok(Self {
+                partition: partition as usize,
+                from,
+                end,
+                is_in_dead_letters: section != 0,
+            }),
+            _ => Err(AdminError::Invalid(
+                "`after` is not the `next` value of a previous part".to_owned(),
+            )),
+        }
+    }
+}
+
+/// Reads the records at a position. Also returns the position after them.
+async fn read_part(
+    operator: &Operator,
+    stream: &Stream,
+    at: Position,
+) -> Result<(Vec<OffsetRecord>, Position), AdminError> {
+    let streams = operator.cluster().streams();
+    let failed = |error| failure(&stream.name, &error);
+    let (from, count_max) = (at.from, PART_MESSAGES_MAX);
+    if at.is_in_dead_letters {
+        let read = streams.dead_letters(stream, at.partition, ReadDeadLetters { from, count_max });
+        let found = read.await.map_err(failed)?;
+        let next = match found.records.is_empty() {
+            true => Position::start_of(at.partition + 1),
+            false => Position {
+                from: found.next,
+                ..at
+            },
+        };
+        return Ok((found.records, next));
+    }
+    let read = ReadRecords {
+        from,
+        count_max,
+        ..ReadRecords::default()
+    };
+    let found = streams.read(stream, at.partition, read).await.map_err(failed)?;
+    let (from, end) = (found.next, at.end.min(found.end));
+    let next = match (from < end, stream.is_group()) {
+        (true, _) => Position { from, end, ..at },
+        (false, true) => Position {
+            is_in_dead_letters: true,
+            ..Position::start_of(at.partition)
+        },
+        (false, false) => Position::start_of(at.partition + 1),
+    };
+    Ok((found.records, next))
+}
+
+fn saved_message(
+    stream: &Stream,
+    partition: usize,
+    record: &OffsetRecord,
+    now_ms: u64,
+) -> Result<SavedStreamMessage, AdminError> {
+    let (message, stored_at_ms) = message_of(stream, partition, record)?;
+    let (payload, encoding) = encode(&message.payload);
+    Ok(SavedStreamMessage {
+        partition: partition as u32,
+        offset: record.offset,
+        stored_at_ms,
+        is_finished: record.is_finished,
+        payload,
+        encoding,
+        qos: message.qos as u8,
+        retain: message.retain,
+        properties: properties_text(&message),
+        expires_in_s: lifetime_s(&message, now_ms),
+        topic: message.topic,
+        publisher: message.publisher,
+        dead_letter: record.dead_letter.clone().map(|letter| SavedFailure {
+            deliveries: letter.deliveries,
+            member: letter.member,
+            failed_at_ms: letter.failed_at_ms,
+        }),
+    })
+}
+
+/// Checks a message of a backup, and converts it.
+fn record_of(
+    operator: &Operator,
+    stream: &SavedStream,
+    backup: u64,
+    saved: SavedStreamMessage,
+) -> Result<(RestoreRecord, Publication), String> {
+    if saved.partition >= stream.partitions.min(DEAD_LETTER_SERIES) {
+        return Err(format!("there are only {} partitions", stream.partitions));
+    }
+    if saved.qos > 2 {
+        return Err("`qos` must be 0, 1 or 2".to_owned());
+    }
+    let (payload, properties) = decode_content(&saved.payload, saved.encoding, saved.properties.as_deref())?;
+    let now_ms = operator.now_ms();
+    let message = operator.checked_message(Publication {
+        topic: saved.topic,
+        properties,
+        payload,
+        qos: saved.qos.into(),
+        retain: saved.retain,
+        expires_at_ms: expiry_ms(saved.expires_in_s, now_ms),
+        publisher: saved.publisher,
+        owner: String::new(),
+    })?;
+    let record = RestoreRecord {
+        backup,
+        series: saved.partition + saved.dead_letter.as_ref().map_or(0, |_| DEAD_LETTER_SERIES),
+        number: saved.offset,
+        // Times within a partition never go back, so a future one would affect all later messages.
+        stored_at_ms: saved.stored_at_ms.min(now_ms),
+        is_finished: saved.is_finished,
+        dead_letter: saved.dead_letter.map(|letter| DeadLetter {
+            offset: 0,
+            deliveries: letter.deliveries,
+            member: letter.member,
+            failed_at_ms: letter.failed_at_ms,
+        }),
+    };
+    Ok((record, message))
+}
+
+/// The stream that gets the restored messages. One that is declared already keeps its settings.
+async fn target_of(
+    operator: &Operator,
+    saved: &SavedStream,
+    present: Option<Arc<Stream>>,
+) -> Result<Arc<Stream>, AdminError> {
+    let failed = |error| failure(&saved.name, &error);
+    let is_keyed_by_topic = saved.key == PartitionKey::Topic;
+    let partitions = saved.partitions.min(operator.cluster().shards().count().into());
+    match present {
+        Some(stream) if stream.is_declared => Ok(stream),
+        _ if saved.is_declared => {
+            // A group that its members have created keeps its partitions and key.
+            let is_new = present.is_none();
+            let declaration = DeclareStream {
+                filters: saved.filters.clone(),
+                partitions: is_new.then_some(partitions),
+                is_keyed_by_topic: is_new.then_some(is_keyed_by_topic),
+                keep_for_ms: saved.keep_for_ms,
+                bytes_max: saved.bytes_max,
+                deliveries_max: saved.deliveries_max,
+            };
+            let declared = operator.cluster().streams().declare(&saved.name, declaration);
+            declared.await.map_err(failed)
+        }
+        _ => {
+            let open = OpenGroup {
+                partitions,
+                is_keyed_by_topic,
+                abandoned_version: 0,
+            };
+            operator.reopen_group(&saved.name, open).await.map_err(failed)
+        }
+    }
+}
+
+fn origin_of(cluster_id: &str, stream: &Stream) -> String {
+    format!("{cluster_id}/{}", stream.id)
+}

@@ -1,0 +1,221 @@
+//! Dead letters of a group: list, read, requeue and discard.
+
+use std::collections::BTreeSet;
+
+use api::encoding::encode;
+use api::{DeadLetterCount, DeadLetterDetail, DeadLetterSelection, DeadLetterView};
+use api::{DeadLettersQuery, OneDeadLetter, Page, limit_of};
+use broker::operator::Operator;
+use cluster::proto::{OffsetRecord, Publication, ReadDeadLetters, Requeue, Stream};
+use tracing::info;
+use utoipa_axum::routes;
+
+use super::{Routes, failure, find_group, message_of};
+use crate::error::AdminError;
+use crate::http::{Json, Query, Reply, check_count};
+use crate::node::{Node, ThisNode};
+use crate::routes::saved::{lifetime_s, properties_text};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(dead_letters))
+        .routes(routes!(dead_letter))
+        .routes(routes!(requeue_dead_letters))
+        .routes(routes!(discard_dead_letters))
+}
+
+/// The dead letters of a group, sorted by partition and offset.
+#[utoipa::path(
+    get, path = "/api/v1/streams/dead-letters",
+    params(DeadLettersQuery),
+    responses((status = 200, body = Page<DeadLetterView>), (status = 404)),
+)]
+async fn dead_letters(this: ThisNode, Query(query): Query<DeadLettersQuery>) -> Reply<Page<DeadLetterView>> {
+    let operator = this.ready()?;
+    let (group, limit) = (find_group(&operator, &query.name)?, limit_of(query.limit));
+    let (mut partition, mut from) = match query.after.as_str() {
+        "" => (0, 0),
+        after => parse_id(&group, after).map(|(partition, offset)| (partition, offset.saturating_add(1)))?,
+    };
+    let mut items = Vec::new();
+    // One more than requested shows whether there is another page.
+    while partition < group.shards.len() && items.len() <= limit {
+        let records = read(&operator, &group, partition, from, limit + 1 - items.len()).await?;
+        for record in &records {
+            items.push(letter_view(&operator, &group, partition, record)?.0);
+        }
+        (partition, from) = match records.last() {
+            Some(last) => (partition, last.offset + 1),
+            None => (partition + 1, 0),
+        };
+    }
+    let more = items.len() > limit;
+    items.truncate(limit);
+    Ok(Json(Page {
+        next: items.last().filter(|_| more).map(|last| last.id.clone()),
+        items,
+        covers: this.covers_all(&operator),
+        notes: Vec::new(),
+    }))
+}
+
+/// One dead letter with its payload and properties.
+#[utoipa::path(
+    get, path = "/api/v1/streams/dead-letters/message",
+    params(OneDeadLetter),
+    responses((status = 200, body = DeadLetterDetail), (status = 404)),
+)]
+async fn dead_letter(this: ThisNode, Query(query): Query<OneDeadLetter>) -> Reply<DeadLetterDetail> {
+    let operator = this.ready()?;
+    let group = find_group(&operator, &query.name)?;
+    let (partition, offset) = parse_id(&group, &query.id)?;
+    let records = read(&operator, &group, partition, offset, 1).await?;
+    let record = records.first().filter(|record| record.offset == offset);
+    let record = record.ok_or_else(|| no_dead_letter(&group, &query.id))?;
+    let (letter, message) = letter_view(&operator, &group, partition, record)?;
+    let (payload, encoding) = encode(&message.payload);
+    Ok(Json(DeadLetterDetail {
+        letter,
+        payload,
+        encoding,
+        properties: properties_text(&message),
+        expires_in_s: lifetime_s(&message, operator.now_ms()),
+    }))
+}
+
+/// Appends dead letters to the group's backlog again, each with a new count of deliveries.
+#[utoipa::path(
+    post, path = "/api/v1/streams/dead-letters/requeue",
+    request_body = DeadLetterSelection,
+    responses((status = 200, body = DeadLetterCount), (status = 404), (status = 409)),
+)]
+async fn requeue_dead_letters(
+    this: ThisNode,
+    Json(selection): Json<DeadLetterSelection>,
+) -> Reply<DeadLetterCount> {
+    take_out(&this, &selection, false).await
+}
+
+/// Deletes dead letters.
+#[utoipa::path(
+    post, path = "/api/v1/streams/dead-letters/discard",
+    request_body = DeadLetterSelection,
+    responses((status = 200, body = DeadLetterCount), (status = 404), (status = 409)),
+)]
+async fn discard_dead_letters(
+    this: ThisNode,
+    Json(selection): Json<DeadLetterSelection>,
+) -> Reply<DeadLetterCount> {
+    take_out(&this, &selection, true).await
+}
+
+/// Requeues or discards dead letters, one partition after the other.
+async fn take_out(this: &Node, selection: &DeadLetterSelection, discards: bool) -> Reply<DeadLetterCount> {
+    let operator = this.ready()?;
+    let group = find_group(&operator, &selection.name)?;
+    let (mut count, mut result) = (0, Ok(()));
+    for (partition, offsets) in offsets_by_partition(&group, selection)? {
+        let requeue = Requeue { offsets, discards };
+        match operator
+            .cluster()
+            .streams()
+            .requeue(&group, partition, requeue)
+            .await
+        {
+            Ok(taken) => count += taken,
+            Err(error) => {
+                result = Err(failure(&group.name, &error));
+                break;
+            }
+        }
+    }
+    // The partitions before a failed one have changed, too.
+    match (count, discards) {
+        (0, _) => {}
+        (_, true) => info!(target: "audit", event = "dead letters discarded", name = ?group.name, count),
+        (_, false) => info!(target: "audit", event = "dead letters requeued", name = ?group.name, count),
+    }
+    result?;
+    match selection.ids.first() {
+        Some(id) if count == 0 => Err(no_dead_letter(&group, id)),
+        _ => Ok(Json(DeadLetterCount { count })),
+    }
+}
+
+/// The partitions with selected dead letters. An empty list of offsets stands for all of them.
+fn offsets_by_partition(
+    group: &Stream,
+    selection: &DeadLetterSelection,
+) -> Result<Vec<(usize, Vec<u64>)>, AdminError> {
+    if selection.all != selection.ids.is_empty() {
+        return Err(AdminError::Invalid("specify either `ids` or `all`".to_owned()));
+    }
+    check_count(selection.ids.len(), "ids")?;
+    let mut offsets = vec![BTreeSet::new(); group.shards.len()];
+    for id in &selection.ids {
+        let (partition, offset) = parse_id(group, id)?;
+        offsets[partition].insert(offset);
+    }
+    let partitions = offsets.into_iter().map(Vec::from_iter).enumerate();
+    let selected = partitions.filter(|(_, offsets)| selection.all || !offsets.is_empty());
+    Ok(selected.collect())
+}
+
+async fn read(
+    operator: &Operator,
+    group: &Stream,
+    partition: usize,
+    from: u64,
+    count_max: usize,
+) -> Result<Vec<OffsetRecord>, AdminError> {
+    let read = ReadDeadLetters {
+        from,
+        count_max: count_max as u32,
+    };
+    let found = operator
+        .cluster()
+        .streams()
+        .dead_letters(group, partition, read)
+        .await;
+    Ok(found.map_err(|error| failure(&group.name, &error))?.records)
+}
+
+fn letter_view(
+    operator: &Operator,
+    group: &Stream,
+    partition: usize,
+    record: &OffsetRecord,
+) -> Result<(DeadLetterView, Publication), AdminError> {
+    let (message, stored_at_ms) = message_of(group, partition, record)?;
+    let letter = record.dead_letter.clone().unwrap_or_default();
+    let view = DeadLetterView {
+        id: format!("{partition}-{}", record.offset),
+        partition: partition as u32,
+        offset: record.offset,
+        topic: message.topic.clone(),
+        publisher: message.publisher.clone(),
+        qos: message.qos as u8,
+        bytes: message.payload.len() as u64,
+        deliveries: letter.deliveries,
+        member: letter.member,
+        stored_at_ms: operator.wall_at(stored_at_ms),
+        failed_at_ms: operator.wall_at(letter.failed_at_ms),
+    };
+    Ok((view, message))
+}
+
+/// Splits an id into its partition and offset.
+fn parse_id(group: &Stream, id: &str) -> Result<(usize, u64), AdminError> {
+    let numbers = id.split_once('-');
+    match numbers.map(|(partition, offset)| (partition.parse(), offset.parse())) {
+        Some((Ok(partition), Ok(offset))) if partition < group.shards.len() => Ok((partition, offset)),
+        Some((Ok(_), Ok(_))) => Err(no_dead_letter(group, id)),
+        _ => Err(AdminError::Invalid(format!(
+            "{id:?} is not the id of a dead letter: write it as the list does, such as \"2-17\""
+        ))),
+    }
+}
+
+fn no_dead_letter(group: &Stream, id: &str) -> AdminError {
+    AdminError::NotFound(format!("{:?} has no dead letter {id}", group.name))
+}

@@ -1,0 +1,114 @@
+//! Moves a group's position to a time.
+
+use api::{Rewind, Rewound};
+use broker::config::TimeSpan;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use tracing::info;
+use utoipa_axum::routes;
+
+use super::{Routes, failure, find_group};
+use crate::error::AdminError;
+use crate::http::{Json, Reply};
+use crate::node::ThisNode;
+
+/// A time up to this far ahead counts as now, since the caller's clock may differ from the node's.
+const CLOCK_SKEW_MS_MAX: u64 = 5_000;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(rewind_group))
+}
+
+/// Moves a group's position to a time.
+///
+/// The group gets all stored messages from that time on again, and skips all earlier ones, also
+/// unfinished ones. Going back needs `keep_for_seconds`. `now` skips the backlog of any group.
+#[utoipa::path(
+    post, path = "/api/v1/streams/rewind",
+    request_body = Rewind,
+    responses((status = 200, body = Rewound), (status = 404), (status = 409)),
+)]
+async fn rewind_group(this: ThisNode, Json(request): Json<Rewind>) -> Reply<Rewound> {
+    let operator = this.ready()?;
+    let wall_ms = operator.wall_ms();
+    let ago_ms = millis_ago(&request.to, wall_ms).map_err(AdminError::Invalid)?;
+    let group = find_group(&operator, &request.name)?;
+    let name = &group.name;
+    if ago_ms > 0 && group.keep_for_ms == 0 {
+        return Err(AdminError::Conflict(format!(
+            "{name:?} keeps no finished messages, so it cannot go back. Declare it with `--keep-for` \
+             (`keep_for_seconds`) for later rewinds, or rewind to `now` to skip its backlog"
+        )));
+    }
+    // Messages have times of the cluster's clock, which may differ from the wall clock.
+    let position_ms = match ago_ms {
+        // Also skips the messages of this millisecond.
+        0 => operator.now_ms() + 1,
+        _ => operator.now_ms().saturating_sub(ago_ms),
+    };
+    let rewound = operator.cluster().streams().rewind(name, position_ms).await;
+    rewound.map_err(|error| failure(name, &error))?;
+    let to_ms = wall_ms.saturating_sub(ago_ms);
+    info!(target: "audit", event = "group rewound", name = ?name, to_ms);
+    Ok(Json(Rewound { to_ms }))
+}
+
+/// Parses a time in RFC 3339, a duration ago, or `now`.
+fn millis_ago(text: &str, wall_ms: u64) -> Result<u64, String> {
+    let text = text.trim();
+    if text == "now" {
+        return Ok(0);
+    }
+    if let Ok(span) = text.parse::<TimeSpan>() {
+        return Ok(u64::try_from(span.get().as_millis()).unwrap_or(u64::MAX));
+    }
+    let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_| {
+        format!(
+            "{text:?} is not a time: write RFC 3339 with a zone, such as \"2026-03-01T08:00:00Z\", a \
+             duration ago, such as \"2h30m\", or \"now\""
+        )
+    })?;
+    let at_ms = u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0);
+    match at_ms <= wall_ms + CLOCK_SKEW_MS_MAX {
+        true => Ok(wall_ms.saturating_sub(at_ms)),
+        false => Err(format!(
+            "{text:?} is in the future: check its time zone, or write \"now\" to skip the backlog"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 2026-03-01T08:00:00Z.
+    const WALL_MS: u64 = 1_772_352_000_000;
+
+    #[test]
+    fn times_durations_and_now_are_parsed() {
+        for (text, ago_ms) in [
+            ("now", 0),
+            (" 1h30m ", 5_400_000),
+            ("2026-03-01T07:59:58.500Z", 1_500),
+            ("2026-03-01T08:00:00+01:00", 3_600_000),
+            ("2026-03-01T08:00:05Z", 0),
+            ("1960-01-01T00:00:00Z", WALL_MS),
+        ] {
+            assert_eq!(millis_ago(text, WALL_MS), Ok(ago_ms), "{text}");
+        }
+    }
+
+    #[test]
+    fn invalid_and_future_times_are_named() {
+        for (text, reason) in [
+            ("", "is not a time"),
+            ("30", "is not a time"),
+            ("2026-03-01", "is not a time"),
+            ("2026-03-01T07:00:00", "is not a time"),
+            ("2026-03-01T08:00:06Z", "is in the future"),
+        ] {
+            let error = millis_ago(text, WALL_MS).unwrap_err();
+            assert!(error.starts_with(&format!("{text:?} {reason}")), "{error}");
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Streams, and the backlogs of shared subscriptions.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+/// The two kinds of stored sequences of messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum StreamKind {
+    /// The backlog of a shared subscription.
+    Group,
+    /// A stream that clients read with `$stream/NAME`.
+    Stream,
+}
+
+/// The part of a message that selects its partition. Messages with the same key keep their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum PartitionKey {
+    /// The publisher's client id.
+    Client,
+    /// The topic.
+    Topic,
+}
+
+/// Selects streams and groups.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct StreamsQuery {
+    /// Exact name. The status is 404 if nothing has it.
+    pub name: Option<String>,
+    /// Text that the name contains.
+    #[serde(default)]
+    pub filter: String,
+    /// Only groups, or only other streams.
+    #[param(inline)]
+    pub kind: Option<StreamKind>,
+}
+
+/// Selects one stream or group.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct OneStream {
+    /// Name of a stream, or a group's complete `$share/NAME/FILTER`.
+    pub name: String,
+}
+
+/// Streams and groups.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct StreamList {
+    /// Sorted by name.
+    pub streams: Vec<StreamView>,
+}
+
+/// A stream or group, with the sums over its partitions.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[schema(as = Stream)]
+pub struct StreamView {
+    /// Name of a stream, or a group's complete `$share/NAME/FILTER`.
+    pub name: String,
+    /// Group or stream.
+    pub kind: StreamKind,
+    /// Whether an operator has declared it. Otherwise it is a group that ends with its last member.
+    pub is_declared: bool,
+    /// Topic filters of the messages that it stores.
+    pub filters: Vec<String>,
+    /// Number of partitions.
+    pub partitions: u32,
+    /// The part of a message that selects its partition.
+    pub key: PartitionKey,
+    /// Age up to which messages are kept. A group keeps unfinished messages longer. 0: a group
+    /// keeps no finished messages, and a stream has no age limit.
+    pub keep_for_seconds: u64,
+    /// Size limit. 0: only `queues.disk_bytes_max` applies.
+    pub bytes_max: u64,
+    /// Failed deliveries after which a group's message becomes a dead letter.
+    pub deliveries_max: u32,
+    /// Whether all partitions have answered. If not, the following numbers are too low.
+    pub is_complete: bool,
+    /// Stored messages.
+    pub messages: u64,
+    /// Size of the stored messages and dead letters, for one replica.
+    pub bytes: u64,
+    /// Messages that the group has not finished.
+    pub backlog: u64,
+    /// Age of a group's oldest unfinished message, or of a stream's oldest message. `None` if there
+    /// is none.
+    #[schema(required)]
+    pub oldest_age_seconds: Option<u64>,
+    /// Number of dead letters.
+    pub dead_letters: u64,
+    /// Messages stored since it was created.
+    pub appended_total: u64,
+    /// Messages finished since it was created.
+    pub finished_total: u64,
+    /// Messages dropped since it was created.
+    pub dropped_total: u64,
+    /// Messages stored per second, over the last five seconds.
+    pub appended_per_second: f64,
+    /// Messages finished per second, over the last five seconds.
+    pub finished_per_second: f64,
+    /// The group's connected members, sorted by client id. `/api/v1/subscriptions` also lists
+    /// offline ones.
+    pub members: Vec<GroupMemberView>,
+}
+
+/// A connected member of a group.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[schema(as = StreamMember)]
+pub struct GroupMemberView {
+    /// Client id.
+    pub client_id: String,
+    /// Messages that the member has taken and not finished.
+    pub unfinished: u64,
+}
+
+/// A stream or group to create or change. An omitted key keeps its present value.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StreamDeclaration {
+    /// Name of a stream, or a group's complete `$share/NAME/FILTER`.
+    pub name: String,
+    /// A stream's 1 to 16 topic filters. A group has its filter in its name.
+    pub filters: Option<Vec<String>>,
+    /// Number of partitions, 4 by default. It cannot be changed.
+    #[schema(minimum = 1, maximum = 16)]
+    pub partitions: Option<u32>,
+    /// The part of a message that selects its partition. It cannot be changed.
+    pub key: Option<PartitionKey>,
+    /// Age up to which messages are kept. A group keeps unfinished messages longer. 0, the default:
+    /// a group keeps no finished messages, and a stream has no age limit.
+    pub keep_for_seconds: Option<u64>,
+    /// Size limit. 0, the default: only `queues.disk_bytes_max` applies.
+    pub bytes_max: Option<u64>,
+    /// Failed deliveries after which a group's message becomes a dead letter, 20 by default.
+    #[schema(minimum = 3, maximum = 1000)]
+    pub deliveries_max: Option<u32>,
+}
+
+/// The new position of a group.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Rewind {
+    /// The group's complete `$share/NAME/FILTER`.
+    pub name: String,
+    /// A time in RFC 3339, a duration ago such as `2h30m`, or `now`.
+    pub to: String,
+}
+
+/// Result of a rewind.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Rewound {
+    /// The group's position, in milliseconds since the Unix epoch.
+    pub to_ms: u64,
+}

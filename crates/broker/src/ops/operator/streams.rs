@@ -1,0 +1,76 @@
+//! Restores streams and groups from a backup.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::proto::{OpenGroup, Publication, RestoreRecord, Stream};
+use cluster::{STREAMS_MAX, StreamError};
+use tokio::time::{sleep, timeout};
+
+use super::Operator;
+
+/// Size from which a log entry gets no further messages.
+const ENTRY_BYTES: usize = 512 << 10;
+/// Time for restored members to become known to this node, and the interval of the check.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
+const MEMBERS_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Operator {
+    /// Appends messages to the partitions of a stream, in order. Returns the number of those that
+    /// were not restored before.
+    ///
+    /// # Errors
+    /// The stream was deleted, or a partition has no leader with a quorum. Some messages may be
+    /// stored.
+    pub async fn restore_records(
+        &self,
+        stream: &Stream,
+        partitions: Vec<Vec<(RestoreRecord, Publication)>>,
+    ) -> Result<u64, StreamError> {
+        let (streams, mut restored) = (self.node.cluster.streams(), 0);
+        for (partition, records) in partitions.into_iter().enumerate() {
+            let (mut entry, mut bytes, mut left) = (Vec::new(), 0, records.len());
+            for (record, message) in records {
+                bytes += message.topic.len() + message.properties.len() + message.payload.len();
+                entry.push((record, message));
+                left -= 1;
+                if bytes >= ENTRY_BYTES || left == 0 {
+                    restored += streams
+                        .restore(stream, partition, std::mem::take(&mut entry))
+                        .await?;
+                    bytes = 0;
+                }
+            }
+        }
+        Ok(restored)
+    }
+
+    /// Returns the backlog of an undeclared group whose members were restored, and creates it if
+    /// necessary. Waits for the members, since a group without any is deleted.
+    ///
+    /// # Errors
+    /// The group has no persistent member, or the cluster cannot create its backlog.
+    pub async fn reopen_group(&self, name: &str, open: OpenGroup) -> Result<Arc<Stream>, StreamError> {
+        let (router, streams) = (&self.node.dispatcher.router, self.node.cluster.streams());
+        let has_members = async {
+            while router.group(name).is_none_or(|group| group.persistent() == 0) {
+                sleep(MEMBERS_INTERVAL).await;
+            }
+        };
+        timeout(MEMBERS_TIMEOUT, has_members).await.map_err(|_| {
+            StreamError::Conflict(format!(
+                "{name:?} has no persistent member: declare the group, and repeat the restore"
+            ))
+        })?;
+        if let Some(stream) = streams.find(name) {
+            return Ok(stream);
+        }
+        let opened = streams.open_group(name, open).await?;
+        opened.ok_or_else(|| match streams.are_available() {
+            true => StreamError::Conflict(format!(
+                "the cluster has {STREAMS_MAX} streams and groups, which is the limit: delete one"
+            )),
+            false => StreamError::OldProtocol,
+        })
+    }
+}

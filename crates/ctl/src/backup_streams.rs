@@ -1,0 +1,238 @@
+//! The streams and groups in a backup of sessions: a line with each definition, followed by the
+//! lines of its messages.
+
+use api::{RestoreStream, SavedStream, SavedStreamMessage, StreamMessages, StreamRestored};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use terminal::plain;
+
+use super::backup_lines::BackupLine;
+use super::backup_output::BackupOutput;
+use super::backup_pace::Pace;
+use super::http::escaped;
+use super::progress::Progress;
+use super::{Ctl, Refused, parse};
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum StreamLine {
+    Stream(SavedStream),
+    StreamMessage(SavedStreamMessage),
+}
+
+pub(super) fn is_stream_line(line: &Value) -> bool {
+    line.get("stream").or(line.get("stream_message")).is_some()
+}
+
+/// Number of backup lines of each kind. Groups count as streams.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+pub(super) struct StreamCount {
+    pub(super) streams: u64,
+    pub(super) messages: u64,
+}
+
+impl StreamCount {
+    pub(super) fn summary(&self) -> String {
+        format!(
+            "{} streams and groups with {} messages",
+            self.streams, self.messages
+        )
+    }
+}
+
+/// The status with which the node has refused a request.
+fn status_of(error: &anyhow::Error) -> Option<u16> {
+    error.downcast_ref::<Refused>().map(|refused| refused.status)
+}
+
+/// The definitions of all streams and groups.
+pub(super) fn definitions(ctl: &Ctl<'_>) -> anyhow::Result<Vec<SavedStream>> {
+    match ctl.get::<api::Items<SavedStream>>("/api/v1/streams/backup") {
+        // A cluster has no streams while one of its nodes is too old for this path.
+        Err(error) if status_of(&error) == Some(404) => Ok(Vec::new()),
+        answer => Ok(answer?.items),
+    }
+}
+
+/// Writes a stream or group with its messages.
+pub(super) fn back_up(
+    ctl: &Ctl<'_>,
+    stream: SavedStream,
+    output: &mut BackupOutput<'_>,
+    count: &mut StreamCount,
+    progress: &mut Progress,
+) -> anyhow::Result<()> {
+    let (name, mut after) = (stream.name.clone(), Some(String::new()));
+    output.write_line(&json!(StreamLine::Stream(stream)))?;
+    count.streams += 1;
+    while let Some(position) = after {
+        let query = format!("name={}&after={}", escaped(&name), escaped(&position));
+        let part = match ctl.get::<StreamMessages>(&format!("/api/v1/streams/backup/messages?{query}")) {
+            Err(error) if status_of(&error) == Some(404) => {
+                eprintln!(
+                    "flotilla: {}: deleted during the backup, which has only a part of it",
+                    plain(&name)
+                );
+                break;
+            }
+            part => part?,
+        };
+        for message in part.items {
+            output.write_line(&json!(StreamLine::StreamMessage(message)))?;
+            count.messages += 1;
+        }
+        progress.update(|| format!("writing {}", count.summary()));
+        after = part.next;
+    }
+    Ok(())
+}
+
+/// The results of the lines so far.
+#[derive(Default, Serialize)]
+pub(super) struct StreamResults {
+    /// Streams that have all their messages now, and the messages that were new.
+    pub(super) restored: StreamCount,
+    /// Messages that were restored earlier.
+    known: u64,
+    newer: StreamCount,
+    pub(super) failed: StreamCount,
+}
+
+impl StreamResults {
+    pub(super) fn summary(&self) -> String {
+        let mut lines = format!("restored: {}\n", self.restored.summary());
+        if self.known > 0 {
+            lines += &format!(
+                "restored earlier: {} messages of streams and groups\n",
+                self.known
+            );
+        }
+        for (what, count) in [
+            ("left unchanged, since they are newer", &self.newer),
+            ("not restored", &self.failed),
+        ] {
+            if count.streams > 0 {
+                lines += &format!("{what}: {}\n", count.summary());
+            }
+        }
+        lines
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Restoring,
+    Newer,
+    /// Its remaining messages are not sent: a repeated restore would take the gap for restored.
+    Failed,
+}
+
+/// Restores the lines of streams and groups.
+pub(super) struct StreamRestore<'a> {
+    ctl: &'a Ctl<'a>,
+    backup: String,
+    pace: Pace,
+    /// The stream of the latest lines, with its unsent messages.
+    current: Option<(RestoreStream, State)>,
+    unsent_bytes: usize,
+    pub(super) read: StreamCount,
+    pub(super) results: StreamResults,
+}
+
+impl<'a> StreamRestore<'a> {
+    pub(super) fn new(ctl: &'a Ctl<'a>, rate: u32, backup: String) -> Self {
+        Self {
+            ctl,
+            backup,
+            pace: Pace::new(rate),
+            current: None,
+            unsent_bytes: 0,
+            read: StreamCount::default(),
+            results: StreamResults::default(),
+        }
+    }
+
+    pub(super) fn add(&mut self, line: &BackupLine) -> anyhow::Result<()> {
+        match line.parse()? {
+            StreamLine::Stream(stream) => {
+                self.end_stream()?;
+                self.read.streams += 1;
+                let (backup, items) = (self.backup.clone(), Vec::new());
+                self.current = Some((
+                    RestoreStream {
+                        backup,
+                        stream,
+                        items,
+                    },
+                    State::Restoring,
+                ));
+            }
+            StreamLine::StreamMessage(message) => {
+                let Some((request, _)) = &mut self.current else {
+                    return Err(line.wrong("a `stream_message` has to follow its `stream`"));
+                };
+                self.read.messages += 1;
+                self.unsent_bytes += line.text.len();
+                request.items.push(message);
+                if self.pace.is_full(request.items.len(), self.unsent_bytes) {
+                    self.send()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the rest of the current stream, if there is one.
+    pub(super) fn end_stream(&mut self) -> anyhow::Result<()> {
+        self.send()?;
+        match self.current.take() {
+            Some((_, State::Restoring)) => self.results.restored.streams += 1,
+            Some((_, State::Newer)) => self.results.newer.streams += 1,
+            Some((_, State::Failed)) => self.results.failed.streams += 1,
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn send(&mut self) -> anyhow::Result<()> {
+        let Some((request, state)) = &mut self.current else {
+            return Ok(());
+        };
+        let (count, mut restored) = (request.items.len() as u64, 0);
+        if *state == State::Restoring {
+            self.pace.wait(request.items.len());
+            (*state, restored) = post(self.ctl, request)?;
+        }
+        match state {
+            State::Restoring => self.results.known += count.saturating_sub(restored),
+            State::Newer => self.results.newer.messages += count,
+            State::Failed => self.results.failed.messages += count,
+        }
+        self.results.restored.messages += restored;
+        request.items.clear();
+        self.unsent_bytes = 0;
+        Ok(())
+    }
+}
+
+/// Sends one request. Returns the state of its stream, and the number of newly stored messages.
+fn post(ctl: &Ctl<'_>, request: &RestoreStream) -> anyhow::Result<(State, u64)> {
+    let name = plain(&request.stream.name);
+    let body = match ctl.send("POST", "/api/v1/streams/backup", request) {
+        // These concern one stream, so the restore goes on with the next one.
+        Err(error) if status_of(&error).is_some_and(|status| !matches!(status, 401 | 403)) => {
+            eprintln!(
+                "flotilla: {name}: not restored completely: {}",
+                plain(&error.to_string())
+            );
+            return Ok((State::Failed, 0));
+        }
+        body => body?,
+    };
+    let StreamRestored { is_newer, restored } = parse(&body)?;
+    if is_newer {
+        eprintln!("flotilla: {name}: it is newer than the backup, and stays as it is");
+        return Ok((State::Newer, 0));
+    }
+    Ok((State::Restoring, restored))
+}

@@ -1,0 +1,145 @@
+//! `flotilla ctl shares dead-letters`: messages whose delivery has failed too often.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+
+use api::{
+    DeadLetterCount, DeadLetterDetail, DeadLetterSelection, DeadLetterView, DeadLettersQuery, Encoding,
+};
+use clap::{Args, Subcommand};
+use terminal::{EXIT_NOT_FOUND, cell, facts, plain, span};
+
+use super::arguments::Paging;
+use super::http::escaped;
+use super::list::fetch_all;
+use super::streams::{GroupName, timestamp};
+use super::{Ctl, parse};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DeadLettersCommand {
+    /// List the dead letters of a group.
+    List {
+        #[command(flatten)]
+        group: GroupName,
+        #[command(flatten)]
+        paging: Paging,
+    },
+    /// Show one dead letter with its payload. `--output json` has the exact payload and the
+    /// properties.
+    Show {
+        #[command(flatten)]
+        group: GroupName,
+        /// Id of the dead letter, as the list shows it.
+        id: String,
+    },
+    /// Append dead letters to the backlog again, each with a new count of deliveries.
+    Requeue(Selection),
+    /// Delete dead letters. This cannot be undone.
+    Discard(Selection),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Selection {
+    #[command(flatten)]
+    group: GroupName,
+    /// Ids of up to 1,000 dead letters, as the list shows them.
+    #[arg(value_name = "ID", required_unless_present = "all")]
+    ids: Vec<String>,
+    /// All dead letters of the group.
+    #[arg(long, conflicts_with = "ids")]
+    all: bool,
+}
+
+pub(super) fn run(ctl: &Ctl<'_>, command: &DeadLettersCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        DeadLettersCommand::List { group, paging } => list(ctl, &group.name, paging.limit),
+        DeadLettersCommand::Show { group, id } => {
+            let query = format!("name={}&id={}", escaped(&group.name), escaped(id));
+            ctl.show(
+                "GET",
+                &format!("/api/v1/streams/dead-letters/message?{query}"),
+                details,
+            )?;
+            Ok(ExitCode::SUCCESS)
+        }
+        DeadLettersCommand::Requeue(selection) => take_out(ctl, selection, "requeue", "requeued"),
+        DeadLettersCommand::Discard(selection) => take_out(ctl, selection, "discard", "discarded"),
+    }
+}
+
+fn list(ctl: &Ctl<'_>, name: &str, limit: usize) -> anyhow::Result<ExitCode> {
+    let query = DeadLettersQuery {
+        name: name.to_owned(),
+        ..DeadLettersQuery::default()
+    };
+    let head = [
+        "ID",
+        "FAILED AT",
+        "DELIVERIES",
+        "MEMBER",
+        "PUBLISHER",
+        "BYTES",
+        "TOPIC",
+    ];
+    fetch_all(ctl, "streams/dead-letters", &query, limit)?.print(ctl, head, |one: &DeadLetterView| {
+        [
+            cell(&one.id),
+            timestamp(one.failed_at_ms),
+            cell(&one.deliveries),
+            cell(&one.member),
+            cell(&one.publisher),
+            cell(&one.bytes),
+            cell(&one.topic),
+        ]
+    })
+}
+
+fn details(detail: &DeadLetterDetail) -> String {
+    let letter = &detail.letter;
+    let form = match detail.encoding {
+        Encoding::Utf8 => "text",
+        Encoding::Base64 => "binary, shown in base64",
+    };
+    let known = facts(&[
+        ("id", cell(&letter.id)),
+        ("topic", cell(&letter.topic)),
+        ("publisher", cell(&letter.publisher)),
+        ("qos", cell(&letter.qos)),
+        ("stored at", timestamp(letter.stored_at_ms)),
+        ("failed at", timestamp(letter.failed_at_ms)),
+        ("deliveries", cell(&letter.deliveries)),
+        ("last member", cell(&letter.member)),
+        ("expires in", span(detail.expires_in_s)),
+        ("payload", format!("{} bytes, {form}", letter.bytes)),
+    ]);
+    let lines = detail.payload.lines().map(|line| plain(line) + "\n");
+    format!("{known}\n{}", lines.collect::<String>())
+}
+
+/// Requeues or discards dead letters. `action` is the last part of the path.
+fn take_out(ctl: &Ctl<'_>, selection: &Selection, action: &str, done: &str) -> anyhow::Result<ExitCode> {
+    let request = DeadLetterSelection {
+        name: selection.group.name.clone(),
+        ids: selection.ids.clone(),
+        all: selection.all,
+    };
+    let body = ctl.send(
+        "POST",
+        &format!("/api/v1/streams/dead-letters/{action}"),
+        &request,
+    )?;
+    let DeadLetterCount { count } = parse(&body)?;
+    match ctl.is_json() {
+        true => ctl.write_json(&parse(&body)?)?,
+        false => ctl.write(&format!("{count} dead letters {done}\n"))?,
+    };
+    let named = BTreeSet::from_iter(&selection.ids).len() as u64;
+    if count < named {
+        eprintln!(
+            "flotilla: the group does not have {} of the {named} ids",
+            named - count
+        );
+        return Ok(ExitCode::from(EXIT_NOT_FOUND));
+    }
+    Ok(ExitCode::SUCCESS)
+}

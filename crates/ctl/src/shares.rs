@@ -1,0 +1,158 @@
+//! `flotilla ctl shares`: the groups of shared subscriptions that have a backlog.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use api::{Rewind, Rewound, StreamDeclaration, StreamKind, StreamView, SubscriptionView, TopicQuery};
+use clap::Subcommand;
+use terminal::{cell, facts, span, table};
+
+use super::arguments::Noun;
+use super::dead_letters::{self, DeadLettersCommand};
+use super::list::fetch_all;
+use super::streams::{self, GroupName, StorageFlags, StreamFlags};
+use super::streams::{rate, storage_facts, timestamp, total, whole_seconds};
+use super::{Ctl, parse};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SharesCommand {
+    /// List groups, sorted by name.
+    List(StreamFlags),
+    /// Show one group: backlog, rates, settings, and the unfinished messages of each member.
+    Show(GroupName),
+    /// Create a group that collects messages without any member, or change a group. An existing
+    /// group keeps its backlog and the settings that are omitted.
+    Declare {
+        #[command(flatten)]
+        group: GroupName,
+        /// Keep finished messages up to this age, such as `1d`, for `rewind`. Unfinished ones never
+        /// go by age. Default: `0s`.
+        #[arg(long, value_name = "TIME", value_parser = whole_seconds, allow_hyphen_values = true)]
+        keep_for: Option<u64>,
+        /// Failed deliveries after which a message becomes a dead letter, from 3 to 1000. Default:
+        /// 20.
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(3..=1000))]
+        deliveries_max: Option<u32>,
+        #[command(flatten)]
+        storage: StorageFlags,
+    },
+    /// Delete a group with its backlog and dead letters. This cannot be undone. If it has
+    /// persistent members, it starts again, empty and undeclared.
+    Delete(GroupName),
+    /// Move a group to a time. It gets the messages from then on again, and skips all earlier ones,
+    /// also unfinished ones. Going back needs `declare --keep-for`.
+    Rewind {
+        #[command(flatten)]
+        group: GroupName,
+        /// A time such as `2026-03-01T08:00:00Z`, a duration ago such as `2h`, or `now` to skip the
+        /// backlog.
+        #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+        to: String,
+    },
+    /// List, show, requeue and discard the messages whose delivery has failed too often.
+    DeadLetters {
+        #[command(subcommand)]
+        command: DeadLettersCommand,
+    },
+}
+
+pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<StreamFlags, SharesCommand>) -> anyhow::Result<ExitCode> {
+    let Some(command) = noun.command() else {
+        return list(ctl, &noun.flags);
+    };
+    match command {
+        SharesCommand::List(flags) => list(ctl, flags),
+        SharesCommand::Show(group) => streams::show(ctl, &group.name, |group| {
+            Ok(format!("{}\n{}", details(group), members(ctl, group)?))
+        }),
+        SharesCommand::Declare {
+            group,
+            keep_for,
+            deliveries_max,
+            storage,
+        } => {
+            let declaration = StreamDeclaration {
+                deliveries_max: *deliveries_max,
+                ..storage.declaration(&group.name, *keep_for)
+            };
+            streams::declare(ctl, &declaration)
+        }
+        SharesCommand::Delete(group) => streams::delete(ctl, &group.name),
+        SharesCommand::Rewind { group, to } => rewind(ctl, &group.name, to),
+        SharesCommand::DeadLetters { command } => dead_letters::run(ctl, command),
+    }
+}
+
+fn list(ctl: &Ctl<'_>, flags: &StreamFlags) -> anyhow::Result<ExitCode> {
+    let head = [
+        "GROUP",
+        "BACKLOG",
+        "OLDEST",
+        "IN/S",
+        "OUT/S",
+        "CONNECTED",
+        "DEAD LETTERS",
+        "DECLARED",
+    ];
+    streams::list(ctl, StreamKind::Group, flags, head, |group| {
+        [
+            cell(&group.name),
+            cell(&group.backlog),
+            span(group.oldest_age_seconds),
+            rate(group.appended_per_second),
+            rate(group.finished_per_second),
+            cell(&group.members.len()),
+            cell(&group.dead_letters),
+            cell(&group.is_declared),
+        ]
+    })
+}
+
+fn details(group: &StreamView) -> String {
+    let mut known = vec![
+        ("group", cell(&group.name)),
+        ("declared", cell(&group.is_declared)),
+        ("backlog", cell(&group.backlog)),
+        ("oldest", span(group.oldest_age_seconds)),
+        ("dead letters", cell(&group.dead_letters)),
+        ("appended", total(group.appended_total, group.appended_per_second)),
+        ("finished", total(group.finished_total, group.finished_per_second)),
+    ];
+    known.extend(storage_facts(group));
+    known.push(("deliveries max", cell(&group.deliveries_max)));
+    facts(&known)
+}
+
+/// The table of a group's members. The partitions know only those that are connected.
+fn members(ctl: &Ctl<'_>, group: &StreamView) -> anyhow::Result<String> {
+    let query = TopicQuery {
+        filter: group.name.clone(),
+        ..TopicQuery::default()
+    };
+    let subscriptions: Vec<SubscriptionView> = fetch_all(ctl, "subscriptions", &query, 0)?.typed()?;
+    let subscribed = subscriptions.iter().filter(|one| one.filter == group.name);
+    let mut members: BTreeMap<_, _> = subscribed.map(|one| (&one.client_id, None)).collect();
+    members.extend(
+        group
+            .members
+            .iter()
+            .map(|one| (&one.client_id, Some(one.unfinished))),
+    );
+    let rows = members.into_iter().map(|(client, unfinished)| {
+        let state = unfinished.map_or("offline", |_| "connected");
+        [cell(client), state.to_owned(), cell(&unfinished)]
+    });
+    Ok(table(["MEMBER", "STATE", "UNFINISHED"], rows.collect()))
+}
+
+fn rewind(ctl: &Ctl<'_>, name: &str, to: &str) -> anyhow::Result<ExitCode> {
+    let (name, to) = (name.to_owned(), to.to_owned());
+    let body = ctl.send("POST", "/api/v1/streams/rewind", &Rewind { name, to })?;
+    match ctl.is_json() {
+        true => ctl.write_json(&parse(&body)?),
+        false => {
+            let time = timestamp(parse::<Rewound>(&body)?.to_ms);
+            ctl.write(&format!("the group continues with the messages from {time} on\n"))
+        }
+    }
+}

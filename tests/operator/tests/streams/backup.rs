@@ -1,0 +1,254 @@
+//! A backup of sessions includes streams, backlogs and dead letters.
+
+use std::net::SocketAddr;
+
+use harness::{Broker, Cluster, ClusterOptions, Message};
+use operator::Api;
+use serde_json::{Value, json};
+
+use super::{GROUP, connect, ctl, ctl_json, poison, publish, receive, start, subscriber, wait_until};
+
+fn restore(admin: SocketAddr, backup: &str) -> anyhow::Result<Value> {
+    let results = harness::ctl(admin, "sessions restore --output json", backup)?;
+    Ok(serde_json::from_str::<Value>(&results)?["streams"].take())
+}
+
+fn lines(backup: &str) -> Vec<Value> {
+    backup
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
+}
+
+/// The messages of streams in a backup, without the offsets, which a restore changes.
+fn messages(backup: &str) -> Vec<Value> {
+    let lines = lines(backup).into_iter();
+    let messages = lines.filter_map(|mut line| line.get_mut("stream_message").map(Value::take));
+    let without_offset = |mut message: Value| {
+        message["offset"].take();
+        message
+    };
+    messages.map(without_offset).collect()
+}
+
+/// Publishes the numbers below `count` to the topics `orders/0` to `orders/9`.
+fn publish_numbers(broker: &Broker, count: usize) {
+    let message = |number| json!({"topic": format!("orders/{}", number % 10), "payload": format!("{number}"), "qos": 1});
+    for batch in Vec::from_iter((0..count).map(message)).chunks(1000) {
+        let body = json!({"messages": batch});
+        Api::at(broker.admin_addr())
+            .post("/api/v1/publish", &body)
+            .unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn declared_group_is_restored_with_history_backlog_and_dead_letters() {
+    let old = start();
+    ctl(
+        &old,
+        "shares declare GROUP --keep-for 1h --deliveries-max 3 --partitions 2 --key topic",
+    );
+    let mut worker = subscriber(old.mqtt_addr(), "worker", GROUP).await;
+    publish(old.mqtt_addr(), &["finished"]).await;
+    receive(&mut worker, 1).await;
+    wait_until(old.admin_addr(), GROUP, json!({"finished_total": 1})).await;
+    worker.disconnect().await.unwrap();
+    let binary = Message::new("orders/new", [0xff, 0]).content_type("x");
+    poison(&old, "shop", binary).await;
+    publish(old.mqtt_addr(), &["1", "2"]).await;
+    let backup = ctl(&old, "sessions backup");
+
+    let new = start();
+    let restored = restore(new.admin_addr(), &backup).unwrap();
+    assert_eq!(restored["restored"], json!({"streams": 1, "messages": 5}));
+    let again = restore(new.admin_addr(), &backup).unwrap();
+    assert_eq!(
+        json!([again["restored"]["messages"], again["known"]]),
+        json!([0, 5])
+    );
+    let expected = json!({
+        "is_declared": true, "keep_for_seconds": 3600, "deliveries_max": 3, "partitions": 2, "key": "topic",
+        "backlog": 2, "dead_letters": 1,
+    });
+    wait_until(new.admin_addr(), GROUP, expected).await;
+    assert_eq!(messages(&ctl(&new, "sessions backup")), messages(&backup));
+
+    let mut worker = connect(new.mqtt_addr(), "worker").await;
+    assert_eq!(receive(&mut worker, 2).await, ["1", "2"]);
+    wait_until(new.admin_addr(), GROUP, json!({"backlog": 0})).await;
+    ctl(&new, "shares rewind GROUP --to 30m");
+    assert_eq!(receive(&mut worker, 1).await, ["finished"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backlog_of_an_undeclared_group_is_restored_into_a_cluster() {
+    let old = start();
+    subscriber(old.mqtt_addr(), "worker", GROUP)
+        .await
+        .disconnect()
+        .await
+        .unwrap();
+    publish_numbers(&old, 2500);
+    let backup = ctl(&old, "sessions backup");
+
+    let cluster = tokio::task::spawn_blocking(|| Cluster::start(ClusterOptions::default()).unwrap());
+    let cluster = cluster.await.unwrap();
+    harness::ctl(cluster.admin_addr(0), "sessions restore", &backup).unwrap();
+    wait_until(
+        cluster.admin_addr(1),
+        GROUP,
+        json!({"is_declared": false, "backlog": 2500}),
+    )
+    .await;
+    let mut worker = connect(cluster.mqtt_addr(2), "worker").await;
+    let expected: Vec<_> = (0..2500).map(|number| number.to_string()).collect();
+    assert_eq!(receive(&mut worker, 2500).await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_of_a_restored_stream_starts_again() {
+    let old = start();
+    ctl(&old, "streams declare audit orders/#");
+    let mut reader = subscriber(old.mqtt_addr(), "reader", "$stream/audit").await;
+    publish(old.mqtt_addr(), &["1"]).await;
+    assert_eq!(receive(&mut reader, 1).await, ["1"]);
+    reader.disconnect().await.unwrap();
+    publish(old.mqtt_addr(), &["2"]).await;
+
+    let new = start();
+    restore(new.admin_addr(), &ctl(&old, "sessions backup")).unwrap();
+    let mut reader = connect(new.mqtt_addr(), "reader").await;
+    assert_eq!(receive(&mut reader, 2).await, ["1", "2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn existing_declaration_keeps_its_settings_and_gets_all_messages() {
+    let old = start();
+    ctl(&old, "streams declare audit orders/# --partitions 8 --key topic");
+    publish_numbers(&old, 100);
+    let backup = ctl(&old, "sessions backup");
+    let new = start();
+    ctl(
+        &new,
+        "streams declare audit orders/# --partitions 3 --key topic --keep-for 2d",
+    );
+    for _ in 0..2 {
+        restore(new.admin_addr(), &backup).unwrap();
+        let expected = json!({"partitions": 3, "keep_for_seconds": 172_800, "messages": 100});
+        wait_until(new.admin_addr(), "audit", expected).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_is_restored_into_its_own_cluster_only_after_its_deletion() {
+    let broker = start();
+    ctl(&broker, "streams declare audit orders/#");
+    publish(broker.mqtt_addr(), &["1", "2"]).await;
+    let backup = ctl(&broker, "sessions backup");
+    let results = restore(broker.admin_addr(), &backup).unwrap();
+    assert_eq!(results["newer"], json!({"streams": 1, "messages": 2}));
+    assert_eq!(ctl_json(&broker, "streams show audit")["messages"], 2);
+
+    ctl(&broker, "streams delete audit");
+    restore(broker.admin_addr(), &backup).unwrap();
+    wait_until(broker.admin_addr(), "audit", json!({"messages": 2})).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_that_failed_in_one_stream_is_completed_by_a_repetition() {
+    let old = start();
+    ctl(&old, "streams declare first orders/#");
+    ctl(&old, "streams declare second orders/#");
+    publish_numbers(&old, 1200);
+    let backup = ctl(&old, "sessions backup");
+
+    let new = start();
+    let damaged = backup.replacen(
+        "\"payload\":\"600\"",
+        "\"payload\":\"600\",\"properties\":\"?\"",
+        1,
+    );
+    let error = restore(new.admin_addr(), &damaged).unwrap_err().to_string();
+    assert!(
+        error.contains("exit status: 3") && error.contains("-600: `properties`"),
+        "{error}"
+    );
+    wait_until(new.admin_addr(), "first", json!({"messages": 500})).await;
+    wait_until(new.admin_addr(), "second", json!({"messages": 1200})).await;
+
+    let results = restore(new.admin_addr(), &backup).unwrap();
+    assert_eq!(results["restored"], json!({"streams": 2, "messages": 700}));
+    assert_eq!(messages(&ctl(&new, "sessions backup")), messages(&backup));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_lines_of_streams_are_reported() {
+    let old = start();
+    subscriber(old.mqtt_addr(), "worker", GROUP)
+        .await
+        .disconnect()
+        .await
+        .unwrap();
+    publish(old.mqtt_addr(), &["1", "2"]).await;
+    let backup = ctl(&old, "sessions backup");
+    for (removed, reason) in [
+        ("{\"session\":", "has no persistent member"),
+        (
+            "{\"stream\":",
+            "line 3: a `stream_message` has to follow its `stream`",
+        ),
+        ("\"payload\":\"2\"", "the backup is incomplete"),
+    ] {
+        let kept: Vec<&str> = backup.lines().filter(|line| !line.contains(removed)).collect();
+        let new = start();
+        let error = restore(new.admin_addr(), &kept.join("\n"))
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains(reason), "{removed}: {error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_without_streams_has_the_earlier_format() {
+    let broker = start();
+    let _device = subscriber(broker.mqtt_addr(), "device", "commands").await;
+    let backup = lines(&ctl(&broker, "sessions backup"));
+    assert_eq!(backup[0]["flotilla_sessions"]["version"], 2);
+    assert_eq!(backup[1]["session"].get("streams"), None);
+    assert_eq!(backup[2], json!({"end": {"sessions": 1, "messages": 0}}));
+
+    ctl(&broker, "shares declare GROUP");
+    assert_eq!(
+        lines(&ctl(&broker, "sessions backup"))[0]["flotilla_sessions"]["version"],
+        3
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shared_message_in_the_queue_of_an_earlier_backup_is_delivered() {
+    let session = json!({
+        "client_id": "worker", "session_expiry_s": 3600, "expires_in_s": 3600, "next_sequence": 1,
+        "sent_before": 0, "subscriptions": [{"filter": GROUP, "qos": 1}],
+    });
+    let message = json!({
+        "client_id": "worker", "sequence": 0, "topic": "orders/new", "payload": "queued", "published_qos": 1,
+        "qos": 1, "share": GROUP,
+    });
+    let backup = [
+        json!({"flotilla_sessions": {"version": 2, "backup": "00ff"}}),
+        json!({"session": session}),
+        json!({"message": message}),
+        json!({"end": {"sessions": 1, "messages": 1}}),
+    ];
+    let broker = start();
+    restore(
+        broker.admin_addr(),
+        &backup.map(|line| line.to_string()).join("\n"),
+    )
+    .unwrap();
+    let mut worker = connect(broker.mqtt_addr(), "worker").await;
+    assert_eq!(receive(&mut worker, 1).await, ["queued"]);
+    publish(broker.mqtt_addr(), &["new"]).await;
+    assert_eq!(receive(&mut worker, 1).await, ["new"]);
+}
