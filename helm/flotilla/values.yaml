@@ -7,6 +7,7 @@
 replicaCount: 3
 ## @param config Configuration of the broker by section and key, such as `limits: {connections_max: 500}`. See docs/configuration.md
 config: {}
+## @extra config.streams List of declared streams and groups, such as `[{name: "$share/workers/jobs/#"}]`. Removing an entry deletes nothing
 ## @param zoneFromPodLabel Label of the pod with its zone. Copies are placed in different zones. Kubernetes 1.35 and later sets this label; empty: no zones
 zoneFromPodLabel: topology.kubernetes.io/zone
 ## @param clusterDomain DNS domain of the Kubernetes cluster

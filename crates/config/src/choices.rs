@@ -246,3 +246,13 @@ choice! {
         Allow = "allow",
     }
 }
+
+choice! {
+    /// Part of a message that selects its partition of a stream.
+    pub enum StreamKey {
+        /// The client id of the publisher.
+        Client = "client",
+        /// The topic.
+        Topic = "topic",
+    }
+}

@@ -12,6 +12,7 @@ mod cluster;
 mod listener;
 mod overload;
 mod publish_token;
+mod streams;
 mod tenants;
 mod token;
 mod units;
@@ -26,13 +27,14 @@ pub use auth::{Access, Auth};
 pub use auth_http::AuthHttp;
 pub use choices::{
     AckLevel, AuthMethod, CertificateName, ClientCertificate, ClientIds, JwtAlgorithm, LogFormat, Protocol,
-    ProxyProtocol, SharedStrategy, TenantSource, WhenFull, WideSubscriptions, WithoutTenant,
+    ProxyProtocol, SharedStrategy, StreamKey, TenantSource, WhenFull, WideSubscriptions, WithoutTenant,
 };
 pub use cluster::{Cluster, ClusterTls, PEER_PORT};
 pub use listener::Listener;
 pub use overload::Overload;
 pub use publish_token::PublishToken;
 pub use section::{Key, Problem, Section, SectionReference};
+pub use streams::Stream;
 pub use tenants::{TenantQuotas, Tenants};
 pub use token::Token;
 pub use units::{ByteSize, TimeSpan, UnitError};
@@ -57,6 +59,8 @@ pub struct Config {
     pub tenants: Tenants,
     /// Message queues of sessions.
     pub queues: Queues,
+    /// Declared streams and groups.
+    pub streams: Vec<Stream>,
     /// Memory budget of the node.
     pub overload: Overload,
     /// Optional MQTT features.
@@ -306,9 +310,10 @@ section! {
 
 section! {
     /// HTTP for operators. Health (`/livez`, `/readyz`, `/startupz`) and metrics (`/metrics`) are
-    /// open to everybody who reaches the address; they contain no client data. The API (`/api/v1`)
-    /// and the dashboard (`/`) require a token. Without any token configured, they answer requests
-    /// from this machine only, and allow everything.
+    /// open to everybody who reaches the address. Their only client data are the names of streams
+    /// and groups, and the client ids of the groups' members. The API (`/api/v1`) and the dashboard
+    /// (`/`) require a token. Without any token configured, they answer requests from this machine
+    /// only, and allow everything.
     pub struct Admin {
         /// Address and port. Port 0: any free port, printed at start. If this key is not set and
         /// the default port is in use, the node takes the next free one up to 9199.
@@ -371,6 +376,7 @@ impl Default for Config {
             limits: Limits::default(),
             tenants: Tenants::default(),
             queues: Queues::default(),
+            streams: Vec::new(),
             overload: Overload::default(),
             mqtt: Mqtt::default(),
             durability: Durability::default(),
@@ -395,6 +401,7 @@ impl Config {
             Limits::reference("limits"),
             Tenants::reference("tenants"),
             Queues::reference("queues"),
+            Stream::reference("streams"),
             Overload::reference("overload"),
             Mqtt::reference("mqtt"),
             Durability::reference("durability"),
@@ -419,7 +426,7 @@ impl Config {
     pub fn is_reloadable(section: &str, key: &str) -> bool {
         match (section, key) {
             ("limits", "handshakes_max") | ("queues", "node_bytes_max") => false,
-            ("limits" | "queues" | "overload", _) => true,
+            ("limits" | "queues" | "streams" | "overload", _) => true,
             ("drain", "connections_per_second") | ("log", "level") => true,
             ("admin", "read_tokens" | "write_tokens" | "read_token_file" | "write_token_file") => true,
             ("admin", "publish_tokens" | "publish_token_file") => true,
@@ -457,6 +464,7 @@ impl Config {
             node_bytes_max: self.queues.node_bytes_max,
             ..new.queues.clone()
         };
+        self.streams.clone_from(&new.streams);
         self.overload = new.overload.clone();
         self.drain.connections_per_second = new.drain.connections_per_second;
         self.log.level.clone_from(&new.log.level);
@@ -477,6 +485,7 @@ impl Config {
         self.limits.check_bounds("limits", &mut problems);
         self.tenants.check("tenants", self.has_rules(), &mut problems);
         self.queues.check_bounds("queues", &mut problems);
+        streams::check_all(&self.streams, self.storage.shards, &mut problems);
         self.overload.check_bounds("overload", &mut problems);
         self.mqtt.check_bounds("mqtt", &mut problems);
         self.durability.check_bounds("durability", &mut problems);

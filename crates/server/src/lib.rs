@@ -18,6 +18,7 @@ mod recover;
 mod reload;
 mod smoke_test;
 mod start;
+mod streams;
 mod tokens;
 
 use std::path::Path;

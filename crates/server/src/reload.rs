@@ -6,6 +6,7 @@
 
 mod stamps;
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -21,6 +22,7 @@ use tracing::{info, warn};
 use crate::arguments::ConfigFlags;
 use crate::config::{self, Loaded};
 use crate::log::LogControl;
+use crate::streams::Declarer;
 use crate::{files_limit, tokens};
 use admin::SharedBroker;
 use admin::certificate_expiry_times;
@@ -37,6 +39,7 @@ pub(crate) struct Reloader {
     broker: SharedBroker,
     log: Arc<LogControl>,
     tokens: Tokens,
+    declarer: Declarer,
     state: Mutex<State>,
     /// The settings in use, for the API.
     settings: RwLock<Vec<Setting>>,
@@ -61,7 +64,8 @@ struct Metrics {
 }
 
 impl Reloader {
-    /// Counts the start as the first successful reload. Blocks while it looks at the files.
+    /// Counts the start as the first successful reload, which declares the configured streams.
+    /// Blocks while it looks at the files.
     pub(crate) fn new(
         flags: ConfigFlags,
         (config, settings): (Config, Vec<Setting>),
@@ -75,6 +79,7 @@ impl Reloader {
         let read = Stamps::of(&files);
         Self {
             flags,
+            declarer: Declarer::start(config.streams.clone(), Arc::clone(&broker)),
             broker,
             log,
             tokens,
@@ -191,6 +196,7 @@ impl Reloader {
         };
         self.apply(state, &loaded, &view.changed)?;
         self.tokens.set(access);
+        self.declarer.declare(loaded.config.streams);
         Ok(view)
     }
 
@@ -226,12 +232,16 @@ impl Reloader {
         }
         let is_changed = |setting: &Setting| changed.contains(&path(setting));
         let mut settings = self.settings.write().unwrap_or_else(PoisonError::into_inner);
-        for new in loaded.settings().into_iter().filter(is_changed) {
+        let (streams, others): (Vec<_>, Vec<_>) = loaded.settings().into_iter().partition(is_of_stream);
+        // Blocks come and go, so all of them are replaced.
+        settings.retain(|known| !is_of_stream(known));
+        for new in others.into_iter().filter(is_changed) {
             match settings.iter_mut().find(|known| path(known) == path(&new)) {
                 Some(known) => *known = new,
                 None => settings.push(new),
             }
         }
+        settings.extend(streams);
         Ok(())
     }
 
@@ -276,13 +286,10 @@ impl Reloader {
 /// compared but not shown.
 fn changed_keys(shown: &[Setting], state: &State, loaded: &Loaded) -> Vec<String> {
     let settings = loaded.settings();
-    let known = |setting: &Setting| {
-        let same = |one: &&Setting| path(one) == path(setting);
-        shown.iter().find(same).map(|known| &known.value)
-    };
-    let is_new = |setting: &&Setting| known(setting) != Some(&setting.value);
+    let (before, after) = (values_by_path(shown), values_by_path(&settings));
+    let is_new = |setting: &&Setting| before.get(&path(setting)) != Some(&&setting.value);
     let mut changed: Vec<String> = settings.iter().filter(is_new).map(path).collect();
-    let gone = |setting: &&Setting| !settings.iter().any(|one| path(one) == path(setting));
+    let gone = |setting: &&Setting| !after.contains_key(&path(setting));
     changed.extend(shown.iter().filter(gone).map(path));
     let (old, new) = (&state.config.admin, &loaded.config.admin);
     for (key, differ) in [
@@ -297,10 +304,23 @@ fn changed_keys(shown: &[Setting], state: &State, loaded: &Loaded) -> Vec<String
     changed
 }
 
-/// Whether a changed key, such as `limits.connections_max`, takes effect without a restart.
+fn values_by_path(settings: &[Setting]) -> HashMap<String, &Option<String>> {
+    settings
+        .iter()
+        .map(|setting| (path(setting), &setting.value))
+        .collect()
+}
+
+fn is_of_stream(setting: &Setting) -> bool {
+    setting.section.starts_with("streams[")
+}
+
+/// Whether a changed key, such as `limits.connections_max` or `streams[0].name`, takes effect
+/// without a restart.
 fn is_reloadable(key: &str) -> bool {
-    key.rsplit_once('.')
-        .is_some_and(|(section, key)| Config::is_reloadable(section, key))
+    key.rsplit_once('.').is_some_and(|(section, key)| {
+        Config::is_reloadable(section.split('[').next().unwrap_or(section), key)
+    })
 }
 
 /// The node's time in seconds since the Unix epoch. 0 if the node has stopped.

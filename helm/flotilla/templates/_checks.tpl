@@ -36,6 +36,7 @@
 {{- if gt (len (compact (list .Values.access.rules .Values.access.existingSecret $access.rules $access.mosquitto_acl))) 1 -}}
 {{- fail "access.rules, access.existingSecret, config.access.rules and config.access.mosquitto_acl exclude each other" -}}
 {{- end -}}
+{{- include "flotilla.checkStreams" . -}}
 {{- $listeners := include "flotilla.listeners" . | fromJsonArray -}}
 {{- if not $listeners -}}
 {{- fail "listeners: all are disabled, so no client could connect; enable one" -}}
@@ -80,6 +81,35 @@
 {{- end -}}
 {{- if and (ne .proxyProtocol "off") (not .proxyTrusted) -}}
 {{- fail (printf "%s.proxyTrusted: required with proxyProtocol: set the addresses of the load balancer as seen by the pods, such as [\"10.0.0.0/8\"]" $path) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* A running node refuses a file with such a mistake, and a new pod does not start with it. */}}
+{{- define "flotilla.checkStreams" -}}
+{{- $names := dict -}}
+{{- $shards := int (dig "storage" "shards" 16 .Values.config) -}}
+{{- range $index, $stream := .Values.config.streams -}}
+{{- $path := printf "config.streams[%d]" $index -}}
+{{- $name := ternary (print "$share/" .name) .name (hasPrefix "$queue/" .name) -}}
+{{- if hasKey $names $name -}}
+{{- fail (printf "%s.name: %q is declared twice: remove one of the entries" $path .name) -}}
+{{- end -}}
+{{- $_ := set $names $name true -}}
+{{- if hasPrefix "$share/" $name -}}
+{{- if not (regexMatch "^[^/]+/[^/]+/(([^/+#]*|[+])/)*([^/+#]*|[+]|#)$" $name) -}}
+{{- fail (printf "%s.name: %q has a misplaced wildcard: + is a whole level, and # the last one" $path .name) -}}
+{{- end -}}
+{{- if .filters -}}
+{{- fail (printf "%s.filters: has no effect, since the group %q has its filter in its name" $path .name) -}}
+{{- end -}}
+{{- else if not .filters -}}
+{{- fail (printf "%s.filters: the stream %q needs topic filters, such as [\"sensors/#\"]" $path .name) -}}
+{{- else if .deliveries_max -}}
+{{- fail (printf "%s.deliveries_max: has no effect for the stream %q, since only groups have dead letters" $path .name) -}}
+{{- end -}}
+{{- if gt (int .partitions) $shards -}}
+{{- fail (printf "%s.partitions: %d is more than config.storage.shards (%d)" $path (int .partitions) $shards) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -95,7 +95,7 @@ yes
 
 {{/* Sections of the broker's configuration by name, as JSON. */}}
 {{- define "flotilla.sections" -}}
-{{- $config := deepCopy .Values.config -}}
+{{- $config := omit (deepCopy .Values.config) "streams" -}}
 {{- $node := mergeOverwrite (default dict $config.node) (dict "data_dir" "/var/lib/flotilla" "stop_timeout" (printf "%ds" (int .Values.drain.stopSeconds))) -}}
 {{- $log := mergeOverwrite (dict "format" "json") (default dict $config.log) -}}
 {{- $seed := printf "dns:%s:%d" (include "flotilla.domain" .) (int .Values.cluster.port) -}}
@@ -129,6 +129,15 @@ key = "/etc/flotilla/cluster-tls/tls.key"
 {{- end }}
 {{- end -}}
 
+{{/* Declared streams and groups. */}}
+{{- define "flotilla.toml.streams" -}}
+{{- range .Values.config.streams }}
+
+[[streams]]
+{{- include "flotilla.toml.section" . }}
+{{- end }}
+{{- end -}}
+
 {{/* The broker's configuration file. Settings that differ between pods are passed as environment
      variables. */}}
 {{- define "flotilla.toml" -}}
@@ -140,6 +149,7 @@ key = "/etc/flotilla/cluster-tls/tls.key"
 {{- include "flotilla.toml.section" (index $sections $section) }}
 {{- end }}
 {{- include "flotilla.toml.blocks" . }}
+{{- include "flotilla.toml.streams" . }}
 {{- end -}}
 
 {{/* Keys that a running broker reloads: those marked with an arrow in docs/configuration.md. */}}
@@ -178,8 +188,17 @@ limits:
 queues:
   - messages_max
   - bytes_max
+  - disk_bytes_max
   - when_full
   - live_bytes_max
+streams:
+  - name
+  - filters
+  - partitions
+  - key
+  - keep_for
+  - bytes_max
+  - deliveries_max
 overload:
   - memory_max
 admin:
@@ -199,13 +218,15 @@ log:
 {{- define "flotilla.configChecksum" -}}
 {{- $sections := include "flotilla.sections" . | fromJson -}}
 {{- $_ := unset $sections.cluster "expect" -}}
+{{- $streams := include "flotilla.toml.streams" . -}}
 {{- /* With `watch_files = "0s"`, nodes do not reload changes by themselves, so every change has to
        restart them. */}}
 {{- if not (regexMatch "^(0+[a-z]+)+$" (default "" $sections.node.watch_files)) -}}
+{{- $streams = "" -}}
 {{- range $section, $keys := include "flotilla.reloadable" . | fromYaml -}}
 {{- range $key := $keys -}}{{- $_ := unset (default dict (index $sections $section)) $key -}}{{- end -}}
 {{- if not (index $sections $section) -}}{{- $_ := unset $sections $section -}}{{- end -}}
 {{- end -}}
 {{- end -}}
-{{- print (toJson $sections) (include "flotilla.toml.blocks" .) | sha256sum -}}
+{{- print (toJson $sections) (include "flotilla.toml.blocks" .) $streams | sha256sum -}}
 {{- end -}}

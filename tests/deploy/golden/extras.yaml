@@ -184,6 +184,7 @@ data:
     stop_timeout = "30s"
     worker_threads = 4
     [queues]
+    disk_bytes_max = "6GiB"
     node_bytes_max = "1GiB"
     when_full = "drop-new"
     [storage]
@@ -202,6 +203,18 @@ data:
     insecure = true
     name = "ws"
     protocol = "ws"
+    [[streams]]
+    bytes_max = "2GiB"
+    filters = ["sensors/#", "meters/+/reading"]
+    keep_for = "7d"
+    key = "topic"
+    name = "telemetry"
+    partitions = 8
+    [[streams]]
+    deliveries_max = 5
+    name = "$share/workers/jobs/#"
+    [[streams]]
+    name = "$queue/mail"
 ---
 # Source: flotilla/templates/extra-objects.yaml
 apiVersion: v1

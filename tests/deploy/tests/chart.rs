@@ -371,7 +371,7 @@ fn contradicting_values_are_refused_with_a_solution() -> Result<()> {
     Ok(())
 }
 
-fn refused(helm: &std::path::Path, value: &str, reason: &str) -> Result<()> {
+pub(crate) fn refused(helm: &std::path::Path, value: &str, reason: &str) -> Result<()> {
     match render(helm, &["--set", value]) {
         Ok(_) => anyhow::bail!("{value} was accepted"),
         Err(error) => {
@@ -413,7 +413,7 @@ fn the_schema_has_every_configuration_key_of_the_broker_and_no_other() -> Result
     }
     let mut in_the_schema: Vec<String> = by_the_chart.map(str::to_owned).to_vec();
     for (section, schema) in sections {
-        for (key, schema) in schema["properties"].as_object().context("properties")? {
+        for (key, schema) in keys_of(schema).context("properties")? {
             match schema["properties"].as_object() {
                 Some(inner) => {
                     in_the_schema.extend(inner.keys().map(|inner| format!("{section}.{key}.{inner}")))
@@ -488,6 +488,8 @@ fn only_settings_that_need_a_restart_roll_the_pods() -> Result<()> {
         "config.limits.connections_max=500",
         "config.limits.connections_max=600",
         "config.queues.when_full=drop-new",
+        "config.queues.disk_bytes_max=1GiB",
+        "config.streams[0].name=$queue/jobs",
         "config.overload.memory_max=1GiB",
         "config.drain.connections_per_second=50",
         "config.log.level=debug",
@@ -524,12 +526,22 @@ fn every_changed_setting_rolls_nodes_that_do_not_watch_their_files() -> Result<(
     let helm = tool("helm");
     let blind = "config.node.watch_files=0s";
     let (_, pods) = configured(&helm, blind)?;
-    let (_, new_pods) = configured(&helm, &format!("{blind},config.limits.connections_max=500"))?;
-    ensure!(
-        pods != new_pods,
-        "the pods are not restarted, so the new limit has no effect"
-    );
+    for change in [
+        "config.limits.connections_max=500",
+        "config.streams[0].name=$queue/jobs",
+    ] {
+        let (_, new_pods) = configured(&helm, &format!("{blind},{change}"))?;
+        ensure!(
+            pods != new_pods,
+            "the pods are not restarted, so {change} has no effect"
+        );
+    }
     Ok(())
+}
+
+/// Properties of an object, or of the items of a list.
+fn keys_of(schema: &serde_json::Value) -> Option<&serde_json::Map<String, serde_json::Value>> {
+    schema.get("items").unwrap_or(schema)["properties"].as_object()
 }
 
 /// Properties of a section. `auth.http` lies within `auth`.
@@ -538,7 +550,7 @@ fn properties_of<'a>(
     section: &str,
 ) -> Option<&'a serde_json::Map<String, serde_json::Value>> {
     let (outer, inner) = section.split_once('.').unwrap_or((section, ""));
-    let properties = sections.get(outer)?["properties"].as_object()?;
+    let properties = keys_of(sections.get(outer)?)?;
     match inner {
         "" => Some(properties),
         inner => properties.get(inner)?["properties"].as_object(),

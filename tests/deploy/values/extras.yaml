@@ -9,7 +9,11 @@ restartOnConfigChange: false
 config:
   node: {worker_threads: 4}
   limits: {connections_max: 1000000, packet_size_max: 2MiB, connect_timeout: 1m30s}
-  queues: {when_full: drop-new, node_bytes_max: 1GiB}
+  queues: {when_full: drop-new, node_bytes_max: 1GiB, disk_bytes_max: 6GiB}
+  streams:
+    - {name: telemetry, filters: ["sensors/#", "meters/+/reading"], partitions: 8, key: topic, keep_for: 7d, bytes_max: 2GiB}
+    - {name: "$share/workers/jobs/#", deliveries_max: 5}
+    - {name: $queue/mail}
   mqtt: {shared_strategy: hash-topic, retain_available: false}
   durability: {ack: quorum}
   auth: {order: [http], http: {url: "http://127.0.0.1:9000/who", timeout: 2s, requests_max: 50}}

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use broker::config::Protocol;
 use toml::Value;
 
-use super::keys::{self, LISTENERS};
+use super::keys::{self, LISTENERS, STREAMS};
 use super::{Mistake, Origin};
 
 /// A value with its origin.
@@ -16,9 +16,9 @@ pub(super) struct Setting {
     pub(super) origin: Origin,
 }
 
-/// The settings of one listener, and the place that defined it first.
+/// The settings of one listener or stream, and the place that defined it first.
 #[derive(Debug)]
-pub(super) struct ListenerDraft {
+pub(super) struct Block {
     pub(super) keys: BTreeMap<&'static str, Setting>,
     pub(super) origin: Origin,
 }
@@ -26,9 +26,10 @@ pub(super) struct ListenerDraft {
 /// All settings and mistakes collected so far.
 #[derive(Debug, Default)]
 pub(super) struct Draft {
-    /// Settings by section and key, without those of listeners.
+    /// Settings by section and key, without those of blocks.
     pub(super) settings: BTreeMap<(&'static str, &'static str), Setting>,
-    pub(super) listeners: Vec<ListenerDraft>,
+    pub(super) listeners: Vec<Block>,
+    pub(super) streams: Vec<Block>,
     pub(super) mistakes: Vec<Mistake>,
     /// Warnings about misspelled environment variables and ambiguous paths.
     pub(super) warnings: Vec<String>,
@@ -36,12 +37,14 @@ pub(super) struct Draft {
     pub(super) hints: BTreeMap<String, String>,
 }
 
-/// The section or listener that a key belongs to.
+/// The section or block that a key belongs to.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Target<'a> {
     Section(&'a str),
     /// Index in `Draft::listeners`.
     Listener(usize),
+    /// Index in `Draft::streams`.
+    Stream(usize),
 }
 
 impl Target<'_> {
@@ -49,6 +52,7 @@ impl Target<'_> {
         match self {
             Self::Section(name) => name,
             Self::Listener(_) => LISTENERS,
+            Self::Stream(_) => STREAMS,
         }
     }
 
@@ -56,7 +60,7 @@ impl Target<'_> {
     pub(super) fn path(&self, key: &str) -> String {
         match self {
             Self::Section(name) => format!("{name}.{key}"),
-            Self::Listener(index) => format!("{LISTENERS}[{index}].{key}"),
+            Self::Listener(index) | Self::Stream(index) => format!("{}[{index}].{key}", self.section()),
         }
     }
 }
@@ -99,6 +103,7 @@ impl Draft {
         match target {
             Target::Section(_) => self.settings.insert((section.name, known.name), setting),
             Target::Listener(index) => self.listeners[index].keys.insert(known.name, setting),
+            Target::Stream(index) => self.streams[index].keys.insert(known.name, setting),
         };
     }
 
@@ -109,13 +114,25 @@ impl Draft {
         });
     }
 
+    /// The blocks of a section. Empty unless the section is a list.
+    pub(super) fn blocks(&self, section: &str) -> &[Block] {
+        match section {
+            LISTENERS => &self.listeners,
+            STREAMS => &self.streams,
+            _ => &[],
+        }
+    }
+
     /// Adds an empty listener, and returns its index.
     pub(super) fn add_listener(&mut self, origin: Origin) -> usize {
-        self.listeners.push(ListenerDraft {
-            keys: BTreeMap::new(),
-            origin,
-        });
+        self.listeners.push(Block::new(origin));
         self.listeners.len() - 1
+    }
+
+    /// Adds an empty stream, and returns its index.
+    pub(super) fn add_stream(&mut self, origin: Origin) -> usize {
+        self.streams.push(Block::new(origin));
+        self.streams.len() - 1
     }
 
     /// Returns the index of the listener with this name, and creates it if there is none. The name
@@ -145,7 +162,14 @@ impl Draft {
 
 const ALL_PROTOCOLS: [Protocol; 4] = [Protocol::Tcp, Protocol::Tls, Protocol::Ws, Protocol::Wss];
 
-impl ListenerDraft {
+impl Block {
+    fn new(origin: Origin) -> Self {
+        Self {
+            keys: BTreeMap::new(),
+            origin,
+        }
+    }
+
     pub(super) fn text(&self, key: &str) -> Option<&str> {
         self.keys.get(key)?.value.as_str()
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::Origin;
 use super::draft::{Draft, Target};
-use super::keys::{self, LISTENERS};
+use super::keys::{self, LISTENERS, STREAMS};
 
 const PREFIX: &str = "FLOTILLA__";
 /// The prefix in lower case, without underscores.
@@ -36,6 +36,10 @@ pub(super) fn apply(variables: impl IntoIterator<Item = (String, String)>, draft
             ([LISTENERS, listener, key], _) => {
                 let index = listener_index(listener, &origin, draft);
                 draft.set_text(Target::Listener(index), key, value, origin);
+            }
+            ([STREAMS, ..], _) => {
+                let message = "cannot be set by a variable: write `[[streams]]` in the configuration file";
+                draft.mistake(origin, STREAMS, message);
             }
             (_, Some(meant)) => {
                 draft.mistake(origin, "", format!("unknown variable; did you mean {meant}?"));
@@ -68,6 +72,7 @@ fn correct_name(name: &str) -> Option<String> {
             LISTENERS => {
                 of_section.len() > letters(key.name).len() && of_section.ends_with(&letters(key.name))
             }
+            STREAMS => false,
             _ => of_section == letters(key.name),
         });
         let key = keys.max_by_key(|key| key.name.len())?;

@@ -9,7 +9,7 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 
 use super::Origin;
 use super::draft::{Draft, Target};
-use super::keys::{self, LISTENERS};
+use super::keys::{self, LISTENERS, LISTS};
 
 /// Reads a file into the draft, and records its mistakes there. `was_found`: the user did not name
 /// the file.
@@ -39,12 +39,20 @@ pub(super) fn parse(path: &Path, text: &str, draft: &mut Draft) {
     for (name, value) in document.get_ref() {
         let origin = source.origin(name.span());
         match (name.get_ref().as_ref(), value.get_ref()) {
-            (LISTENERS, DeValue::Array(items)) => {
+            (section, DeValue::Array(items)) if LISTS.contains(&section) => {
                 for item in items.iter() {
-                    read_listener(&source, item.get_ref(), source.origin(item.span()), draft);
+                    read_block(
+                        &source,
+                        section,
+                        item.get_ref(),
+                        source.origin(item.span()),
+                        draft,
+                    );
                 }
             }
-            (LISTENERS, _) => draft.mistake(origin, LISTENERS, "must be a list: write `[[listeners]]`"),
+            (section, _) if LISTS.contains(&section) => {
+                draft.mistake(origin, section, format!("must be a list: write `[[{section}]]`"));
+            }
             (section, DeValue::Table(table)) => match keys::section(section) {
                 Ok(_) => read_keys(&source, table, Target::Section(section), draft),
                 Err(message) => draft.mistake(origin, section, message),
@@ -58,18 +66,16 @@ pub(super) fn parse(path: &Path, text: &str, draft: &mut Draft) {
     }
 }
 
-fn read_listener(source: &Source<'_>, item: &DeValue<'_>, origin: Origin, draft: &mut Draft) {
-    match item {
-        DeValue::Table(table) => {
-            let index = draft.add_listener(origin);
-            read_keys(source, table, Target::Listener(index), draft);
-        }
-        _ => draft.mistake(
-            origin,
-            LISTENERS,
-            "must be a list of sections: write `[[listeners]]`",
-        ),
-    }
+fn read_block(source: &Source<'_>, section: &str, item: &DeValue<'_>, origin: Origin, draft: &mut Draft) {
+    let DeValue::Table(table) = item else {
+        let message = format!("must be a list of sections: write `[[{section}]]`");
+        return draft.mistake(origin, section, message);
+    };
+    let target = match section {
+        LISTENERS => Target::Listener(draft.add_listener(origin)),
+        _ => Target::Stream(draft.add_stream(origin)),
+    };
+    read_keys(source, table, target, draft);
 }
 
 fn read_keys(source: &Source<'_>, table: &DeTable<'_>, target: Target<'_>, draft: &mut Draft) {

@@ -8,10 +8,10 @@ use broker::config::{Config, Listener, Problem};
 use serde::Deserialize;
 use toml::{Table, Value};
 
-use super::draft::{Draft, Setting};
-use super::keys::{self, LISTENERS};
+use super::draft::{Block, Draft};
+use super::keys::{self, LISTENERS, LISTS};
 use super::{Loaded, Mistake, Mistakes, Origin};
-use crate::log;
+use crate::{log, streams};
 
 /// Returns the configuration, or every mistake in it.
 pub(super) fn finish(mut draft: Draft) -> Result<Loaded, Mistakes> {
@@ -32,6 +32,7 @@ pub(super) fn finish(mut draft: Draft) -> Result<Loaded, Mistakes> {
     if let Some(message) = log::level_problem(&config.log.level) {
         problems.push(Problem::new("log.level", message));
     }
+    streams::check(&config.streams, &mut problems);
     check_files(&config, &mut problems);
     check_cluster_files(&config, &mut problems);
     problems.extend(broker::file_problems(&config));
@@ -66,19 +67,17 @@ fn to_table(draft: &Draft) -> Table {
     for ((section, key), setting) in &draft.settings {
         keys::section_of(&mut table, section).insert((*key).to_owned(), setting.value.clone());
     }
-    let listener_table = |keys: &std::collections::BTreeMap<&str, Setting>| {
+    let block_table = |block: &Block| {
+        let keys = block.keys.iter();
         Value::Table(
-            keys.iter()
-                .map(|(key, setting)| ((*key).to_owned(), setting.value.clone()))
+            keys.map(|(key, setting)| ((*key).to_owned(), setting.value.clone()))
                 .collect(),
         )
     };
-    let listeners = draft
-        .listeners
-        .iter()
-        .map(|listener| listener_table(&listener.keys))
-        .collect();
-    table.insert(LISTENERS.to_owned(), Value::Array(listeners));
+    for section in LISTS {
+        let blocks = draft.blocks(section).iter().map(block_table).collect();
+        table.insert(section.to_owned(), Value::Array(blocks));
+    }
     table
 }
 
@@ -130,30 +129,26 @@ fn add_problem(problem: Problem, draft: &mut Draft) {
 }
 
 /// The origin of the value at a path, such as `limits.receive_maximum`, `cluster.tls.key`,
-/// `cluster.seeds[1]` or `listeners[0].bind`.
+/// `cluster.seeds[1]`, `listeners[0].bind` or `streams[0]`.
 fn origin_of(path: &str, draft: &Draft) -> Origin {
-    let Some((section, key)) = path.rsplit_once('.') else {
-        return Origin::Default;
-    };
+    let (section, key) = path.rsplit_once('.').unwrap_or((path, ""));
     let key = key.split('[').next().unwrap_or(key);
-    let listener = section
-        .strip_prefix(LISTENERS)
-        .and_then(|rest| rest.strip_prefix('['));
-    let setting = match listener {
-        Some(rest) => {
-            let index = rest.trim_end_matches(']').parse::<usize>().unwrap_or(usize::MAX);
-            let Some(listener) = draft.listeners.get(index) else {
-                return Origin::Default;
-            };
-            return match listener.keys.get(key) {
-                Some(setting) => setting.origin.clone(),
-                None => listener.origin.clone(),
-            };
+    let origin = match section.split_once('[') {
+        Some((list, index)) => {
+            let index = index.trim_end_matches(']').parse::<usize>().unwrap_or(usize::MAX);
+            let block = draft.blocks(list).get(index);
+            block.map(|block| {
+                block
+                    .keys
+                    .get(key)
+                    .map_or(&block.origin, |setting| &setting.origin)
+            })
         }
-        None => draft
-            .settings
-            .iter()
-            .find(|((s, k), _)| *s == section && *k == key),
+        None => {
+            let mut settings = draft.settings.iter();
+            let found = settings.find(|((s, k), _)| *s == section && *k == key);
+            found.map(|(_, setting)| &setting.origin)
+        }
     };
-    setting.map_or(Origin::Default, |(_, setting)| setting.origin.clone())
+    origin.cloned().unwrap_or(Origin::Default)
 }

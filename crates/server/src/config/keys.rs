@@ -2,14 +2,16 @@
 
 use std::sync::LazyLock;
 
-use broker::config::{Config, Key, Listener, SectionReference};
+use broker::config::{Config, Key, Listener, SectionReference, Stream};
 use serde::Deserialize;
 use toml::{Table, Value};
 
 use super::suggest;
 
-/// The only section that is a list.
 pub(super) const LISTENERS: &str = "listeners";
+pub(super) const STREAMS: &str = "streams";
+/// The sections that are lists of blocks.
+pub(super) const LISTS: [&str; 2] = [LISTENERS, STREAMS];
 
 static SECTIONS: LazyLock<Vec<SectionReference>> = LazyLock::new(Config::reference);
 
@@ -60,6 +62,7 @@ pub(super) fn has_right_type(section: &str, key: &str, value: &Value) -> bool {
     let single = Table::from_iter([(key.to_owned(), value.clone())]);
     match section {
         LISTENERS => Listener::deserialize(single).is_ok(),
+        STREAMS => Stream::deserialize(single).is_ok(),
         _ => {
             let mut whole = Table::new();
             *section_of(&mut whole, section) = single;

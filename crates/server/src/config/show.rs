@@ -1,7 +1,6 @@
 //! Prints the effective configuration as TOML with the origin of each value, and the reference of
 //! all keys as Markdown.
 
-use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
 use broker::config::{Config, SectionReference};
@@ -9,7 +8,7 @@ use clap::CommandFactory;
 use toml::{Table, Value};
 
 use super::draft::Setting;
-use super::keys::{self, LISTENERS};
+use super::keys::{self, LISTENERS, LISTS, STREAMS};
 use super::{Loaded, Origin};
 use crate::arguments::Arguments;
 
@@ -19,23 +18,30 @@ impl fmt::Display for Loaded {
     /// The output is a valid configuration file, unless secrets are masked.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let effective = Table::try_from(&self.config).map_err(|_| fmt::Error)?;
-        for (number, section) in keys::sections().iter().enumerate() {
+        for (number, (section, index, values)) in tables(&effective).enumerate() {
             if number > 0 {
                 writeln!(f)?;
             }
-            match section_in(&effective, section.name) {
-                Some(Value::Array(listeners)) => self.show_listeners(f, section, listeners)?,
-                Some(Value::Table(values)) => {
-                    writeln!(f, "[{}]", section.name)?;
-                    show_keys(f, section, values, |key| {
-                        self.draft.settings.get(&(section.name, key))
-                    })?;
-                }
-                _ => {}
+            match index {
+                Some(_) => writeln!(f, "[[{}]]", section.name)?,
+                None => writeln!(f, "[{}]", section.name)?,
             }
+            show_keys(f, section, values, |key| self.setting(section.name, index, key))?;
         }
         Ok(())
     }
+}
+
+/// The sections of a configuration with their values. A list yields each block with its index.
+fn tables(effective: &Table) -> impl Iterator<Item = (&'static SectionReference, Option<usize>, &Table)> {
+    keys::sections().iter().flat_map(|section| {
+        let values: Vec<_> = match section_in(effective, section.name) {
+            Some(Value::Array(blocks)) => (0..).map(Some).zip(blocks).collect(),
+            other => other.map(|values| (None, values)).into_iter().collect(),
+        };
+        let values = values.into_iter();
+        values.filter_map(move |(index, values)| Some((section, index, values.as_table()?)))
+    })
 }
 
 /// Finds a section by its name. `cluster.tls` is nested in `cluster`.
@@ -47,32 +53,6 @@ fn section_in<'a>(effective: &'a Table, name: &str) -> Option<&'a Value> {
 }
 
 impl Loaded {
-    fn show_listeners(
-        &self,
-        f: &mut fmt::Formatter<'_>,
-        section: &SectionReference,
-        listeners: &[Value],
-    ) -> fmt::Result {
-        let no_settings = BTreeMap::new();
-        for (index, listener) in listeners.iter().enumerate() {
-            if index > 0 {
-                writeln!(f)?;
-            }
-            writeln!(f, "[[{LISTENERS}]]")?;
-            let settings = self
-                .draft
-                .listeners
-                .get(index)
-                .map_or(&no_settings, |draft| &draft.keys);
-            if let Value::Table(values) = listener {
-                show_keys(f, section, values, |key| settings.get(key))?;
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Loaded {
     /// The effective configuration for the API: every key with its value and origin. Secrets are
     /// masked.
     pub(crate) fn settings(&self) -> Vec<api::Setting> {
@@ -80,28 +60,23 @@ impl Loaded {
         let Ok(effective) = Table::try_from(&self.config) else {
             return settings;
         };
-        let no_settings = BTreeMap::new();
-        for section in keys::sections() {
-            match section_in(&effective, section.name) {
-                Some(Value::Array(listeners)) => {
-                    for (index, listener) in listeners.iter().enumerate() {
-                        let draft = self.draft.listeners.get(index);
-                        let set = draft.map_or(&no_settings, |draft| &draft.keys);
-                        if let Value::Table(values) = listener {
-                            let name = format!("{LISTENERS}[{index}]");
-                            add_settings(&mut settings, &name, section, values, |key| set.get(key));
-                        }
-                    }
-                }
-                Some(Value::Table(values)) => {
-                    add_settings(&mut settings, section.name, section, values, |key| {
-                        self.draft.settings.get(&(section.name, key))
-                    });
-                }
-                _ => {}
-            }
+        for (section, index, values) in tables(&effective) {
+            let name = match index {
+                Some(index) => format!("{}[{index}]", section.name),
+                None => section.name.to_owned(),
+            };
+            let setting = |key| self.setting(section.name, index, key);
+            add_settings(&mut settings, &name, section, values, setting);
         }
         settings
+    }
+
+    /// The setting of a key, if a source has one. `index` selects a block of a list.
+    fn setting(&self, section: &'static str, index: Option<usize>, key: &'static str) -> Option<&Setting> {
+        match index {
+            Some(index) => self.draft.blocks(section).get(index)?.keys.get(key),
+            None => self.draft.settings.get(&(section, key)),
+        }
     }
 }
 
@@ -225,6 +200,7 @@ one beside the configuration, or `./flotilla-data` if a file that it has found n
 
 Two underscores separate the parts of a name. A variable that differs from a key only in its
 underscores, such as `FLOTILLA_LIMITS__CONNECTIONS_MAX`, has no effect and causes a warning.
+`[[streams]]` cannot be set by variables.
 
 ## Output at start
 
@@ -275,6 +251,38 @@ them.
 | bounds of their queues | after they reconnect |
 | a lower limit of connections | no; nobody is disconnected |
 
+## Declare streams and groups
+
+```toml
+[[streams]]
+name = \"telemetry\"
+filters = [\"sensors/#\", \"meters/+/reading\"]
+keep_for = \"7d\"
+bytes_max = \"10GiB\"
+
+[[streams]]
+name = \"$share/workers/jobs/#\"
+keep_for = \"1d\"
+deliveries_max = 5
+```
+
+The node declares each [block](#streams) in the cluster, as `flotilla ctl streams declare` and
+`flotilla ctl shares declare` do. It does so in the background: when it is ready, and after each
+reload. Messages that arrive before the first declaration are not stored.
+`flotilla_config_streams_undeclared` is 0 when all blocks are declared.
+
+| situation | effect |
+| --- | --- |
+| A block is added or changed. | The next reload declares it. A lower `keep_for` or `bytes_max` deletes messages. |
+| A block is removed. | Nothing is deleted. The stream collects until `flotilla ctl streams delete` or `flotilla ctl shares delete`. |
+| `partitions` or `key` differ from the existing stream. | The node logs an error, leaves this stream as it is, and declares the others. |
+| The cluster is unavailable, or an upgrade is not complete. | The node logs a warning, and retries each second. |
+| Nodes have different blocks for one name. | The last node to start or reload wins. Nodes do not repeat their declarations in between. |
+| `flotilla ctl` changes or deletes a stream that has a block. | That holds until a node starts or reloads, also for a renewed certificate. Change the block instead. |
+
+With [tenants](tenants.md), names and filters have the tenant's prefix: the stream `acme/telemetry`
+with the filter `acme/sensors/#`, and the group `$share/workers/acme/jobs/#`.
+
 ## Keys that must agree between nodes
 
 Keys marked with `≡` need the same value on all nodes. A rolling restart can change them, except
@@ -319,14 +327,14 @@ pub(crate) fn reference() -> String {
 
 fn write_section(text: &mut String, section: &SectionReference) -> fmt::Result {
     match section.name {
-        LISTENERS => writeln!(text, "\n## `[[listeners]]`\n")?,
+        name if LISTS.contains(&name) => writeln!(text, "\n## `[[{name}]]`\n")?,
         name => writeln!(text, "\n## `[{name}]`\n")?,
     }
     writeln!(text, "{}\n", with_links(&section.documentation))?;
     writeln!(text, "| key | value | default | bounds | meaning |")?;
     writeln!(text, "| --- | --- | --- | --- | --- |")?;
     for key in &section.keys {
-        let required = section.name == LISTENERS && key.name == "bind";
+        let required = matches!((section.name, key.name), (LISTENERS, "bind") | (STREAMS, "name"));
         let default = match &key.default {
             Some(_) if required => "required".to_owned(),
             Some(value) => format!("`{value}`"),

@@ -289,6 +289,78 @@ bind = 'localhost'
 }
 
 #[test]
+fn mistakes_in_streams_name_their_line_key_and_value() {
+    let group = "name = '$share/workers/jobs'";
+    for (block, expected) in [
+        ("filters = ['a']", "1: streams[0].name: is missing"),
+        ("name = 'a'", "1: streams[0].filters: is missing"),
+        (
+            "name = '$stream/a'",
+            "2: streams[0].name: \"$stream/a\" starts with `$`",
+        ),
+        (
+            "name = '$share/a'",
+            "2: streams[0].name: \"$share/a\" is not a valid",
+        ),
+        (
+            "name = 'a'\nfilters = ['b', 'c/#/d']",
+            "3: streams[0].filters: \"c/#/d\" is not a valid",
+        ),
+        (
+            "name = 'a'\nfilters = 'b'",
+            "3: streams[0].filters: 'b' is not valid; expected: list",
+        ),
+        (
+            "name = 'a'\nfilters = ['b']\ndeliveries_max = 5",
+            "4: streams[0].deliveries_max: 5 has no effect",
+        ),
+        (
+            &format!("{group}\nfilters = ['b']"),
+            "3: streams[0].filters: [\"b\"] has no effect",
+        ),
+        (
+            &format!("{group}\npartitions = 17"),
+            "3: streams[0].partitions: 17 is out of range (1 to 16)",
+        ),
+        (
+            &format!("{group}\nkey = 'user'"),
+            "3: streams[0].key: 'user' is not valid; expected: \"client\"",
+        ),
+        (
+            &format!("{group}\nkeep_for = 7"),
+            "3: streams[0].keep_for: 7 is not valid; expected: duration",
+        ),
+        (
+            &format!("{group}\nfilter = ['b']"),
+            "3: streams[0].filter: unknown key; did you mean `filters`?",
+        ),
+        // The cluster's own check finds this one.
+        ("name = 'a+b'\nfilters = ['b']", "1: streams[0]: "),
+    ] {
+        let mistakes = mistakes_in_file(&format!("[[streams]]\n{block}"));
+        assert_eq!(mistakes.len(), 1, "{block}: {mistakes:?}");
+        let expected = format!("flotilla.toml:{expected}");
+        assert!(mistakes[0].starts_with(&expected), "{block}: {mistakes:?}");
+    }
+    let sources = Sources {
+        environment: &[("FLOTILLA__STREAMS__NAME", "a")],
+        ..Sources::default()
+    };
+    assert!(sources.mistakes()[0].contains("cannot be set by a variable"));
+}
+
+#[test]
+fn streams_of_the_reference_are_valid_and_shown_as_a_file() {
+    let reference = reference();
+    let (_, section) = reference.split_once("## Declare streams and groups").unwrap();
+    let example = section.split("```").nth(1).unwrap().strip_prefix("toml").unwrap();
+    let loaded = from_text(Path::new("flotilla.toml"), example).unwrap();
+    assert_eq!(loaded.config.streams.len(), 2);
+    let shown = from_text(Path::new("shown.toml"), &loaded.to_string()).unwrap();
+    assert_eq!(shown.config, loaded.config);
+}
+
+#[test]
 fn each_kind_of_mistake_has_its_message() {
     for (file, expected) in [
         (

@@ -1,0 +1,136 @@
+//! Declares the `[[streams]]` of the configuration in the cluster: once the node is ready, and after
+//! each reload. It is never repeated in between, so nodes with different files do not fight.
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use admin::SharedBroker;
+use broker::Broker;
+use broker::config::{Problem, Stream, StreamKey};
+use cluster::proto::DeclareStream;
+use cluster::{Cluster, StreamError};
+use metrics::{Gauge, describe_gauge, gauge};
+use tokio::sync::watch;
+use tracing::{error, info, warn};
+
+const READY_POLL: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Handle of the task that declares streams. The task ends with this value.
+pub(crate) struct Declarer(watch::Sender<Vec<Stream>>);
+
+impl Declarer {
+    /// Starts to declare these streams in the background.
+    pub(crate) fn start(streams: Vec<Stream>, broker: SharedBroker) -> Self {
+        let (sender, receiver) = watch::channel(streams);
+        tokio::spawn(run(receiver, broker));
+        Self(sender)
+    }
+
+    /// Declares these streams, in place of those that are still waiting.
+    pub(crate) fn declare(&self, streams: Vec<Stream>) {
+        self.0.send_replace(streams);
+    }
+}
+
+/// Adds the cluster's objections to blocks that have no other problem.
+pub(crate) fn check(streams: &[Stream], problems: &mut Vec<Problem>) {
+    for (index, stream) in streams.iter().enumerate() {
+        let block = format!("streams[{index}].");
+        if problems.iter().any(|problem| problem.path.starts_with(&block)) {
+            continue;
+        }
+        if let Err(message) = cluster::check_declaration(&stream.cluster_name(), &declaration(stream)) {
+            problems.push(Problem::new(format!("streams[{index}]"), message));
+        }
+    }
+}
+
+fn declaration(stream: &Stream) -> DeclareStream {
+    DeclareStream {
+        filters: stream.filters.clone(),
+        partitions: stream.partitions,
+        is_keyed_by_topic: stream.key.map(|key| key == StreamKey::Topic),
+        keep_for_ms: u64::try_from(stream.keep_for.get().as_millis()).unwrap_or(u64::MAX),
+        bytes_max: stream.bytes_max.get(),
+        deliveries_max: stream.deliveries_max.unwrap_or(0),
+    }
+}
+
+async fn run(mut configured: watch::Receiver<Vec<Stream>>, broker: SharedBroker) {
+    describe_gauge!(
+        "flotilla_config_streams_undeclared",
+        "Streams and groups of the configuration that are not declared yet, or that the cluster has refused"
+    );
+    let undeclared = gauge!("flotilla_config_streams_undeclared");
+    loop {
+        let streams = configured.borrow_and_update().clone();
+        undeclared.set(streams.len() as f64);
+        let declaring = async {
+            declare_all(&streams, &broker, &undeclared).await;
+            std::future::pending().await
+        };
+        let changed = tokio::select! {
+            changed = configured.changed() => changed,
+            never = declaring => never,
+        };
+        if changed.is_err() {
+            return;
+        }
+    }
+}
+
+/// Declares one stream after the other. A refused one does not hold up the others.
+async fn declare_all(streams: &[Stream], broker: &SharedBroker, undeclared: &Gauge) {
+    let mut declared = 0;
+    for stream in streams {
+        match declare_when_possible(stream, broker).await {
+            Some(Ok(())) => {
+                declared += 1;
+                undeclared.decrement(1.0);
+            }
+            Some(Err(error)) => error!(
+                stream = ?stream.name,
+                %error,
+                "cannot declare a stream of the configuration: correct its [[streams]] block"
+            ),
+            None => return,
+        }
+    }
+    if !streams.is_empty() {
+        let refused = streams.len() - declared;
+        info!(declared, refused, "streams of the configuration declared");
+    }
+}
+
+/// Retries while the cluster is unavailable or has an older protocol. `None`: the node has stopped.
+async fn declare_when_possible(stream: &Stream, broker: &SharedBroker) -> Option<Result<(), StreamError>> {
+    let (name, mut has_warned) = (stream.cluster_name(), false);
+    loop {
+        let cluster = ready_cluster(broker).await?;
+        match cluster.streams().declare(&name, declaration(stream)).await {
+            // `NotFound`: it was deleted at the same moment.
+            Err(error @ (StreamError::Unavailable(_) | StreamError::OldProtocol | StreamError::NotFound)) => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    warn!(stream = ?name, %error, "cannot declare a stream of the configuration yet: retrying");
+                }
+            }
+            result => return Some(result.map(drop)),
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Waits until the node is ready. `None`: it has stopped.
+async fn ready_cluster(broker: &SharedBroker) -> Option<Cluster> {
+    loop {
+        let cluster = {
+            let broker = broker.read().unwrap_or_else(PoisonError::into_inner);
+            broker.as_ref().map(Broker::cluster)?
+        };
+        if cluster.is_ready() {
+            return Some(cluster);
+        }
+        tokio::time::sleep(READY_POLL).await;
+    }
+}
