@@ -45,6 +45,7 @@ pub(crate) const FILES: &[(&str, &str, &str)] = files!(
     "retained.js" => JAVASCRIPT,
     "routes.js" => JAVASCRIPT,
     "rules.js" => JAVASCRIPT,
+    "streams.js" => JAVASCRIPT,
     "theme.js" => JAVASCRIPT,
     "trace.js" => JAVASCRIPT,
     "transfer.js" => JAVASCRIPT,

@@ -1,6 +1,7 @@
 //! The last hour of the cluster, for `GET /api/v1/history`. Every node samples the overview of the
 //! whole cluster, so the history of a failed node is available on the others.
 
+mod backlog;
 mod file;
 mod incidents;
 mod sample;
@@ -14,7 +15,10 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, timeout};
 use tracing::debug;
 
+use self::backlog::Backlogs;
 use self::sample::Sampler;
+use crate::node::Node;
+use crate::routes::overview;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const RETENTION: Duration = Duration::from_secs(3600);
@@ -47,34 +51,36 @@ impl Recorder {
 
     /// Continues the history in `path`, until the future is dropped. A slow or full disk does not
     /// delay the samples in memory.
-    pub(crate) async fn record<F, E>(self, overview: impl Fn() -> F, path: PathBuf)
-    where
-        F: Future<Output = Result<Overview, E>>,
-    {
+    pub(crate) async fn record(self, node: &Node, path: PathBuf) {
         for sample in file::load(&path).await {
             self.0.send_modify(|samples| add(samples, sample));
         }
         self.0.send_modify(|samples| trim(samples, now_ms()));
         tokio::join!(
-            self.take_samples(overview),
+            self.take_samples(node),
             file::save_changes(&path, self.0.subscribe())
         );
     }
 
-    async fn take_samples<F, E>(&self, overview: impl Fn() -> F)
-    where
-        F: Future<Output = Result<Overview, E>>,
-    {
+    async fn take_samples(&self, node: &Node) {
         let mut sampler = Sampler::new(!self.0.borrow().is_empty());
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let (at, at_ms) = (Instant::now(), now_ms());
-            match timeout(INTERVAL, overview()).await {
+            let (overview, backlogs) = tokio::join!(
+                timeout(INTERVAL, overview::current(node)),
+                Backlogs::current(node)
+            );
+            match overview {
                 Ok(Ok(overview)) if is_starting(&overview) => {}
                 Ok(Ok(overview)) => {
-                    let sample = sampler.sample(overview, at, at_ms);
+                    let sample = Sample {
+                        backlog: backlogs.total,
+                        backlogs: backlogs.largest,
+                        ..sampler.sample(overview, at, at_ms)
+                    };
                     self.0.send_modify(|samples| add(samples, sample));
                 }
                 _ => debug!("overview unavailable: the history has a gap"),

@@ -15,6 +15,7 @@ mod openapi;
 mod process;
 mod routes;
 mod runbooks;
+mod stream_metrics;
 
 use std::io;
 use std::net::SocketAddr;
@@ -89,6 +90,7 @@ impl Tokens {
 #[derive(Clone)]
 struct Shared {
     health: Arc<Health>,
+    node: NodeCell,
     metrics: PrometheusHandle,
     /// Held while metrics are rendered. Frequent requests are served one by one, so that they
     /// cannot occupy all threads.
@@ -110,14 +112,15 @@ impl Admin {
         let address = listener.local_addr()?;
         let (stop, mut stopping) = watch::channel(false);
         let upkeep = tokio::spawn(run_upkeep(metrics.clone()));
+        let (node, history) = (NodeCell::default(), history::Recorder::default());
         let shared = Shared {
             health,
+            node: Arc::clone(&node),
             metrics,
             rendering: Arc::default(),
             build,
             started: Instant::now(),
         };
-        let (node, history) = (NodeCell::default(), history::Recorder::default());
         let access = access::CurrentAccess::new(access);
         let api = Router::from(routes::all())
             .route("/api/{*path}", any(routes::unknown))
@@ -159,7 +162,7 @@ impl Admin {
         let node = Arc::clone(self.node.get_or_init(|| Arc::new(node)));
         let file = node.config.node.data_dir.join("history.jsonl");
         let history = self.history.clone();
-        let recording = async move { history.record(|| routes::overview::current(&node), file).await };
+        let recording = async move { history.record(&node, file).await };
         let mut stopping = self.stop.subscribe();
         tokio::spawn(async move {
             tokio::select! {
@@ -222,6 +225,9 @@ async fn startupz(State(shared): State<Shared>, parameters: Parameters) -> impl 
 async fn metrics(State(shared): State<Shared>) -> impl IntoResponse {
     let _guard = shared.rendering.lock().await;
     let mut text = shared.metrics.render();
+    if let Some(node) = shared.node.get() {
+        stream_metrics::write(&mut text, node);
+    }
     process::write_build_info(&mut text, &shared.build);
     process::write_metrics(&mut text, shared.started.elapsed());
     process::write_runtime(&mut text, &tokio::runtime::Handle::current().metrics());

@@ -109,11 +109,13 @@ pub(crate) fn write_runtime(text: &mut String, runtime: &RuntimeMetrics) {
     }
 }
 
-fn head(text: &mut String, name: &str, kind: &str, help: &str) {
+/// Appends the description and the type of a metric.
+pub(crate) fn head(text: &mut String, name: &str, kind: &str, help: &str) {
     let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
 }
 
-fn sample(text: &mut String, (name, kind, help): (&str, &str, &str), value: Option<impl Display>) {
+/// Appends a metric without labels, if it has a value.
+pub(crate) fn sample(text: &mut String, (name, kind, help): (&str, &str, &str), value: Option<impl Display>) {
     if let Some(value) = value {
         head(text, name, kind, help);
         let _ = writeln!(text, "{name} {value}");

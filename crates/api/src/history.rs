@@ -1,5 +1,7 @@
 //! The last hour of the cluster, as one node has recorded it.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -45,6 +47,13 @@ pub struct Sample {
     /// Messages queued for sessions.
     #[schema(required)]
     pub queued_messages: u64,
+    /// Unfinished messages of all groups of shared subscriptions. `None` if a partition did not
+    /// answer.
+    #[schema(required)]
+    pub backlog: Option<u64>,
+    /// The largest backlogs by the name of their group, at most 16. Empty ones are left out.
+    #[schema(required)]
+    pub backlogs: BTreeMap<String, u64>,
     /// Resident memory of the node that uses the most.
     #[schema(required)]
     pub resident_bytes_max: u64,

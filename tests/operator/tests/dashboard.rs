@@ -3,6 +3,7 @@
 
 mod access;
 mod operations;
+mod streams;
 
 use std::net::SocketAddr;
 
@@ -76,6 +77,7 @@ async fn every_page_shows_its_data_at_any_width() -> Result<()> {
         ("console", "Nothing yet"),
         ("node", "Only what was set"),
         ("routes/table", "$share/workers/jobs"),
+        ("streams", "No streams"),
         ("refusals", "No refusals"),
         ("users", "No users in the cluster"),
         ("groups", "No groups"),

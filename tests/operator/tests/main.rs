@@ -2,12 +2,14 @@
 
 mod admin_address;
 mod api;
+mod configured_streams;
 mod ctl;
 mod dashboard;
 mod drain;
 mod refusals;
 mod reload;
 mod roles;
+mod streams;
 mod systemd;
 mod three_nodes;
 mod trace;

@@ -14,6 +14,7 @@ import { refusals } from './refusals.js';
 import { retained } from './retained.js';
 import { routes } from './routes.js';
 import { rules } from './rules.js';
+import { streams } from './streams.js';
 import { themeSwitch } from './theme.js';
 import { users } from './users.js';
 import { banner, documentLink, hint, input, prose } from './widgets.js';
@@ -26,6 +27,7 @@ const SECTIONS = {
     ['clients', 'Clients', clients],
     ['refusals', 'Refusals', refusals],
     ['routes', 'Topics', routes],
+    ['streams', 'Streams', streams],
     ['retained', 'Retained', retained],
   ],
   Access: [

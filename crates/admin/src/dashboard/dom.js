@@ -64,6 +64,7 @@ const ICONS = {
   clients: 'M9 3h6a2 2 0 0 1 2 2v14a2 2 0 0 1-2 2H9a2 2 0 0 1-2-2V5a2 2 0 0 1 2-2zM11 17.5h2',
   routes: 'M6 4v9a4 4 0 0 0 4 4h8M14 13l4 4-4 4M6 8h12M15 5l3 3-3 3',
   retained: 'M4 7l2-3h12l2 3v12a1 1 0 0 1-1 1H5a1 1 0 0 1-1-1zM4 8h16M10 12h4',
+  streams: 'M3 7c3-3 6 3 9 0s6 3 9 0M3 12c3-3 6 3 9 0s6 3 9 0M3 17c3-3 6 3 9 0s6 3 9 0',
   console: 'M4 5h16v14H4zM8 10l3 2.5L8 15M13 15h4',
   node: 'M4 5h16v6H4zM4 13h16v6H4zM7.5 8h.01M7.5 16h.01M11 8h5M11 16h5',
   search: 'M10.5 4a6.5 6.5 0 1 0 0 13 6.5 6.5 0 0 0 0-13zM15.5 15.5L20 20',

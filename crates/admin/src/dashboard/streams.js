@@ -1,0 +1,266 @@
+// Page of streams and of the groups of shared subscriptions: all of them, or one in detail.
+
+import { ask } from './api.js';
+import { h, icon, update } from './dom.js';
+import { bytes, counted, short, span, whole } from './format.js';
+import { HOUR_MS, loadHistory, period } from './history.js';
+import { onLive } from './live.js';
+import { plot } from './plot.js';
+import {
+  banner,
+  body,
+  card,
+  clientLink,
+  command,
+  empty,
+  facts,
+  heading,
+  hint,
+  link,
+  mono,
+  pill,
+  prose,
+  searchField,
+  table,
+} from './widgets.js';
+
+/// Rows of a table. The search finds the others.
+const ROWS_MAX = 100;
+const NAME = [
+  'Name',
+  (one) => [link(mono(one.name), 'streams', { name: one.name }), incomplete(one)],
+  'text',
+];
+const OLDEST = ['Oldest', (one) => span(one.oldest_age_seconds), 'num'];
+const APPENDED = ['In/s', (one) => short(one.appended_per_second), 'num'];
+const SIZE = ['Size', (one) => bytes(one.bytes), 'num'];
+const GROUP_COLUMNS = [
+  NAME,
+  ['Backlog', (one) => whole(one.backlog), 'num'],
+  OLDEST,
+  APPENDED,
+  ['Done/s', (one) => short(one.finished_per_second), 'num'],
+  ['Members', (one) => whole(one.members.length), 'num'],
+  ['Dead letters', (one) => (one.dead_letters ? pill('warn', whole(one.dead_letters)) : 0), 'num'],
+  SIZE,
+];
+const STREAM_COLUMNS = [
+  NAME,
+  ['Filters', (one) => filterList(one.filters), 'text wide'],
+  ['Messages', (one) => whole(one.messages), 'num'],
+  OLDEST,
+  APPENDED,
+  SIZE,
+];
+const MEMBER_COLUMNS = [
+  ['Client', (member) => clientLink(member.client_id), 'text'],
+  ['Unfinished', (member) => whole(member.unfinished), 'num'],
+];
+
+export function streams(page, query) {
+  return query.name ? streamPage(page, query.name) : listPage(page, query);
+}
+
+function listPage(page, query) {
+  const [notice, groups, others] = [h('div', { class: 'optional' }), h('div'), h('div')];
+  const chart = backlogCard('Backlog of all groups', (sample) => sample.backlog ?? undefined);
+  const search = searchField('Part of a name', query.filter);
+  const field = search.querySelector('input');
+  let known = null;
+  page.append(
+    heading('Streams', 'Backlogs of shared subscriptions, and streams that clients can replay.', search),
+    notice,
+    chart.element,
+    card('Groups', hint('largest backlog first'), groups),
+    card('Streams', null, others),
+  );
+
+  function draw() {
+    if (!known) return;
+    const text = field.value.trim();
+    const found = (kind) => known.filter((one) => one.kind === kind && one.name.includes(text));
+    const noGroups = text
+      ? empty('No group matches', null, 'search')
+      : empty('No groups', prose('A persistent session starts one: `$share/NAME/FILTER`, QoS 1.'), 'streams');
+    const noStreams = text
+      ? empty('No stream matches', null, 'search')
+      : empty('No streams', prose('Add one with `flotilla ctl streams declare`.'), 'streams');
+    const largestFirst = found('group').sort((a, b) => b.backlog - a.backlog);
+    update(groups, rows(GROUP_COLUMNS, largestFirst, noGroups));
+    update(others, rows(STREAM_COLUMNS, found('stream'), noStreams));
+  }
+
+  field.addEventListener('input', () => {
+    history.replaceState(null, '', link('', 'streams', { filter: field.value.trim() }).hash);
+    draw();
+  });
+  return watch({}, chart, ({ streams: all, error }) => {
+    update(notice, error && banner('bad', 'Cannot load the streams: ', prose(error.message)));
+    known = all ?? known;
+    draw();
+  });
+}
+
+function streamPage(page, name) {
+  const [state, details] = [h('span'), h('div', { class: 'stack' })];
+  const [notice, tiles] = [h('div', { class: 'optional' }), h('div', { class: 'tiles optional' })];
+  const chart = backlogCard('Backlog', (sample) => backlogIn(sample, name));
+  const deadLetters = deadLetterCard(name);
+  chart.element.hidden = deadLetters.hidden = true;
+  page.append(
+    h('a', { href: '#/streams', class: 'back small' }, icon('back'), 'All streams'),
+    heading(mono(name), state),
+    notice,
+    tiles,
+    chart.element,
+    details,
+    deadLetters,
+  );
+  return watch({ name }, chart, ({ streams: [one] = [], error }) => {
+    const isPartial = one && !one.is_complete;
+    const problem =
+      error?.message ?? (isPartial && 'Some partitions did not respond: their messages are not counted.');
+    update(notice, problem && banner(error ? 'bad' : 'warn', problem));
+    // After another failure, the last numbers stay.
+    if (!one && error?.status !== 404) return;
+    chart.element.hidden = one?.kind !== 'group';
+    deadLetters.hidden = !one?.dead_letters;
+    update(state, one && description(one));
+    update(tiles, one && tileTexts(one).map(tile));
+    update(details, one && detailCards(one));
+  });
+}
+
+/// Requests streams and history with each overview, one request at a time. Returns a function that
+/// ends this.
+function watch(query, chart, tell) {
+  let requesting = false;
+  return onLive(async () => {
+    if (requesting) return;
+    requesting = true;
+    // The frame reports a node that does not respond; the chart keeps its last samples.
+    const drawn = loadHistory().then(chart.draw, chart.draw);
+    const [response] = await Promise.all([ask('streams', { query }).catch((error) => ({ error })), drawn]);
+    requesting = false;
+    tell(response);
+  });
+}
+
+function backlogCard(title, value) {
+  const chart = plot({ title, lines: [{ name: 'backlog', colour: 'var(--node-1)', value }] });
+  return {
+    element: card(title, hint('unfinished messages, last hour'), body(chart.element)),
+    draw: () => chart.set(period(HOUR_MS)),
+  };
+}
+
+/// A sample names only the largest backlogs. Another one is empty if those add up to the total,
+/// and otherwise unknown.
+function backlogIn({ backlog, backlogs = {} }, name) {
+  if (Object.hasOwn(backlogs, name)) return backlogs[name];
+  return Object.values(backlogs).reduce((sum, one) => sum + one, 0) === backlog ? 0 : undefined;
+}
+
+function rows(columns, items, nothing) {
+  if (!items.length) return nothing;
+  return [
+    table(columns, items.slice(0, ROWS_MAX)),
+    items.length > ROWS_MAX &&
+      h('div', { class: 'foot-note' }, `${ROWS_MAX} of ${whole(items.length)} shown.`),
+  ];
+}
+
+function incomplete({ is_complete }) {
+  return !is_complete && [' ', pill('warn', 'incomplete')];
+}
+
+function filterList(filters) {
+  return filters.map((filter, index) => [index > 0 && ', ', mono(filter)]);
+}
+
+function description({ kind, is_declared }) {
+  if (kind === 'stream') return 'Declared stream';
+  return is_declared
+    ? 'Declared group: it collects without members'
+    : 'Automatic group: it ends with its last member';
+}
+
+/// Label, value and note of each tile.
+function tileTexts(one) {
+  const rate = (label, value, total) => [
+    label,
+    [short(value), h('small', {}, '/s')],
+    `${whole(total)} in total`,
+  ];
+  const appended = rate('Messages in', one.appended_per_second, one.appended_total);
+  const oldest = (note) => ['Oldest message', span(one.oldest_age_seconds), note];
+  if (one.kind === 'stream') {
+    const limit = one.bytes_max ? `of ${bytes(one.bytes_max)}` : 'limited by the disk';
+    return [
+      ['Messages', short(one.messages), 'stored'],
+      oldest('stored'),
+      appended,
+      ['Size', bytes(one.bytes), limit],
+    ];
+  }
+  return [
+    ['Backlog', short(one.backlog), 'unfinished messages'],
+    oldest('unfinished'),
+    appended,
+    rate('Messages done', one.finished_per_second, one.finished_total),
+  ];
+}
+
+function tile([label, value, note]) {
+  return h(
+    'section',
+    { class: 'card tile figure' },
+    h('div', { class: 'label' }, label),
+    h('div', { class: 'value' }, value),
+    h('div', { class: 'note clip' }, note),
+  );
+}
+
+function detailCards(one) {
+  const settings = card('Details', null, body(settingFacts(one)));
+  if (one.kind === 'stream') return settings;
+  const members = one.members.toSorted((a, b) => b.unfinished - a.unfinished);
+  const nobody = empty('No connected members', 'The backlog waits for the next one.', 'clients');
+  return h(
+    'div',
+    { class: 'half' },
+    card('Members', hint('most unfinished messages first'), rows(MEMBER_COLUMNS, members, nobody)),
+    settings,
+  );
+}
+
+function settingFacts(one) {
+  const isGroup = one.kind === 'group';
+  const keptFor = one.keep_for_seconds ? span(one.keep_for_seconds) : null;
+  return facts({
+    Filters: filterList(one.filters),
+    Partitions: `${one.partitions}, by ${one.key === 'topic' ? 'topic' : 'publisher'}`,
+    Stored: `${counted(one.messages, 'message')} (${bytes(one.bytes)})`,
+    'Size limit': one.bytes_max ? bytes(one.bytes_max) : 'only the disk',
+    'Kept for': isGroup ? `until finished${keptFor ? `, at least ${keptFor}` : ''}` : (keptFor ?? 'no limit'),
+    Dropped: isGroup && whole(one.dropped_total),
+    'Dead letters': isGroup && `${whole(one.dead_letters)} (after ${one.deliveries_max} failed deliveries)`,
+  });
+}
+
+function deadLetterCard(name) {
+  const quoted = `'${name.replaceAll("'", "'\\''")}'`;
+  return card(
+    'This group has dead letters',
+    null,
+    body(
+      h(
+        'div',
+        { class: 'stack tight' },
+        h('p', { class: 'soft' }, 'List them, and requeue them when their cause is fixed:'),
+        command(`flotilla ctl shares dead-letters list ${quoted}`),
+        command(`flotilla ctl shares dead-letters requeue ${quoted} --all`),
+      ),
+    ),
+  );
+}

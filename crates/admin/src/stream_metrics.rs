@@ -1,0 +1,319 @@
+//! Metrics of streams and groups. They are rendered for each request, so that no series outlives
+//! its stream or this node's leadership.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+use std::fmt::Write;
+use std::sync::Arc;
+
+use cluster::proto::{NodeStreams, PartitionFacts, Stream};
+
+use crate::node::Node;
+use crate::process::{head, sample};
+
+/// Members of one group that get a series of their own on this node.
+const MEMBERS_MAX: usize = 32;
+
+/// A partition that this node leads.
+struct Partition<'a> {
+    stream: &'a Stream,
+    index: usize,
+    facts: &'a PartitionFacts,
+    now_ms: u64,
+}
+
+/// A metric with a series for each partition that has a value.
+struct Family {
+    name: &'static str,
+    kind: &'static str,
+    help: &'static str,
+    value: fn(&Partition<'_>) -> Option<u64>,
+}
+
+const FAMILIES: [Family; 10] = [
+    Family {
+        name: "flotilla_stream_backlog_messages",
+        kind: "gauge",
+        help: "Unfinished messages in a partition of a group.",
+        value: |partition| partition.of_group(partition.facts.backlog),
+    },
+    Family {
+        name: "flotilla_stream_backlog_bytes",
+        kind: "gauge",
+        help: "Size of the unfinished messages in a partition of a group, estimated from the average.",
+        value: |partition| partition.of_group(partition.backlog_bytes()),
+    },
+    Family {
+        name: "flotilla_stream_oldest_message_age_seconds",
+        kind: "gauge",
+        help: "Age of the oldest message in a partition; for a group, of the oldest unfinished one. 0: none.",
+        value: |partition| Some(partition.oldest_age_s()),
+    },
+    Family {
+        name: "flotilla_stream_stored_messages",
+        kind: "gauge",
+        help: "Messages stored in a partition, including finished ones that a group keeps.",
+        value: |partition| Some(partition.facts.messages),
+    },
+    Family {
+        name: "flotilla_stream_stored_bytes",
+        kind: "gauge",
+        help: "Size of the messages and dead letters in a partition.",
+        value: |partition| Some(partition.facts.bytes),
+    },
+    Family {
+        name: "flotilla_stream_limit_bytes",
+        kind: "gauge",
+        help: "`bytes_max` of a stream or group, divided by its partitions: the sum is the limit. Absent without one.",
+        value: |partition| partition.limit_bytes(),
+    },
+    Family {
+        name: "flotilla_stream_dead_letters",
+        kind: "gauge",
+        help: "Dead letters in a partition of a group.",
+        value: |partition| partition.of_group(partition.facts.dead_letters),
+    },
+    Family {
+        name: "flotilla_stream_messages_appended_total",
+        kind: "counter",
+        help: "Messages appended to a partition since its creation.",
+        value: |partition| Some(partition.facts.appended_total),
+    },
+    Family {
+        name: "flotilla_stream_messages_finished_total",
+        kind: "counter",
+        help: "Messages of a partition that its group has finished.",
+        value: |partition| partition.of_group(partition.facts.finished_total),
+    },
+    Family {
+        name: "flotilla_stream_messages_dropped_total",
+        kind: "counter",
+        help: "Messages that a group has lost from a partition: at a limit, by expiry, or because no member accepts them.",
+        value: |partition| partition.of_group(partition.facts.dropped_total),
+    },
+];
+
+/// Appends the metrics of this node's partitions. A node that is stopping has none.
+pub(crate) fn write(text: &mut String, node: &Node) {
+    let Ok(operator) = node.operator() else { return };
+    let streams = operator.cluster().streams();
+    // A node without a lease may still believe that it leads, while another one has taken over.
+    let known = match operator.cluster().is_ready() {
+        true => streams.all(),
+        false => Vec::new(),
+    };
+    render(text, &known, &streams.local_facts(), operator.wall_ms());
+}
+
+fn render(text: &mut String, streams: &[Arc<Stream>], local: &NodeStreams, now_ms: u64) {
+    let used: u64 = local.partitions.iter().map(|facts| facts.bytes).sum();
+    let help = "Size of all partitions of streams and groups that this node has a replica of.";
+    sample(
+        text,
+        ("flotilla_stream_disk_used_bytes", "gauge", help),
+        Some(used),
+    );
+    let help = "Space for all streams and groups on this node, from `queues.disk_bytes_max`.";
+    // 0: the node has not measured its volume yet.
+    let limit = Some(local.bytes_max).filter(|bytes| *bytes > 0);
+    sample(text, ("flotilla_stream_disk_limit_bytes", "gauge", help), limit);
+
+    let partitions = led_partitions(streams, local, now_ms);
+    let labels: Vec<String> = partitions.iter().map(Partition::labels).collect();
+    for family in &FAMILIES {
+        head(text, family.name, family.kind, family.help);
+        for (partition, labels) in partitions.iter().zip(&labels) {
+            if let Some(value) = (family.value)(partition) {
+                // Writing to a String cannot fail.
+                let _ = writeln!(text, "{}{{{labels}}} {value}", family.name);
+            }
+        }
+    }
+    write_members(text, &partitions);
+}
+
+/// The partitions that this node leads, ordered by stream. Those of deleted streams are left out.
+fn led_partitions<'a>(streams: &'a [Arc<Stream>], local: &'a NodeStreams, now_ms: u64) -> Vec<Partition<'a>> {
+    let led = local.partitions.iter().filter(|facts| facts.leads);
+    let led: HashMap<_, _> = led.map(|facts| ((facts.stream, facts.shard), facts)).collect();
+    let mut partitions = Vec::new();
+    for stream in streams {
+        for (index, shard) in stream.shards.iter().enumerate() {
+            partitions.extend(led.get(&(stream.id, *shard)).map(|facts| Partition {
+                stream,
+                index,
+                facts,
+                now_ms,
+            }));
+        }
+    }
+    partitions
+}
+
+fn write_members(text: &mut String, partitions: &[Partition<'_>]) {
+    let name = "flotilla_stream_member_unfinished_messages";
+    let help = "Messages that a connected member of a group holds, from the partitions that this node leads.";
+    head(text, name, "gauge", help);
+    for group in partitions.chunk_by(|one, other| one.stream.id == other.stream.id) {
+        let stream = escaped(&group[0].stream.name);
+        for (member, unfinished) in members(group) {
+            let member = escaped(member);
+            let _ = writeln!(
+                text,
+                "{name}{{stream=\"{stream}\",member=\"{member}\"}} {unfinished}"
+            );
+        }
+    }
+}
+
+/// The members with the most unfinished messages. The sum of all others has an empty client id.
+fn members<'a>(group: &[Partition<'a>]) -> Vec<(&'a str, u64)> {
+    let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
+    for member in group.iter().flat_map(|partition| &partition.facts.members) {
+        *sums.entry(&member.client).or_default() += member.unfinished;
+    }
+    let mut members = Vec::from_iter(sums);
+    members.sort_by_key(|(_, unfinished)| Reverse(*unfinished));
+    if members.len() > MEMBERS_MAX {
+        let others = members
+            .drain(MEMBERS_MAX..)
+            .map(|(_, unfinished)| unfinished)
+            .sum();
+        members.push(("", others));
+    }
+    members
+}
+
+impl Partition<'_> {
+    fn labels(&self) -> String {
+        let kind = if self.stream.is_group() { "group" } else { "stream" };
+        let (stream, index) = (escaped(&self.stream.name), self.index);
+        format!("stream=\"{stream}\",kind=\"{kind}\",partition=\"{index}\"")
+    }
+
+    fn of_group(&self, value: u64) -> Option<u64> {
+        self.stream.is_group().then_some(value)
+    }
+
+    fn backlog_bytes(&self) -> u64 {
+        let facts = self.facts;
+        let stored = (facts.messages + facts.dead_letters).max(facts.backlog).max(1);
+        (u128::from(facts.bytes) * u128::from(facts.backlog) / u128::from(stored)) as u64
+    }
+
+    fn oldest_age_s(&self) -> u64 {
+        match self.facts.oldest_ms {
+            0 => 0,
+            oldest_ms => self.now_ms.saturating_sub(oldest_ms) / 1000,
+        }
+    }
+
+    fn limit_bytes(&self) -> Option<u64> {
+        let bytes_max = self.stream.bytes_max;
+        (bytes_max > 0).then(|| bytes_max / self.stream.shards.len() as u64)
+    }
+}
+
+/// Escapes a label value for the text format of Prometheus.
+fn escaped(value: &str) -> String {
+    value
+        .replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('\n', "\\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster::proto::MemberLoans;
+
+    use super::*;
+
+    fn stream(name: &str) -> Stream {
+        Stream {
+            id: 7,
+            name: name.to_owned(),
+            shards: vec![5, 2],
+            ..Stream::default()
+        }
+    }
+
+    fn led(shard: u32) -> PartitionFacts {
+        PartitionFacts {
+            stream: 7,
+            shard,
+            leads: true,
+            messages: 10,
+            bytes: 1000,
+            backlog: 4,
+            dead_letters: 6,
+            dropped_total: 3,
+            oldest_ms: 7500,
+            ..PartitionFacts::default()
+        }
+    }
+
+    /// The lines of the metric `flotilla_stream_NAME`, without that name.
+    fn series(name: &str, stream: Stream, partitions: Vec<PartitionFacts>) -> Vec<String> {
+        let local = NodeStreams {
+            bytes_max: 1 << 20,
+            partitions,
+        };
+        let mut text = String::new();
+        render(&mut text, &[Arc::new(stream)], &local, 10_000);
+        let name = format!("flotilla_stream_{name}");
+        let lines = text.lines().filter_map(|line| line.strip_prefix(&name));
+        lines.map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn followers_and_deleted_streams_count_only_for_the_disk() {
+        let follower = PartitionFacts {
+            leads: false,
+            ..led(5)
+        };
+        let deleted = PartitionFacts { stream: 6, ..led(5) };
+        let partitions = vec![follower, deleted, led(2)];
+        let of = |name| series(name, stream("$share/a/b"), partitions.clone());
+        let labels = r#"{stream="$share/a/b",kind="group",partition="1"}"#;
+        assert_eq!(of("backlog_messages"), [format!("{labels} 4")]);
+        assert_eq!(of("backlog_bytes"), [format!("{labels} 250")]);
+        assert_eq!(of("dead_letters"), [format!("{labels} 6")]);
+        assert_eq!(of("messages_dropped_total"), [format!("{labels} 3")]);
+        assert_eq!(of("oldest_message_age_seconds"), [format!("{labels} 2")]);
+        assert_eq!(of("limit_bytes"), [""; 0]);
+        assert_eq!(of("disk_used_bytes"), [" 3000"]);
+    }
+
+    #[test]
+    fn stream_has_an_escaped_name_and_no_backlog() {
+        let limited = Stream {
+            bytes_max: 8000,
+            ..stream("a\"b\\c\nd")
+        };
+        assert_eq!(
+            series("limit_bytes", limited.clone(), vec![led(5)]),
+            [r#"{stream="a\"b\\c\nd",kind="stream",partition="0"} 4000"#]
+        );
+        assert_eq!(series("backlog_messages", limited, vec![led(5)]), [""; 0]);
+    }
+
+    #[test]
+    fn members_beyond_the_limit_share_one_series() {
+        let member = |number: u64| MemberLoans {
+            client: format!("w\"{number}"),
+            unfinished: number,
+        };
+        let partitions = [5, 2].map(|shard| PartitionFacts {
+            members: (1..=35).map(member).collect(),
+            ..led(shard)
+        });
+        let lines = series(
+            "member_unfinished_messages",
+            stream("$share/a/b"),
+            partitions.into(),
+        );
+        assert_eq!(lines.len(), MEMBERS_MAX + 1);
+        assert_eq!(lines[0], r#"{stream="$share/a/b",member="w\"35"} 70"#);
+        assert_eq!(lines[MEMBERS_MAX], r#"{stream="$share/a/b",member=""} 12"#);
+    }
+}
