@@ -754,6 +754,170 @@ tests:
           - labels: '{alertname="FlotillaSyncSlow"}'
             value: 1
 
+  - name: a node tells the time until its streams lose messages, and a full one keeps firing
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x60
+      - series: flotilla_stream_disk_limit_bytes{job="flotilla",instance="a"}
+        values: 12000000x60
+      - series: flotilla_stream_disk_used_bytes{job="flotilla",instance="a"}
+        values: 0+60000x60
+      - series: flotilla_stream_disk_limit_bytes{job="flotilla",instance="full"}
+        values: 12000000x60
+      - series: flotilla_stream_disk_used_bytes{job="flotilla",instance="full"}
+        values: _x30 11900000x30
+      - series: flotilla_stream_disk_limit_bytes{job="flotilla",instance="slow"}
+        values: 12000000x60
+      - series: flotilla_stream_disk_used_bytes{job="flotilla",instance="slow"}
+        values: 0+6000x60
+      - series: flotilla_stream_disk_limit_bytes{job="flotilla",instance="shrinking"}
+        values: 12000000x60
+      - series: flotilla_stream_disk_used_bytes{job="flotilla",instance="shrinking"}
+        values: 11000000-6000x60
+    promql_expr_test:
+      - expr: count by (alertname, instance, stream) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+      - expr: count by (alertname, instance, stream) (ALERTS{alertstate="firing"})
+        eval_time: 60m
+        exp_samples:
+          - labels: '{alertname="FlotillaStreamSpaceRunsOut",instance="a"}'
+            value: 1
+          - labels: '{alertname="FlotillaStreamSpaceRunsOut",instance="full"}'
+            value: 1
+    alert_rule_test:
+      - alertname: FlotillaStreamSpaceRunsOut
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: flotilla, instance: a}
+            exp_annotations:
+              summary: Streams and groups on a run out of space in 2h 50m 0s
+              description: At queues.disk_bytes_max, the largest ones lose messages. The forecast uses the last 15 minutes.
+              runbook_url: http://127.0.0.1:9100/runbooks/FlotillaStreamSpaceRunsOut.md
+
+  - name: a group tells the time to its limit, also after a leader has moved
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x40
+      - series: flotilla_stream_limit_bytes{job="flotilla",instance="a",stream="$share/workers/jobs",kind="group",partition="0"}
+        values: 12000000x14 stale
+      - series: flotilla_stream_backlog_bytes{job="flotilla",instance="a",stream="$share/workers/jobs",kind="group",partition="0"}
+        values: 0+60000x14 stale
+      - series: flotilla_stream_limit_bytes{job="flotilla",instance="b",stream="$share/workers/jobs",kind="group",partition="0"}
+        values: _x15 12000000x25
+      - series: flotilla_stream_backlog_bytes{job="flotilla",instance="b",stream="$share/workers/jobs",kind="group",partition="0"}
+        values: _x15 900000+60000x25
+      - series: flotilla_stream_limit_bytes{job="flotilla",instance="a",stream="$share/workers/jobs",kind="group",partition="1"}
+        values: 12000000x40
+      - series: flotilla_stream_backlog_bytes{job="flotilla",instance="a",stream="$share/workers/jobs",kind="group",partition="1"}
+        values: 0+40000x40
+      # This group is full of finished messages, and its members keep up.
+      - series: flotilla_stream_limit_bytes{job="flotilla",instance="a",stream="$share/keeps/jobs",kind="group",partition="0"}
+        values: 12000000x40
+      - series: flotilla_stream_stored_bytes{job="flotilla",instance="a",stream="$share/keeps/jobs",kind="group",partition="0"}
+        values: 11900000x40
+      - series: flotilla_stream_backlog_bytes{job="flotilla",instance="a",stream="$share/keeps/jobs",kind="group",partition="0"}
+        values: 500x40
+      # This one has no limit.
+      - series: flotilla_stream_backlog_bytes{job="flotilla",instance="a",stream="$share/free/jobs",kind="group",partition="0"}
+        values: 0+60000x40
+    promql_expr_test:
+      - expr: count by (alertname, instance, stream) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="FlotillaStreamNearLimit",stream="$share/workers/jobs"}'
+            value: 1
+    alert_rule_test:
+      - alertname: FlotillaStreamNearLimit
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, stream: $share/workers/jobs}
+            exp_annotations:
+              summary: $share/workers/jobs reaches its size limit in 3h 28m 0s
+              description: At its bytes_max, it loses messages. The forecast uses the last 15 minutes.
+              runbook_url: http://127.0.0.1:9100/runbooks/FlotillaStreamNearLimit.md
+
+  - name: a stream warns before it is full for the first time, and not while it stays full
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x120
+      - series: flotilla_stream_limit_bytes{job="flotilla",instance="a",stream="archive",kind="stream",partition="0"}
+        values: 12000000x120
+      - series: flotilla_stream_stored_bytes{job="flotilla",instance="a",stream="archive",kind="stream",partition="0"}
+        values: 9600000+60000x39 11900000x80
+    promql_expr_test:
+      - expr: count by (alertname, instance, stream) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="FlotillaStreamNearLimit",stream="archive"}'
+            value: 1
+      - expr: count by (alertname, instance, stream) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+      - expr: count by (alertname, instance, stream) (ALERTS{alertstate="firing"})
+        eval_time: 120m
+
+  - name: dead letters count once while a leader moves, and until they are requeued
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x30
+      - series: flotilla_stream_dead_letters{job="flotilla",instance="a",stream="$share/workers/jobs",kind="group",partition="0"}
+        values: 0x4 2x6 stale
+      - series: flotilla_stream_dead_letters{job="flotilla",instance="b",stream="$share/workers/jobs",kind="group",partition="0"}
+        values: _x12 2x7 0x10
+      - series: flotilla_stream_dead_letters{job="flotilla",instance="a",stream="$share/workers/jobs",kind="group",partition="1"}
+        values: 0x4 1x14 0x10
+    promql_expr_test:
+      - expr: count by (alertname, instance, stream) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+      - expr: count by (alertname, instance, stream) (ALERTS{alertstate="firing"})
+        eval_time: 13m
+        exp_samples:
+          - labels: '{alertname="FlotillaDeadLetters",stream="$share/workers/jobs"}'
+            value: 1
+      - expr: count by (alertname, instance, stream) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+    alert_rule_test:
+      - alertname: FlotillaDeadLetters
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, stream: $share/workers/jobs}
+            exp_annotations:
+              summary: $share/workers/jobs has 3 dead letters
+              description: Their delivery has failed too often. They wait until an operator requeues or discards them.
+              runbook_url: http://127.0.0.1:9100/runbooks/FlotillaDeadLetters.md
+
+  - name: an old message is a problem in a group, and not in a stream
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x30
+      - series: flotilla_stream_oldest_message_age_seconds{job="flotilla",instance="a",stream="$share/workers/jobs",kind="group",partition="0"}
+        values: 0+60x30
+      - series: flotilla_stream_oldest_message_age_seconds{job="flotilla",instance="a",stream="$share/workers/jobs",kind="group",partition="1"}
+        values: 5x30
+      - series: flotilla_stream_oldest_message_age_seconds{job="flotilla",instance="a",stream="archive",kind="stream",partition="0"}
+        values: 86400x30
+    promql_expr_test:
+      - expr: count by (alertname, instance, stream) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+      - expr: count by (alertname, instance, stream) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - labels: '{alertname="FlotillaBacklogOld",stream="$share/workers/jobs"}'
+            value: 1
+    alert_rule_test:
+      - alertname: FlotillaBacklogOld
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, stream: $share/workers/jobs}
+            exp_annotations:
+              summary: A message has waited in $share/workers/jobs for 25m 0s
+              description: The members of the group are absent, too slow, or do not acknowledge.
+              runbook_url: http://127.0.0.1:9100/runbooks/FlotillaBacklogOld.md
+
   - name: the runbook of a dead node comes from a live node, also after all targets are gone
     interval: 1m
     input_series:

@@ -364,6 +364,73 @@ groups:
           description: They are more than 80 % full. Messages for a full queue are dropped or refused.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaQueueNearLimit.md'
 
+  # A partition is reported by its leader. `max` joins the series of successive leaders.
+  - name: flotilla-streams
+    rules:
+      - alert: FlotillaStreamSpaceRunsOut
+        # Seconds until 95 % is used. Beyond that it is 0, whether the size still grows or not.
+        expr: |
+          clamp_min(0.95 * flotilla_stream_disk_limit_bytes{job="flotilla"} - flotilla_stream_disk_used_bytes{job="flotilla"}, 0)
+            / clamp_min(deriv(flotilla_stream_disk_used_bytes{job="flotilla"}[15m]), 0.001) < 6 * 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Streams and groups on {{ $labels.instance }} run out of space in {{ $value | humanizeDuration }}
+          description: At queues.disk_bytes_max, the largest ones lose messages. The forecast uses the last 15 minutes.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaStreamSpaceRunsOut.md'
+      - alert: FlotillaStreamNearLimit
+        # The same for the sum of its partitions. A group counts with its backlog, since finished
+        # messages are deleted first. A stream that has been full before keeps its newest on purpose.
+        expr: |
+          clamp_min(sum by (namespace, release, stream) (
+            0.95 * max by (namespace, release, stream, partition) (flotilla_stream_limit_bytes{job="flotilla"})
+            - max by (namespace, release, stream, partition) (
+              flotilla_stream_backlog_bytes{job="flotilla"} or flotilla_stream_stored_bytes{job="flotilla",kind="stream"}
+            )
+          ), 0)
+          / clamp_min(sum by (namespace, release, stream) (
+            deriv(max by (namespace, release, stream, partition) (
+              flotilla_stream_backlog_bytes{job="flotilla"} or flotilla_stream_stored_bytes{job="flotilla",kind="stream"}
+            )[15m:1m])
+          ), 0.001) < 6 * 3600
+          unless sum by (namespace, release, stream) (
+            max by (namespace, release, stream, partition) (
+              max_over_time(flotilla_stream_stored_bytes{job="flotilla",kind="stream"}[1d] offset 30m)
+            ) - 0.95 * max by (namespace, release, stream, partition) (flotilla_stream_limit_bytes{job="flotilla"})
+          ) >= 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.stream }} reaches its size limit in {{ $value | humanizeDuration }}"
+          description: At its bytes_max, it loses messages. The forecast uses the last 15 minutes.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaStreamNearLimit.md'
+      - alert: FlotillaDeadLetters
+        expr: |
+          sum by (namespace, release, stream) (
+            max by (namespace, release, stream, partition) (last_over_time(flotilla_stream_dead_letters{job="flotilla"}[2m]))
+          ) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.stream }} has {{ $value | printf "%.0f" }} dead letters'
+          description: Their delivery has failed too often. They wait until an operator requeues or discards them.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaDeadLetters.md'
+      - alert: FlotillaBacklogOld
+        expr: |
+          max by (namespace, release, stream) (
+            last_over_time(flotilla_stream_oldest_message_age_seconds{job="flotilla",kind="group"}[2m])
+          ) > 15 * 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A message has waited in {{ $labels.stream }} for {{ $value | humanizeDuration }}
+          description: The members of the group are absent, too slow, or do not acknowledge.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaBacklogOld.md'
+
   # These rules also use metrics of the kubelet, kube-state-metrics and cert-manager.
   - name: flotilla-kubernetes
     rules:

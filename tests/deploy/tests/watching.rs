@@ -2,19 +2,18 @@
 //! three nodes.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use deploy::{names, object, read, render_case, root, run, tool};
-use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
+use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Message};
 use serde_json::Value;
+
+use crate::prometheus::Prometheus;
 
 const ALERTS: &str = "deploy/prometheus/alerts.yml";
 const DASHBOARD: &str = "deploy/grafana/flotilla.json";
-const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 #[cfg_attr(missing = "promtool", ignore = "needs promtool")]
@@ -199,54 +198,17 @@ fn promtool_accepts_the_names_of_all_metrics() -> Result<()> {
     Ok(())
 }
 
-/// A running Prometheus, which ends with this value.
-struct Prometheus(Child);
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(
     any(missing = "prometheus", missing = "promtool"),
     ignore = "needs prometheus and promtool"
 )]
 async fn every_query_of_the_dashboard_returns_data_for_a_running_cluster() -> Result<()> {
-    let (prometheus, promtool) = (tool("prometheus"), tool("promtool"));
     let cluster = Cluster::start(ClusterOptions::default())?;
-    let files = tempfile::tempdir()?;
-    let targets: Vec<String> = cluster
-        .all()
-        .into_iter()
-        .map(|node| cluster.admin_addr(node).to_string())
-        .collect();
-    let config = read("deploy/prometheus/prometheus.yml")?
-        .replace("node-1:9100, node-2:9100, node-3:9100", &targets.join(", "))
-        .replace("15s", "1s");
-    std::fs::write(files.path().join("prometheus.yml"), config)?;
-    std::fs::copy(root().join(ALERTS), files.path().join("alerts.yml"))?;
-    let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-    let child = Command::new(prometheus)
-        .arg("--config.file=prometheus.yml")
-        .arg("--storage.tsdb.path=data")
-        .arg(format!("--web.listen-address={address}"))
-        .current_dir(files.path())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()?;
-    let _prometheus = Prometheus(child);
-    let ask = |query: &str| -> Result<String> {
-        let said = run(
-            &promtool,
-            ["query", "instant", &format!("http://{address}"), query],
-        )?;
-        ensure!(said.success, "{query}: {}", said.err);
-        Ok(said.out.trim().to_owned())
-    };
+    let prometheus = Prometheus::watch(&cluster)?;
 
+    let mut worker = Client::connect(cluster.mqtt_addr(2), ConnectOptions::v5("worker").persistent()).await?;
+    worker.subscribe("$share/workers/load/#", 1).await?;
     let mut subscriber = Client::connect(cluster.mqtt_addr(0), ConnectOptions::v5("subscriber")).await?;
     let mut publisher = Client::connect(cluster.mqtt_addr(1), ConnectOptions::v5("publisher")).await?;
     subscriber.subscribe("load/#", 2).await?;
@@ -258,7 +220,7 @@ async fn every_query_of_the_dashboard_returns_data_for_a_running_cluster() -> Re
     }
     // A rate needs two samples of each node.
     let enough = "sum(count_over_time(flotilla_uptime_seconds{job=\"flotilla\"}[1m]) >= bool 3) == 3";
-    wait_for(async || ask(enough).is_ok_and(|answer| !answer.is_empty()), LIMIT).await?;
+    prometheus.wait_for(enough).await?;
 
     let dashboard: Value = serde_json::from_str(&read(DASHBOARD)?)?;
     let panels = dashboard["panels"].as_array().context("panels")?;
@@ -273,11 +235,11 @@ async fn every_query_of_the_dashboard_returns_data_for_a_running_cluster() -> Re
         let query = ["$namespace", "$release", "$instance"]
             .iter()
             .fold(query, |query, name| query.replace(name, ".*"));
-        ensure!(!ask(&query)?.is_empty(), "no answer: {query}");
+        prometheus.wait_for(&query).await?;
         asked += 1;
     }
     ensure!(asked > 30, "only {asked} queries");
-    let firing = ask("ALERTS{alertstate=\"firing\"}")?;
+    let firing = prometheus.ask("ALERTS{alertstate=\"firing\"}")?;
     ensure!(firing.is_empty(), "alerts fire for a healthy cluster: {firing}");
     Ok(())
 }
