@@ -14,7 +14,7 @@ use simulator::{Damage, Features, Options, for_seeds, is_caught, operate, run};
 
 use crate::common::sound;
 
-/// Three nodes under a load with all features but the rollout, which takes long.
+/// Three nodes under a load without the features that take long.
 fn three(seed: u64) -> Options {
     Options {
         nodes: 3,
@@ -22,6 +22,8 @@ fn three(seed: u64) -> Options {
         verify_interval: Duration::from_secs(5),
         features: Features {
             rollout: false,
+            group: false,
+            streams: false,
             ..Features::ALL
         },
         ..sound(seed, 22_000)
@@ -32,7 +34,7 @@ fn everything(seed: u64) -> Result<()> {
     let mut random = SmallRng::seed_from_u64(seed ^ 0xe7e1);
     let founders = [1, 1, 3, 3, 3, 3, 5, 7][random.random_range(0..8)];
     let machines = (founders + 2 * random.random_range(0..2)).clamp(3, 7);
-    let options = Options {
+    let mut options = Options {
         nodes: machines,
         spare: machines - founders,
         checkpoint_interval: Duration::from_secs([2, 10, 600][random.random_range(0..3)]),
@@ -44,11 +46,15 @@ fn everything(seed: u64) -> Result<()> {
             twins: random.random_bool(0.6),
             expiry: random.random_bool(0.6),
             rollout: !seed.is_multiple_of(3),
+            group: !seed.is_multiple_of(4),
+            streams: !seed.is_multiple_of(4) && seed % 5 != 3,
+            order: !seed.is_multiple_of(7),
         },
         // A quiet cluster has faults of its own: nothing repeats a lost wake-up.
         pause: Duration::from_millis([40, 150, 150, 600, 600][random.random_range(0..5)]),
         ..three(seed)
     };
+    options.prefers_connected = !seed.is_multiple_of(8);
     let (procedures, crashes) = (Procedure::draw_with_sickness(seed, 2, machines), random.random());
     run(&options, |world| operate(world, procedures, crashes))
 }
@@ -188,7 +194,7 @@ fn a_second_member_for_a_repeated_message_is_caught() {
         "to workers, first Duplicated",
         three,
         &[PowerLoss; 4],
-        |options| options.faults.chooses_again = true,
+        |options| (options.prefers_connected, options.faults.chooses_again) = (false, true),
     );
 }
 

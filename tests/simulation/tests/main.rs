@@ -16,6 +16,7 @@ mod quick_restarts;
 mod retained;
 mod routes;
 mod shared;
+mod streams;
 mod transfers;
 mod wills;
 mod without_followers;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{ConnectOptions, Message};
+use mqtt_codec::{Disconnect, Packet, ReasonCode};
 use simulator::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, run};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -16,15 +17,26 @@ const LEAVING: usize = 6;
 const STAYING: usize = 5;
 const JOBS: usize = 300;
 
-fn three(seed: u64) -> Options {
+fn three(seed: u64, prefers_connected: bool) -> Options {
     Options {
         nodes: 3,
+        prefers_connected,
         ..sound(seed, 21_000)
     }
 }
 
 fn worker(kind: &str, number: usize) -> ConnectOptions {
     ConnectOptions::v5(format!("{kind}-{number}")).persistent()
+}
+
+fn ending_session() -> Packet {
+    Packet::Disconnect(Disconnect {
+        reason_code: ReasonCode::Success,
+        session_expiry_interval: Some(0),
+        reason_string: None,
+        server_reference: None,
+        user_properties: Vec::new(),
+    })
 }
 
 /// The clients use nodes 1 and 2, and node 3 dies.
@@ -48,7 +60,12 @@ async fn members_leave(world: &World) -> Result<()> {
         member.subscribe(GROUP, 1).await?;
         staying.push(member);
     }
-    drop(leaving);
+    // Without a group's backlog, only the end of a session hands its messages over.
+    for mut member in leaving {
+        if !world.options.prefers_connected {
+            member.send(&ending_session()).await?;
+        }
+    }
     sleep(Duration::from_millis(2 + world.options.seed % 8)).await;
     world.fault(Fault::Crash(3));
     sleep(Duration::from_secs(3)).await;
@@ -83,14 +100,20 @@ async fn members_leave(world: &World) -> Result<()> {
 fn a_backlog_reaches_the_other_members_although_a_node_dies() {
     for_seeds(
         "a_backlog_reaches_the_other_members_although_a_node_dies",
-        |seed| run(&three(seed), async |world| members_leave(&world).await),
+        |seed| {
+            [true, false].into_iter().try_for_each(|prefers_connected| {
+                run(&three(seed, prefers_connected), async |world| {
+                    members_leave(&world).await
+                })
+            })
+        },
     );
 }
 
 #[test]
 fn taking_a_lower_number_for_a_repetition_is_caught() {
     is_caught("acknowledged jobs are lost", |seed| {
-        let mut options = three(seed);
+        let mut options = three(seed, false);
         options.faults.shares_in_order = true;
         run(&options, async |world| members_leave(&world).await)
     });

@@ -2,7 +2,10 @@
 
 mod backlog;
 mod expiry;
+mod group;
+mod order;
 mod rollout;
+mod streams;
 mod twins;
 mod visits;
 mod wills;
@@ -19,7 +22,10 @@ use crate::World;
 use crate::dial::{dial_any, look, nowhere};
 use backlog::Backlog;
 use expiry::Expiry;
+use group::Group;
+use order::Order;
 use rollout::Rollout;
+use streams::Streams;
 use twins::Twins;
 use visits::Visits;
 pub(crate) use visits::{STEP_TIMEOUT, visit_all};
@@ -45,6 +51,12 @@ pub struct Features {
     pub expiry: bool,
     /// Devices get retained messages page by page, across connections.
     pub rollout: bool,
+    /// The workers of a durable group hang, crash, and return under other names.
+    pub group: bool,
+    /// A declared stream and a declared group collect messages for readers that come late.
+    pub streams: bool,
+    /// A device mixes QoS 0 with QoS 1 and wills, for a slow subscriber.
+    pub order: bool,
 }
 
 impl Features {
@@ -57,6 +69,9 @@ impl Features {
         twins: true,
         expiry: true,
         rollout: true,
+        group: true,
+        streams: true,
+        order: true,
     };
 }
 
@@ -71,6 +86,9 @@ pub struct Load {
     twins: Option<Twins>,
     expiry: Option<Expiry>,
     rollout: Option<Rollout>,
+    group: Option<Group>,
+    streams: Option<Streams>,
+    order: Option<Order>,
 }
 
 /// A run behind the load balancer, and the sender that ends it.
@@ -119,6 +137,15 @@ impl Load {
             rollout: start_if(features.rollout, Rollout::start(world, name))
                 .await
                 .context("starting the rollout")?,
+            group: start_if(features.group, Group::start(world, name))
+                .await
+                .context("starting the group")?,
+            streams: start_if(features.streams, Streams::start(world, name))
+                .await
+                .context("starting the streams")?,
+            order: start_if(features.order, Order::start(world, name))
+                .await
+                .context("starting the slow subscriber")?,
             visits: features.visits.then(|| Visits::start(world)),
             twins: features.twins.then(|| Twins::start(world, name)),
         })
@@ -154,6 +181,9 @@ impl Load {
             async { OptionFuture::from(self.wills.map(Wills::judge)).await.transpose() },
             async { OptionFuture::from(self.backlog.map(Backlog::judge)).await.transpose() },
             async { OptionFuture::from(self.rollout.map(Rollout::judge)).await.transpose() },
+            async { OptionFuture::from(self.group.map(Group::judge)).await.transpose() },
+            async { OptionFuture::from(self.streams.map(Streams::judge)).await.transpose() },
+            async { OptionFuture::from(self.order.map(Order::judge)).await.transpose() },
         )?;
         let (acknowledged, received) = run.history().totals();
         self.world

@@ -271,6 +271,7 @@ impl Machine {
         config.node.data_dir = PathBuf::from(DATA_DIR);
         config.storage.shards = self.options.shards;
         config.durability.ack = self.options.ack;
+        config.mqtt.shared_prefer_connected = self.options.prefers_connected;
         if self.setup.lock().has_tenants {
             config.tenants.from = vec![config::TenantSource::Claim];
         }

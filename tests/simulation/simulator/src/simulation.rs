@@ -48,6 +48,9 @@ pub struct Options {
     pub checkpoint_interval: Duration,
     /// Time between two verifications of a node's stored data.
     pub verify_interval: Duration,
+    /// `mqtt.shared_prefer_connected`. Without it, shared messages wait in the members' sessions
+    /// and not in a group's backlog.
+    pub prefers_connected: bool,
     /// The features that a [`Load`](crate::Load) uses.
     pub features: Features,
     /// Pause between two messages of each of its publishers.
@@ -77,6 +80,7 @@ impl Options {
             replace_after: Duration::from_secs(600),
             checkpoint_interval: Duration::from_secs(10),
             verify_interval: Duration::from_secs(60),
+            prefers_connected: true,
             features: Features::default(),
             pause: Duration::from_millis(40),
             forgetful_disks: false,

@@ -153,6 +153,10 @@ impl Operator {
     /// Checks the cluster while one of `suspects` is sick, or while all nodes share a fault.
     async fn endure(&self, sickness: Sickness, suspects: &[usize]) -> Result<()> {
         let (healthy, begun_ms) = (self.all_but(suspects), self.world.elapsed_ms());
+        let leads_meta = |node: &usize| self.status(*node).meta_leader == self.world.id(*node);
+        if sickness == Sickness::DeadBesideSlowLinks && suspects.iter().any(leads_meta) {
+            self.await_new_leases(&healthy).await?;
+        }
         let checked = async {
             sleep(self.down_after() + MARGIN).await;
             let mut serving = self.world.installed();
@@ -180,6 +184,15 @@ impl Operator {
             );
         }
         Ok(())
+    }
+
+    /// Over slow links, electing a leader of the meta group takes longer than a lease. So these nodes
+    /// may drop their clients, but they must return.
+    async fn await_new_leases(&self, nodes: &[usize]) -> Result<()> {
+        sleep(self.down_after()).await;
+        let are_ready = || nodes.iter().all(|node| self.world.is_ready(*node));
+        let returned = wait_until("the leases are renewed", 4 * MARGIN, are_ready).await;
+        returned.context("a healthy node does not serve")
     }
 
     /// Waits until a node names some of the suspects as sick, and no other node.
