@@ -314,7 +314,7 @@ pub struct PartitionPlan {
 pub struct PartitionCommand {
     #[prost(uint64, tag = "1")]
     pub stream: u64,
-    /// Its payload is a `StreamBlock` with one record, for `append`, `bury` and `restore`. For
+    /// Its payload is a `StreamBlock`, for `append`, `bury` and `restore`. For
     /// `transfer` it is the message itself.
     #[prost(message, optional, tag = "2")]
     pub body: ::core::option::Option<Publication>,
@@ -362,6 +362,9 @@ pub struct AppendRecord {
     pub bytes_max: u64,
     #[prost(bool, tag = "7")]
     pub drop_oldest: bool,
+    /// Further records in the body, with the same time. Not used with a source or with limits.
+    #[prost(uint32, tag = "8")]
+    pub more: u32,
 }
 /// Records what has become of a group's messages.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1979,7 +1982,7 @@ pub struct PartitionFacts {
 pub struct MemberLoans {
     #[prost(string, tag = "1")]
     pub client: ::prost::alloc::string::String,
-    /// Messages that the member holds and has not finished.
+    /// Messages that the member holds: prefetched, in flight, or acknowledged in the last 200 ms.
     #[prost(uint64, tag = "2")]
     pub unfinished: u64,
 }
@@ -2941,8 +2944,8 @@ pub struct LaneOpening {
     /// a reconnect.
     #[prost(fixed64, tag = "3")]
     pub series: u64,
-    /// The first message that the sender still has. A receiver that does not know this series continues
-    /// from here.
+    /// The first message that the sender still has. A receiver that does not know this series
+    /// continues from here.
     #[prost(uint64, tag = "4")]
     pub first_sequence: u64,
 }
@@ -2988,7 +2991,8 @@ pub struct FlushProposals {
     #[prost(uint32, tag = "1")]
     pub shard: u32,
 }
-/// Asks the leader of a client's shard for the sequence number of its next message. Since protocol 4.
+/// Asks the leader of a client's shard for the sequence number of its next message. Since protocol
+/// 4.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AskQueueEnd {
     #[prost(string, tag = "1")]
@@ -3299,7 +3303,8 @@ pub struct PartitionRecord {
     pub plan: ::core::option::Option<PartitionPlan>,
     #[prost(uint64, tag = "2")]
     pub next_offset: u64,
-    /// From this offset on, each block is one message that may still be joined with others.
+    /// From this offset on, each block is the body of one command, and may still be joined with
+    /// others.
     #[prost(uint64, tag = "3")]
     pub open_from: u64,
     /// Offsets that are finished or no longer stored.

@@ -45,6 +45,30 @@ impl Offsets {
         self.around(from).map_or(from, |range| range.end)
     }
 
+    /// The first range from an offset on.
+    pub fn range_from(&self, from: u64) -> Option<Range<u64>> {
+        let later = || self.ranges.range(from..).next().map(|(start, end)| *start..*end);
+        self.around(from).map(|range| from..range.end).or_else(later)
+    }
+
+    /// The offsets that another set lacks.
+    pub fn without(&self, other: &Self) -> Self {
+        let mut rest = Self::default();
+        for Range { mut start, end } in self.ranges() {
+            while start < end {
+                let next = other.range_from(start).unwrap_or(end..end);
+                rest.insert(start..next.start.min(end));
+                start = next.end;
+            }
+        }
+        rest
+    }
+
+    /// Adds the offsets of another set.
+    pub fn extend(&mut self, other: &Self) {
+        other.ranges().for_each(|range| _ = self.insert(range));
+    }
+
     /// Adds one offset.
     pub fn add(&mut self, offset: u64) {
         match self.ranges.last_entry() {
@@ -111,6 +135,14 @@ impl Offsets {
     }
 }
 
+impl FromIterator<u64> for Offsets {
+    fn from_iter<I: IntoIterator<Item = u64>>(offsets: I) -> Self {
+        let mut all = Self::default();
+        offsets.into_iter().for_each(|offset| all.add(offset));
+        all
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -140,6 +172,13 @@ mod tests {
             }
             assert!(offsets.ranges().flatten().eq(model.iter().copied()));
             assert_eq!(offsets.len(), model.len() as u64);
+            let all = Offsets::decode(&[SequenceRange { first: 0, last: 49 }]);
+            assert!(
+                all.without(&offsets)
+                    .ranges()
+                    .flatten()
+                    .eq((0..50).filter(|offset| !model.contains(offset)))
+            );
             let missing = (start..).find(|offset| !model.contains(offset));
             assert_eq!(Some(offsets.next_missing(start)), missing);
             assert_eq!(Offsets::decode(&offsets.encode()), offsets);

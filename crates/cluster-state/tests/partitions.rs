@@ -97,6 +97,20 @@ fn filled(plan: PartitionPlan, count: u64) -> Shard {
     shard
 }
 
+/// A partition with a record of every kind.
+pub(crate) fn with_everything() -> Shard {
+    let mut shard = filled(KEEPING, 15);
+    shard.apply(finish(2, 5));
+    let letter = DeadLetter {
+        offset: 14,
+        deliveries: 20,
+        member: "worker".into(),
+        failed_at_ms: 99,
+    };
+    shard.apply(command(Action::Bury(letter), body(14, 10)));
+    shard
+}
+
 fn facts(shard: &Shard) -> PartitionFacts {
     shard.state.partition(STREAM).unwrap().facts()
 }
@@ -132,6 +146,32 @@ fn memory_holds_blocks_and_not_messages() {
     }
     assert_eq!(shard.bodies.len(), 2 + 1100 - 2 * 512);
     assert_eq!(numbers(&shard), Vec::from_iter(0..1100));
+}
+
+#[test]
+fn messages_that_share_a_command_have_offsets_of_their_own() {
+    let mut shard = filled(GROUP, 0);
+    for first in (0..600).step_by(3) {
+        let payloads = (first..first + 3).flat_map(|number| body(number, 10).unwrap().payload);
+        let three = Publication {
+            payload: payloads.collect(),
+            ..Publication::default()
+        };
+        shard.apply(command(
+            Action::Append(AppendRecord {
+                more: 2,
+                ..AppendRecord::default()
+            }),
+            Some(three),
+        ));
+    }
+    shard.apply(finish(1, 595));
+    restart(&mut shard);
+    assert_eq!(
+        unfinished(&shard),
+        [0, 596, 597, 598, 599].map(|number| (number, number))
+    );
+    assert_eq!(shard.bodies.len(), 3);
 }
 
 #[test]

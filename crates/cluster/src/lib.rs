@@ -54,5 +54,5 @@ pub use shard::{
     Shards, command,
 };
 pub use storage::LAYOUT;
-pub use streams::{StreamError, StreamStatus, Streams, publication_of, record_body, record_of};
+pub use streams::{StreamError, StreamStatus, Streams, add_record, publication_of, record_body, record_of};
 pub use time::{Clock, ClusterClock, SinceBoot, SystemClock};

@@ -4,6 +4,7 @@
 mod budget;
 mod changes;
 mod facts;
+mod kept;
 mod ledger;
 mod lender;
 mod reads;
@@ -17,7 +18,7 @@ use std::sync::atomic::Ordering;
 use cluster_proto::Stream;
 
 pub use facts::StreamStatus;
-pub use records::{publication_of, record_body, record_of};
+pub use records::{add_record, publication_of, record_body, record_of};
 
 use crate::base::protocol::since;
 use crate::base::{FaultInjection, ProposeError};

@@ -240,7 +240,8 @@ async fn a_new_member_takes_keys_from_the_others_and_moves_none_between_them() -
 /// The member that receives each of so many topics.
 async fn owners_of(members: &mut [Client], topics: usize) -> Result<BTreeMap<String, usize>> {
     let mut owners = BTreeMap::new();
-    for _ in 0..20 {
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
+    while std::time::Instant::now() < deadline {
         for (place, member) in members.iter_mut().enumerate() {
             let topic = |publish: &Publish| (publish.publication.topic().as_str().to_owned(), place);
             owners.extend(member.receive_all().await?.iter().map(topic));

@@ -23,7 +23,7 @@ pub(super) struct LiveOrder {
     bytes: usize,
     /// The question for the end of the queue, and the time at which it was asked.
     asking: Option<(Follows, BoxFuture<'static, u64>)>,
-    /// For each node: the end of the queue after all that it had proposed at a time.
+    /// The end of the queue after all that a node had proposed at a time, one for each node.
     ends: SmallVec<[(NodeId, Instant, u64); 3]>,
 }
 
@@ -107,7 +107,7 @@ impl<S: Stream> Connection<S> {
                 Arc::clone(self.node.cluster.shards()),
                 self.attachment.client.clone(),
             );
-            // Without an answer, a late message is better than none.
+            // The messages go on if there is no answer: out of order is better than lost.
             let end = async move { shards.queue_end(&client, Some(asked.node)).await.unwrap_or(0) };
             order.asking = Some((asked, end.boxed()));
         }

@@ -1,5 +1,6 @@
 //! Gives groups with persistent members a backlog, and deletes the backlogs of groups that have
-//! ended. SUBSCRIBE does the same at once. This task covers upgrades, restores and expired sessions.
+//! ended. SUBSCRIBE does the same at once. This task covers upgrades, restores and expired
+//! sessions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

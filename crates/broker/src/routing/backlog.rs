@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use cluster::proto::{AppendRecord, OpenGroup, ShardCommand, Stream, partition_command::Action};
+use cluster::proto::{
+    AppendRecord, OpenGroup, ShardCommand, Stream, StreamRecord, partition_command::Action,
+    shard_command::Command,
+};
 use cluster::{Clock, ShardId};
 use config::{Queues, SharedStrategy, WhenFull};
 use mqtt_codec::QoS;
@@ -12,6 +15,9 @@ use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::to_stored;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::share::ShareGroup;
+
+/// Consecutive messages for a partition share a command up to this size.
+const SHARED_COMMAND_BYTES: usize = 16 << 10;
 
 /// A shared subscription as a destination.
 #[derive(Clone, Debug)]
@@ -65,36 +71,76 @@ pub(crate) fn opening(dispatcher: &Dispatcher, abandoned_version: u64) -> OpenGr
     }
 }
 
-/// The command that stores a message in a stream, and the shard of its partition.
-pub(crate) fn append(
-    dispatcher: &Dispatcher,
-    (stream, members): (&Stream, Option<&ShareGroup>),
-    (message, publisher): (&LiveMessage, &str),
-    source: Option<OutboxId>,
-) -> (ShardId, ShardCommand) {
-    let record = cluster::record_of(&to_stored(message, publisher), dispatcher.clock.now_ms());
-    let key = if stream.is_keyed_by_topic {
-        record.topic_key
-    } else {
-        record.publisher_key
-    };
-    let shard = ShardId(stream.shards[key as usize % stream.shards.len()] as u16);
-    let limits = dispatcher.backlog_limits.load();
-    let times = members
-        .filter(|_| limits.are_set())
-        .map_or(0, |members| members.persistent().max(1) as u64);
-    let floor = source.and_then(|source| dispatcher.cluster.shards().source_floor(source.number));
-    let append = AppendRecord {
-        stored_at_ms: record.stored_at_ms,
-        source_shard: source.map(|source| source.shard.into()),
-        source_number: source.map_or(0, |source| cluster::source_number(source.number)),
-        source_floor: floor.unwrap_or(0),
-        messages_max: limits.messages_max * times,
-        bytes_max: limits.bytes_max * times,
-        drop_oldest: limits.drop_oldest && times > 0,
-    };
-    (
-        shard,
-        Action::Append(append).command(stream.id, 0, Some(cluster::record_body(record))),
-    )
+/// A message on its way to a stream.
+pub(crate) struct Appending {
+    /// The shard of its partition.
+    pub(crate) shard: ShardId,
+    stream: u64,
+    record: StreamRecord,
+    append: AppendRecord,
+}
+
+/// Whether the shard has to decide about this message alone.
+fn is_single(append: &AppendRecord) -> bool {
+    append.source_shard.is_some() || append.messages_max > 0 || append.bytes_max > 0
+}
+
+impl Appending {
+    pub(crate) fn new(
+        dispatcher: &Dispatcher,
+        (stream, members): (&Stream, Option<&ShareGroup>),
+        (message, publisher): (&LiveMessage, &str),
+        source: Option<OutboxId>,
+    ) -> Self {
+        let record = cluster::record_of(&to_stored(message, publisher), 0);
+        let key = if stream.is_keyed_by_topic {
+            record.topic_key
+        } else {
+            record.publisher_key
+        };
+        let limits = dispatcher.backlog_limits.load();
+        let times = members
+            .filter(|_| limits.are_set())
+            .map_or(0, |members| members.persistent().max(1) as u64);
+        let floor = source.and_then(|source| dispatcher.cluster.shards().source_floor(source.number));
+        let append = AppendRecord {
+            source_shard: source.map(|source| source.shard.into()),
+            source_number: source.map_or(0, |source| cluster::source_number(source.number)),
+            source_floor: floor.unwrap_or(0),
+            messages_max: limits.messages_max * times,
+            bytes_max: limits.bytes_max * times,
+            drop_oldest: limits.drop_oldest && times > 0,
+            ..AppendRecord::default()
+        };
+        Self {
+            shard: ShardId(stream.shards[key as usize % stream.shards.len()] as u16),
+            stream: stream.id,
+            record,
+            append,
+        }
+    }
+
+    /// Adds the message to an earlier command, if that can take it.
+    pub(crate) fn join(&mut self, earlier: &mut ShardCommand) -> bool {
+        let Some(Command::Partition(earlier)) = &mut earlier.command else {
+            return false;
+        };
+        let (Some(Action::Append(append)), Some(body)) = (&mut earlier.action, &mut earlier.body) else {
+            return false;
+        };
+        let fits = body.payload.len() + self.record.publication.len() <= SHARED_COMMAND_BYTES;
+        if earlier.stream != self.stream || !fits || is_single(append) || is_single(&self.append) {
+            return false;
+        }
+        self.record.stored_at_ms = append.stored_at_ms;
+        append.more += 1;
+        cluster::add_record(body, &self.record);
+        true
+    }
+
+    pub(crate) fn command(mut self, dispatcher: &Dispatcher) -> ShardCommand {
+        self.record.stored_at_ms = dispatcher.clock.now_ms();
+        self.append.stored_at_ms = self.record.stored_at_ms;
+        Action::Append(self.append).command(self.stream, 0, Some(cluster::record_body(self.record)))
+    }
 }

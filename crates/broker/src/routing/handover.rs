@@ -12,7 +12,7 @@ use mqtt_session::Delivery;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use crate::routing::backlog;
+use crate::routing::backlog::Appending;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward::reason_code;
 use crate::routing::mailbox::{DeliveryOptions, LiveMessage};
@@ -128,7 +128,8 @@ pub(crate) async fn hand_over(dispatcher: &Arc<Dispatcher>, mut handover: Handov
         && let Some(stream) = group.backlog_for(handover.message.qos)
     {
         let message = (&handover.message, &*handover.publisher);
-        let (shard, command) = backlog::append(dispatcher, (stream, Some(&group.members)), message, None);
+        let appending = Appending::new(dispatcher, (stream, Some(&group.members)), message, None);
+        let (shard, command) = (appending.shard, appending.command(dispatcher));
         match dispatcher.cluster.shards().request(shard, command).await {
             Ok(response) if is_rejected(&response) => {}
             Ok(_) => return ReasonCode::Success,

@@ -68,24 +68,23 @@ impl<T> Proposal<T> {
         }
     }
 
-    /// Starts the next message: the commands pushed from now on belong to it.
+    /// Starts the next message, which the last command has.
     pub(crate) fn begin(&mut self, ticket: T) {
         self.acks.tickets.push(ticket);
         self.acks
             .parts
-            .push((self.commands.len()..self.commands.len(), false));
+            .push((self.commands.len() - 1..self.commands.len(), false));
     }
 
-    pub(crate) fn push(&mut self, command: ShardCommand) {
-        self.commands.push(command);
+    /// Adds the last command to the last message.
+    pub(crate) fn extend_last(&mut self) {
         if let Some((commands, _)) = self.acks.parts.last_mut() {
             commands.end = self.commands.len();
         }
     }
 
-    /// Adds a command for a QoS 0 message.
-    pub(crate) fn push_unawaited(&mut self, command: ShardCommand) {
-        self.commands.push(command);
+    /// Records that the last command has a QoS 0 message.
+    pub(crate) fn add_unawaited(&mut self) {
         self.acks.unawaited += 1;
     }
 
@@ -209,27 +208,33 @@ mod tests {
     #[test]
     fn appended_proposals_keep_each_answer_with_its_message() {
         let mut first = Proposal::new(ShardId(0));
+        first.commands.push(ShardCommand::default());
         first.begin('a');
-        first.push(ShardCommand::default());
-        first.push(ShardCommand::default());
+        first.commands.push(ShardCommand::default());
+        first.extend_last();
         let mut second = Proposal::new(ShardId(0));
+        second.commands.push(ShardCommand::default());
         second.begin('b');
-        second.push(ShardCommand::default());
+        // These two share a command.
+        second.begin('c');
         first.append(second);
         let responses = [appended(1, 0), appended(0, 0), appended(0, 1)];
         assert_eq!(first.commands.len(), 3);
-        assert_eq!(first.acks.without_room(&responses).to_vec(), ['b']);
+        assert_eq!(first.acks.without_room(&responses).to_vec(), ['b', 'c']);
     }
 
     #[test]
     fn only_messages_without_room_in_any_queue_are_refused() {
         let mut proposal = Proposal::new(ShardId(0));
         for ticket in 0..5 {
+            proposal.commands.push(ShardCommand::default());
             proposal.begin(ticket);
-            proposal.push(ShardCommand::default());
             match ticket {
                 1 => proposal.taken_elsewhere(),
-                3 => proposal.push(ShardCommand::default()),
+                3 => {
+                    proposal.commands.push(ShardCommand::default());
+                    proposal.extend_last();
+                }
                 _ => {}
             }
         }

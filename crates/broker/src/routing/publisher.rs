@@ -11,7 +11,7 @@ use mqtt_topic::TopicName;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use crate::routing::backlog::{self, GroupRoute};
+use crate::routing::backlog::{Appending, GroupRoute};
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward::NodeBatch;
 use crate::routing::handover::{self, Handover, delivery_for};
@@ -173,7 +173,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         if above_0 {
             for shard in &route.shards {
                 let append = cluster::command(Command::Append(self.append(&pending)));
-                self.propose(&mut pending, *shard, append);
+                self.propose(&mut pending, *shard, |_| Some(append));
             }
         }
         for node in route.nodes.iter().filter(|node| !(above_0 && node.qos_0_only)) {
@@ -223,12 +223,13 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         }
     }
 
-    /// Adds a command of a message, and returns the proposal that has it.
+    /// Adds a command of a message, and returns the proposal that has it. `command` gets the last
+    /// one for the shard, and returns `None` if it has added the message to that.
     fn propose(
         &mut self,
         pending: &mut PendingRoute<T>,
         shard: ShardId,
-        command: ShardCommand,
+        command: impl FnOnce(Option<&mut ShardCommand>) -> Option<ShardCommand>,
     ) -> &mut Proposal<T> {
         let proposals = &mut self.outgoing.proposals;
         let place = proposals
@@ -239,15 +240,16 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                 proposals.len() - 1
             });
         let proposal = &mut proposals[place];
+        let command = command(proposal.commands.last_mut());
+        proposal.commands.extend(command);
         if pending.message.qos == QoS::AtMostOnce {
-            proposal.push_unawaited(command);
-            return proposal;
-        }
-        if !pending.shards.contains(&shard) {
+            proposal.add_unawaited();
+        } else if pending.shards.contains(&shard) {
+            proposal.extend_last();
+        } else {
             pending.shards.push(shard);
             proposal.begin(pending.ticket);
         }
-        proposal.push(command);
         proposal
     }
 
@@ -263,7 +265,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         if is_qos_0 && (dispatcher.overload.sheds() || dispatcher.cluster.is_short_of_disk()) {
             return dispatcher.metrics.dropped_overload.increment(1);
         }
-        let (shard, command) = backlog::append(
+        let mut appending = Appending::new(
             dispatcher,
             (stream, group),
             (&pending.message, &self.client),
@@ -272,7 +274,10 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         let handover = group
             .filter(|_| !is_qos_0)
             .map(|group| self.handover(pending, group, None));
-        let proposal = self.propose(pending, shard, command);
+        let proposal = self.propose(pending, appending.shard, |last| {
+            let is_joined = last.is_some_and(|last| appending.join(last));
+            (!is_joined).then(|| appending.command(dispatcher))
+        });
         handover.into_iter().for_each(|handover| proposal.keep(handover));
     }
 
@@ -378,8 +383,10 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             ..self.append(pending)
         };
         let handover = self.handover(pending, group, Some(client));
-        self.propose(pending, shard, cluster::command(Command::Append(append)))
-            .keep(handover);
+        self.propose(pending, shard, |_| {
+            Some(cluster::command(Command::Append(append)))
+        })
+        .keep(handover);
     }
 
     /// Gives a message to the backlog or to one member of a shared subscription. Members in `gone`

@@ -61,8 +61,8 @@ pub enum Effect {
         id: MessageId,
         /// The parts, which are released next.
         parts: Arc<[MessageId]>,
-        /// Whether it is likely to be read soon.
-        is_wanted: bool,
+        /// Its stream, if that is a group whose members would read it soon.
+        wanted_by: Option<u64>,
     },
     /// A stream's partition was created, changed or deleted.
     PartitionChanged {

@@ -1,5 +1,5 @@
-//! Divides disk space among partitions. The largest tenants lose first, among a tenant's streams the
-//! largest, and among a stream's partitions the largest.
+//! Divides disk space among partitions. The largest tenants lose first, among a tenant's streams
+//! the largest, and among a stream's partitions the largest.
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,7 @@
 //! next. Only the leader has it. A new leader rebuilds it from the members' requests.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use cluster_proto::{Borrow, StreamRecord};
 use cluster_state::Offsets;
@@ -14,15 +15,15 @@ use crate::base::ShareStrategy;
 mod tests;
 
 /// Most messages that wait for particular members. Beyond that, the others wait too.
-const READ_AHEAD_MAX: usize = 100_000;
+const READ_AHEAD_MAX: u64 = 100_000;
 /// Most declined messages that wait for an absent member.
-const UNWANTED_MAX: usize = 10_000;
-
-/// The keys of messages by offset.
-type Messages = BTreeMap<u64, u32>;
+const UNWANTED_MAX: u64 = 10_000;
 
 /// The client id, the connection's epoch, and the membership on that connection.
 pub(super) type MemberId = (String, u64, u64);
+
+/// The keys of the messages in the ledger by offset, if keys decide their members.
+type Keys = BTreeMap<u64, u32>;
 
 #[derive(Default)]
 struct Member {
@@ -30,10 +31,10 @@ struct Member {
     request: Borrow,
     key: u32,
     /// Messages that it gets next.
-    queue: Messages,
-    loans: Messages,
-    /// The number of its loans with each key, with a hash strategy.
-    keys: HashMap<u32, u32>,
+    queue: Offsets,
+    loans: Offsets,
+    /// The number of its loans with each key.
+    lent_keys: HashMap<u32, u32>,
     /// Loans of an earlier leader that are not read yet.
     claimed: Offsets,
     /// The same client has another membership, whose loans have to come back first.
@@ -44,10 +45,11 @@ struct Member {
 pub(super) struct Ledger {
     strategy: ShareStrategy,
     members: BTreeMap<MemberId, Member>,
+    keys: Keys,
     /// Messages that are read, and have no member yet.
-    free: Messages,
+    free: Offsets,
     /// Messages that all present members have declined.
-    unwanted: Messages,
+    unwanted: Offsets,
     /// The keys of the members that have declined a message.
     declined: BTreeMap<u64, Vec<u32>>,
     turn: usize,
@@ -58,27 +60,25 @@ pub(super) fn id_of(request: &Borrow) -> MemberId {
 }
 
 impl Member {
-    fn borrow(&mut self, offset: u64, key: u32, is_keyed: bool) {
-        self.loans.insert(offset, key);
-        if is_keyed {
-            *self.keys.entry(key).or_default() += 1;
+    fn borrow(&mut self, offsets: Range<u64>, keys: &Keys) {
+        for (_, key) in keys.range(offsets.clone()) {
+            *self.lent_keys.entry(*key).or_default() += 1;
         }
+        self.loans.insert(offsets);
     }
 
     /// Ends the loans that it no longer holds.
-    fn give_back(&mut self, held: &Offsets) -> Vec<(u64, u32)> {
-        let mut ranges = held.ranges().peekable();
-        let is_over = |offset: &u64, _: &mut u32| {
-            while ranges.next_if(|range| range.end <= *offset).is_some() {}
-            ranges.peek().is_none_or(|range| *offset < range.start)
-        };
-        let over: Vec<_> = self.loans.extract_if(.., is_over).collect();
-        for (_, key) in &over {
-            match self.keys.get_mut(key) {
-                Some(1) => drop(self.keys.remove(key)),
-                Some(count) => *count -= 1,
-                None => {}
+    fn give_back(&mut self, held: &Offsets, keys: &Keys) -> Offsets {
+        let over = self.loans.without(held);
+        for range in over.ranges() {
+            for (_, key) in keys.range(range.clone()) {
+                match self.lent_keys.get_mut(key) {
+                    Some(1) => drop(self.lent_keys.remove(key)),
+                    Some(count) => *count -= 1,
+                    None => {}
+                }
             }
+            self.loans.remove(range);
         }
         over
     }
@@ -87,8 +87,11 @@ impl Member {
         !self.request.is_retiring && (takes_qos_0 || !self.request.is_qos_0)
     }
 
-    fn has_room(&self) -> bool {
-        !self.has_twin && self.queue.len() < self.request.credit as usize
+    fn room(&self) -> u64 {
+        match self.has_twin {
+            true => 0,
+            false => u64::from(self.request.credit).saturating_sub(self.queue.len()),
+        }
     }
 }
 
@@ -112,56 +115,49 @@ impl Ledger {
             .is_some_and(|member| member.request.number >= number)
     }
 
-    /// Takes in a member's request. Returns the offsets whose loans have ended as finished.
-    pub(super) fn report(
-        &mut self,
-        id: &MemberId,
-        mut request: Borrow,
-        is_finished: impl Fn(u64) -> bool,
-    ) -> Vec<u64> {
+    /// Takes in a member's request.
+    pub(super) fn report(&mut self, id: &MemberId, mut request: Borrow, finished: &Offsets) {
         let held = Offsets::decode(&std::mem::take(&mut request.held));
         if !self.members.contains_key(id) {
             self.admit(id, &held);
         }
         let (is_keyed, leaves) = (self.is_keyed(), request.leaves);
         let Some(member) = self.members.get_mut(id) else {
-            return Vec::new();
+            return;
         };
         for offset in request
             .declined
             .drain(..)
-            .filter(|offset| member.loans.contains_key(offset))
+            .filter(|offset| member.loans.contains(*offset))
         {
             self.declined.entry(offset).or_default().push(member.key);
         }
-        let (finished, returned): (Vec<_>, Vec<_>) = member
-            .give_back(&held)
-            .into_iter()
-            .partition(|(offset, _)| is_finished(*offset));
-        while !is_keyed && member.queue.len() > request.credit as usize {
-            self.free.extend(member.queue.pop_last());
-        }
+        let over = member.give_back(&held, &self.keys);
+        let returned = over.without(finished);
         if !member.claimed.is_empty() {
             member.claimed = held;
         }
         let role = |request: &Borrow| (request.is_qos_0, request.is_retiring);
         let has_changed = role(&member.request) != role(&request);
+        let has_surplus = !is_keyed && member.queue.len() > request.credit.into();
         member.request = request;
-        if !returned.is_empty() {
-            // They go out before the messages that wait.
-            self.free.extend(returned);
-            self.empty_queues();
-        }
+        over.without(&returned)
+            .ranges()
+            .for_each(|range| self.forget(range));
+        self.free.extend(&returned);
         match leaves {
             true => self.remove(id),
             false if has_changed => self.members_changed(),
+            // Returned messages go out before those that wait.
+            false if has_surplus || !returned.is_empty() => self.empty_queues(),
             false => {}
         }
-        let finished: Vec<u64> = finished.into_iter().map(|(offset, _)| offset).collect();
-        finished
-            .iter()
-            .for_each(|offset| drop(self.declined.remove(offset)));
-        finished
+    }
+
+    /// Forgets the details of messages that have left the ledger.
+    fn forget(&mut self, offsets: Range<u64>) {
+        self.keys.extract_if(offsets.clone(), |_, _| true).for_each(drop);
+        self.declined.extract_if(offsets, |_, _| true).for_each(drop);
     }
 
     fn admit(&mut self, id: &MemberId, held: &Offsets) {
@@ -171,12 +167,12 @@ impl Ledger {
             ..Member::default()
         };
         self.empty_queues();
-        let is_keyed = self.is_keyed();
-        for range in held.ranges() {
-            self.free
-                .extract_if(range, |_, _| true)
-                .for_each(|(offset, key)| member.borrow(offset, key, is_keyed));
-        }
+        let rest = self.free.without(held);
+        self.free
+            .without(&rest)
+            .ranges()
+            .for_each(|range| member.borrow(range, &self.keys));
+        self.free = rest;
         self.members.insert(id.clone(), member);
         self.members_changed();
     }
@@ -184,14 +180,15 @@ impl Ledger {
     /// Removes a member. Its loans go to others.
     pub(super) fn remove(&mut self, id: &MemberId) {
         if let Some(member) = self.members.remove(id) {
-            self.free.extend(member.loans.into_iter().chain(member.queue));
+            self.free.extend(&member.loans);
+            self.free.extend(&member.queue);
             self.members_changed();
         }
     }
 
     fn members_changed(&mut self) {
         self.empty_queues();
-        self.free.append(&mut self.unwanted);
+        self.free.extend(&std::mem::take(&mut self.unwanted));
         let mut members = self.members.iter_mut().peekable();
         let mut follows_twin = false;
         while let Some((id, member)) = members.next() {
@@ -202,21 +199,22 @@ impl Ledger {
 
     fn empty_queues(&mut self) {
         for member in self.members.values_mut() {
-            self.free.extend(std::mem::take(&mut member.queue));
+            self.free.extend(&std::mem::take(&mut member.queue));
         }
     }
 
     /// Adds an unfinished message. Offsets ascend.
     pub(super) fn add(&mut self, offset: u64, record: &StreamRecord, holder: Option<&MemberId>) {
         let key = match self.strategy {
-            ShareStrategy::HashClient => record.publisher_key,
-            ShareStrategy::HashTopic => record.topic_key,
-            _ => 0,
+            ShareStrategy::HashClient => Some(record.publisher_key),
+            ShareStrategy::HashTopic => Some(record.topic_key),
+            ShareStrategy::Sticky => Some(0),
+            ShareStrategy::RoundRobin | ShareStrategy::Random => None,
         };
-        let is_keyed = self.is_keyed();
+        self.keys.extend(key.map(|key| (offset, key)));
         match holder.and_then(|id| self.members.get_mut(id)) {
-            Some(member) => member.borrow(offset, key, is_keyed),
-            None => drop(self.free.insert(offset, key)),
+            Some(member) => member.borrow(offset..offset + 1, &self.keys),
+            None => self.free.add(offset),
         }
     }
 
@@ -242,8 +240,8 @@ impl Ledger {
                 .members
                 .values()
                 .map(|member| member.queue.len())
-                .sum::<usize>();
-        let is_hungry = |member: &Member| member.has_room() && member.is_eligible(takes_qos_0);
+                .sum::<u64>();
+        let is_hungry = |member: &Member| member.room() > 0 && member.is_eligible(takes_qos_0);
         waiting < READ_AHEAD_MAX && self.members.values().any(is_hungry)
     }
 
@@ -256,11 +254,15 @@ impl Ledger {
             let is_hopeless = |decliners: &Vec<u32>| everyone.iter().all(|key| decliners.contains(key));
             dropped.retain(|offset| self.declined.get(offset).is_some_and(is_hopeless));
         }
-        dropped.iter().for_each(|offset| _ = self.unwanted.remove(offset));
-        while self.unwanted.len() > UNWANTED_MAX {
-            dropped.extend(self.unwanted.pop_first().map(|(offset, _)| offset));
+        dropped
+            .iter()
+            .for_each(|offset| self.unwanted.remove(*offset..offset + 1));
+        let surplus = self.unwanted.len().saturating_sub(UNWANTED_MAX) as usize;
+        dropped.extend(self.unwanted.ranges().flatten().take(surplus));
+        for offset in &dropped {
+            self.unwanted.remove(*offset..offset + 1);
+            self.forget(*offset..offset + 1);
         }
-        dropped.iter().for_each(|offset| _ = self.declined.remove(offset));
         dropped
     }
 
@@ -270,37 +272,47 @@ impl Ledger {
         let members = self.members.values_mut();
         let mut members: Vec<&mut Member> =
             members.filter(|member| member.is_eligible(takes_qos_0)).collect();
+        // Without keys, members get equal runs of messages. Ranges keep all lists short.
+        let hungry = members.iter().filter(|member| member.room() > 0).count();
+        let run_max = if is_keyed {
+            1
+        } else {
+            self.free.len().div_ceil(hungry.max(1) as u64)
+        };
         let (mut from, mut unwanted) = (0, Vec::new());
-        while let Some((&offset, &key)) = self.free.range(from..).next()
-            && members.iter().any(|member| is_keyed || member.has_room())
+        while let Some(Range { start, end }) = self.free.range_from(from)
+            && members.iter().any(|member| is_keyed || member.room() > 0)
         {
-            from = offset + 1;
-            let decliners = self.declined.get(&offset).map_or(&[][..], Vec::as_slice);
-            let start = match strategy {
-                ShareStrategy::Random => rank(0, offset as u32) as usize % members.len(),
+            let (end, decliners) = match self.declined.range(start..end).next() {
+                Some((offset, decliners)) if *offset == start => (start + 1, decliners.as_slice()),
+                later => (later.map_or(end, |(offset, _)| *offset), &[][..]),
+            };
+            let first = match strategy {
+                ShareStrategy::Random => rank(0, start as u32) as usize % members.len(),
                 _ => self.turn,
             };
-            let places = (start..start + members.len()).map(|place| place % members.len());
+            let places = (first..first + members.len()).map(|place| place % members.len());
             let mut willing = places
                 .filter(|place| !decliners.contains(&members[*place].key))
                 .peekable();
             let is_wanted = willing.peek().is_some();
-            let chosen = match strategy {
-                ShareStrategy::Sticky => {
+            let chosen = match self.keys.get(&start) {
+                Some(_) if strategy == ShareStrategy::Sticky => {
                     willing.min_by_key(|place| (members[*place].request.since_ms, *place))
                 }
-                _ if is_keyed => willing.max_by_key(|place| (rank(members[*place].key, key), *place)),
-                _ => willing.find(|place| members[*place].has_room()),
+                Some(key) => willing.max_by_key(|place| (rank(members[*place].key, *key), *place)),
+                None => willing.find(|place| members[*place].room() > 0),
             };
+            from = end.min(start + run_max.min(chosen.map_or(1, |place| members[place].room().max(1))));
             match chosen {
-                Some(place) => (self.turn, _) = (place + 1, members[place].queue.insert(offset, key)),
+                Some(place) => (self.turn, _) = (place + 1, members[place].queue.insert(start..from)),
                 None if is_wanted => continue,
                 None => {
-                    self.unwanted.insert(offset, key);
-                    unwanted.push(offset);
+                    self.unwanted.add(start);
+                    unwanted.push(start);
                 }
             }
-            self.free.remove(&offset);
+            self.free.remove(start..from);
         }
         unwanted
     }
@@ -318,35 +330,34 @@ impl Ledger {
         let others = self
             .members
             .values()
-            .filter(|other| !std::ptr::eq(*other, member) && !other.keys.is_empty());
+            .filter(|other| !std::ptr::eq(*other, member) && !other.lent_keys.is_empty());
         let others: Vec<&Member> = others.collect();
-        let is_free = |(_, key): &(&u64, &u32)| !others.iter().any(|other| other.keys.contains_key(key));
-        let free = member.queue.iter().filter(is_free).map(|(offset, _)| *offset);
+        let is_taken = |key| others.iter().any(|other| other.lent_keys.contains_key(key));
+        let free = member
+            .queue
+            .ranges()
+            .flatten()
+            .filter(|offset| !self.keys.get(offset).is_some_and(is_taken));
         free.take(member.request.credit as usize).collect()
     }
 
     /// Takes messages out of a member's queue: those that it gets, and those that nobody gets.
-    pub(super) fn lend(&mut self, id: &MemberId, lent: impl Iterator<Item = u64>, gone: &[u64]) {
-        let is_keyed = self.is_keyed();
+    pub(super) fn lend(&mut self, id: &MemberId, lent: &Offsets, gone: &Offsets) {
         let Some(member) = self.members.get_mut(id) else {
             return;
         };
-        for offset in lent {
-            if let Some(key) = member.queue.remove(&offset) {
-                member.borrow(offset, key, is_keyed);
-                member.request.credit -= 1;
-            }
-        }
-        for offset in gone {
-            member.queue.remove(offset);
-            self.declined.remove(offset);
-        }
+        lent.ranges()
+            .chain(gone.ranges())
+            .for_each(|range| member.queue.remove(range));
+        member.request.credit -= lent.len() as u32;
+        lent.ranges().for_each(|range| member.borrow(range, &self.keys));
+        gone.ranges().for_each(|range| self.forget(range));
     }
 
     /// Each member's client id and loans.
-    pub(super) fn loans(&self) -> impl Iterator<Item = (&str, impl Iterator<Item = u64>)> {
+    pub(super) fn loans(&self) -> impl Iterator<Item = (&str, &Offsets)> {
         self.members
             .iter()
-            .map(|(id, member)| (id.0.as_str(), member.loans.keys().copied()))
+            .map(|(id, member)| (id.0.as_str(), &member.loans))
     }
 }

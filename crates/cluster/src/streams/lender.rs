@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    Borrow, MemberLoans, OffsetRecord, Records, Settle, ShardId, StreamRecord, partition_command::Action,
+    Borrow, MemberLoans, OffsetRecord, Records, SequenceRange, Settle, ShardId, StreamRecord,
+    partition_command::Action,
 };
 use cluster_state::placement::key_of;
 use cluster_state::{Offsets, Partition};
@@ -15,6 +16,7 @@ use storage::StorageError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::kept::Kept;
 use super::ledger::{Ledger, MemberId, id_of};
 use super::requests::{ANSWER_BYTES, POLL_TIMEOUT};
 use super::{Streams, reads};
@@ -69,7 +71,8 @@ impl Streams {
             .collect()
     }
 
-    /// Passes a member's request to the partition's lender. The answer fails if that ends or is busy.
+    /// Passes a member's request to the partition's lender. The answer fails if that ends or is
+    /// busy.
     pub(super) fn lend(
         self: &Arc<Self>,
         shard: ShardId,
@@ -113,9 +116,9 @@ struct Lender {
     polls: BTreeMap<MemberId, Poll>,
     /// The ledger has all unfinished messages before this offset.
     read_to: u64,
-    kept: BTreeMap<u64, StreamRecord>,
-    kept_bytes: usize,
-    /// Connected members that may have loans of an earlier leader, and the end of the wait for them.
+    kept: Kept,
+    /// Connected members that may have loans of an earlier leader, and the end of the wait for
+    /// them.
     awaited: (BTreeSet<String>, Instant),
     /// Messages that no member gets: skipped after a rewind, expired, and declined.
     settled: [Offsets; 3],
@@ -151,8 +154,7 @@ impl Lender {
             rewinds: 0,
             polls: BTreeMap::new(),
             read_to: 0,
-            kept: BTreeMap::new(),
-            kept_bytes: 0,
+            kept: Kept::default(),
             awaited: (awaited.unwrap_or_default(), Instant::now() + COLLECT_TIMEOUT),
             settled: Default::default(),
             loans: Loans::default(),
@@ -172,7 +174,7 @@ impl Lender {
             let round = self.round().await;
             self.propose_settled();
             if Instant::now() >= facts_at {
-                self.publish_loans();
+                self.tidy_up();
                 facts_at = Instant::now() + FACTS_INTERVAL;
             }
             let Some(due) = due else {
@@ -228,13 +230,21 @@ impl Lender {
         }
         self.awaited.0.remove(&borrow.client);
         let leaves = borrow.leaves;
-        let forgets = self.streams.faults().forgets_loans();
-        let finished = self.group.machine.read(|state| {
-            let finished = state.partition(self.stream).map(Partition::finished);
-            let is_finished = |offset| forgets || finished.is_none_or(|finished| finished.contains(offset));
-            self.ledger.report(&id, borrow, is_finished)
+        self.group.machine.read(|state| {
+            let partition = state
+                .partition(self.stream)
+                .filter(|_| !self.streams.faults().forgets_loans());
+            let all = || {
+                Offsets::decode(&[SequenceRange {
+                    first: 0,
+                    last: u64::MAX,
+                }])
+            };
+            match partition {
+                Some(partition) => self.ledger.report(&id, borrow, partition.finished()),
+                None => self.ledger.report(&id, borrow, &all()),
+            }
         });
-        finished.iter().for_each(|offset| self.forget(*offset));
         let mut poll = Poll {
             at: Instant::now(),
             reply: Some(reply),
@@ -314,8 +324,7 @@ impl Lender {
         {
             let (records, gone) = self.gather(&offsets, key_of(&id.0)).await?;
             self.ledger
-                .lend(&id, records.iter().map(|lent| lent.offset), &gone);
-            gone.iter().for_each(|offset| self.forget(*offset));
+                .lend(&id, &records.iter().map(|lent| lent.offset).collect(), &gone);
             match self
                 .polls
                 .get_mut(&id)
@@ -341,7 +350,7 @@ impl Lender {
             let Some(partition) = state.partition(self.stream) else {
                 return;
             };
-            for (offset, record) in self.kept.range(from..page.max(from)) {
+            for (offset, record) in &page.records {
                 let holder = claims.iter().find(|(_, claimed)| claimed.contains(*offset));
                 match () {
                     () if partition.finished().contains(*offset) => {}
@@ -350,35 +359,17 @@ impl Lender {
                 }
             }
         });
-        self.read_to = page.max(from);
+        self.read_to = page.next.max(from);
+        self.kept.insert(page.records);
         Ok(true)
     }
 
-    /// Keeps the page that begins at an offset. Returns the offset after it.
-    async fn load(&mut self, from: u64) -> Result<u64, StorageError> {
+    /// Reads the page that begins at an offset, and makes room for keeping it.
+    async fn load(&mut self, from: u64) -> Result<reads::Page, StorageError> {
         // The read may wait for memory, so it must not hold much itself.
         let is_short = self.streams.shards.context.bodies.pool().is_exhausted();
-        while self.kept_bytes > if is_short { 0 } else { KEPT_BYTES_MAX }
-            && let Some((_, record)) = self.kept.pop_first()
-        {
-            self.kept_bytes -= record.publication.len();
-        }
-        let page = reads::page(&self.group.machine, self.stream, from, 0).await?;
-        for (offset, record) in page.records {
-            self.kept_bytes += record.publication.len();
-            self.kept_bytes -= self
-                .kept
-                .insert(offset, record)
-                .map_or(0, |known| known.publication.len());
-        }
-        Ok(page.next)
-    }
-
-    fn forget(&mut self, offset: u64) {
-        self.kept_bytes -= self
-            .kept
-            .remove(&offset)
-            .map_or(0, |record| record.publication.len());
+        self.kept.shrink_to(if is_short { 0 } else { KEPT_BYTES_MAX });
+        reads::page(&self.group.machine, self.stream, from, 0).await
     }
 
     /// The first of these messages, for a member. Also returns those that nobody gets any more.
@@ -386,15 +377,15 @@ impl Lender {
         &mut self,
         offsets: &[u64],
         member_key: u32,
-    ) -> Result<(Vec<OffsetRecord>, Vec<u64>), StorageError> {
+    ) -> Result<(Vec<OffsetRecord>, Offsets), StorageError> {
         let (mut found, mut bytes) = (Vec::with_capacity(offsets.len()), 0);
         for offset in offsets {
-            if !self.kept.contains_key(offset)
-                && self.read(|partition| !partition.finished().contains(*offset))
-            {
-                self.load(*offset).await?;
+            let mut record = self.kept.get(*offset).cloned();
+            if record.is_none() && self.read(|partition| !partition.finished().contains(*offset)) {
+                let page = self.load(*offset).await?;
+                self.kept.insert(page.records);
+                record = self.kept.get(*offset).cloned();
             }
-            let record = self.kept.get(offset).cloned();
             bytes += record.as_ref().map_or(0, |record| record.publication.len());
             found.push((*offset, record));
             if bytes >= ANSWER_BYTES {
@@ -403,7 +394,7 @@ impl Lender {
         }
         let (mut records, mut gone, now_ms) = (
             Vec::with_capacity(found.len()),
-            Vec::new(),
+            Offsets::default(),
             self.streams.local.clock.now_ms(),
         );
         self.group.machine.read(|state| {
@@ -412,12 +403,12 @@ impl Lender {
                     .partition(self.stream)
                     .filter(|partition| !partition.finished().contains(offset));
                 match (partition, record) {
-                    (None, _) => gone.push(offset),
+                    (None, _) => gone.add(offset),
                     // Its block was replaced during the read. The later ones wait for it.
                     (_, None) => break,
                     (_, Some(record)) if (1..=now_ms).contains(&record.expires_at_ms) => {
                         self.settled[1].add(offset);
-                        gone.push(offset);
+                        gone.add(offset);
                     }
                     (Some(partition), record) => records.push(lent(partition, offset, record, member_key)),
                 }
@@ -444,13 +435,15 @@ impl Lender {
         }
     }
 
-    fn publish_loans(&self) {
+    /// Frees finished messages, and counts the unfinished ones of each member.
+    fn tidy_up(&mut self) {
         let finished = self.read(|partition| partition.finished().clone());
         let loans = self.ledger.loans().map(|(client, offsets)| MemberLoans {
             client: client.to_owned(),
-            unfinished: offsets.filter(|offset| !finished.contains(*offset)).count() as u64,
+            unfinished: offsets.without(&finished).len(),
         });
         *self.loans.lock() = loans.collect();
+        self.kept.forget(&finished);
     }
 }
 

@@ -1,6 +1,6 @@
 //! The form in which streams store messages.
 
-use cluster_proto::{Publication, StreamBlock, StreamRecord};
+use cluster_proto::{Publication, StreamRecord};
 use cluster_state::placement::key_of;
 use prost::Message;
 
@@ -17,13 +17,19 @@ pub fn record_of(publication: &Publication, stored_at_ms: u64) -> StreamRecord {
 
 /// The body of a command that stores a record.
 pub fn record_body(record: StreamRecord) -> Publication {
-    let block = StreamBlock {
-        records: vec![record],
-    };
-    Publication {
-        payload: block.encode_to_vec().into(),
-        ..Publication::default()
-    }
+    let mut body = Publication::default();
+    add_record(&mut body, &record);
+    body
+}
+
+/// Adds a record to such a body.
+pub fn add_record(body: &mut Publication, record: &StreamRecord) {
+    /// The number of `StreamBlock.records`.
+    const RECORDS: u32 = 1;
+    let mut block = Vec::from(std::mem::take(&mut body.payload));
+    block.reserve(prost::encoding::message::encoded_len(RECORDS, record));
+    prost::encoding::message::encode(RECORDS, record, &mut block);
+    body.payload = block.into();
 }
 
 /// The message of a record.

@@ -1,4 +1,5 @@
-//! Messages that a stream lends to the session. The stream keeps them, and chooses their packet ids.
+//! Messages that a stream lends to the session. The stream keeps them, and chooses their packet
+//! ids.
 
 use mqtt_codec::{PacketId, PublishHead, WriteQueue};
 
@@ -18,7 +19,8 @@ impl Session {
             && self.outbound.find(packet_id).is_none()
     }
 
-    /// Sends a lent message, which has QoS 1 if it has a packet id. The caller has checked `may_lend`.
+    /// Sends a lent message, which has QoS 1 if it has a packet id. The caller has checked
+    /// `may_lend`.
     pub fn send_lent(
         &mut self,
         delivery: &Delivery,

@@ -1,5 +1,5 @@
-//! Backup and restore of streams and groups. A backup reads one partition after the other: first its
-//! messages, then its dead letters. So a message that fails meanwhile is repeated, not lost.
+//! Backup and restore of streams and groups. A backup reads one partition after the other: first
+//! its messages, then its dead letters. So a message that fails meanwhile is repeated, not lost.
 
 use std::sync::Arc;
 

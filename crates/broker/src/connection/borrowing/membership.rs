@@ -17,13 +17,13 @@ use super::{Borrower, Loan, SUSPECT_FAILURES};
 use crate::connection::next_commit_ms;
 use crate::routing::mailbox::DeliveryOptions;
 
-/// Beyond the client's window, a member holds as many messages as it has finished in this time.
+/// A member prefetches as many messages as it has finished in this time.
 const PACE_MS: u64 = 100;
 const WAITING_MAX: usize = 2048;
 const WAITING_BYTES_MAX: usize = 1 << 20;
 /// Messages that a member has not sent in this time go back to its group.
 const RETURN_AFTER_MS: u64 = 250;
-/// With little room, the partition that has waited longest is asked this much earlier. Otherwise
+/// The partition that has waited longest is asked this much earlier if room is scarce. Otherwise
 /// the nearest one would always win.
 const HEAD_START_MS: u64 = 30;
 
@@ -208,7 +208,8 @@ impl Membership {
         self.waiting.len() > before
     }
 
-    /// Several partitions may answer at once. What is far too much goes back.
+    /// Keeps loans up to twice the target, and returns the rest. Several partitions may answer at
+    /// once.
     fn accept(&mut self, loans: Vec<Loan>, target: usize, steady: u64) {
         for loan in loans {
             if self.reader.is_none() && self.waiting.len() >= 2 * target {

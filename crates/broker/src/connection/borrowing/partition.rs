@@ -201,6 +201,10 @@ impl Partition {
     pub(super) fn poll_commit(&mut self, cx: &mut Context<'_>) {
         if let Some(Poll::Ready(is_committed)) = self.commit.as_mut().map(|(_, done)| done.poll_unpin(cx)) {
             self.end_commit(is_committed);
+            // Other members may wait for its keys.
+            if self.is_idle() {
+                self.report_now();
+            }
         }
     }
 

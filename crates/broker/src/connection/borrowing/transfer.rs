@@ -139,8 +139,8 @@ impl<S: Stream> Connection<S> {
         Ok(any)
     }
 
-    /// Completes the transfer of an ending connection. Returns the messages that a session in memory
-    /// has got. A persistent one hands over its unsent messages itself.
+    /// Completes the transfer of an ending connection. Returns the messages that a session in
+    /// memory has got. A persistent one hands over its unsent messages itself.
     pub(in crate::connection) async fn end_transfer(&mut self) -> Vec<Delivery> {
         let last = self
             .attachment

@@ -1,5 +1,5 @@
-//! The index of a partition's messages. A new message is a block of its own, and is joined with its
-//! neighbours when there are enough of them.
+//! The index of a partition's messages. The messages of one command are a block, which is joined
+//! with its neighbours when there are enough of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +45,7 @@ pub(super) struct Blocks {
     by_first: BTreeMap<u64, Block>,
     /// The offset of the next message.
     pub(super) end: u64,
-    /// All offsets from here to the end are stored as single messages.
+    /// All offsets from here to the end are stored, in blocks that were not joined.
     pub(super) open_from: u64,
     open_bytes: u64,
     pub(super) messages: u64,
@@ -79,17 +79,17 @@ impl Blocks {
         self.from(offset).next().copied()
     }
 
-    /// Appends a message, and takes over a reference to it.
-    pub(super) fn push(&mut self, message: MessageId, bytes: u64, at_ms: u64) {
+    /// Appends a body with so many messages, and takes over a reference to it.
+    pub(super) fn push(&mut self, message: MessageId, count: u32, bytes: u64, at_ms: u64) {
         self.insert(Block {
             message,
             first: self.end,
-            count: 1,
+            count,
             bytes,
             first_ms: at_ms,
             last_ms: at_ms,
         });
-        self.end += 1;
+        self.end += u64::from(count);
     }
 
     /// Leaves out the next offset.
@@ -108,10 +108,11 @@ impl Blocks {
     }
 
     pub(super) fn remove(&mut self, first: u64, store: &mut Store<'_>) {
-        self.close_before(first + 1);
-        let Some(block) = self.by_first.remove(&first) else {
+        let Some(block) = self.by_first.get(&first).copied() else {
             return;
         };
+        self.close_before(block.end());
+        self.by_first.remove(&first);
         self.messages -= u64::from(block.count);
         self.bytes -= block.bytes;
         if first < self.checkpointed {
@@ -130,30 +131,38 @@ impl Blocks {
     }
 
     /// Joins messages while there are enough for a block. The blocks get the ids from `id` on.
-    /// `is_wanted`: they are likely to be read soon.
-    pub(super) fn join(&mut self, id: &mut MessageId, is_wanted: bool, store: &mut Store<'_>) {
+    pub(super) fn join(&mut self, id: &mut MessageId, wanted_by: Option<u64>, store: &mut Store<'_>) {
         while self.open_bytes >= BLOCK_BYTES || self.end - self.open_from >= BLOCK_MESSAGES {
             let (mut parts, mut bytes) = (Vec::new(), 0);
-            for part in self.from(self.open_from).take(BLOCK_MESSAGES as usize) {
+            for part in self.from(self.open_from) {
                 // A large message stays alone, so that it is not copied.
-                if bytes >= BLOCK_BYTES || bytes > 0 && part.bytes >= BLOCK_BYTES {
+                if bytes >= BLOCK_BYTES
+                    || part.first >= self.open_from + BLOCK_MESSAGES
+                    || bytes > 0 && part.bytes >= BLOCK_BYTES
+                {
                     break;
                 }
                 bytes += part.bytes;
                 parts.push(*part);
             }
-            self.close_before(self.open_from + parts.len().max(1) as u64);
+            self.close_before(parts.last().map_or(self.end, Block::end));
             if parts.len() > 1 {
-                self.replace(&parts, *id, is_wanted, store);
+                self.replace(&parts, *id, wanted_by, store);
                 id.command += 1;
             }
         }
     }
 
-    fn replace(&mut self, parts: &[Block], message: MessageId, is_wanted: bool, store: &mut Store<'_>) {
+    fn replace(
+        &mut self,
+        parts: &[Block],
+        message: MessageId,
+        wanted_by: Option<u64>,
+        store: &mut Store<'_>,
+    ) {
         let block = Block {
             message,
-            count: parts.len() as u32,
+            count: parts.iter().map(|part| part.count).sum(),
             bytes: parts.iter().map(|part| part.bytes).sum(),
             last_ms: parts.iter().map(|part| part.last_ms).max().unwrap_or(0),
             ..parts[0]
@@ -162,7 +171,7 @@ impl Blocks {
         store.effects.push(Effect::MessagesJoined {
             id: message,
             parts: parts.iter().map(|part| part.message).collect(),
-            is_wanted,
+            wanted_by,
         });
         for part in parts {
             self.remove(part.first, store);

@@ -175,7 +175,7 @@ impl ShardState {
                     messages: &mut self.messages,
                     effects,
                 };
-                partition.blocks.join(&mut id, is_wanted, store);
+                partition.blocks.join(&mut id, is_wanted.then_some(stream), store);
             }
             effects.push(Effect::PartitionChanged { stream });
         }
@@ -190,13 +190,14 @@ impl Partition {
         body: Publication,
         store: &mut Store<'_>,
     ) -> ShardResponse {
-        let bytes = size_of(&body);
+        let (count, bytes) = (append.more.saturating_add(1), size_of(&body));
         if !self.make_room(append, bytes, context.now_ms, store) {
-            self.count_dropped(DropReason::QueueFull, 1, store);
-            return appended(0, 1);
+            self.count_dropped(DropReason::QueueFull, count.into(), store);
+            return appended(0, count);
         }
         store.messages.insert(context.message(), body, 1, store.effects);
-        self.blocks.push(context.message(), bytes, append.stored_at_ms);
+        self.blocks
+            .push(context.message(), count, bytes, append.stored_at_ms);
         appended(1, 0)
     }
 
@@ -262,7 +263,7 @@ impl Partition {
             return appended(1, 0);
         }
         self.blocks
-            .push(context.message(), size_of(&body), restore.stored_at_ms);
+            .push(context.message(), 1, size_of(&body), restore.stored_at_ms);
         store.messages.insert(context.message(), body, 1, store.effects);
         if restore.is_finished && self.plan.is_group {
             self.finish(offset..offset + 1, store);

@@ -94,7 +94,7 @@ impl Partition {
         {
             match command.discards {
                 true => store.release(stored.message),
-                false => self.blocks.push(stored.message, stored.bytes, now_ms),
+                false => self.blocks.push(stored.message, 1, stored.bytes, now_ms),
             }
             count += 1;
         }

@@ -19,11 +19,11 @@ impl Shard {
     pub(super) fn keep_blocks(&self, effects: &[Effect]) {
         let cache = &self.node.bodies;
         for effect in effects {
-            let Effect::MessagesJoined { id, parts, is_wanted } = effect else {
+            let Effect::MessagesJoined { id, parts, wanted_by } = effect else {
                 continue;
             };
             self.bodies.joined.insert(*id, Arc::clone(parts));
-            if !is_wanted || !self.leads() {
+            if !wanted_by.is_some_and(|stream| self.has_lender(stream)) {
                 continue;
             }
             let bodies = cache.get(self.id, parts.iter().copied()).into_iter();
@@ -41,6 +41,13 @@ impl Shard {
             signals.retain(|_, signal| Arc::strong_count(signal) > 1);
         }
         Arc::clone(signals.entry(stream).or_default())
+    }
+
+    fn has_lender(&self, stream: u64) -> bool {
+        let signals = self.partition_signals.lock();
+        signals
+            .get(&stream)
+            .is_some_and(|signal| Arc::strong_count(signal) > 1)
     }
 
     pub(super) fn signal_partition(&self, stream: u64) {

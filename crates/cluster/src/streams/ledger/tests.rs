@@ -20,7 +20,7 @@ fn request(client: &str, number: u64, credit: u32, held: &[u64]) -> Borrow {
 
 fn report(ledger: &mut Ledger, request: Borrow, finished: &[u64]) -> MemberId {
     let id = id_of(&request);
-    ledger.report(&id, request, |offset| finished.contains(&offset));
+    ledger.report(&id, request, &finished.iter().copied().collect());
     id
 }
 
@@ -37,7 +37,7 @@ fn add(ledger: &mut Ledger, offsets: std::ops::Range<u64>, keys: u32) {
 fn take(ledger: &mut Ledger, id: &MemberId) -> Vec<u64> {
     assert_eq!(ledger.assign(everyone), NONE);
     let offsets = ledger.lendable(id);
-    ledger.lend(id, offsets.iter().copied(), &[]);
+    ledger.lend(id, &offsets.iter().copied().collect(), &Offsets::default());
     offsets
 }
 
@@ -47,8 +47,8 @@ fn members_get_messages_in_turn_while_they_have_credit() {
     let slow = report(&mut ledger, request("a", 1, 2, &[]), &[]);
     let fast = report(&mut ledger, request("b", 1, 5, &[]), &[]);
     add(&mut ledger, 0..10, 1);
-    assert_eq!(take(&mut ledger, &slow), [0, 2]);
-    assert_eq!(take(&mut ledger, &fast), [1, 3, 4, 5, 6]);
+    assert_eq!(take(&mut ledger, &slow), [0, 1]);
+    assert_eq!(take(&mut ledger, &fast), [2, 3, 4, 5, 6]);
     assert!(!ledger.wants_more());
 }
 
