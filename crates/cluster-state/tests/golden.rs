@@ -21,6 +21,7 @@ const GOLDEN_OWNED: &str = include_str!("golden/shard-3.txt");
 const GOLDEN_RESTORED: &str = include_str!("golden/shard-4.txt");
 const GOLDEN_WILLS: &str = include_str!("golden/shard-5.txt");
 const GOLDEN_COPIES: &str = include_str!("golden/shard-6.txt");
+const GOLDEN_PARTITION: &str = include_str!("golden/shard-7.txt");
 const GOLDEN_META: &str = include_str!("golden/meta-1.txt");
 
 /// Records of a cluster with a single node.
@@ -101,6 +102,18 @@ fn records_of_retained_copies_are_unchanged() {
     let state = ShardState::restore(from_text(GOLDEN_COPIES)).expect("can be read");
     state.check().expect("sound");
     assert_eq!(state.records(), from_text(GOLDEN_COPIES));
+}
+
+/// A stream's partition with blocks, a finished range and a dead letter.
+#[test]
+fn records_of_a_partition_are_unchanged() {
+    same_history_same_records(
+        &crate::partitions::with_everything().state.records(),
+        GOLDEN_PARTITION,
+    );
+    let state = ShardState::restore(from_text(GOLDEN_PARTITION)).expect("can be read");
+    state.check().expect("sound");
+    assert_eq!(state.records(), from_text(GOLDEN_PARTITION));
 }
 
 #[test]

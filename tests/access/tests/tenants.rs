@@ -571,3 +571,38 @@ async fn a_tenants_will_is_checked_against_current_rules() -> Result<()> {
     wait_for(denied, A_WHILE).await?;
     reader.expect_no_publish(MOMENT).await
 }
+
+#[tokio::test]
+async fn groups_and_streams_of_the_same_name_belong_to_their_tenants() -> Result<()> {
+    let stream = |name| format!("[[streams]]\nname = '{name}/s'\nfilters = ['{name}/t/#']\n");
+    let world = tenants(&NAMES.map(stream).concat())?;
+    let is_declared = async || world.broker.admin_get("/api/v1/streams?name=globex/s").is_ok();
+    wait_for(is_declared, A_WHILE).await?;
+    for (id, filter) in [
+        ("worker", "$share/g/t/#"),
+        ("reader", "$stream/s"),
+        ("picky", "$stream/s/+/1"),
+    ] {
+        for mut client in world.of_each(|| ConnectOptions::v5(id).persistent()).await? {
+            ensure!(
+                client.subscribe(filter, 1).await? == ReasonCode::GrantedQoS1,
+                "{filter}"
+            );
+            client.disconnect().await?;
+        }
+    }
+    for (name, mut device) in NAMES
+        .iter()
+        .zip(world.of_each(|| ConnectOptions::v5("device")).await?)
+    {
+        publish(&mut device, Message::new("t/1", name).qos(1)).await?;
+    }
+    for id in ["worker", "reader", "picky"] {
+        let clients = world.of_each(|| ConnectOptions::v5(id).persistent()).await?;
+        for (name, mut client) in NAMES.iter().zip(clients) {
+            expect(&mut client, "t/1", name).await?;
+            client.expect_no_publish(MOMENT).await?;
+        }
+    }
+    Ok(())
+}

@@ -175,3 +175,27 @@ async fn changed_rules_apply_to_existing_subscriptions() -> Result<()> {
     anna.expect_disconnect(ReasonCode::NotAuthorized).await?;
     Ok(())
 }
+
+#[tokio::test]
+async fn a_stream_and_a_backlog_give_each_client_only_the_topics_that_it_may_read() -> Result<()> {
+    let config = format!("{CONFIG}[[streams]]\nname = 's'\nfilters = ['a/#', 'b']\n");
+    let world = world(&[("users", MADE_BY_MOSQUITTO), ("rules", RULES)], &config)?;
+    let is_declared = async || world.broker.admin_get("/api/v1/streams?name=s").is_ok();
+    harness::wait_for(is_declared, std::time::Duration::from_secs(20)).await?;
+    let mut reader = world.client(ANNA, ConnectOptions::v5("reader")).await?;
+    ensure!(reader.subscribe("$stream/s/b", 1).await? == ReasonCode::NotAuthorized);
+    ensure!(reader.subscribe("$stream/s", 1).await? == ReasonCode::GrantedQoS1);
+    let trusted = || ConnectOptions::v5("trusted").persistent();
+    let mut away = world.client(CARL, trusted()).await?;
+    away.subscribe("$share/g/#", 1).await?;
+    away.disconnect().await?;
+    let mut member = world.client(ANNA, ConnectOptions::v5("member")).await?;
+    member.subscribe("$share/g/#", 1).await?;
+    let mut carl = world.client(CARL, ConnectOptions::v5("publisher")).await?;
+    publish(&mut carl, &["b", "a/secret", "a/last"], |message| message.qos(1)).await?;
+    ensure!(received(&mut reader, "a/last").await? == ["a/last"]);
+    ensure!(received(&mut member, "a/last").await? == ["a/last"]);
+    let mut back = world.client(CARL, trusted()).await?;
+    ensure!(received(&mut back, "a/secret").await? == ["b", "a/secret"]);
+    Ok(())
+}

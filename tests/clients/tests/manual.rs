@@ -88,6 +88,17 @@ fn rollouts_run() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(
+    any(missing = "namespaces", missing = "paho"),
+    ignore = "needs namespaces and paho"
+)]
+fn streams_run() -> Result<()> {
+    let python = test_tools::tool("paho");
+    let with_paho = format!("python3() {{ '{}' \"$@\"; }}\n", python.display());
+    run_commands("docs/streams.md", &(with_paho + &commands_of("docs/streams.md")?))
+}
+
+#[test]
 #[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn refusals_run() -> Result<()> {
     run("docs/refusals.md")
@@ -111,9 +122,13 @@ fn migrating_runs() -> Result<()> {
     run("docs/migrating.md")
 }
 
-/// Runs the `sh` blocks of a page. Other blocks that start with a file name in a comment are
-/// written to that file.
 fn run(page: &str) -> Result<()> {
+    run_commands(page, &commands_of(page)?)
+}
+
+/// The `sh` blocks of a page. Other blocks that start with a file name in a comment are written to
+/// that file.
+fn commands_of(page: &str) -> Result<String> {
     let mut commands = String::new();
     for block in code_blocks(&read(page)?) {
         if block.language == "sh" {
@@ -123,7 +138,7 @@ fn run(page: &str) -> Result<()> {
         }
     }
     ensure!(!commands.is_empty(), "{page} has no commands");
-    run_commands(page, &commands)
+    Ok(commands)
 }
 
 /// Runs a script of `scripts` in the same surroundings as a page.

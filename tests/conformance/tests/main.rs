@@ -32,6 +32,7 @@ mod retain;
 mod session_model;
 mod sessions;
 mod shared;
+mod streams;
 mod subscribe;
 mod topics;
 mod unsubscribe;

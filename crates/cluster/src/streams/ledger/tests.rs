@@ -1,3 +1,5 @@
+//! Tests of the ledger: turns, returned loans, keys, and changes of the leader.
+
 use super::*;
 
 const NONE: [u64; 0] = [];

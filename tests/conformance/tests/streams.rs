@@ -1,0 +1,95 @@
+//! Subscriptions that read a stream: `$stream/NAME`.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use harness::{Broker, Client, ConnectOptions, Message, subscription_options, wait_for};
+use mqtt_codec::{Packet, ReasonCode, Subscribe, SubscribeFilter};
+
+use crate::common::*;
+
+/// A broker with the stream `s`, which has the messages "0" to "2" on `t/0` to `t/2`.
+async fn filled() -> Result<(Broker, Client)> {
+    let broker = with_config("[[streams]]\nname = \"s\"\nfilters = [\"t/#\"]")?;
+    let is_declared = async || broker.admin_get("/api/v1/streams?name=s").is_ok();
+    wait_for(is_declared, Duration::from_secs(20)).await?;
+    let mut device = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("device")).await?;
+    for qos in 0..3 {
+        device
+            .publish(Message::new(&format!("t/{qos}"), qos.to_string()).qos(qos))
+            .await?;
+    }
+    Ok((broker, device))
+}
+
+async fn read_from(client: &mut Client, filter: &str, offset: &str) -> Result<ReasonCode> {
+    let packet_id = client.next_packet_id();
+    let subscribe = Subscribe {
+        packet_id,
+        subscription_id: None,
+        user_properties: [("stream-offset".into(), offset.into())].into_iter().collect(),
+        filters: vec![SubscribeFilter {
+            filter: filter.into(),
+            options: subscription_options(2),
+        }],
+    };
+    client.send(&Packet::Subscribe(subscribe)).await?;
+    Ok(client.expect_suback(packet_id).await?.reason_codes[0])
+}
+
+#[tokio::test]
+async fn a_reader_starts_where_it_asks_and_gets_what_its_filter_selects() -> Result<()> {
+    let (broker, mut device) = filled().await?;
+    let mut readers = Vec::new();
+    for (filter, offset, expected) in [
+        ("$stream/s", "earliest", &["0", "1", "2", "new"][..]),
+        ("$stream/s", "1000", &["0", "1", "2", "new"]),
+        ("$stream/s/+/1", "earliest", &["1", "new"]),
+        ("$stream/s", "latest", &["new"]),
+        ("$stream/s", "99000000000000000", &[]),
+    ] {
+        let mut reader = Client::connect(broker.mqtt_addr(), ConnectOptions::v5(unique("reader"))).await?;
+        ensure!(read_from(&mut reader, filter, offset).await? == ReasonCode::GrantedQoS1);
+        readers.push((reader, expected));
+    }
+    device.publish(Message::new("t/1", "new").qos(1)).await?;
+    for (mut reader, expected) in readers {
+        for text in expected {
+            expect_text(&mut reader, text).await?;
+        }
+        reader.expect_no_publish(MOMENT).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_persistent_reader_keeps_its_position_over_a_restart() -> Result<()> {
+    let (mut broker, _) = filled().await?;
+    let options = || ConnectOptions::v5("reader").persistent();
+    let mut reader = Client::connect(broker.mqtt_addr(), options()).await?;
+    read_from(&mut reader, "$stream/s", "earliest").await?;
+    expect_text(&mut reader, "0").await?;
+    expect_text(&mut reader, "1").await?;
+    reader.disconnect().await?;
+    broker.stop()?;
+    broker.restart()?;
+    let mut reader = Client::connect(broker.mqtt_addr(), options()).await?;
+    expect_text(&mut reader, "2").await?;
+    read_from(&mut reader, "$stream/s", "earliest").await?;
+    reader.expect_no_publish(MOMENT).await?;
+    reader.unsubscribe(&["$stream/s"]).await?;
+    read_from(&mut reader, "$stream/s", "earliest").await?;
+    expect_text(&mut reader, "0").await.map(drop)
+}
+
+#[tokio::test]
+async fn a_bad_offset_is_refused_by_name_and_an_unknown_stream_is_an_ordinary_filter() -> Result<()> {
+    let (broker, mut device) = filled().await?;
+    let code = read_from(&mut device, "$stream/s", "yesterday").await?;
+    ensure!(code == ReasonCode::ImplementationSpecificError, "{code:?}");
+    let refusals = broker.admin_get("/api/v1/refusals")?;
+    ensure!(refusals.contains("yesterday"), "{refusals}");
+    ensure!(device.subscribe("$stream/other", 2).await? == ReasonCode::GrantedQoS2);
+    device.publish(Message::new("$stream/other", "plain")).await?;
+    expect_text(&mut device, "plain").await.map(drop)
+}
