@@ -37,7 +37,7 @@ fn wholes() -> Vec<(&'static str, Recode)> {
     let checkpoints = named!("flotilla.v1", cluster_proto:
         MetaRecord Member PlacementRecord RouteRecord ShareMemberRecord UserRecord RulesRecord AccessRecord Ban VolumeRecord
         ShardRecord AnnouncedRecord SessionRecord Subscription QueueRecord QueueChunk MessageRecord OutboxRecord Publication
-        DigestRecord);
+        DigestRecord Stream StreamBlock PartitionRecord BlockRecord DeadLetterRecord);
     let disk = named!("flotilla.raft.v1", cluster_proto::raft: Entry Vote LogId Applied Snapshot Spilled SegmentList);
     [peers, logs, checkpoints, disk].concat()
 }
@@ -85,7 +85,8 @@ fn values(field: &FieldDescriptor) -> Vec<Value> {
     let values = match field.kind() {
         Kind::Message(message) => filled(&message).into_iter().map(Value::Message).collect(),
         Kind::Bool => vec![Value::Bool(true)],
-        Kind::Uint32 => vec![Value::U32(number)],
+        Kind::Uint32 | Kind::Fixed32 => vec![Value::U32(number)],
+        Kind::Double => vec![Value::F64(number.into())],
         Kind::Uint64 | Kind::Fixed64 => vec![Value::U64(number.into())],
         Kind::Sint64 => vec![Value::I64(-i64::from(number))],
         Kind::String => vec![Value::String(format!("s{number}"))],
