@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use harness::{Client, ConnectOptions, Message};
 use mqtt_codec::{Packet, QoS, ReasonCode};
 
@@ -21,7 +21,14 @@ async fn mqtt_3_2_0_1_connack_comes_before_everything_else() -> Result<()> {
     client.send_raw(&[0xc0, 0]).await?;
     let first = client.receive_packet().await?;
     ensure!(matches!(first, Packet::ConnAck(_)), "{first:?}");
-    expect_text(&mut client, "waiting").await.map(|_| ())
+    // A node without a replica of the session answers the ping while it fetches the queue.
+    match (client.receive_packet().await?, client.receive_packet().await?) {
+        (Packet::Publish(queued), Packet::PingResp) | (Packet::PingResp, Packet::Publish(queued)) => {
+            ensure!(text(&queued) == "waiting", "{queued:?}");
+        }
+        others => bail!("expected PUBLISH and PINGRESP, got {others:?}"),
+    }
+    Ok(())
 }
 
 /// A connection has exactly one CONNACK.
