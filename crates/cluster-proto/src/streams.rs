@@ -1,7 +1,7 @@
 //! Conveniences for the messages of streams.
 
 use crate::{
-    PartitionCommand, PartitionPlan, Publication, ShardCommand, Stream, partition_command::Action,
+    PartitionCommand, PartitionPlan, Publication, ShardCommand, ShardId, Stream, partition_command::Action,
     shard_command::Command,
 };
 
@@ -9,6 +9,11 @@ impl Stream {
     /// Whether it is the backlog of a shared subscription.
     pub fn is_group(&self) -> bool {
         self.name.starts_with('$')
+    }
+
+    /// The shard of a partition, whose number is below `shards.len()`.
+    pub fn shard(&self, partition: usize) -> ShardId {
+        ShardId(self.shards[partition] as u16)
     }
 
     /// The part that its shards need.

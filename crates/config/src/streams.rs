@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
-use mqtt_topic::{SubscriptionFilter, TopicFilter};
+use mqtt_topic::{SubscriptionFilter, TopicFilter, expand_queue};
 
 use super::section::{Problem, Section};
 use super::{ByteSize, StreamKey, TimeSpan};
@@ -47,10 +47,7 @@ section! {
 impl Stream {
     /// The name in the cluster, where `$queue/FILTER` is `$share/$queue/FILTER`.
     pub fn cluster_name(&self) -> String {
-        match self.name.starts_with("$queue/") {
-            true => format!("$share/{}", self.name),
-            false => self.name.clone(),
-        }
+        expand_queue(&self.name)
     }
 
     fn is_group(&self) -> bool {

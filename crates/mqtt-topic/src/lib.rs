@@ -10,7 +10,7 @@ mod topic_name;
 mod tree;
 
 pub use error::TopicError;
-pub use share::{ShareName, SubscriptionFilter, queue_as_share};
+pub use share::{ShareName, SubscriptionFilter, expand_queue, queue_as_share};
 pub use space::{SPACE_NAME_BYTES_MAX, TopicSpace};
 pub use topic_filter::TopicFilter;
 pub use topic_name::TopicName;

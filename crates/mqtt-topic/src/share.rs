@@ -11,7 +11,16 @@ const PREFIX: &str = "$share/";
 /// The shared subscription that `$queue/FILTER` stands for, as in EMQX 4 and 5.
 pub fn queue_as_share(text: &str) -> Option<ByteString> {
     text.strip_prefix("$queue/").filter(|filter| !filter.is_empty())?;
-    Some(format!("{PREFIX}{text}").into())
+    Some(expand_queue(text).into())
+}
+
+/// Writes `$queue/FILTER` as `$share/$queue/FILTER`, and leaves other names as they are. The filter
+/// is not checked.
+pub fn expand_queue(name: &str) -> String {
+    match name.starts_with("$queue/") {
+        true => format!("{PREFIX}{name}"),
+        false => name.to_owned(),
+    }
 }
 
 /// A share name: at least one character, without `/`, `+` and `#`.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use harness::{Broker, Client, ConnectOptions, Message, subscription_options, wait_for};
-use mqtt_codec::{Packet, ReasonCode, Subscribe, SubscribeFilter};
+use harness::{Broker, Client, ConnectOptions, Message, wait_for};
+use mqtt_codec::ReasonCode;
 
 use crate::common::*;
 
@@ -22,21 +22,6 @@ async fn filled() -> Result<(Broker, Client)> {
     Ok((broker, device))
 }
 
-async fn read_from(client: &mut Client, filter: &str, offset: &str) -> Result<ReasonCode> {
-    let packet_id = client.next_packet_id();
-    let subscribe = Subscribe {
-        packet_id,
-        subscription_id: None,
-        user_properties: [("stream-offset".into(), offset.into())].into_iter().collect(),
-        filters: vec![SubscribeFilter {
-            filter: filter.into(),
-            options: subscription_options(2),
-        }],
-    };
-    client.send(&Packet::Subscribe(subscribe)).await?;
-    Ok(client.expect_suback(packet_id).await?.reason_codes[0])
-}
-
 #[tokio::test]
 async fn a_reader_starts_where_it_asks_and_gets_what_its_filter_selects() -> Result<()> {
     let (broker, mut device) = filled().await?;
@@ -49,7 +34,7 @@ async fn a_reader_starts_where_it_asks_and_gets_what_its_filter_selects() -> Res
         ("$stream/s", "99000000000000000", &[]),
     ] {
         let mut reader = Client::connect(broker.mqtt_addr(), ConnectOptions::v5(unique("reader"))).await?;
-        ensure!(read_from(&mut reader, filter, offset).await? == ReasonCode::GrantedQoS1);
+        ensure!(reader.subscribe_from(filter, 2, Some(offset)).await? == ReasonCode::GrantedQoS1);
         readers.push((reader, expected));
     }
     device.publish(Message::new("t/1", "new").qos(1)).await?;
@@ -67,7 +52,7 @@ async fn a_persistent_reader_keeps_its_position_over_a_restart() -> Result<()> {
     let (mut broker, _) = filled().await?;
     let options = || ConnectOptions::v5("reader").persistent();
     let mut reader = Client::connect(broker.mqtt_addr(), options()).await?;
-    read_from(&mut reader, "$stream/s", "earliest").await?;
+    reader.subscribe_from("$stream/s", 2, Some("earliest")).await?;
     expect_text(&mut reader, "0").await?;
     expect_text(&mut reader, "1").await?;
     reader.disconnect().await?;
@@ -75,17 +60,17 @@ async fn a_persistent_reader_keeps_its_position_over_a_restart() -> Result<()> {
     broker.restart()?;
     let mut reader = Client::connect(broker.mqtt_addr(), options()).await?;
     expect_text(&mut reader, "2").await?;
-    read_from(&mut reader, "$stream/s", "earliest").await?;
+    reader.subscribe_from("$stream/s", 2, Some("earliest")).await?;
     reader.expect_no_publish(MOMENT).await?;
     reader.unsubscribe(&["$stream/s"]).await?;
-    read_from(&mut reader, "$stream/s", "earliest").await?;
+    reader.subscribe_from("$stream/s", 2, Some("earliest")).await?;
     expect_text(&mut reader, "0").await.map(drop)
 }
 
 #[tokio::test]
 async fn a_bad_offset_is_refused_by_name_and_an_unknown_stream_is_an_ordinary_filter() -> Result<()> {
     let (broker, mut device) = filled().await?;
-    let code = read_from(&mut device, "$stream/s", "yesterday").await?;
+    let code = device.subscribe_from("$stream/s", 2, Some("yesterday")).await?;
     ensure!(code == ReasonCode::ImplementationSpecificError, "{code:?}");
     let refusals = broker.admin_get("/api/v1/refusals")?;
     ensure!(refusals.contains("yesterday"), "{refusals}");

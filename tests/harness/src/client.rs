@@ -258,6 +258,29 @@ impl Client {
         Ok(packet_id)
     }
 
+    /// Subscribes to a stream, with the user property `stream-offset` if there is an offset. Returns
+    /// the reason code.
+    pub async fn subscribe_from(
+        &mut self,
+        filter: &str,
+        qos: u8,
+        offset: Option<&str>,
+    ) -> Result<ReasonCode> {
+        let packet_id = self.next_packet_id();
+        let property = offset.map(|offset| ("stream-offset".into(), offset.into()));
+        let subscribe = Subscribe {
+            packet_id,
+            subscription_id: None,
+            user_properties: property.into_iter().collect(),
+            filters: vec![SubscribeFilter {
+                filter: filter.into(),
+                options: subscription_options(qos),
+            }],
+        };
+        self.send(&Packet::Subscribe(subscribe)).await?;
+        Ok(self.expect_suback(packet_id).await?.reason_codes[0])
+    }
+
     /// Unsubscribes from filters with one packet.
     pub async fn unsubscribe(&mut self, filters: &[&str]) -> Result<UnsubAck> {
         let packet_id = self.next_packet_id();

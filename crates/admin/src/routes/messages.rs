@@ -1,6 +1,6 @@
 //! Messages for the API: publish, retain, watch.
 
-use api::encoding::{decode, encode, to_base64};
+use api::encoding::{decode, encode};
 use api::{Message, Outcome, Page, RetainedView, Watched};
 use api::{Messages, OneTopic, Outcomes, RetainedQuery, WatchQuery, limit_of};
 use axum::Extension;
@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use utoipa_axum::routes;
 
 use super::Routes;
+use super::saved::properties_text;
 use crate::access::{AccessWatch, Granted};
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply, batch_status, check_count, stream};
@@ -333,7 +334,7 @@ fn retained_view(operator: &Operator, message: &Publication, full: bool) -> Reta
         payload,
         encoding,
         truncated,
-        properties: (full && !message.properties.is_empty()).then(|| to_base64(&message.properties)),
+        properties: full.then(|| properties_text(message)).flatten(),
         expires_in_s: expires.map(|at| at.saturating_sub(now_ms) / 1000),
         publisher: message.publisher.clone(),
     }

@@ -4,7 +4,6 @@ mod backup;
 mod dead_letters;
 mod rewind;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::{GroupMemberView, OneStream, PartitionKey, StreamDeclaration};
@@ -13,6 +12,7 @@ use axum::response::NoContent;
 use broker::operator::Operator;
 use cluster::proto::{DeclareStream, OffsetRecord, PartitionFacts, Publication, Stream};
 use cluster::{StreamError, StreamStatus};
+use mqtt_topic::expand_queue;
 use tracing::info;
 use utoipa_axum::routes;
 
@@ -20,6 +20,7 @@ use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply};
 use crate::node::ThisNode;
+use crate::stream_metrics::unfinished_by_member;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -37,7 +38,7 @@ pub(super) fn routes() -> Routes {
 )]
 async fn streams(this: ThisNode, Query(query): Query<StreamsQuery>) -> Reply<StreamList> {
     let operator = this.operator()?;
-    let name = query.name.as_deref().map(full_name);
+    let name = query.name.as_deref().map(expand_queue);
     let is_wanted = |stream: &Stream| {
         name.as_ref().is_none_or(|name| *name == stream.name)
             && query.kind.is_none_or(|kind| kind == kind_of(stream))
@@ -64,7 +65,7 @@ async fn streams(this: ThisNode, Query(query): Query<StreamsQuery>) -> Reply<Str
 )]
 async fn declare_stream(this: ThisNode, Json(request): Json<StreamDeclaration>) -> Done {
     let operator = this.ready()?;
-    let (streams, name) = (operator.cluster().streams(), full_name(&request.name));
+    let (streams, name) = (operator.cluster().streams(), expand_queue(&request.name));
     let declaration = declaration_of(request, &streams.find(&name).unwrap_or_default())?;
     let stream = streams.declare(&name, declaration).await;
     let stream = stream.map_err(|error| failure(&name, &error))?;
@@ -83,7 +84,7 @@ async fn declare_stream(this: ThisNode, Json(request): Json<StreamDeclaration>) 
     responses((status = 204, description = "Deleted."), (status = 404), (status = 409)),
 )]
 async fn delete_stream(this: ThisNode, Query(query): Query<OneStream>) -> Done {
-    let (operator, name) = (this.ready()?, full_name(&query.name));
+    let (operator, name) = (this.ready()?, expand_queue(&query.name));
     let deleted = operator.cluster().streams().delete(&name).await;
     deleted.map_err(|error| failure(&name, &error))?;
     info!(target: "audit", event = "stream deleted", name = ?name);
@@ -128,14 +129,12 @@ fn stream_view(status: &StreamStatus, now_ms: u64) -> StreamView {
         .map(|facts| facts.oldest_ms)
         .filter(|at| *at != 0)
         .min();
-    let mut members: BTreeMap<&str, u64> = BTreeMap::new();
-    for member in answered().flat_map(|facts| &facts.members) {
-        *members.entry(&member.client).or_default() += member.unfinished;
-    }
-    let members = members.into_iter().map(|(client, unfinished)| GroupMemberView {
-        client_id: client.to_owned(),
-        unfinished,
-    });
+    let members = unfinished_by_member(answered())
+        .into_iter()
+        .map(|(client, unfinished)| GroupMemberView {
+            client_id: client.to_owned(),
+            unfinished,
+        });
     StreamView {
         name: stream.name.clone(),
         kind: kind_of(stream),
@@ -175,16 +174,8 @@ fn key_of(stream: &Stream) -> PartitionKey {
     }
 }
 
-/// The name as the cluster stores it: `$queue/FILTER` is short for `$share/$queue/FILTER`.
-fn full_name(name: &str) -> String {
-    match name.starts_with("$queue/") {
-        true => format!("$share/{name}"),
-        false => name.to_owned(),
-    }
-}
-
 fn find(operator: &Operator, name: &str) -> Result<Arc<Stream>, AdminError> {
-    let name = full_name(name);
+    let name = expand_queue(name);
     let found = operator.cluster().streams().find(&name);
     found.ok_or_else(|| not_found(&name))
 }

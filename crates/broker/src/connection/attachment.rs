@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytestring::ByteString;
-use cluster::proto::{
-    Acknowledge, Disconnect, SequenceRange, ShardCommand, ShardResponse, shard_command::Command,
-};
+use cluster::proto::{Acknowledge, Disconnect, SequenceRange, ShardResponse, shard_command::Command};
 use cluster::{Ending, Epoch, ShardId};
 use foldhash::HashMap;
 use metrics::Gauge;
@@ -172,9 +170,7 @@ impl Attachment {
         answer: impl FnOnce(Option<ShardResponse>) -> Event + Send + 'static,
     ) {
         let mailbox = Arc::clone(&self.mailbox);
-        let command = ShardCommand {
-            command: Some(command),
-        };
+        let command = cluster::command(command);
         let done = Box::new(move |result: Result<ShardResponse, _>| {
             let stored = result.ok().filter(|response| !is_rejected(response));
             mailbox.answer(answer(stored));
@@ -195,9 +191,7 @@ impl Attachment {
         });
         // Lost acknowledgements mean repeated deliveries with DUP, which QoS 1 allows and QoS 2
         // catches.
-        let command = ShardCommand {
-            command: Some(command),
-        };
+        let command = cluster::command(command);
         self.node
             .cluster
             .shards()
@@ -228,9 +222,7 @@ impl Drop for Attachment {
             sent_before: self.sent_before,
             hand_over,
         });
-        let command = ShardCommand {
-            command: Some(command),
-        };
+        let command = cluster::command(command);
         // The end of a session without persistence can wait: it shares its log entry with other
         // commands.
         let within = if self.durable { Duration::ZERO } else { END_TIMEOUT };

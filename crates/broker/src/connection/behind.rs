@@ -8,7 +8,6 @@ use mqtt_session::Delivery;
 
 use super::ending::hand_over;
 use super::{Connection, Stream};
-use crate::routing::handover::Handover;
 use crate::routing::mailbox::Event;
 
 /// Time until waiting messages are first looked at. It doubles up to the limit, so that members who
@@ -87,9 +86,6 @@ impl<S: Stream> Connection<S> {
                 messages.push(*delivery);
             }
         }
-        hand_over(
-            &self.node,
-            messages.into_iter().filter_map(Handover::left_behind).collect(),
-        );
+        hand_over(&self.node, messages);
     }
 }

@@ -500,7 +500,7 @@ impl<S: Stream> Connection<S> {
 
 #[cfg(test)]
 mod tests {
-    use cluster::proto::{self, ShardCommand, shard_command::Command};
+    use cluster::proto::{self, shard_command::Command};
     use mqtt_codec::{DecodeLimits, Decoder, Packet, ProtocolVersion};
     use tokio::io::DuplexStream;
 
@@ -631,9 +631,7 @@ mod tests {
             append("t/1", "old", true),
             append("t/2", "old", true),
         ] {
-            let command = ShardCommand {
-                command: Some(command),
-            };
+            let command = cluster::command(command);
             let stored = node
                 .cluster
                 .shards()

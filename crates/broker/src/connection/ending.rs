@@ -395,7 +395,7 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Undelivered messages of shared subscriptions, for other members. [MQTT-4.8.2-5]
-    fn undelivered_shared(&mut self, transferred: Vec<Delivery>) -> Vec<Handover> {
+    fn undelivered_shared(&mut self, transferred: Vec<Delivery>) -> Vec<Delivery> {
         let held = self.live_order.as_ref().map_or(0, |order| order.len());
         self.node.metrics.dropped_session_ended.increment(held as u64);
         let borrowed = self
@@ -422,12 +422,13 @@ impl<S: Stream> Connection<S> {
         if !self.session.is_durable() {
             self.node.metrics.dropped_session_ended.increment(lost as u64);
         }
-        messages.into_iter().filter_map(Handover::left_behind).collect()
+        messages
     }
 }
 
 /// Passes messages of shared subscriptions on to other members.
-pub(super) fn hand_over(node: &Arc<Node>, messages: Vec<Handover>) {
+pub(super) fn hand_over(node: &Arc<Node>, messages: Vec<Delivery>) {
+    let messages: Vec<_> = messages.into_iter().filter_map(Handover::left_behind).collect();
     if !messages.is_empty() {
         let dispatcher = Arc::clone(&node.dispatcher);
         // The number of messages is bounded by the client's window and queue.

@@ -5,7 +5,6 @@ use mqtt_session::Delivery;
 
 use super::ending::hand_over;
 use super::{Connection, Stream};
-use crate::routing::handover::Handover;
 use crate::routing::mailbox::{Event, Waiting};
 
 impl<S: Stream> Connection<S> {
@@ -39,9 +38,6 @@ impl<S: Stream> Connection<S> {
                 _ => {}
             }
         }
-        hand_over(
-            &self.node,
-            shared.into_iter().filter_map(Handover::left_behind).collect(),
-        );
+        hand_over(&self.node, shared);
     }
 }

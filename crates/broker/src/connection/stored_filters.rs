@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cluster::proto::{self, ShardCommand, shard_command::Command, shard_response::Response};
+use cluster::proto::{self, shard_command::Command, shard_response::Response};
 use cluster::{Cluster, Epoch, ShardId};
 use foldhash::HashSet;
 
@@ -93,9 +93,7 @@ impl StoredFilters {
                 filters: part.to_vec(),
                 ..proto::Unsubscribe::default()
             });
-            let command = ShardCommand {
-                command: Some(command),
-            };
+            let command = cluster::command(command);
             self.cluster
                 .shards()
                 .propose_soon(self.shard, command, Duration::ZERO);
@@ -112,9 +110,7 @@ impl StoredFilters {
     }
 
     async fn ask(&self, command: Command) -> Option<Response> {
-        let command = ShardCommand {
-            command: Some(command),
-        };
+        let command = cluster::command(command);
         let answered = self.cluster.shards().request(self.shard, command).await;
         answered.ok()?.response
     }

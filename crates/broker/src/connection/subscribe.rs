@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use access::rules::Coverage;
 use bytestring::ByteString;
-use cluster::proto::{self, ShardCommand, shard_command::Command};
+use cluster::proto::{self, shard_command::Command};
 use cluster::{LogIndex, ProposeError, Unannounced};
 use config::Limits;
 use foldhash::HashSet;
@@ -406,9 +406,7 @@ impl<S: Stream> Connection<S> {
             filters: vec![subscription.name.to_string()],
             ..proto::Unsubscribe::default()
         });
-        let command = ShardCommand {
-            command: Some(command),
-        };
+        let command = cluster::command(command);
         self.node
             .cluster
             .shards()

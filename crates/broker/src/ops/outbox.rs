@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use access::Principal;
-use cluster::proto::{OutboxDone, ShardCommand, shard_command::Command};
+use cluster::proto::{OutboxDone, shard_command::Command};
 use cluster::{OUTBOX_BATCH_MAX, OutboxMessage, ProposeError, RefusalKind, ShardId};
 use foldhash::{HashSet, HashSetExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -107,9 +107,7 @@ async fn send_all(node: &Arc<Node>, shard: ShardId) -> Result<(), ProposeError> 
             part.push(message);
         }
         send(node, shard, &lane, &mut part).await?;
-        let done = ShardCommand {
-            command: Some(Command::OutboxDone(OutboxDone { up_to })),
-        };
+        let done = cluster::command(Command::OutboxDone(OutboxDone { up_to }));
         node.cluster.shards().request(shard, done).await?;
         node.dispatcher.outbox_dedup.done(shard, up_to);
         if node.stopping.is_cancelled() {

@@ -1,9 +1,7 @@
 //! Assignment of an outbox's QoS 2 messages to members of shared subscriptions. The choice is
 //! committed before a message is sent, so that a repetition on any node reaches the same member.
 
-use cluster::proto::{
-    Assignment, Assignments, ShardCommand, shard_command::Command, shard_response::Response,
-};
+use cluster::proto::{Assignment, Assignments, shard_command::Command, shard_response::Response};
 use cluster::{OutboxMessage, ProposeError, ShardId};
 
 use crate::routing::backlog::GroupRoute;
@@ -29,11 +27,9 @@ pub(crate) async fn assign(
     if assignments.is_empty() {
         return Ok(());
     }
-    let command = ShardCommand {
-        command: Some(Command::Assign(Assignments {
-            assignments: assignments.clone(),
-        })),
-    };
+    let command = cluster::command(Command::Assign(Assignments {
+        assignments: assignments.clone(),
+    }));
     let Some(Response::Assigned(earlier)) = dispatcher
         .cluster
         .shards()

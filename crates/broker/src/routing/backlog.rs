@@ -113,7 +113,7 @@ impl Appending {
             ..AppendRecord::default()
         };
         Self {
-            shard: ShardId(stream.shards[key as usize % stream.shards.len()] as u16),
+            shard: stream.shard(key as usize % stream.shards.len()),
             stream: stream.id,
             record,
             append,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use cluster::proto::{self, ShardCommand, shard_command::Command};
+use cluster::proto::{self, shard_command::Command};
 use cluster::{Clock, NodeId, ProposeError, ShardId};
 use futures_util::future::join_all;
 use mqtt_codec::{QoS, ReasonCode};
@@ -190,9 +190,7 @@ async fn hand_to_member(
                 share_filter: handover.group.to_string(),
                 ..proto::Append::default()
             };
-            let command = ShardCommand {
-                command: Some(Command::Append(append)),
-            };
+            let command = cluster::command(Command::Append(append));
             match dispatcher.cluster.shards().request(*shard, command).await {
                 // The member has left meanwhile.
                 Ok(response) if is_rejected(&response) => HandoverResult::Refused,

@@ -247,9 +247,7 @@ fn retain(publication: proto::Publication, source: Option<OutboxId>) -> ShardCom
         source_shard: source.map(|source| u32::from(source.shard)),
         source_number: source.map_or(0, |source| cluster::source_number(source.number)),
     };
-    ShardCommand {
-        command: Some(Command::Retain(retain)),
-    }
+    cluster::command(Command::Retain(retain))
 }
 
 /// The reason code for a batch, which is committed whole or not at all.

@@ -76,13 +76,11 @@ impl Bodies {
     /// Makes a body from a buffer of this size independent of it, and counts its payload.
     pub(crate) fn adopt(&self, mut body: Publication, buffer_bytes: usize) -> Arc<Publication> {
         compact(&mut body, buffer_bytes);
-        if is_counted(&body) {
-            body.payload = self.account.share(self.pool(), body.payload);
-        }
+        body.payload = self.count(body.payload);
         Arc::new(body)
     }
 
-    /// Counts a payload from another node for as long as it exists.
+    /// Counts a payload for as long as it exists, unless it is small.
     pub(crate) fn count(&self, payload: Bytes) -> Bytes {
         match payload.len() > COPIED_BYTES_MAX {
             true => self.account.share(self.pool(), payload),

@@ -2,6 +2,7 @@
 //! definitions and age limits. The meta group's leader enforces the limits of size.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
@@ -30,12 +31,12 @@ impl Streams {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let upkeep = async {
             loop {
-                let generation = self.generation();
+                let (generation, streams) = (self.generation(), self.all());
                 let commands = self
                     .shards
                     .slots
                     .iter()
-                    .filter_map(|slot| Some((slot.id, self.due(slot)?)));
+                    .filter_map(|slot| Some((slot.id, self.due(slot, &streams)?)));
                 self.propose_all(commands).await;
                 tokio::select! {
                     biased;
@@ -75,9 +76,9 @@ impl Streams {
     }
 
     /// The commands that a shard needs, if this node leads it.
-    fn due(&self, slot: &Slot) -> Option<Vec<ShardCommand>> {
+    fn due(&self, slot: &Slot, streams: &[Arc<Stream>]) -> Option<Vec<ShardCommand>> {
         let group = slot.led_here().filter(|_| self.local.clock.is_known())?;
-        let (sync, streams, now_ms) = (self.plans(slot.id), self.all(), self.local.clock.now_ms());
+        let (sync, now_ms) = (self.plans(slot.id), self.local.clock.now_ms());
         let mut commands = Vec::new();
         group.machine.read(|state| {
             let is_planned = state

@@ -72,7 +72,7 @@ impl Partition {
         Self {
             stream: stream.id,
             place,
-            shard: ShardId(stream.shards[place] as u16),
+            shard: stream.shard(place),
             rewinds: stream.rewinds,
             held: Offsets::default(),
             ended: Default::default(),

@@ -58,7 +58,7 @@ impl<S: Stream> Connection<S> {
             let shard = membership
                 .stream
                 .as_ref()
-                .map(|stream| ShardId(stream.shards[next.partition] as u16));
+                .map(|stream| stream.shard(next.partition));
             let Some((shard, loan)) = shard
                 .filter(|_| stored.qos == 2)
                 .and_then(|shard| Some((shard, membership.pop()?)))

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use access::rules::Coverage;
 use bytestring::ByteString;
-use cluster::proto::{
-    self, Connected, RetainedPosition, ShardCommand, shard_command::Command, shard_response::Response,
-};
+use cluster::proto::{self, Connected, RetainedPosition, shard_command::Command, shard_response::Response};
 use cluster::{Ending, Epoch, KickedBy, NodeId, PreviousConnection};
 use foldhash::HashMap;
 use mqtt_codec::{
@@ -557,9 +555,7 @@ impl Attachment {
             sent_before,
             filters: denied,
         });
-        let command = ShardCommand {
-            command: Some(command),
-        };
+        let command = cluster::command(command);
         // If the command is lost, the next resume removes them.
         self.node
             .cluster

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::proto::{self, ShardCommand, shard_command::Command};
+use cluster::proto::{self, shard_command::Command};
 use futures_util::future::join_all;
 use mqtt_codec::{MessageProperties, Publication, QoS, ReasonCode};
 use mqtt_topic::TopicName;
@@ -176,9 +176,7 @@ impl Operator {
                 publication: Some(to_stored(message, PUBLISHER)),
                 ..proto::Retain::default()
             });
-            let command = ShardCommand {
-                command: Some(retain),
-            };
+            let command = cluster::command(retain);
             cluster.shards().request(
                 cluster
                     .shards()

@@ -4,6 +4,7 @@
 //! state store, where older versions find them. The tree's bodies then move to segments, the newest
 //! first, so that the keys of the segments never interleave.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use cluster_proto::raft as proto;
@@ -148,9 +149,11 @@ impl Spilled {
     /// are spilled up to a log index. All other bodies are given up.
     pub(super) fn retain(&mut self, needed: &[MessageId], up_to: u64) -> Result<(), StorageError> {
         self.up_to = up_to;
-        let mut needed = needed.to_vec();
-        needed.extend(parts_up_to(&self.blocks, up_to));
-        needed.sort();
+        let mut needed = Cow::Borrowed(needed);
+        if !self.blocks.is_empty() {
+            needed.to_mut().extend(parts_up_to(&self.blocks, up_to));
+            needed.to_mut().sort();
+        }
         let keys: Vec<SegmentKey> = needed.iter().copied().map(segment_key).collect();
         self.segments = self.segments.compacted(&keys)?;
         let segments = &self.segments;

@@ -9,8 +9,7 @@ fn everyone() -> Vec<u32> {
 }
 
 fn request(client: &str, number: u64, credit: u32, held: &[u64]) -> Borrow {
-    let mut offsets = Offsets::default();
-    held.iter().for_each(|offset| offsets.add(*offset));
+    let offsets: Offsets = held.iter().copied().collect();
     Borrow {
         client: client.to_owned(),
         number,

@@ -9,9 +9,8 @@ use anyhow::{Context, Result, ensure};
 use cluster::proto::DeclareStream;
 use crash::oracle::{Broken, Promise};
 use crash::{Publisher, Run, Subscriber, payload_of};
-use harness::{ConnectOptions, Message, subscription_options};
+use harness::{ConnectOptions, Message};
 use mqtt_codec::ProtocolVersion::V5;
-use mqtt_codec::{Packet, Subscribe, SubscribeFilter};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -163,19 +162,7 @@ impl Log {
         let client_id = self.client_id(receiver);
         let options = ConnectOptions::v5(&client_id).persistent();
         let mut client = connect_at_last(self.world.any_node(), options).await?;
-        let packet_id = client.next_packet_id();
-        let property = offset.map(|offset| ("stream-offset".into(), offset.into()));
-        let subscribe = Subscribe {
-            packet_id,
-            subscription_id: None,
-            user_properties: property.into_iter().collect(),
-            filters: vec![SubscribeFilter {
-                filter: filter.as_str().into(),
-                options: subscription_options(1),
-            }],
-        };
-        client.send(&Packet::Subscribe(subscribe)).await?;
-        let granted = client.expect_suback(packet_id).await?.reason_codes[0];
+        let granted = client.subscribe_from(&filter, 1, offset).await?;
         ensure!(granted as u8 == 1, "{filter}: granted {granted:?}");
         client.disconnect().await?;
         Ok(Subscriber::new(
