@@ -314,8 +314,8 @@ pub struct PartitionPlan {
 pub struct PartitionCommand {
     #[prost(uint64, tag = "1")]
     pub stream: u64,
-    /// Its payload is a `StreamBlock`, for `append`, `bury` and `restore`. For
-    /// `transfer` it is the message itself.
+    /// The body has a `StreamBlock` as its payload for `append`, `bury` and `restore`. It is the
+    /// message itself for `transfer`.
     #[prost(message, optional, tag = "2")]
     pub body: ::core::option::Option<Publication>,
     /// `settle`, `bury` and `transfer` are rejected as STALE_EPOCH after a further rewind.
@@ -348,7 +348,7 @@ pub mod partition_command {
 pub struct AppendRecord {
     #[prost(uint64, tag = "1")]
     pub stored_at_ms: u64,
-    /// As in `Append`.
+    /// The outbox that the message comes from. The fields are those of `Append`.
     #[prost(uint32, optional, tag = "2")]
     pub source_shard: ::core::option::Option<u32>,
     #[prost(uint64, tag = "3")]
@@ -410,8 +410,8 @@ pub struct DeadLetter {
 pub struct Transfer {
     #[prost(uint64, tag = "1")]
     pub offset: u64,
-    /// With these, the message goes through the outbox to the member's persistent session, and the
-    /// answer has its `outbox_number`. Otherwise the proposer delivers it.
+    /// The member. If `shard` is set, the message goes through the outbox to its persistent session,
+    /// and the answer has the `outbox_number`. Otherwise the proposer delivers the message.
     #[prost(string, tag = "2")]
     pub share_filter: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -456,7 +456,7 @@ pub struct RestoreRecord {
     pub stored_at_ms: u64,
     #[prost(bool, tag = "5")]
     pub is_finished: bool,
-    /// Its `offset` is ignored.
+    /// Present if the message is a dead letter. `DeadLetter.offset` is ignored.
     #[prost(message, optional, tag = "6")]
     pub dead_letter: ::core::option::Option<DeadLetter>,
 }
@@ -1917,15 +1917,15 @@ pub struct OffsetRecord {
     pub offset: u64,
     #[prost(message, optional, tag = "2")]
     pub record: ::core::option::Option<StreamRecord>,
-    /// For `Borrow`: its failed deliveries, and whether the last attempt went to this member.
+    /// The failed deliveries, and whether the last attempt went to this member. Set for `Borrow`.
     #[prost(uint32, tag = "3")]
     pub failures: u32,
     #[prost(bool, tag = "4")]
     pub is_repeated: bool,
-    /// For `ReadRecords`: the group has finished it.
+    /// The group has finished the message. Set for `ReadRecords`.
     #[prost(bool, tag = "5")]
     pub is_finished: bool,
-    /// For `ReadDeadLetters`.
+    /// The details of the failure. Set for `ReadDeadLetters`.
     #[prost(message, optional, tag = "6")]
     pub dead_letter: ::core::option::Option<DeadLetter>,
 }
@@ -2236,7 +2236,7 @@ pub struct RetainedMessage {
     pub source_shard: ::core::option::Option<u32>,
     #[prost(uint64, tag = "3")]
     pub source_number: u64,
-    /// For QoS 0: it must not overtake earlier messages of its publisher in a queue.
+    /// The publisher has earlier messages in queues, which a QoS 0 message must not overtake.
     #[prost(bool, tag = "4")]
     pub follows: bool,
 }
@@ -2980,7 +2980,7 @@ pub struct ForwardMessage {
     /// the first one in the lane.
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub more_payloads: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// For QoS 0: milliseconds since its publisher's last message above QoS 0, which it must not
+    /// Milliseconds since the publisher's last message above QoS 0, which a QoS 0 message must not
     /// overtake. Absent: there was none.
     #[prost(uint64, optional, tag = "8")]
     pub follows_ms: ::core::option::Option<u64>,
@@ -3303,8 +3303,8 @@ pub struct PartitionRecord {
     pub plan: ::core::option::Option<PartitionPlan>,
     #[prost(uint64, tag = "2")]
     pub next_offset: u64,
-    /// From this offset on, each block is the body of one command, and may still be joined with
-    /// others.
+    /// The first offset whose block may still be joined with others. Each such block is the body of
+    /// one command.
     #[prost(uint64, tag = "3")]
     pub open_from: u64,
     /// Offsets that are finished or no longer stored.

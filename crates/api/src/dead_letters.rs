@@ -95,6 +95,6 @@ pub struct DeadLetterSelection {
 /// Result of requeuing or discarding dead letters.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct DeadLetterCount {
-    /// Their number. Ids that the group does not have are not counted.
+    /// Number of dead letters. Ids that the group does not have are not counted.
     pub count: u64,
 }

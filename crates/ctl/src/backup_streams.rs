@@ -123,7 +123,7 @@ impl StreamResults {
 enum State {
     Restoring,
     Newer,
-    /// Its remaining messages are not sent: a repeated restore would take the gap for restored.
+    /// A request has failed. Later messages are not sent, or a repeated restore would skip the gap.
     Failed,
 }
 

@@ -60,7 +60,7 @@ async fn members_leave(world: &World) -> Result<()> {
         member.subscribe(GROUP, 1).await?;
         staying.push(member);
     }
-    // Without a group's backlog, only the end of a session hands its messages over.
+    // Sessions in a group without a backlog hand their messages over only when they end.
     for mut member in leaving {
         if !world.options.prefers_connected {
             member.send(&ending_session()).await?;

@@ -27,7 +27,7 @@ pub(crate) struct PublishedMessage {
     pub(crate) source: Option<OutboxId>,
     /// Restricts delivery to one member of this shared subscription.
     pub(crate) share: Option<Arc<str>>,
-    /// With QoS 0, it must not overtake earlier messages of its publisher in a queue.
+    /// The publisher has earlier messages in queues, which a QoS 0 message must not overtake.
     pub(crate) follows: bool,
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct Proposal<T> {
 pub(crate) struct AckTracker<T> {
     /// The caller's identifier of each message.
     pub(crate) tickets: SmallVec<[T; 4]>,
-    /// For each ticket: the indexes of its commands, and whether the message also goes directly to
+    /// The indexes of each ticket's commands, and whether its message also goes directly to
     /// connections, without the shard.
     parts: SmallVec<[(Range<usize>, bool); 4]>,
     /// Number of QoS 0 messages for streams, which have no ticket.

@@ -61,7 +61,7 @@ pub enum Effect {
         id: MessageId,
         /// The parts, which are released next.
         parts: Arc<[MessageId]>,
-        /// Its stream, if that is a group whose members would read it soon.
+        /// The id of the stream, if it is a group whose members would read this block soon.
         wanted_by: Option<u64>,
     },
     /// A stream's partition was created, changed or deleted.

@@ -27,7 +27,7 @@ type Keys = BTreeMap<u64, u32>;
 
 #[derive(Default)]
 struct Member {
-    /// Its last request. `credit` is counted down.
+    /// The member's last request. `credit` is counted down.
     request: Borrow,
     key: u32,
     /// Messages that it gets next.
@@ -272,7 +272,7 @@ impl Ledger {
         let members = self.members.values_mut();
         let mut members: Vec<&mut Member> =
             members.filter(|member| member.is_eligible(takes_qos_0)).collect();
-        // Without keys, members get equal runs of messages. Ranges keep all lists short.
+        // Members get equal runs of messages unless keys decide. Runs keep the lists short.
         let hungry = members.iter().filter(|member| member.room() > 0).count();
         let run_max = if is_keyed {
             1

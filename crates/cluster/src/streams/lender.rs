@@ -404,7 +404,7 @@ impl Lender {
                     .filter(|partition| !partition.finished().contains(offset));
                 match (partition, record) {
                     (None, _) => gone.add(offset),
-                    // Its block was replaced during the read. The later ones wait for it.
+                    // This message's block was replaced during the read. Later messages wait for it.
                     (_, None) => break,
                     (_, Some(record)) if (1..=now_ms).contains(&record.expires_at_ms) => {
                         self.settled[1].add(offset);

@@ -22,7 +22,7 @@ pub(super) struct Client {
 
 pub(super) struct Message<'a> {
     pub(super) reply: Option<&'a str>,
-    /// With the headers in front, if it has any.
+    /// The message's headers, if it has any, and then its content.
     pub(super) payload: &'a [u8],
 }
 

@@ -80,7 +80,7 @@ async fn save_stream_messages(
         after => Position::parse(&stream, after)?,
     };
     let (records, next) = read_part(&operator, &stream, position).await?;
-    // Without `keep_for_ms`, a finished message only waits for its deletion.
+    // Finished messages are saved only if the group keeps them for a rewind.
     let is_kept = |record: &&OffsetRecord| {
         !record.is_finished || record.dead_letter.is_some() || stream.keep_for_ms != 0
     };

@@ -140,7 +140,7 @@ impl Pair {
 
     async fn run_subscriber(self) {
         loop {
-            // The next connection resumes the session, whatever has ended this one.
+            // Errors are ignored, because the next connection resumes the session.
             let _ = self.receive().await;
             sleep(RETRY_DELAY).await;
         }

@@ -26,11 +26,11 @@ const WINDOW: u16 = 4;
 /// The end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Exit {
-    /// With DISCONNECT.
+    /// The worker sends DISCONNECT.
     Disconnect,
-    /// Without it.
+    /// The worker closes its socket without DISCONNECT.
     Crash,
-    /// Without it, and after a time without acknowledgements.
+    /// The worker stops acknowledging for a while, and then crashes.
     Hang,
 }
 
@@ -81,7 +81,7 @@ impl Worker {
     /// Works until it is aborted. Only the poisonous task makes it crash.
     pub(super) async fn serve(mut self) {
         loop {
-            // The next connection resumes the session, whatever has ended this one.
+            // Errors are ignored, because the next connection resumes the session.
             let _ = self.work(SHIFT, Exit::Disconnect).await;
             sleep(RETRY_DELAY).await;
         }
