@@ -63,7 +63,7 @@ impl Revocation {
     }
 }
 
-fn common_name(name: &X509Name<'_>) -> String {
+pub(crate) fn common_name(name: &X509Name<'_>) -> String {
     let mut names = access::common_names(name).into_iter().flatten();
     names.next().unwrap_or_default()
 }

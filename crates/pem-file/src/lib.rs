@@ -2,9 +2,11 @@
 //! cause and the command that fixes it.
 
 mod blocks;
+mod defects;
 mod fields;
 mod other_format;
 mod pair;
+mod validity;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -14,9 +16,11 @@ use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyD
 use blocks::Block;
 use other_format::{convert, is_encrypted, refuse_binary};
 
+pub use defects::{Defect, names_host};
 pub use fields::{CertificateFields, Revocation};
 pub use other_format::quoted;
 pub use pair::{certified_key, first_unsigned, is_version_1, version_3_command};
+pub use validity::{Validity, date};
 
 /// A file that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq)]

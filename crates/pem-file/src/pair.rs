@@ -99,7 +99,7 @@ fn public_key(certificate: &[u8]) -> Option<&[u8]> {
     parse(certificate).map(|parsed| parsed.tbs_certificate.subject_pki.raw)
 }
 
-fn parse(certificate: &[u8]) -> Option<X509Certificate<'_>> {
+pub(crate) fn parse(certificate: &[u8]) -> Option<X509Certificate<'_>> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     Some(parsed)
 }
