@@ -144,6 +144,15 @@ impl Calls {
         Ok((removal, answered))
     }
 
+    /// Tries once to open the stream, unless it is open or being opened.
+    pub(crate) fn open_ahead(self: &Arc<Self>, peer: &Arc<Peer>) {
+        let mut state = self.state.lock();
+        if !state.gone && !std::mem::replace(&mut state.running, true) {
+            drop(state);
+            peer.runtime.spawn(Arc::clone(self).run(Arc::clone(peer)));
+        }
+    }
+
     pub(crate) fn stats(&self) -> LinkStats {
         let state = self.state.lock();
         LinkStats {
@@ -162,10 +171,14 @@ impl Calls {
 
     /// Runs one connection until it ends. The next call opens a new one.
     async fn run(self: Arc<Self>, peer: Arc<Peer>) {
+        let (begun, mut stalls) = (Instant::now(), peer.stalled_since.subscribe());
         let ended = tokio::select! {
             biased;
             () = peer.gone.cancelled() => return self.fail(&PeerError::Gone, false),
             ended = self.session(&peer) => ended,
+            _ = stalls.wait_for(|since| *since > Some(begun)) => {
+                Ended::Lost("closed, because messages cannot be delivered to the peer".to_owned())
+            }
         };
         match ended {
             Ended::Unopened(error) => {

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use cluster_proto::{ForwardMessage, ForwardRequest, ForwardResponse, LaneOpening, forward_request};
 use futures_util::Stream;
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
@@ -20,7 +20,7 @@ use crate::error::{PeerError, text_of};
 use crate::frame::{EncodedMessages, LaneCodec, LaneRequest, split};
 use crate::limits::{
     FRAME_BYTES_MAX, JOIN_BYTES_MAX, JOIN_MESSAGES_MAX, LANE_BATCHES_UNCONGESTED, LANE_BYTES_MAX,
-    LANE_BYTES_REFUSED, LANE_MESSAGES_MAX, OPENING_TIMEOUT,
+    LANE_BYTES_REFUSED, LANE_MESSAGES_MAX, OPENING_TIMEOUT, STALL_TIMEOUT,
 };
 use crate::peers::{LaneStats, Peer};
 
@@ -123,6 +123,15 @@ impl Lane {
         Ok(())
     }
 
+    /// Tries once to open the stream, unless it is open or being opened.
+    pub(crate) fn open_ahead(self: &Arc<Self>, peer: &Arc<Peer>) {
+        let mut state = self.state.lock();
+        if !state.gone && !std::mem::replace(&mut state.running, true) {
+            drop(state);
+            peer.runtime.spawn(Arc::clone(self).run(Arc::clone(peer)));
+        }
+    }
+
     pub(crate) fn is_congested(&self) -> bool {
         let state = self.state.lock();
         let has_many = state.pieces.len() > LANE_BATCHES_UNCONGESTED;
@@ -157,7 +166,7 @@ impl Lane {
     /// until its connection is lost.
     async fn run(self: Arc<Self>, peer: Arc<Peer>) {
         let mut back_off = BackOff::default();
-        let mut reported = false;
+        let mut failing_since = None;
         loop {
             let before = self.state.lock().first_sequence;
             let error = tokio::select! {
@@ -176,10 +185,15 @@ impl Lane {
             };
             if progress {
                 back_off.reset();
-                reported = false;
+                failing_since = None;
             }
-            if !std::mem::replace(&mut reported, true) {
+            let since = *failing_since.get_or_insert_with(|| {
                 tracing::info!(node = peer.id.0, lane = self.number, %error, "cannot deliver messages to peer, retrying");
+                Instant::now()
+            });
+            if since.elapsed() >= STALL_TIMEOUT {
+                peer.stalled_since
+                    .send_modify(|known| *known = (*known).max(Some(since)));
             }
             tokio::select! {
                 biased;

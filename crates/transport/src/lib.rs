@@ -45,9 +45,9 @@ pub use limits::{
     MESSAGE_BYTES_MAX, SNAPSHOT_BYTES_MAX,
 };
 pub use memory::{MemoryNet, MemoryNode};
-pub use net::{Accepted, BoxFuture, Incoming, Io, Net, Proof};
+pub use net::{Accepted, BoxFuture, Incoming, Io, Net, Proof, host_of};
 pub use peers::{Channel, LaneStats, LinkStats, PeerStats, Peers};
 pub use received::Received;
 pub use server::{PeerService, serve};
 pub use tcp::TcpNet;
-pub use tls::TlsFiles;
+pub use tls::{TlsFiles, TlsSettings};

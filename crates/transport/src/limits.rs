@@ -79,8 +79,10 @@ pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a failure to accept a connection, for example when the process has no file
 /// descriptor left.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Shortest interval between two checks of the certificate files.
-pub(crate) const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which idle streams to a peer are opened, on a network with certificates.
+pub(crate) const OPEN_AHEAD_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which a lane fails to deliver before the older streams of calls have to reconnect.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest round trip that extends the deadlines of calls.
 pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// The slowest link on which bulk data arrives before its deadline, in bytes a second.

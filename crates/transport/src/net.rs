@@ -5,9 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 pub use futures_util::future::BoxFuture;
-use rustls::client::verify_server_name;
-use rustls::server::ParsedCertificate;
-use rustls_pki_types::{CertificateDer, ServerName};
+use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A byte stream to another node.
@@ -33,17 +31,13 @@ impl Proof {
     /// Whether the certificate names the host of an address (`host:port`), as a server's
     /// certificate must. Always true without TLS.
     pub fn covers(&self, address: &str) -> bool {
-        let Some(certificate) = &self.0 else { return true };
-        let Ok(host) = ServerName::try_from(host_of(address)) else {
-            return false;
-        };
-        let certificate = ParsedCertificate::try_from(certificate.as_ref());
-        certificate.is_ok_and(|certificate| verify_server_name(&certificate, &host).is_ok())
+        let certificate = self.0.as_ref();
+        certificate.is_none_or(|certificate| pem_file::names_host(certificate, host_of(address)))
     }
 }
 
 /// The host of `host:port`, without the brackets of an IPv6 address.
-pub(crate) fn host_of(address: &str) -> &str {
+pub fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')
 }
@@ -74,6 +68,11 @@ pub trait Net: Send + Sync + 'static {
     ) -> Option<BoxFuture<'a, io::Result<Box<dyn Io>>>> {
         let _ = (at, address);
         None
+    }
+
+    /// Whether new connections need certificates, which may expire while older ones stay open.
+    fn has_certificates(&self) -> bool {
+        false
     }
 
     /// Listens on an address (`host:port`).

@@ -1,8 +1,8 @@
 //! Sends requests to the other nodes, and tracks their addresses and unfinished requests.
 
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use cluster_proto::{
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -21,7 +21,7 @@ use crate::connection::connect;
 use crate::dial::PeerLocation;
 use crate::error::{PeerError, error_of};
 use crate::lane::{ForwardDone, Lane};
-use crate::limits::{BULK_RATE_MIN, BULK_TIMEOUT_MAX, LANES, ROUND_TRIP_MAX};
+use crate::limits::{BULK_RATE_MIN, BULK_TIMEOUT_MAX, LANES, OPEN_AHEAD_INTERVAL, ROUND_TRIP_MAX};
 use crate::net::Net;
 use crate::snapshot;
 use crate::window::Window;
@@ -120,6 +120,9 @@ pub(crate) struct Peer {
     pub(crate) location: Mutex<PeerLocation>,
     /// Notified when the peer gets a new address, or connects from a new IP address.
     pub(crate) moved: Notify,
+    /// Start of the last period in which a lane could not deliver. Streams of calls that are older
+    /// reconnect. Otherwise the peer would pass the health checks while publishers wait for it.
+    pub(crate) stalled_since: watch::Sender<Option<Instant>>,
 }
 
 impl Peers {
@@ -371,7 +374,7 @@ async fn with_deadline<T>(
 
 impl PeerTable {
     fn new_node(&self, id: NodeId, location: PeerLocation) -> Arc<Node> {
-        Arc::new(Node::new(Peer {
+        let node = Arc::new(Node::new(Peer {
             id,
             net: Arc::clone(&self.net),
             runtime: self.runtime.clone(),
@@ -379,7 +382,26 @@ impl PeerTable {
             introduction: Arc::clone(&self.introduction),
             location: Mutex::new(location),
             moved: Notify::new(),
-        }))
+            stalled_since: watch::Sender::new(None),
+        }));
+        if self.net.has_certificates() {
+            self.runtime.spawn(keep_streams_open(Arc::downgrade(&node)));
+        }
+        node
+    }
+}
+
+/// Opens all streams to a reachable node before they are needed. When a certificate expires, open
+/// connections go on working, but new ones are refused.
+async fn keep_streams_open(node: Weak<Node>) {
+    loop {
+        tokio::time::sleep(OPEN_AHEAD_INTERVAL).await;
+        let Some(node) = node.upgrade() else { return };
+        let calls = [&node.raft, &node.data, &node.waiting, &node.bulk];
+        if calls.iter().any(|calls| calls.stats().connected) {
+            calls.iter().for_each(|calls| calls.open_ahead(&node.peer));
+            node.lanes.iter().for_each(|lane| lane.open_ahead(&node.peer));
+        }
     }
 }
 

@@ -4,7 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use rustls_pki_types::ServerName;
+use rustls::{CommonState, Side};
+use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -12,7 +13,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::limits::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
 use crate::net::{Accepted, BoxFuture, Incoming, Io, Net, Proof, host_of};
-use crate::tls::{Certificates, TlsFiles};
+use crate::tls::{Certificates, TlsSettings};
 
 /// A TCP network. Names are resolved for each connection, because a peer's IP address may change.
 #[derive(Clone)]
@@ -28,13 +29,10 @@ impl TcpNet {
 
     /// Creates a network with TLS 1.3 and certificates on both sides. A server's certificate must
     /// name the host in its address.
-    ///
-    /// # Errors
-    /// A file cannot be read or is not PEM, or the key does not belong to the certificate.
-    pub fn tls(files: TlsFiles) -> io::Result<Self> {
-        Ok(Self {
-            certificates: Some(Arc::new(Certificates::open(files)?)),
-        })
+    pub fn tls(settings: TlsSettings) -> Self {
+        Self {
+            certificates: Some(Arc::new(Certificates::new(settings))),
+        }
     }
 
     /// Connects to `address`, where a node is expected whose official address is `known_as` (both
@@ -49,20 +47,17 @@ impl TcpNet {
             return Ok(Box::new(stream) as Box<dyn Io>);
         };
         let host = ServerName::try_from(host_of(known_as).to_owned()).map_err(io::Error::other)?;
-        let connector = TlsConnector::from(certificates.current().await.client);
-        let handshake = timeout(HANDSHAKE_TIMEOUT, connector.connect(host, stream));
-        Ok(Box::new(handshake.await??) as Box<dyn Io>)
+        let settings = certificates.current();
+        let connector = TlsConnector::from(Arc::clone(&settings.client));
+        let stream = timeout(HANDSHAKE_TIMEOUT, connector.connect(host, stream)).await??;
+        let chain = peer_chain(stream.get_ref().1);
+        certificates.track(Box::new(stream), chain, Side::Server, &settings)
     }
 
-    /// Reloads the certificates now, instead of when the next connection finds them changed.
-    /// Existing connections stay open. Returns whether the certificates had changed.
-    ///
-    /// # Errors
-    /// The new certificates are invalid. The current ones stay in use.
-    pub fn reload(&self) -> io::Result<bool> {
-        self.certificates
-            .as_ref()
-            .map_or(Ok(false), |certificates| certificates.reload())
+    /// Uses other settings for new connections. Closes the open ones, in both directions, whose
+    /// peer they do not trust. Returns the number of these, or `None` if nothing has changed.
+    pub fn replace(&self, settings: TlsSettings) -> Option<usize> {
+        self.certificates.as_ref()?.replace(settings)
     }
 }
 
@@ -79,6 +74,10 @@ impl Net for TcpNet {
         Some(Box::pin(async move {
             self.connect_as(&at.to_string(), address).await
         }))
+    }
+
+    fn has_certificates(&self) -> bool {
+        self.certificates.is_some()
     }
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Incoming>>> {
@@ -137,16 +136,17 @@ impl Incoming for TcpIncoming {
 }
 
 async fn handshake(certificates: Arc<Certificates>, stream: TcpStream, from: String) -> io::Result<Accepted> {
-    let acceptor = TlsAcceptor::from(certificates.current().await.server);
+    let settings = certificates.current();
+    let acceptor = TlsAcceptor::from(Arc::clone(&settings.server));
     let stream = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await;
     match stream {
         Ok(Ok(stream)) => {
-            let chain = stream.get_ref().1.peer_certificates();
-            let certificate = chain.and_then(<[_]>::first);
-            let proof = certificate.map(Proof::of);
+            let chain = peer_chain(stream.get_ref().1);
+            let proof = chain.first().map(Proof::of);
             let proof =
                 proof.ok_or_else(|| io::Error::other(format!("{from}: the peer has sent no certificate")))?;
-            Ok((Box::new(stream), from, proof))
+            let io = certificates.track(Box::new(stream), chain, Side::Client, &settings)?;
+            Ok((io, from, proof))
         }
         Ok(Err(error)) => Err(io::Error::new(error.kind(), format!("{from}: {error}"))),
         Err(_) => Err(io::Error::new(
@@ -154,4 +154,8 @@ async fn handshake(certificates: Arc<Certificates>, stream: TcpStream, from: Str
             format!("{from}: TLS handshake timed out"),
         )),
     }
+}
+
+fn peer_chain(connection: &CommonState) -> Vec<CertificateDer<'static>> {
+    connection.peer_certificates().unwrap_or_default().to_vec()
 }

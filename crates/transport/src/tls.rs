@@ -1,19 +1,23 @@
-//! Mutual TLS between peers, with certificates of the cluster's own authority. The files are
-//! reloaded when they change.
+//! Mutual TLS between peers, with certificates of the cluster's own authority. The settings can be
+//! replaced while connections are open.
 
 use std::hash::BuildHasher;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use pem_file::{PemError, PemFile, certified_key, is_version_1, version_3_command};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use tokio::time::Instant;
+use rustls::{ClientConfig, RootCertStore, ServerConfig, Side};
+use rustls_pki_types::{CertificateDer, UnixTime};
+use tokio_util::sync::CancellationToken;
 
-use crate::limits::CERTIFICATES_INTERVAL;
+use crate::guard::Guarded;
+use crate::net::Io;
 
 /// Paths of the PEM files.
 #[derive(Debug, Clone)]
@@ -29,110 +33,30 @@ pub struct TlsFiles {
 }
 
 /// Server and client configuration, made from the same version of the files.
-#[derive(Clone)]
-pub(crate) struct TlsConfigs {
+pub struct TlsSettings {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
+    roots: Arc<RootCertStore>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
+    /// Hash of the files, only compared within this process.
+    fingerprint: u64,
 }
 
-/// The current configuration, which follows the files.
-pub(crate) struct Certificates {
-    files: TlsFiles,
-    state: Mutex<State>,
-}
-
-struct State {
-    configs: TlsConfigs,
-    /// Fingerprint of the files at the last check, even if they were invalid.
-    seen: u64,
-    next_check: Instant,
-}
-
-impl Certificates {
-    /// Reads the files.
-    pub(crate) fn open(files: TlsFiles) -> io::Result<Self> {
-        let contents = Contents::read(&files)?;
-        let state = State {
-            configs: contents.configs(&files)?,
-            seen: contents.fingerprint(),
-            next_check: Instant::now() + CERTIFICATES_INTERVAL,
-        };
-        Ok(Self {
-            files,
-            state: Mutex::new(state),
-        })
-    }
-
-    /// The configuration for a new connection. Checks the files if the last check is not recent.
-    pub(crate) async fn current(self: &Arc<Self>) -> TlsConfigs {
-        let due = {
-            let mut state = self.state.lock();
-            let now = Instant::now();
-            let due = state.next_check <= now;
-            if due {
-                state.next_check = now + CERTIFICATES_INTERVAL;
-            }
-            due
-        };
-        if due {
-            let certificates = Arc::clone(self);
-            let checked = tokio::task::spawn_blocking(move || certificates.reload()).await;
-            if let Ok(Err(error)) = checked {
-                tracing::warn!(
-                    target: "audit",
-                    event = "certificates failed",
-                    %error,
-                    "cannot reload the peer certificates, keeping the current ones"
-                );
-            }
-        }
-        self.state.lock().configs.clone()
-    }
-
-    /// Reads the files, and uses them for new connections if they changed. Returns whether they
-    /// did. Invalid files are reported once and change nothing.
-    pub(crate) fn reload(&self) -> io::Result<bool> {
-        let contents = Contents::read(&self.files)?;
-        let fingerprint = contents.fingerprint();
-        if std::mem::replace(&mut self.state.lock().seen, fingerprint) == fingerprint {
-            return Ok(false);
-        }
-        let configs = contents.configs(&self.files)?;
-        self.state.lock().configs = configs;
-        tracing::info!(target: "audit", event = "certificates", "peer certificates reloaded");
-        Ok(true)
-    }
-}
-
-struct Contents {
-    ca: PemFile,
-    certificate: PemFile,
-    key: PemFile,
-}
-
-impl Contents {
-    fn read(files: &TlsFiles) -> io::Result<Self> {
-        let read = |path: &Path| PemFile::read(path).map_err(invalid);
-        Ok(Self {
-            ca: read(&files.ca)?,
-            certificate: read(&files.certificate)?,
-            key: read(&files.key)?,
-        })
-    }
-
-    fn fingerprint(&self) -> u64 {
-        // A hash avoids keeping the private key in memory. It is only compared within this process.
-        foldhash::fast::FixedState::default().hash_one((&self.ca, &self.certificate, &self.key))
-    }
-
-    fn configs(&self, files: &TlsFiles) -> io::Result<TlsConfigs> {
+impl TlsSettings {
+    /// Reads the files. Blocks.
+    ///
+    /// # Errors
+    /// A file cannot be read or is not PEM, or the key does not belong to the certificate.
+    pub fn read(files: &TlsFiles) -> Result<Self, PemError> {
+        let ca = PemFile::read(&files.ca)?;
+        let (certificate, key) = (PemFile::read(&files.certificate)?, PemFile::read(&files.key)?);
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
-        for certificate in self.ca.certificates().map_err(invalid)? {
-            roots.add(certificate).map_err(|error| wrong(&files.ca, &error))?;
+        for authority in ca.certificates()? {
+            roots.add(authority).map_err(|error| wrong(&files.ca, &error))?;
         }
         let roots = Arc::new(roots);
-        let own = certified_key(&self.certificate, &self.key, &provider).map_err(invalid)?;
+        let own = certified_key(&certificate, &key, &provider)?;
         if is_version_1(&own.cert[0]) {
             let reason = format!(
                 "the certificate has X.509 version 1, which cannot name a host, so other nodes refuse it. {}",
@@ -142,17 +66,19 @@ impl Contents {
         }
         let own = Arc::new(SingleCertAndKey::from(own));
 
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider)).build();
+        let client_verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
+                .build()
+                .map_err(|error| wrong(&files.ca, &error))?;
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(io::Error::other)?
-            .with_client_cert_verifier(verifier.map_err(|error| wrong(&files.ca, &error))?)
+            .expect("the provider supports TLS 1.3")
+            .with_client_cert_verifier(Arc::clone(&client_verifier))
             .with_cert_resolver(Arc::clone(&own) as _);
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(io::Error::other)?
-            .with_root_certificates(roots)
+            .expect("the provider supports TLS 1.3")
+            .with_root_certificates(Arc::clone(&roots))
             .with_client_cert_resolver(own);
         // Disable session resumption: a resumed session shows no certificate, so an expired one
         // would still be accepted.
@@ -160,21 +86,125 @@ impl Contents {
         server.send_tls13_tickets = 0;
         server.alpn_protocols = vec![b"h2".to_vec()];
         client.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(TlsConfigs {
+        Ok(Self {
             server: Arc::new(server),
             client: Arc::new(client),
+            roots,
+            client_verifier,
+            fingerprint: foldhash::fast::FixedState::default().hash_one((&ca, &certificate, &key)),
         })
+    }
+
+    /// Repeats the verification of a handshake with these authorities. It uses the time of the
+    /// handshake, so that a reload does not close connections whose certificates have expired since.
+    fn verify(&self, handshake: &Handshake) -> Result<(), rustls::Error> {
+        let (own, issuers) = handshake
+            .chain
+            .split_first()
+            .ok_or(rustls::Error::NoCertificatesPresented)?;
+        match handshake.peer_side {
+            Side::Client => self
+                .client_verifier
+                .verify_client_cert(own, issuers, handshake.at)
+                .map(drop),
+            Side::Server => {
+                let algorithms = self
+                    .client
+                    .crypto_provider()
+                    .signature_verification_algorithms
+                    .all;
+                let own = ParsedCertificate::try_from(own)?;
+                verify_server_cert_signed_by_trust_anchor(
+                    &own,
+                    &self.roots,
+                    issuers,
+                    handshake.at,
+                    algorithms,
+                )
+            }
+        }
     }
 }
 
-fn wrong(path: &Path, reason: &dyn std::fmt::Display) -> io::Error {
-    invalid(PemError {
+fn wrong(path: &Path, reason: &dyn std::fmt::Display) -> PemError {
+    PemError {
         path: path.to_owned(),
         reason: reason.to_string(),
-    })
+    }
 }
 
-/// Keeps the `PemError` as the source, so that callers can find the path of the file.
-fn invalid(error: PemError) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, error)
+/// The facts of an open connection that decide whether other settings accept it, too.
+struct Handshake {
+    chain: Vec<CertificateDer<'static>>,
+    peer_side: Side,
+    at: UnixTime,
+    close: CancellationToken,
+}
+
+/// The settings in use, and the open connections that they have accepted.
+pub(crate) struct Certificates(Mutex<State>);
+
+struct State {
+    settings: Arc<TlsSettings>,
+    /// Entries of closed connections are removed when the next one is added.
+    open: Vec<Weak<Handshake>>,
+}
+
+impl Certificates {
+    pub(crate) fn new(settings: TlsSettings) -> Self {
+        Self(Mutex::new(State {
+            settings: Arc::new(settings),
+            open: Vec::new(),
+        }))
+    }
+
+    /// The settings for a new connection.
+    pub(crate) fn current(&self) -> Arc<TlsSettings> {
+        Arc::clone(&self.0.lock().settings)
+    }
+
+    /// Registers a connection after its handshake with the settings `used`, so that `replace` can
+    /// close it.
+    ///
+    /// # Errors
+    /// The settings were replaced during the handshake, and the new ones refuse the peer.
+    pub(crate) fn track(
+        &self,
+        io: Box<dyn Io>,
+        chain: Vec<CertificateDer<'static>>,
+        peer_side: Side,
+        used: &Arc<TlsSettings>,
+    ) -> io::Result<Box<dyn Io>> {
+        let handshake = Arc::new(Handshake {
+            chain,
+            peer_side,
+            at: UnixTime::now(),
+            close: CancellationToken::new(),
+        });
+        let mut state = self.0.lock();
+        if !Arc::ptr_eq(used, &state.settings) {
+            state.settings.verify(&handshake).map_err(io::Error::other)?;
+        }
+        state.open.retain(|known| known.strong_count() > 0);
+        state.open.push(Arc::downgrade(&handshake));
+        Ok(Box::new(Guarded::new(io, &handshake.close.clone(), handshake)))
+    }
+
+    /// Uses other settings, and closes the connections that they would not have accepted. Returns
+    /// the number of these, or `None` if the files are unchanged.
+    pub(crate) fn replace(&self, settings: TlsSettings) -> Option<usize> {
+        let settings = Arc::new(settings);
+        let open: Vec<Arc<Handshake>> = {
+            let mut state = self.0.lock();
+            if state.settings.fingerprint == settings.fingerprint {
+                return None;
+            }
+            state.settings = Arc::clone(&settings);
+            state.open.iter().filter_map(Weak::upgrade).collect()
+        };
+        let refused = open
+            .iter()
+            .filter(|handshake| settings.verify(handshake).is_err());
+        Some(refused.inspect(|handshake| handshake.close.cancel()).count())
+    }
 }

@@ -5,11 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use cluster_proto::{NodeId, SnapshotHeader};
+use cluster_proto::{ForwardMessage, NodeId, SnapshotHeader};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use tempfile::TempDir;
-use tokio::time::Instant;
-use transport::{Channel, Net, PeerError, Peers, Received, TcpNet, TlsFiles};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+use transport::{
+    BoxFuture, Channel, Incoming, Io, LANES, Net, PeerError, Peers, Received, TcpNet, TlsFiles, TlsSettings,
+};
 
 use crate::fake::{AMPLE, Fake, Running, answer, peers, question};
 
@@ -104,36 +108,133 @@ async fn a_caller_may_only_use_addresses_that_its_certificate_names() {
     assert!(refused.await.is_err() && fake.snapshots().is_empty());
 }
 
+/// Whether a connection between two nodes stays open when one of them trusts only `kept`.
+async fn stays_open(client: &Node, server: &Node, is_client_reloaded: bool, kept: &Authority) -> bool {
+    let (client_net, server_net) = (client.net(), server.net());
+    let mut incoming = server_net.listen("127.0.0.1:0").await.unwrap();
+    let address = incoming.local_address().replace("127.0.0.1", "localhost");
+    let (dialled, accepted) = tokio::join!(client_net.connect(&address), incoming.accept());
+    let (dialled, accepted) = (dialled.unwrap(), accepted.unwrap().0);
+    let (node, net, mut own, mut other) = match is_client_reloaded {
+        true => (client, client_net, dialled, accepted),
+        false => (server, server_net, accepted, dialled),
+    };
+    assert_eq!(net.replace(node.settings()), None, "nothing has changed");
+    node.trust(&[kept]);
+    let closed = net.replace(node.settings());
+    other.write_u8(7).await.unwrap();
+    let is_open = timeout(AMPLE, own.read_u8()).await.unwrap().is_ok();
+    assert_eq!(own.write_u8(7).await.is_ok(), is_open);
+    assert_eq!(closed, Some(usize::from(!is_open)));
+    is_open
+}
+
 #[tokio::test]
-async fn reloading_affects_only_new_connections_and_ignores_invalid_files() {
-    let (before, after) = (Authority::new(), Authority::new());
-    let (one, two) = (before.node("localhost"), before.node("localhost"));
-    let fake = Fake::new(NodeId(2));
-    let net = two.net();
-    let server = Running::start(&net, "127.0.0.1:0", &fake, &Received::new()).await;
-    let old = known(one.net(), &server);
-    assert_eq!(ask(&old, 1).await, Ok(answer(1)));
+async fn removing_an_authority_closes_its_connections_in_both_directions_and_no_others() {
+    let (old, new) = (Authority::new(), Authority::new());
+    for is_client_reloaded in [true, false] {
+        for (authority, expected) in [(&old, false), (&new, true)] {
+            let (own, other) = (new.node("localhost"), authority.node("localhost"));
+            own.trust(&[&old, &new]);
+            other.trust(&[&old, &new]);
+            let (client, server) = if is_client_reloaded {
+                (&own, &other)
+            } else {
+                (&other, &own)
+            };
+            let is_open = stays_open(client, server, is_client_reloaded, &new).await;
+            assert_eq!(is_open, expected, "client reloaded: {is_client_reloaded}");
+        }
+    }
+}
 
-    std::fs::write(&two.files.key, "no key").unwrap();
-    assert!(net.reload().is_err());
-    assert_eq!(
-        ask(&known(one.net(), &server), 2).await,
-        Ok(answer(2)),
-        "the current certificates are no longer used"
-    );
+/// A server whose authority is replaced stands for one whose certificate has expired: it keeps its
+/// open connections, and the client refuses new ones.
+struct Refusing {
+    client: TcpNet,
+    server: Running,
+    net: TcpNet,
+    next: Node,
+}
 
-    after.write("localhost", two.folder.path());
-    assert!(net.reload().unwrap());
-    assert!(!net.reload().unwrap(), "nothing has changed");
-    assert_eq!(
-        ask(&old, 3).await,
-        Ok(answer(3)),
-        "the existing connection was closed"
+impl Refusing {
+    async fn start() -> Self {
+        let authority = Authority::new();
+        let (net, next) = (
+            authority.node("localhost").net(),
+            Authority::new().node("localhost"),
+        );
+        next.trust(&[&authority]);
+        Self {
+            client: authority.node("localhost").net(),
+            server: Running::start(&net, "127.0.0.1:0", &Fake::new(NodeId(2)), &Received::new()).await,
+            net,
+            next,
+        }
+    }
+
+    fn refuse_new_connections(&self) {
+        assert_eq!(self.net.replace(self.next.settings()), Some(0));
+    }
+}
+
+fn publish(peers: &Peers, lane: u32) -> oneshot::Receiver<Result<(), PeerError>> {
+    let (done, result) = oneshot::channel();
+    let done = Box::new(move |outcome| drop(done.send(outcome)));
+    assert!(
+        peers
+            .forward(NodeId(2), lane, vec![ForwardMessage::default()], done)
+            .is_ok()
     );
-    let refused = ask(&known(one.net(), &server), 4).await;
+    result
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    let waiting = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(AMPLE, waiting).await.unwrap();
+}
+
+#[tokio::test]
+async fn idle_lanes_deliver_after_new_connections_are_refused() {
+    let link = Refusing::start().await;
+    let peers = known(link.client.clone(), &link.server);
+    assert_eq!(ask(&peers, 1).await, Ok(answer(1)));
+    until(|| {
+        let stats = &peers.stats()[0];
+        stats.raft.connected && stats.bulk.connected && stats.lanes.iter().all(|lane| lane.connected)
+    })
+    .await;
+    link.refuse_new_connections();
+    for lane in 0..LANES {
+        assert_eq!(timeout(AMPLE, publish(&peers, lane)).await, Ok(Ok(Ok(()))));
+    }
+}
+
+#[tokio::test]
+async fn a_lane_that_cannot_connect_makes_the_peer_unreachable_for_calls() {
+    /// Opens streams only on demand.
+    struct OnDemand(TcpNet);
+    impl Net for OnDemand {
+        fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, std::io::Result<Box<dyn Io>>> {
+            self.0.connect(address)
+        }
+        fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, std::io::Result<Box<dyn Incoming>>> {
+            self.0.listen(address)
+        }
+    }
+    let link = Refusing::start().await;
+    let peers = known(OnDemand(link.client.clone()), &link.server);
+    assert_eq!(ask(&peers, 1).await, Ok(answer(1)));
+    link.refuse_new_connections();
+    assert_eq!(ask(&peers, 2).await, Ok(answer(2)));
+    let _waiting = publish(&peers, 0);
+    until(|| !peers.stats()[0].data.connected).await;
+    let refused = ask(&peers, 3).await;
     assert!(matches!(refused, Err(PeerError::Unreachable(_))), "{refused:?}");
-    let three = after.node("localhost");
-    assert_eq!(ask(&known(three.net(), &server), 5).await, Ok(answer(5)));
 }
 
 #[tokio::test]
@@ -190,7 +291,16 @@ struct Node {
 
 impl Node {
     fn net(&self) -> TcpNet {
-        TcpNet::tls(self.files.clone()).unwrap()
+        TcpNet::tls(self.settings())
+    }
+
+    fn settings(&self) -> TlsSettings {
+        TlsSettings::read(&self.files).unwrap()
+    }
+
+    fn trust(&self, authorities: &[&Authority]) {
+        let pems = authorities.iter().map(|authority| authority.certificate.pem());
+        std::fs::write(&self.files.ca, pems.collect::<String>()).unwrap();
     }
 }
 
