@@ -1,7 +1,7 @@
 //! Limits for connections to the admin listener: a maximum number, and an idle timeout.
 //!
 //! Health checks use the same listener, and a node that does not respond to them is restarted. So a
-//! new connection is never refused: if there are too many, it reslots the one that has been idle
+//! new connection is never refused: if there are too many, it replaces the one that has been idle
 //! for the longest time.
 
 use std::future::Future;
@@ -9,17 +9,22 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::serve::Listener;
+use axum::extract::connect_info::Connected;
+use axum::serve::{IncomingStream, Listener};
+use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
+use tokio_rustls::TlsAcceptor;
 
-/// Maximum number of connections. A further one reslots the most idle one.
+use crate::tls;
+
+/// Maximum number of connections. A further one replaces the most idle one.
 const CONNECTIONS_MAX: usize = 256;
 /// Idle connections are closed after this time. Longer than Prometheus' default scrape interval.
 const IDLE_LIMIT: Duration = Duration::from_secs(120);
@@ -30,9 +35,32 @@ const HTTP_2: &[u8] = b"PRI ";
 /// Delay before the next attempt after a failed accept, for example because of too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// A byte stream, with or without TLS.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
+/// The other end of a connection.
+#[derive(Debug, Clone)]
+pub(crate) struct Caller {
+    pub(crate) address: SocketAddr,
+    /// The listener has a certificate, and the connection has made no TLS handshake.
+    pub(crate) lacks_tls: Arc<AtomicBool>,
+}
+
+impl Connected<IncomingStream<'_, LimitedListener>> for Caller {
+    fn connect_info(stream: IncomingStream<'_, LimitedListener>) -> Self {
+        Self {
+            address: *stream.remote_addr(),
+            lacks_tls: Arc::clone(&stream.io().lacks_tls),
+        }
+    }
+}
+
 /// A TCP listener that applies these limits.
 pub(crate) struct LimitedListener {
     listener: TcpListener,
+    tls: Option<TlsAcceptor>,
     started: Instant,
     slots: Vec<Slot>,
 }
@@ -46,9 +74,10 @@ struct Slot {
 }
 
 impl LimitedListener {
-    pub(crate) fn new(listener: TcpListener) -> Self {
+    pub(crate) fn new(listener: TcpListener, tls: Option<TlsAcceptor>) -> Self {
         Self {
             listener,
+            tls,
             started: Instant::now(),
             slots: Vec::new(),
         }
@@ -72,8 +101,13 @@ impl LimitedListener {
             active_ms: Arc::clone(&active_ms),
             keep_open,
         });
+        let lacks_tls = Arc::new(AtomicBool::new(self.tls.is_some()));
         Connection {
-            stream,
+            stream: match self.tls.clone() {
+                Some(acceptor) => maybe_done(Box::pin(tls::accept(acceptor, stream, Arc::clone(&lacks_tls)))),
+                None => MaybeDone::Done(Ok(Box::new(stream) as Box<dyn Stream>)),
+            },
+            lacks_tls,
             idle: Box::pin(tokio::time::sleep(IDLE_LIMIT)),
             started: self.started,
             active_ms,
@@ -103,7 +137,9 @@ impl Listener for LimitedListener {
 }
 
 pub(crate) struct Connection {
-    stream: TcpStream,
+    /// The TLS handshake runs with the first read, so that the limits apply to it, too.
+    stream: MaybeDone<BoxFuture<'static, io::Result<Box<dyn Stream>>>>,
+    lacks_tls: Arc<AtomicBool>,
     idle: Pin<Box<Sleep>>,
     started: Instant,
     active_ms: Arc<AtomicU64>,
@@ -133,6 +169,25 @@ impl Connection {
         self.active_ms.store(now_ms, Ordering::Relaxed);
     }
 
+    /// Runs an operation on the stream, after the handshake.
+    fn poll_stream<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        operation: impl FnOnce(Pin<&mut dyn Stream>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        let _ = Pin::new(&mut self.stream).poll(context);
+        let polled = match &mut self.stream {
+            MaybeDone::Done(Ok(stream)) => operation(Pin::new(&mut **stream), context),
+            MaybeDone::Done(Err(error)) => Poll::Ready(Err(error.kind().into())),
+            _ => Poll::Pending,
+        };
+        if polled.is_pending() {
+            self.poll_closed(context)
+        } else {
+            polled
+        }
+    }
+
     /// Called while no data can be transferred. Fails if the connection has been idle for too long,
     /// or was replaced by another one.
     fn poll_closed<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
@@ -153,15 +208,12 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if read.is_pending() {
-            return self.poll_closed(context);
-        }
+        ready!(self.poll_stream(context, |stream, context| stream.poll_read(context, buffer)))?;
         if self.is_http_2(&buffer.filled()[before..]) {
             return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
         }
         self.mark_active();
-        read
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -171,22 +223,17 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        match written {
-            Poll::Pending => self.poll_closed(context),
-            written => {
-                // Sending counts as activity, too: the readers of event streams send nothing.
-                self.mark_active();
-                written
-            }
-        }
+        let written = ready!(self.poll_stream(context, |stream, context| stream.poll_write(context, bytes)));
+        // Sending counts as activity, too: the readers of event streams send nothing.
+        self.mark_active();
+        Poll::Ready(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        self.poll_stream(context, |stream, context| stream.poll_flush(context))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        self.poll_stream(context, |stream, context| stream.poll_shutdown(context))
     }
 }

@@ -16,6 +16,7 @@ mod process;
 mod routes;
 mod runbooks;
 mod stream_metrics;
+mod tls;
 
 use std::io;
 use std::net::SocketAddr;
@@ -35,11 +36,11 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
 pub use access::{Access, TOKEN_BYTES_MIN};
-pub use certificates::expiry_times as certificate_expiry_times;
 pub use health::{Health, Probe};
 use node::NodeCell;
 pub use node::{Node, Process, SharedBroker};
 pub use routes::document as openapi_document;
+pub use tls::TlsCertificate;
 
 /// Interval for moving histogram samples into buckets. Limits the memory of samples that are not
 /// scraped.
@@ -100,13 +101,15 @@ struct Shared {
 }
 
 impl Admin {
-    /// Binds the address and starts to serve requests. Must be called on a Tokio runtime.
+    /// Binds the address and starts to serve requests, with HTTPS if there is a certificate. Must
+    /// be called on a Tokio runtime.
     pub async fn start(
         bind: SocketAddr,
         health: Arc<Health>,
         metrics: PrometheusHandle,
         build: BuildInfo,
         access: Access,
+        certificate: Option<Arc<TlsCertificate>>,
     ) -> io::Result<Self> {
         let listener = TcpListener::bind(bind).await?;
         let address = listener.local_addr()?;
@@ -131,9 +134,11 @@ impl Admin {
         let router = router(shared)
             .merge(api)
             .merge(runbooks::routes())
-            .merge(dashboard::routes(Arc::clone(&node)));
-        let service = router.into_make_service_with_connect_info::<access::Peer>();
-        let server = axum::serve(connection::LimitedListener::new(listener), service)
+            .merge(dashboard::routes(Arc::clone(&node)))
+            .layer(middleware::from_fn(tls::guard));
+        let service = router.into_make_service_with_connect_info::<connection::Caller>();
+        let listener = connection::LimitedListener::new(listener, certificate.map(TlsCertificate::acceptor));
+        let server = axum::serve(listener, service)
             .with_graceful_shutdown(async move { drop(stopping.wait_for(|stop| *stop).await) });
         let server = tokio::spawn(async move {
             if let Err(error) = server.await {

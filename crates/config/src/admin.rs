@@ -63,6 +63,11 @@ impl Admin {
         Ok(all)
     }
 
+    /// `https` with a certificate, otherwise `http`.
+    pub fn scheme(&self) -> &'static str {
+        if self.cert.is_some() { "https" } else { "http" }
+    }
+
     fn has_operator_tokens(&self) -> bool {
         let tokens = self.read_tokens.len() + self.write_tokens.len();
         tokens > 0 || self.read_token_file.is_some() || self.write_token_file.is_some()
@@ -75,16 +80,27 @@ impl Admin {
             return risks;
         }
         risks.push("metrics can be read by everyone who reaches this address");
-        if self.has_operator_tokens() {
+        if self.has_operator_tokens() && self.cert.is_none() {
             risks.push(
-                "API tokens are sent without encryption, so that others on the network can steal them: use a \
-                 private network, or bind to 127.0.0.1 behind a TLS proxy",
+                "API tokens are sent without encryption, so that others on the network can steal them: set \
+                 admin.cert and admin.key, or use a private network",
             );
         }
         risks
     }
 
     pub(super) fn check(&self, problems: &mut Vec<Problem>) {
+        if self.cert.is_some() != self.key.is_some() {
+            let missing = if self.cert.is_some() {
+                "admin.key"
+            } else {
+                "admin.cert"
+            };
+            problems.push(Problem::new(
+                missing,
+                "is missing: HTTPS needs both `cert` and `key`",
+            ));
+        }
         for (key, is_set) in [
             ("admin.publish_tokens", !self.publish_tokens.is_empty()),
             ("admin.publish_token_file", self.publish_token_file.is_some()),
@@ -123,8 +139,30 @@ mod tests {
         assert_eq!(admin.risks(), [""; 0]);
         admin.bind.set_ip(Ipv4Addr::UNSPECIFIED.into());
         assert!(admin.risks()[1].starts_with("API tokens are sent without encryption"));
-        admin.read_token_file = None;
+        admin.cert = Some("server.pem".into());
         assert_eq!(admin.risks().len(), 1);
+        (admin.cert, admin.read_token_file) = (None, None);
+        assert_eq!(admin.risks().len(), 1);
+    }
+
+    #[test]
+    fn https_needs_certificate_and_key() {
+        let file = || Some(PathBuf::from("server.pem"));
+        for (cert, key, missing) in [
+            (file(), None, &["admin.key"][..]),
+            (None, file(), &["admin.cert"]),
+            (file(), file(), &[]),
+        ] {
+            let mut problems = Vec::new();
+            Admin {
+                cert,
+                key,
+                ..Admin::default()
+            }
+            .check(&mut problems);
+            let paths: Vec<&str> = problems.iter().map(|problem| problem.path.as_str()).collect();
+            assert_eq!(paths, missing);
+        }
     }
 
     #[test]

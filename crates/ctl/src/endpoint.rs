@@ -3,12 +3,13 @@
 use std::fmt;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream, ToSocketAddrs};
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use flotilla_client::net::TlsOptions;
-use rustls::{ClientConnection, StreamOwned};
+use rustls::{CertificateError, ClientConnection, StreamOwned};
 
 /// The port of an address without scheme and port.
 const ADMIN_PORT: u16 = 9100;
@@ -16,10 +17,37 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// Timeout of a response. Long, since some commands take a while.
 const RESPONSE_LIMIT: Duration = Duration::from_secs(600);
 
+/// Flags for an admin listener that serves HTTPS.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct TlsFlags {
+    /// PEM file with the CA of the admin listener's certificate. With it, HOST:PORT means HTTPS.
+    /// Default: the CAs of the operating system.
+    #[arg(
+        long,
+        visible_alias = "cafile",
+        value_name = "FILE",
+        env = "FLOTILLA_CA_FILE",
+        global = true,
+        help_heading = "HTTPS"
+    )]
+    ca_file: Option<PathBuf>,
+    /// Host that the certificate has to name, if it is not the one in --admin. With it, HOST:PORT
+    /// means HTTPS.
+    #[arg(
+        long,
+        value_name = "HOST",
+        env = "FLOTILLA_TLS_SERVER_NAME",
+        global = true,
+        help_heading = "HTTPS"
+    )]
+    tls_server_name: Option<String>,
+}
+
 /// The admin listener of a node, or a proxy in front of it.
 #[derive(Debug)]
 pub struct Endpoint {
     is_tls: bool,
+    tls: TlsFlags,
     /// A name, or an IP address without brackets.
     host: String,
     port: u16,
@@ -36,13 +64,22 @@ impl FromStr for Endpoint {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        // The text is not repeated, since it may contain a password.
-        Self::parse(text.trim()).context("--admin or FLOTILLA_ADMIN is neither HOST:PORT nor an HTTP URL")
+        Self::new(text, &TlsFlags::default())
     }
 }
 
 impl Endpoint {
-    fn parse(text: &str) -> anyhow::Result<Self> {
+    /// Parses the value of `--admin`.
+    ///
+    /// # Errors
+    /// It is neither an address nor an HTTP URL.
+    pub fn new(text: &str, tls: &TlsFlags) -> anyhow::Result<Self> {
+        // The text is not repeated, since it may contain a password.
+        Self::parse(text.trim(), tls)
+            .context("--admin or FLOTILLA_ADMIN is neither HOST:PORT nor an HTTP URL")
+    }
+
+    fn parse(text: &str, tls: &TlsFlags) -> anyhow::Result<Self> {
         // A link from the dashboard names its page in the fragment.
         let text = text.split(['#', '?']).next().unwrap_or_default();
         ensure!(
@@ -51,7 +88,7 @@ impl Endpoint {
         );
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
         let (is_tls, default_port) = match scheme.to_ascii_lowercase().as_str() {
-            "" => (false, ADMIN_PORT),
+            "" => (tls.ca_file.is_some() || tls.tls_server_name.is_some(), ADMIN_PORT),
             "http" => (false, 80),
             "https" => (true, 443),
             other => bail!("use http:// or https:// with the admin port, not {other}://"),
@@ -74,6 +111,7 @@ impl Endpoint {
         ensure!(!host.is_empty(), "the host is missing");
         Ok(Self {
             is_tls,
+            tls: tls.clone(),
             host: connectable(host),
             port,
             prefix: path.trim_end_matches('/').trim_end_matches("/api/v1").to_owned(),
@@ -112,16 +150,24 @@ impl Endpoint {
     }
 
     fn handshake(&self, socket: &mut TcpStream) -> anyhow::Result<ClientConnection> {
-        let config = TlsOptions::default().config()?;
-        let mut tls = ClientConnection::new(config, self.host.clone().try_into()?)?;
+        let options = TlsOptions {
+            cafile: self.tls.ca_file.clone(),
+            ..TlsOptions::default()
+        };
+        let name = self.tls.tls_server_name.as_ref().unwrap_or(&self.host);
+        let mut tls = ClientConnection::new(options.config()?, name.clone().try_into()?)?;
         let Err(error) = tls.complete_io(socket) else {
             return Ok(tls);
         };
         let advice = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-            Some(rustls::Error::InvalidCertificate(_)) => {
-                "check the host name; for a private CA, set SSL_CERT_FILE"
-            }
-            _ => "the admin listener has no TLS, so use http:// unless there is a TLS proxy",
+            Some(rustls::Error::InvalidCertificate(error)) => match error {
+                CertificateError::NotValidForNameContext { .. } => {
+                    "use a host that the certificate names, or pass that with --tls-server-name"
+                }
+                CertificateError::ExpiredContext { .. } => "renew the certificate in admin.cert",
+                _ => "for a private CA, pass --ca-file, or set SSL_CERT_FILE",
+            },
+            _ => "use http:// unless the node has admin.cert, or there is a TLS proxy",
         };
         bail!("TLS handshake failed ({error}): {advice}")
     }
@@ -161,6 +207,17 @@ mod tests {
             ("https://node/mqtt/", "https://node:443/mqtt"),
         ] {
             assert_eq!(text.parse::<Endpoint>().unwrap().to_string(), url);
+        }
+    }
+
+    #[test]
+    fn a_ca_file_makes_https_the_default() {
+        let tls = TlsFlags {
+            ca_file: Some("ca.pem".into()),
+            tls_server_name: None,
+        };
+        for (text, url) in [("node", "https://node:9100"), ("http://node:1", "http://node:1")] {
+            assert_eq!(Endpoint::new(text, &tls).unwrap().to_string(), url);
         }
     }
 

@@ -84,6 +84,10 @@ impl<'a> Request<'a> {
             _ => anyhow!("no HTTP response. If this is an MQTT or TLS port, {USE_PRINTED}"),
         })?;
         check_sender(&response, self.path)?;
+        for warning in response.headers().get_all(api::WARNING_HEADER) {
+            let text: String = serde_json::from_slice(warning.as_bytes()).context("reading a warning")?;
+            eprintln!("warning: {}", plain(&text));
+        }
         Ok(response)
     }
 

@@ -12,7 +12,10 @@ pub(crate) fn run(arguments: &HealthArguments) -> anyhow::Result<ExitCode> {
         (false, true) => "/startupz",
         (false, false) => "/readyz",
     };
-    let answer = http::ask(&http::Request::get(&arguments.admin.parse()?, path))?;
+    let answer = http::ask(&http::Request::get(
+        &ctl::Endpoint::new(&arguments.admin, &arguments.tls)?,
+        path,
+    ))?;
     print!("{}", answer.body);
     match answer.status {
         200 => Ok(ExitCode::SUCCESS),

@@ -14,7 +14,7 @@ use std::process::Command;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use admin::{Admin, Health, Node, Process, SharedBroker};
+use admin::{Admin, Health, Node, Process, SharedBroker, TlsCertificate};
 use anyhow::Context;
 use api::ListenerView;
 use broker::config::Config;
@@ -124,7 +124,8 @@ async fn serve(
     // Before the broker: its recovery may take a while, and health checks have to be answered
     // meanwhile.
     let health = Arc::new(Health::new());
-    let admin = start_admin(&loaded, &health).await?;
+    let certificate = TlsCertificate::open(&loaded.config.admin)?;
+    let admin = start_admin(&loaded, &health, certificate.as_ref()).await?;
     report.admin_listens(&admin);
     let (settings, mut config) = (loaded.settings(), loaded.config);
     config.admin.bind = admin.address();
@@ -135,6 +136,7 @@ async fn serve(
     let mut restart = pin!(broker.cluster().restart_requested());
     report.broker_listens(&broker);
     let listeners = listener_views(&config, &broker);
+    let certificates = (broker.operator().certificates(), certificate);
     let broker: SharedBroker = Arc::new(RwLock::new(Some(broker)));
     let reloader = Arc::new(Reloader::new(
         flags,
@@ -142,6 +144,7 @@ async fn serve(
         Arc::clone(&broker),
         Arc::clone(&log),
         admin.tokens(),
+        certificates,
     ));
     tokio::spawn(Arc::clone(&reloader).watch(config.node.watch_files.get()));
     let stop_timeout = config.node.stop_timeout.get();
@@ -234,7 +237,11 @@ async fn release_idle_hash_memory() {
 }
 
 /// Starts the HTTP listener for health checks, metrics, API and dashboard.
-async fn start_admin(loaded: &config::Loaded, health: &Arc<Health>) -> anyhow::Result<Admin> {
+async fn start_admin(
+    loaded: &config::Loaded,
+    health: &Arc<Health>,
+    certificate: Option<&Arc<TlsCertificate>>,
+) -> anyhow::Result<Admin> {
     let access = tokens::read(&loaded.config.admin)?;
     if access.has_tokens() {
         debug!(?access, "API and dashboard require a token");
@@ -247,6 +254,7 @@ async fn start_admin(loaded: &config::Loaded, health: &Arc<Health>) -> anyhow::R
             metrics.clone(),
             BUILD,
             access.clone(),
+            certificate.cloned(),
         )
         .await
     };
