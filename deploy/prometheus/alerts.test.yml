@@ -535,10 +535,12 @@ tests:
         values: 1x60 0x60
       - series: flotilla_config_last_reload_successful{job="flotilla",instance="b"}
         values: 1x60 0x3 1x57
-      - series: flotilla_certificate_not_after_timestamp_seconds{job="flotilla",instance="a",listener="mqtts"}
-        values: 1000000x120
-      - series: flotilla_certificate_not_after_timestamp_seconds{job="flotilla",instance="a",listener="peers"}
-        values: 9000000x120
+      - series: flotilla_certificate_status{job="flotilla",instance="a",listener="mqtts",kind="revocation_list"}
+        values: 1x120
+      - series: flotilla_certificate_status{job="flotilla",instance="a",listener="peers",kind="authority"}
+        values: 0x120
+      - series: flotilla_certificate_status{job="flotilla",instance="a",listener="peers",kind="certificate"}
+        values: 1x95 2x24
     promql_expr_test:
       - expr: count by (alertname, instance, listener) (ALERTS{alertstate="firing"})
         eval_time: 100m
@@ -546,6 +548,8 @@ tests:
           - labels: '{alertname="FlotillaConfigReloadFailed",instance="a"}'
             value: 1
           - labels: '{alertname="FlotillaCertificateExpiresSoon",instance="a",listener="mqtts"}'
+            value: 1
+          - labels: '{alertname="FlotillaCertificateUnusable",instance="a",listener="peers"}'
             value: 1
 
   - name: what Kubernetes and cert-manager tell

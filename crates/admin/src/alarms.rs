@@ -3,21 +3,22 @@
 
 use api::{Alarm, DrainCause, DrainView, NodeNumbers, NodeView, Severity, ShardView};
 use api::{ClusterStatus, LeaveState, MemberState, MemberStatus};
+use cluster::proto::CertificateNotice;
 use cluster::{Hold, SettingDifference};
 
-/// Returns the current alarms, the most severe first.
+/// Returns the current alarms, the most severe first. They include those in `found`.
 pub(crate) fn of(
     node: &NodeView,
     cluster: &ClusterStatus,
     shards: &[ShardView],
     numbers: &[NodeNumbers],
-    disagreements: Vec<Alarm>,
+    found: Vec<Alarm>,
 ) -> Vec<Alarm> {
     // A node that has left gets no more updates, so its view of the others is stale.
     if node.membership == LeaveState::Left {
         return vec![left_alarm(node)];
     }
-    let mut alarms = disagreements;
+    let mut alarms = found;
     alarms.extend(node_alarms(node));
     alarms.extend(leader_alarms(cluster, shards));
     alarms.extend(member_alarms(cluster, numbers));
@@ -56,6 +57,27 @@ pub(crate) fn of_disagreements(hold: Option<Hold>, differences: &[SettingDiffere
         )
     });
     hold.into_iter().chain(settings_alarm(differences)).collect()
+}
+
+/// Alarms about the certificates, authorities and revocation lists of a member.
+pub(crate) fn of_certificates(member: &str, notices: &[CertificateNotice]) -> Vec<Alarm> {
+    let alarms = notices.iter().map(|notice| {
+        let (severity, name, runbook) = match notice.is_unusable {
+            true => (
+                Severity::Critical,
+                "certificate_unusable",
+                "FlotillaCertificateUnusable",
+            ),
+            false => (
+                Severity::Warning,
+                "certificate_expires",
+                "FlotillaCertificateExpiresSoon",
+            ),
+        };
+        let title = format!("{member}: {}", notice.title);
+        alarm(severity, name, runbook, title, format!("{}.", notice.text))
+    });
+    alarms.collect()
 }
 
 fn settings_alarm(differences: &[SettingDifference]) -> Option<Alarm> {

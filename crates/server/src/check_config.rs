@@ -2,12 +2,18 @@
 //! the reference of all keys.
 
 use std::io::{self, Write};
+use std::process::ExitCode;
+
+use broker::certificates::{Inventory, Status, now_s};
+use broker::config::Config;
+use terminal::EXIT_PROBLEM_FOUND;
 
 use crate::arguments::CheckConfigArguments;
 use crate::config;
 use crate::start::security::needs_cluster_users;
 
-pub(crate) fn run(arguments: &CheckConfigArguments) -> anyhow::Result<()> {
+pub(crate) fn run(arguments: &CheckConfigArguments) -> anyhow::Result<ExitCode> {
+    let mut code = ExitCode::SUCCESS;
     let text = if arguments.reference {
         config::reference()
     } else {
@@ -34,17 +40,36 @@ pub(crate) fn run(arguments: &CheckConfigArguments) -> anyhow::Result<()> {
         for risk in risks.chain(access.risks(auth, &loaded.config.listeners)) {
             eprintln!("warning: {risk}");
         }
+        for warning in access_lists::rule_warnings::of_files(&loaded.config) {
+            eprintln!("warning: {warning}");
+        }
         for risk in loaded.config.cluster.risks() {
             eprintln!("warning: cluster: {risk}");
         }
         for risk in loaded.config.admin.risks() {
             eprintln!("warning: admin: {risk}");
         }
+        code = report_certificates(&loaded.config);
         if let (Some(file), None) = (&loaded.file, &arguments.flags.config) {
             eprintln!("configuration: {}", file.display());
         }
         loaded.to_string()
     };
     io::stdout().write_all(text.as_bytes())?;
-    Ok(())
+    Ok(code)
+}
+
+/// Prints the certificates that need attention. One that others refuse is no mistake of the
+/// configuration, because the node starts with it, but it changes the exit code.
+fn report_certificates(config: &Config) -> ExitCode {
+    let mut code = ExitCode::SUCCESS;
+    for notice in Inventory::read(config).notices(now_s()) {
+        if notice.status == Status::Unusable {
+            eprintln!("error: {}", notice.text);
+            code = ExitCode::from(EXIT_PROBLEM_FOUND);
+        } else {
+            eprintln!("warning: {}", notice.text);
+        }
+    }
+    code
 }

@@ -4,6 +4,7 @@
 //! A reload is triggered by SIGHUP, by the API, and by a changed file. If anything is invalid,
 //! nothing changes.
 
+mod expiry;
 mod stamps;
 
 use std::collections::HashMap;
@@ -11,11 +12,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use admin::Tokens;
+use admin::{TlsCertificate, Tokens};
 use api::{ReloadView, Setting};
 use broker::Broker;
+use broker::certificates::{self, Certificates, Renewal, RenewalError};
 use broker::config::Config;
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
+use rustls::sign::CertifiedKey;
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
@@ -25,7 +28,6 @@ use crate::log::LogControl;
 use crate::streams::Declarer;
 use crate::{files_limit, tokens};
 use admin::SharedBroker;
-use admin::certificate_expiry_times;
 use stamps::{Stamps, files};
 
 /// The key with the number of nodes that form a new cluster. Afterwards it has no effect, so a
@@ -39,6 +41,8 @@ pub(crate) struct Reloader {
     broker: SharedBroker,
     log: Arc<LogControl>,
     tokens: Tokens,
+    certificates: Arc<Certificates>,
+    admin_certificate: Option<Arc<TlsCertificate>>,
     declarer: Declarer,
     state: Mutex<State>,
     /// The settings in use, for the API.
@@ -54,6 +58,8 @@ struct State {
     read: Stamps,
     /// State of the files at the last reload, if it failed. Prevents retries until a file changes.
     failed: Option<Stamps>,
+    /// Time at which a refused certificate becomes valid, in seconds since 1970.
+    retry_at_s: Option<i64>,
 }
 
 struct Metrics {
@@ -72,9 +78,11 @@ impl Reloader {
         broker: SharedBroker,
         log: Arc<LogControl>,
         tokens: Tokens,
+        (certificates, admin_certificate): (Arc<Certificates>, Option<Arc<TlsCertificate>>),
     ) -> Self {
         let metrics = Metrics::new();
-        metrics.succeeded(&config, now_s(&broker));
+        metrics.succeeded(&certificates, now_s(&broker));
+        tokio::spawn(expiry::watch(Arc::clone(&certificates)));
         let files = files(flags.config.as_deref(), &config);
         let read = Stamps::of(&files);
         Self {
@@ -83,11 +91,14 @@ impl Reloader {
             broker,
             log,
             tokens,
+            certificates,
+            admin_certificate,
             state: Mutex::new(State {
                 config,
                 files,
                 read,
                 failed: None,
+                retry_at_s: None,
             }),
             settings: RwLock::new(settings),
             metrics,
@@ -112,6 +123,12 @@ impl Reloader {
         match &outcome {
             Ok(view) => {
                 self.metrics.done.increment(1);
+                let config = state.config.clone();
+                let reading =
+                    tokio::task::spawn_blocking(move || access_lists::rule_warnings::of_files(&config));
+                for warning in reading.await.unwrap_or_default() {
+                    warn!("{warning}");
+                }
                 info!(
                     target: "audit",
                     event = "reload",
@@ -153,7 +170,7 @@ impl Reloader {
                 view.changed.splice(0..0, stamps.changed_since(&state.read));
                 (state.read, state.failed) = (stamps, None);
                 self.update_watched_files(state).await;
-                self.metrics.succeeded(&state.config, now_s(&self.broker));
+                self.metrics.succeeded(&self.certificates, now_s(&self.broker));
                 Ok(view)
             }
             Err(problems) => {
@@ -168,6 +185,7 @@ impl Reloader {
         state: &mut State,
         loaded: Result<Loaded, String>,
     ) -> Result<ReloadView, String> {
+        state.retry_at_s = None;
         let loaded = loaded?;
         let admin = loaded.config.admin.clone();
         let access = tokio::task::spawn_blocking(move || tokens::read(&admin));
@@ -180,12 +198,20 @@ impl Reloader {
                     .to_owned(),
             );
         }
+        let (renewal, admin_key) = self.read_certificates().await.map_err(|error| {
+            state.retry_at_s = error.retry_at_s;
+            error.problems
+        })?;
         let reload = {
             let broker = self.broker.read().unwrap_or_else(PoisonError::into_inner);
             broker.as_ref().map(Broker::reload)
         };
         reload.ok_or("the node is stopping")?.await?;
         // The point of no return: the new values are valid, and the broker uses them.
+        self.certificates.apply(renewal);
+        if let Some((certificate, key)) = self.admin_certificate.as_ref().zip(admin_key) {
+            certificate.set(key);
+        }
         let has_cluster = self.has_cluster();
         let (changed, needs_restart) = changed_keys(&self.settings(), state, &loaded)
             .into_iter()
@@ -198,6 +224,19 @@ impl Reloader {
         self.tokens.set(access);
         self.declarer.declare(loaded.config.streams);
         Ok(view)
+    }
+
+    /// Reads and verifies the TLS files of the node, and the key pair of the admin listener.
+    async fn read_certificates(&self) -> Result<(Renewal, Option<CertifiedKey>), RenewalError> {
+        let (certificates, admin) = (Arc::clone(&self.certificates), self.admin_certificate.clone());
+        let reading = tokio::task::spawn_blocking(move || {
+            let admin_key = admin.map(|admin| admin.read_again()).transpose()?;
+            Ok((certificates.read_again(certificates::now_s())?, admin_key))
+        });
+        reading.await.map_err(|error| RenewalError {
+            problems: error.to_string(),
+            retry_at_s: None,
+        })?
     }
 
     /// Whether this node belongs to a cluster that has formed.
@@ -271,7 +310,8 @@ impl Reloader {
             let is_settled = last.as_ref() == Some(&now);
             let is_new = {
                 let state = self.state.lock().await;
-                now != state.read && state.failed.as_ref() != Some(&now)
+                let is_due = state.retry_at_s.is_some_and(|at_s| at_s <= certificates::now_s());
+                is_due || (now != state.read && state.failed.as_ref() != Some(&now))
             };
             if is_settled && is_new {
                 // The result is logged and counted by `reload`.
@@ -349,11 +389,7 @@ impl Metrics {
             "flotilla_config_last_reload_success_timestamp_seconds",
             "Time of the last successful reload"
         );
-        describe_gauge!(
-            "flotilla_certificate_not_after_timestamp_seconds",
-            "Expiry time of the certificate of each listener. The label `peers` stands for \
-             connections between nodes"
-        );
+        expiry::describe_metrics();
         let reloads = |result: &'static str| counter!("flotilla_config_reload_total", "result" => result);
         Self {
             done: reloads("done"),
@@ -363,12 +399,9 @@ impl Metrics {
         }
     }
 
-    fn succeeded(&self, config: &Config, now_s: u64) {
+    fn succeeded(&self, certificates: &Certificates, now_s: u64) {
         self.successful.set(1.0);
         self.succeeded_at.set(now_s as f64);
-        for (listener, not_after_s) in certificate_expiry_times(config) {
-            let ends = gauge!("flotilla_certificate_not_after_timestamp_seconds", "listener" => listener);
-            ends.set(not_after_s as f64);
-        }
+        expiry::update_metrics(&certificates.in_use());
     }
 }

@@ -27,7 +27,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn a_denied_subscription_is_removed_and_its_client_disconnected() -> Result<()> {
+async fn a_denied_subscription_is_suspended_and_its_client_disconnected() -> Result<()> {
     let world = with_rules("allow all #\n")?;
     let session = || ConnectOptions::v5("c-1").persistent();
     let mut anna = world.client(ANNA, session()).await?;
@@ -49,14 +49,10 @@ async fn a_denied_subscription_is_removed_and_its_client_disconnected() -> Resul
     );
     carl.publish(Message::new("b/2", "no").qos(1)).await?;
     anna.expect_no_publish(MOMENT).await?;
-    ensure!(world.counter("flotilla_access_denied_total{action=\"deliver\"}")? == 1);
+    ensure!(world.counter("flotilla_access_denied_total{action=\"deliver\"}")? == 2);
     ensure!(world.counter("flotilla_access_denied_total{action=\"resume\"}")? == 1);
     ensure!(world.counter("flotilla_connections_closed_total{reason=\"access_revoked\"}")? == 1);
-    // The rules are restored, but the removed subscription is not.
-    world.write("rules", "allow all #\n")?;
-    world.reloaded().await?;
-    carl.publish(Message::new("b/3", "no").qos(1)).await?;
-    anna.expect_no_publish(MOMENT).await
+    Ok(())
 }
 
 /// Hash of `secret-s` with so many rounds that its user can be removed during the check.

@@ -3,14 +3,12 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use cluster::PeerConfig;
 use config::{Cluster, Config, Problem};
-use pem_file::PemError;
 use tokio::net::lookup_host;
-use transport::{BoxFuture, Incoming, Io, Net, TcpNet, TlsFiles};
+use transport::{BoxFuture, Incoming, Io, Net, TcpNet, TlsFiles, TlsSettings};
 
 /// Prefix of a seed that stands for all addresses of a host name.
 const DNS_PREFIX: &str = "dns:";
@@ -26,16 +24,14 @@ struct PeerNet {
 }
 
 /// Peer settings of the node; `None` if it does not connect to others.
-pub(crate) fn peer_config(config: &Config) -> io::Result<Option<PeerConfig>> {
+pub(crate) fn peer_config(config: &Config, tcp: TcpNet) -> Option<PeerConfig> {
     let cluster = &config.cluster;
-    let (Some(listen), Some(advertise)) = (cluster.listen, cluster.advertised()) else {
-        return Ok(None);
-    };
+    let (listen, advertise) = (cluster.listen?, cluster.advertised()?);
     let net = PeerNet {
-        tcp: tcp_net(cluster)?,
+        tcp,
         config: cluster.clone(),
     };
-    Ok(Some(PeerConfig {
+    Some(PeerConfig {
         net: Arc::new(net),
         listen: listen.to_string(),
         advertise,
@@ -46,32 +42,26 @@ pub(crate) fn peer_config(config: &Config) -> io::Result<Option<PeerConfig>> {
         lease: cluster.lease_timeout.get(),
         down_after: cluster.down_after.get(),
         replace_after: cluster.replace_after.get(),
-    }))
+    })
 }
 
 /// The problem with the files in `[cluster.tls]` that would prevent a start, if there is one.
 pub(crate) fn file_problem(cluster: &Cluster) -> Option<Problem> {
-    cluster.listen?;
-    let error = tcp_net(cluster).err()?;
-    let file = error.get_ref().and_then(|error| error.downcast_ref::<PemError>());
-    let is_named = |named: Option<&PathBuf>| file.is_some_and(|file| named == Some(&file.path));
+    let error = TlsSettings::read(&tls_files(cluster)?).err()?;
     let mut files = cluster.tls.files().into_iter();
-    let key = files
-        .find(|(_, named)| is_named(*named))
-        .map_or("ca", |(key, _)| key);
+    let key = files.find(|(_, named)| *named == Some(&error.path));
+    let key = key.map_or("ca", |(key, _)| key);
     Some(Problem::new(format!("cluster.tls.{key}"), error.to_string()))
 }
 
-fn tcp_net(cluster: &Cluster) -> io::Result<TcpNet> {
-    let tls = &cluster.tls;
-    match (&tls.ca, &tls.certificate, &tls.key) {
-        (Some(ca), Some(certificate), Some(key)) => TcpNet::tls(TlsFiles {
-            ca: ca.clone(),
-            certificate: certificate.clone(),
-            key: key.clone(),
-        }),
-        _ => Ok(TcpNet::plain()),
-    }
+/// The files in `[cluster.tls]`; `None` if the node has no TLS connections to others.
+pub(super) fn tls_files(cluster: &Cluster) -> Option<TlsFiles> {
+    cluster.listen?;
+    Some(TlsFiles {
+        ca: cluster.tls.ca.clone()?,
+        certificate: cluster.tls.certificate.clone()?,
+        key: cluster.tls.key.clone()?,
+    })
 }
 
 /// Expands a `dns:` seed into one seed for each address to try. The name is resolved again for
@@ -131,6 +121,10 @@ impl Net for PeerNet {
         // come from.
         let is_direct = self.config.dialled(address) == address;
         is_direct.then(|| self.tcp.connect_at(at, address)).flatten()
+    }
+
+    fn has_certificates(&self) -> bool {
+        self.tcp.has_certificates()
     }
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Incoming>>> {

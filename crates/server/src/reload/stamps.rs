@@ -14,6 +14,8 @@ pub(super) fn files(file: Option<&Path>, config: &Config) -> Arc<[PathBuf]> {
         &config.auth.password_file,
         &config.access.rules,
         &config.access.mosquitto_acl,
+        &config.admin.cert,
+        &config.admin.key,
         &config.admin.read_token_file,
         &config.admin.write_token_file,
         &config.admin.publish_token_file,
