@@ -3,6 +3,10 @@
 //! There are two authorities. One signs the server and its clients, the other only nodes, so that
 //! the certificate of a device never gives access to the cluster.
 
+// Its printing macros escape control characters, and replace those of `std`.
+#[macro_use]
+extern crate terminal;
+
 mod arguments;
 mod authority;
 mod create;
@@ -44,7 +48,7 @@ fn run_at(arguments: &CertsArguments, now: OffsetDateTime) -> anyhow::Result<Exi
 
 /// Prints a line. A closed pipe must not interrupt the work on the files.
 fn print(line: &str) {
-    let _ = writeln!(io::stdout(), "{line}");
+    let _ = writeln!(io::stdout(), "{}", terminal::plain_lines(line));
 }
 
 /// Prints what was done with a certificate, and its content as read back from the file.

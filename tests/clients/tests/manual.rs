@@ -53,6 +53,25 @@ fn tls_runs() -> Result<()> {
 
 #[test]
 #[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
+fn certificates_run() -> Result<()> {
+    run("docs/certificates.md")
+}
+
+#[test]
+#[cfg_attr(
+    any(missing = "namespaces", missing = "mbedtls"),
+    ignore = "needs namespaces and mbedtls"
+)]
+fn certificates_of_the_manual_satisfy_mbedtls_and_strict_openssl() -> Result<()> {
+    let client = format!("mbedtls_client='{}'\n", script("mbedtls_client.c").display());
+    let [checks, clients] =
+        ["checks.sh", "strict_clients.sh"].map(|name| std::fs::read_to_string(script(name)));
+    let commands = [checks?, commands_of("docs/certificates.md")?, client, clients?];
+    run_commands("strict_clients.sh", &commands.concat())
+}
+
+#[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn certificates_work_with_other_clients_until_revoked() -> Result<()> {
     run_scenario("certs.sh")
 }
@@ -177,7 +196,8 @@ fn every_configuration_in_the_manual_is_valid() -> Result<()> {
             let mut command = isolated()?;
             command.args(["flotilla", "check-config", "--config", "flotilla.toml"]);
             let checked = output_within(command.current_dir(files.path()), LIMIT)?;
-            if !checked.status.success() {
+            // 3: the test's certificate does not name the host of the example.
+            if !matches!(checked.status.code(), Some(0 | 3)) {
                 let errors = String::from_utf8_lossy(&checked.stderr);
                 wrong.push(format!("{}:\n{}{errors}", page.display(), block.text));
             }

@@ -40,12 +40,13 @@ const SYSTEM: [&str; 14] = [
 
 /// Programs and libraries that `cargo xtask tools` installs, and their paths below `target/tools`.
 /// An absolute path is used as it is.
-const INSTALLED: [(&str, &str); 12] = [
+const INSTALLED: [(&str, &str); 13] = [
     ("actionlint", "actionlint/bin/actionlint"),
     ("checkov", "checks/bin/checkov"),
     ("hadolint", "checks/bin/hadolint"),
     ("helm", "helm/bin/helm"),
     ("kubernetes-validate", "checks/bin/kubernetes-validate"),
+    ("mbedtls", "/usr/include/mbedtls/ssl.h"),
     ("mqttjs", "node/node_modules/mqtt"),
     ("nginx-stream", "/usr/lib/nginx/modules/ngx_stream_module.so"),
     ("node-red", "node/node_modules/node-red/red.js"),
