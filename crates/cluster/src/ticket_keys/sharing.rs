@@ -1,0 +1,80 @@
+//! Sends the ticket keys to each member that lacks some: after a new key, and after its restart.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cluster_proto::{Empty, NodeId, ShareTicketKeys, call_request, call_response, failed::Reason};
+use futures_util::future::join_all;
+use transport::Channel;
+
+use super::TicketKeys;
+use crate::base::protocol::since;
+use crate::local::{LocalNode, failed};
+use crate::meta::MetaGroup;
+use crate::time::Clock;
+
+/// Interval for noticing restarted members, repeating failed calls and dropping keys.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// For each member, its incarnation and the version of the keys that it has confirmed.
+type Confirmed = BTreeMap<NodeId, (u64, u64)>;
+
+/// The exchange of ticket keys with the other members.
+pub(crate) struct KeySharing<'a> {
+    pub(crate) local: &'a LocalNode,
+    pub(crate) meta: &'a MetaGroup,
+    pub(crate) keys: &'a TicketKeys,
+}
+
+impl KeySharing<'_> {
+    /// Runs until the node stops.
+    pub(crate) async fn run(&self) {
+        let sharing = async {
+            let mut confirmed = Confirmed::new();
+            loop {
+                self.prune();
+                self.send(&mut confirmed).await;
+                let _ = tokio::time::timeout(CHECK_INTERVAL, self.keys.created.notified()).await;
+            }
+        };
+        self.local.lifecycle.stop.run_until_cancelled(sharing).await;
+    }
+
+    /// Takes the keys of another member.
+    pub(crate) fn answer(&self, message: ShareTicketKeys) -> call_response::Body {
+        self.prune();
+        match self.keys.import(message, self.local.clock.now_ms()) {
+            true => call_response::Body::Done(Empty {}),
+            false => failed(Reason::Refused, None),
+        }
+    }
+
+    fn prune(&self) {
+        let retired_nodes = self.meta.read(|state| state.retired_count());
+        self.keys.prune(retired_nodes as u64, self.local.clock.now_ms());
+    }
+
+    async fn send(&self, confirmed: &mut Confirmed) {
+        let (Some(peers), Some((version, message))) = (&self.local.links.peers, self.keys.export()) else {
+            return;
+        };
+        if self.meta.protocol() < since::TICKET_KEYS {
+            return;
+        }
+        let live = self.meta.live_members();
+        confirmed.retain(|node, _| live.contains(node));
+        let calls = live.into_iter().filter_map(|node| {
+            let state = (self.meta.member(node)?.incarnation, version);
+            (confirmed.get(&node) != Some(&state)).then(|| {
+                let body = call_request::Body::ShareTicketKeys(message.clone());
+                async move {
+                    let answer = peers.call(node, Channel::Data, body, CALL_TIMEOUT).await;
+                    answer.is_ok().then_some((node, state))
+                }
+            })
+        });
+        let calls: Vec<_> = calls.collect();
+        confirmed.extend(join_all(calls).await.into_iter().flatten());
+    }
+}
