@@ -1,5 +1,5 @@
-//! Splits and joins elements of DER (X.690): to tell the kinds of keys apart, and to re-encode
-//! certificates of version 1. Reading does not copy.
+//! Splits and joins elements of DER (X.690): to tell the kinds of keys apart, to find signatures,
+//! and to re-encode certificates of version 1. Reading does not copy.
 
 /// INTEGER.
 pub const INTEGER: u8 = 0x02;
@@ -10,7 +10,7 @@ pub const EXPLICIT_0: u8 = 0xA0;
 /// `[3]`, the extensions of a certificate.
 pub const EXPLICIT_3: u8 = 0xA3;
 
-/// Iterator over the elements in a slice. Tags are below 31, and contents at most 16 MiB.
+/// Iterator over the elements in a slice. Tags are below 31, and contents at most 4 GiB.
 #[derive(Debug, Clone)]
 pub struct Elements<'a>(&'a [u8]);
 
@@ -42,7 +42,7 @@ impl<'a> Iterator for Elements<'a> {
         let (&first, rest) = rest.split_first()?;
         let (length, rest) = match first {
             0..=0x7F => (usize::from(first), rest),
-            0x81..=0x83 => {
+            0x81..=0x84 => {
                 let (length, rest) = rest.split_at_checked(usize::from(first & 0x7F))?;
                 let length = length.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
                 (length, rest)

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::Certificate;
-use cluster::RefusalKind;
-use config::{Listener, Protocol, ProxyProtocol};
-use rustls::ServerConfig;
+use cluster::{Clock, RefusalKind};
+use config::{ClientCertificate, Listener, Protocol, ProxyProtocol};
+use rustls::HandshakeKind;
 use socket2::{Domain, Protocol as SocketProtocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
@@ -20,9 +20,10 @@ use crate::limits::connection_slots::QuotaScope;
 use crate::limits::descriptors;
 use crate::limits::refusal::{Limited, Rejected};
 use crate::net::ListenerError;
+use crate::net::forwarded::ForwardedFor;
 use crate::net::handshakes::{HandshakeSlot, HandshakeSocket, Handshakes, was_evicted};
 use crate::net::proxy_protocol::ProxyCheck;
-use crate::net::tls::{self, ListenerTls};
+use crate::net::tls::ListenerTls;
 use crate::net::websocket::{self, Failed};
 use crate::net::websocket_frames;
 use crate::net::{Origin, Stream};
@@ -120,13 +121,8 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
             }
         };
         node.quotas.accepts.lock().charge(1, node.steady_ms() * 1000);
-        let origin = Origin {
-            peer,
-            listener: Arc::clone(&name),
-            transport: listener.protocol,
-            permits_anonymous: listener.permits_anonymous(&node.config.auth),
-            certificate: None,
-        };
+        let permits_anonymous = listener.permits_anonymous(&node.config.auth);
+        let origin = Origin::new(peer, Arc::clone(&name), listener.protocol, permits_anonymous);
         if !descriptors::leaves_reserve(&stream) {
             refuse_without_descriptor(&node, &origin);
             continue;
@@ -140,8 +136,10 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
         let task = AcceptedSocket {
             node: Arc::clone(&node),
             listener: Arc::clone(&listener),
-            tls: tls.as_ref().map(|tls| tls.config()),
+            tls: tls.clone(),
             proxy: Arc::clone(&proxy),
+            awaits_address: listener.protocol.is_websocket() && listener.trusts_proxy(peer.ip()),
+            is_reencrypted: listener.client_certificate == ClientCertificate::Proxy,
             origin,
             place,
         };
@@ -187,8 +185,12 @@ fn configure(stream: &TcpStream, listener: &Listener) {
 struct AcceptedSocket {
     node: Arc<Node>,
     listener: Arc<Listener>,
-    tls: Option<Arc<ServerConfig>>,
+    tls: Option<Arc<ListenerTls>>,
     proxy: Arc<ProxyCheck>,
+    /// The peer is a trusted proxy that may name the client in the WebSocket request.
+    awaits_address: bool,
+    /// A proxy has terminated the client's connection, so the TLS handshake is the proxy's own.
+    is_reencrypted: bool,
     origin: Origin,
     place: HandshakeSlot,
 }
@@ -202,7 +204,7 @@ impl AcceptedSocket {
         {
             return;
         }
-        if !self.is_one_of_few() {
+        if !self.awaits_address && !self.is_one_of_few() {
             return;
         }
         let stream = self.place.watch(stream);
@@ -212,13 +214,11 @@ impl AcceptedSocket {
             (Protocol::Ws, _) => Box::pin(self.serve_websocket(stream, deadline)).await,
             (Protocol::Tls, Some(tls)) => {
                 if let Some(stream) = Box::pin(self.secure(tls, stream, limit)).await {
-                    self.read_certificate(&stream);
                     Box::pin(self.serve_client(Box::new(stream), Instant::now() + limit)).await;
                 }
             }
             (Protocol::Wss, Some(tls)) => {
                 if let Some(stream) = Box::pin(self.secure(tls, stream, limit)).await {
-                    self.read_certificate(&stream);
                     Box::pin(self.serve_websocket(stream, Instant::now() + limit)).await;
                 }
             }
@@ -252,16 +252,26 @@ impl AcceptedSocket {
     }
 
     async fn secure(
-        &self,
-        tls: Arc<ServerConfig>,
+        &mut self,
+        tls: Arc<ListenerTls>,
         stream: HandshakeSocket,
         limit: Duration,
     ) -> Option<TlsStream<HandshakeSocket>> {
         let metrics = &self.node.metrics;
         let began = Instant::now();
-        let handshake = panics::contained_future(Box::pin(tls::accept(tls, stream)));
+        let cluster = &self.node.cluster;
+        let handshake = tls.accept(
+            stream,
+            Arc::clone(cluster.ticket_keys()),
+            cluster.clock().now_ms(),
+        );
+        let handshake = panics::contained_future(Box::pin(handshake));
         let cause = match self.place.with_progress_timeout(limit, handshake).await {
-            Some(Ok(stream)) => {
+            Some(Ok((stream, presented))) => {
+                self.origin.presented = presented.map(Arc::new);
+                if stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed) {
+                    metrics.tls_resumed.increment(1);
+                }
                 metrics.tls_done.increment(1);
                 metrics.tls_duration.record(began.elapsed());
                 return Some(stream);
@@ -305,6 +315,9 @@ impl AcceptedSocket {
                 let name = header.certificate_name();
                 self.origin.certificate = name.map(|name| Arc::new(Certificate::from_proxy(name)));
                 self.origin.peer = header.source.unwrap_or(peer);
+                // Such a proxy may not read HTTP, and then passes on what the client claims.
+                self.awaits_address &= header.source.is_none();
+                self.is_reencrypted |= header.tls.is_some();
                 true
             }
             Ok(None) => false,
@@ -318,33 +331,69 @@ impl AcceptedSocket {
         }
     }
 
-    /// Records the certificate that was verified in the TLS handshake. It replaces one that a proxy
-    /// has reported.
-    fn read_certificate(&mut self, stream: &TlsStream<HandshakeSocket>) {
-        let shown = stream.get_ref().1.peer_certificates();
-        let parsed = panics::contained(|| Certificate::parse(shown?.first()?));
-        if let Some(certificate) = parsed {
-            self.origin.certificate = Some(Arc::new(certificate));
+    /// Takes the certificate of the TLS handshake as the client's, unless it is that of a proxy.
+    fn identify(&mut self) {
+        let origin = &mut self.origin;
+        if !self.is_reencrypted {
+            origin.certificate = origin
+                .presented
+                .as_ref()
+                .and_then(|own| own.names())
+                .map(Arc::new);
+        }
+        // The proxy has met the listener's demand for a certificate, but the client has not.
+        if self.is_reencrypted && origin.certificate.is_none() && self.listener.demands_certificates() {
+            origin.permits_anonymous = false;
         }
     }
 
-    async fn serve_websocket<S: Stream + Sync>(self, stream: S, deadline: Instant) {
-        if let Some(stream) = self.upgrade(stream, deadline).await {
+    /// Applies the `X-Forwarded-For` of a WebSocket request. Says whether the connection may
+    /// continue.
+    fn apply_forwarded(&mut self, forwarded: &ForwardedFor) -> bool {
+        if self.awaits_address {
+            self.origin.peer = forwarded.client(self.origin.peer, &self.listener);
+            self.is_reencrypted = true;
+        }
+        // The certificate may belong to the client, or to a proxy that is not trusted.
+        let is_ambiguous = !self.is_reencrypted
+            && self.origin.presented.is_some()
+            && self.listener.logs_in_by_certificate(&self.node.config.auth);
+        if is_ambiguous {
+            self.node.metrics.rejected(Rejected::WebSocket);
+            self.record(Cause::new(
+                RefusalKind::Proxy,
+                "the request has X-Forwarded-For, so its certificate may be that of a proxy",
+                "add the proxy to proxy_trusted, or set client_certificate = \"proxy\"",
+            ));
+        }
+        !is_ambiguous
+    }
+
+    async fn serve_websocket<S: Stream + Sync>(mut self, stream: S, deadline: Instant) {
+        if let Some(stream) = self.upgrade(stream, deadline).await
+            && (!self.awaits_address || self.is_one_of_few())
+        {
             self.serve_client(Box::new(stream), deadline).await;
         }
     }
 
     async fn upgrade<S: Stream>(
-        &self,
+        &mut self,
         stream: S,
         deadline: Instant,
     ) -> Option<websocket_frames::ByteStream<S>> {
-        let upgrade = Box::pin(websocket::accept(
+        let mut forwarded = None;
+        let upgrade = websocket::accept(
             stream,
             &self.listener,
             self.origin.permits_anonymous,
-        ));
-        let (why, cause) = match tokio::time::timeout_at(deadline, panics::contained_future(upgrade)).await {
+            &mut forwarded,
+        );
+        let upgraded = tokio::time::timeout_at(deadline, panics::contained_future(Box::pin(upgrade))).await;
+        if forwarded.is_some_and(|forwarded| !self.apply_forwarded(&forwarded)) {
+            return None;
+        }
+        let (why, cause) = match upgraded {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(Failed::Handshake(Error::Io(error)))) if was_evicted(&error) => {
                 (Rejected::Handshakes, Cause::unreadable(&error))
@@ -368,7 +417,8 @@ impl AcceptedSocket {
     }
 
     /// The stream is boxed, so that connections are compiled once for all transports.
-    async fn serve_client(self, stream: Box<dyn Stream + Sync>, deadline: Instant) {
+    async fn serve_client(mut self, stream: Box<dyn Stream + Sync>, deadline: Instant) {
+        self.identify();
         let Self {
             node,
             listener,

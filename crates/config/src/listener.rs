@@ -2,7 +2,7 @@
 //! mistake.
 
 use std::collections::HashSet;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use super::section::{Problem, Section};
@@ -32,12 +32,13 @@ section! {
         client_ca: Option<PathBuf> = None;
         /// Whether clients have to present a certificate that `client_ca` verifies. With
         /// `optional`, a client without one authenticates in another way, or is anonymous where
-        /// that is allowed. An invalid certificate is refused in either case.
+        /// that is allowed. With `proxy`, a certificate is required, but belongs to a load balancer
+        /// and never identifies a client. An invalid certificate is always refused.
         client_certificate: ClientCertificate = ClientCertificate::Required;
-        /// Certificate revocation lists in PEM, for `client_ca`: one list for each CA between a
-        /// client certificate and a certificate in `client_ca`. The TLS handshake fails if a
-        /// certificate is revoked, or if the list of its CA is missing or expired. Connected
-        /// clients are not disconnected when the file changes.
+        /// Certificate revocation lists in PEM, for `client_ca`: at least one for each CA between a
+        /// client certificate and a certificate in `client_ca`, in any order. The TLS handshake
+        /// fails if any list revokes a certificate, or if its CA has no list that is still valid.
+        /// Connected clients are disconnected when their certificate is revoked.
         client_crl: Option<PathBuf> = None;
         /// Largest TLS record sent to clients, for `tls` and `wss`. Clients with small buffers need
         /// less than the default. A client that requests a smaller size in its handshake
@@ -85,7 +86,8 @@ section! {
         /// or 2), before TLS. `optional` reads a header from trusted addresses and accepts
         /// connections without one; `required` closes connections without one.
         proxy_protocol: ProxyProtocol = ProxyProtocol::Off;
-        /// Address blocks of load balancers whose PROXY headers are trusted. Default: this machine.
+        /// Address blocks of load balancers whose PROXY headers are trusted, and for `ws` and `wss`
+        /// also their `X-Forwarded-For`. Default: this machine.
         proxy_trusted: Vec<Cidr> = Cidr::loopback();
     }
 }
@@ -114,6 +116,25 @@ impl Listener {
         self.client_ca.is_some() && self.client_certificate == ClientCertificate::Required
     }
 
+    /// Whether a client's certificate can take the place of a password.
+    pub fn logs_in_by_certificate(&self, auth: &Auth) -> bool {
+        let order = match self.auth_order.is_empty() {
+            true => &auth.order,
+            false => &self.auth_order,
+        };
+        order.contains(&AuthMethod::Certificate)
+    }
+
+    /// Whether a proxy at this address may report the addresses of clients.
+    pub fn trusts_proxy(&self, address: IpAddr) -> bool {
+        self.proxy_trusted.iter().any(|block| block.contains(address))
+    }
+
+    /// Whether the settings say that clients come through a proxy.
+    fn is_proxied(&self) -> bool {
+        self.proxy_protocol != ProxyProtocol::Off || self.client_certificate == ClientCertificate::Proxy
+    }
+
     /// Whether clients can authenticate with anything other than certificates.
     fn knows_users(&self, auth: &Auth) -> bool {
         self.password_file.is_some() || auth.knows_users()
@@ -130,10 +151,9 @@ impl Listener {
         self.allow_anonymous.unwrap_or(by_default)
     }
 
-    /// Whether all clients are on this machine. With `proxy_protocol`, a proxy may forward remote
-    /// clients.
+    /// Whether all clients are on this machine. A proxy may forward remote clients.
     fn is_for_this_machine(&self) -> bool {
-        self.bind.ip().is_loopback() && self.proxy_protocol == ProxyProtocol::Off
+        self.bind.ip().is_loopback() && !self.is_proxied()
     }
 
     /// Warnings about this listener, logged at each start.
@@ -217,13 +237,13 @@ impl Listener {
                 problems.push(Problem::new(format!("{path}.{key}"), message));
             }
         }
-        let is_optional = self.client_certificate == ClientCertificate::Optional;
+        let is_chosen = self.client_certificate != ClientCertificate::Required;
         for (key, is_set) in [
             (
                 "client_crl",
                 self.protocol.is_encrypted() && self.client_crl.is_some(),
             ),
-            ("client_certificate", is_optional),
+            ("client_certificate", is_chosen),
         ] {
             if is_set && self.client_ca.is_none() {
                 let message = "has no effect, since clients are not asked for a certificate: add `client_ca \
@@ -250,7 +270,7 @@ impl Listener {
         }
         // Any other listener without users refuses all clients until `flotilla ctl users add`.
         let has_users = self.demands_certificates() || self.knows_users(auth);
-        if self.proxy_protocol != ProxyProtocol::Off && !has_users && self.allow_anonymous.is_none() {
+        if self.is_proxied() && !has_users && self.allow_anonymous.is_none() {
             let message = "clients may connect from anywhere through the proxy, and no authentication is \
                            configured: add `allow_anonymous = false` to this listener to accept the users of \
                            `flotilla ctl users` and clients whose certificate the proxy reports, \
@@ -459,6 +479,18 @@ mod tests {
         );
         listener.client_ca = None;
         assert_eq!(problem_paths(&[listener]), ["listeners[0].client_certificate"]);
+    }
+
+    #[test]
+    fn the_certificate_of_a_proxy_does_not_satisfy_the_safety_check() {
+        let listener = Listener {
+            client_ca: Some("ca.pem".into()),
+            client_certificate: ClientCertificate::Proxy,
+            bind: SocketAddr::from((Ipv4Addr::LOCALHOST, 1)),
+            ..on_all_interfaces(Protocol::Tls)
+        };
+        assert!(!listener.permits_anonymous(&Auth::default()));
+        assert_eq!(problem_paths(&[listener]), ["listeners[0].allow_anonymous"]);
     }
 
     #[test]

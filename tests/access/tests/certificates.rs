@@ -73,7 +73,7 @@ pub(crate) fn tls_config(server: &Path, own: Option<&(String, String)>) -> Resul
 }
 
 /// Like `tls_config`, for these protocol versions only.
-fn tls_config_of(
+pub(crate) fn tls_config_of(
     versions: &[&'static rustls::SupportedProtocolVersion],
     server: &Path,
     own: Option<&(String, String)>,
@@ -271,9 +271,9 @@ async fn an_expired_certificate_is_refused_also_on_tls_resumption() -> Result<()
     };
     for config in &configs {
         let config = config.as_ref().map_err(|error| anyhow::anyhow!("{error}"))?;
-        for _ in 0..2 {
+        for expected in [rustls::HandshakeKind::Full, rustls::HandshakeKind::Resumed] {
             let kind = connected(config).await?;
-            ensure!(kind == Some(rustls::HandshakeKind::Full), "{kind:?}");
+            ensure!(kind == Some(expected), "{kind:?}");
         }
     }
     tokio::time::sleep_until(has_ended).await;

@@ -88,6 +88,13 @@ impl World {
         Ok(connack.reason_code)
     }
 
+    /// Waits until the recent refusals, as JSON, contain a text.
+    pub(crate) async fn refused_for(&self, text: &str) -> Result<()> {
+        let refusals = || self.broker.admin_get("/api/v1/refusals").unwrap_or_default();
+        let listed = harness::wait_for(async || refusals().contains(text), harness::LIMIT).await;
+        listed.with_context(|| format!("{text} is not in {}", refusals()))
+    }
+
     /// Value of a counter in the broker's metrics.
     pub(crate) fn counter(&self, name: &str) -> Result<u64> {
         let metrics = self.broker.admin_get("/metrics")?;

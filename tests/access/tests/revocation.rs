@@ -1,10 +1,11 @@
-//! Revoked client certificates are refused at every listener.
+//! Revoked client certificates are refused, and their connections are closed.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use harness::{BrokerOptions, Certificate, Client, ConnectOptions};
+use harness::{BrokerOptions, Certificate, Client, ConnectOptions, LIMIT, wait_for};
+use mqtt_codec::ReasonCode;
 use rcgen::{
     CertificateRevocationListParams, CertifiedIssuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber,
     date_time_ymd,
@@ -88,6 +89,9 @@ async fn revoked_certificates_are_refused_and_a_new_list_applies_after_a_reload(
     let fleet = Fleet::start(&[8])?;
     let (seven, eight) = (fleet.device(7)?, fleet.device(8)?);
     let mut connected = fleet.connect(&seven, "c-7").await?;
+    let mut resumed = fleet.connect(&seven, "c-7r").await?;
+    ensure!(fleet.world.counter("flotilla_tls_resumptions_total")? == 1);
+    let mut innocent = fleet.connect(&fleet.device(9)?, "c-9").await?;
     ensure!(
         fleet.connect(&eight, "c-8").await.is_err(),
         "certificate 8 is revoked"
@@ -99,9 +103,12 @@ async fn revoked_certificates_are_refused_and_a_new_list_applies_after_a_reload(
         .world
         .write("crl.pem", &list(&fleet.authority, &[7], 2124)?)?;
     fleet.world.reloaded().await?;
-    connected.ping().await?;
-    // This TLS configuration would resume its session without showing the certificate, if the
-    // broker allowed it.
+    connected.expect_disconnect(ReasonCode::NotAuthorized).await?;
+    resumed.expect_disconnect(ReasonCode::NotAuthorized).await?;
+    innocent.ping().await?;
+    let refusals = fleet.refusals()?;
+    ensure!(refusals.contains("was revoked in client_crl"), "{refusals}");
+    // This TLS configuration offers its ticket.
     ensure!(
         fleet.connect(&seven, "c-7b").await.is_err(),
         "certificate 7 is revoked now"
@@ -122,7 +129,7 @@ async fn revoked_certificates_are_refused_and_a_new_list_applies_after_a_reload(
 async fn an_expired_or_foreign_revocation_list_admits_nobody() -> Result<()> {
     let fleet = Fleet::start(&[])?;
     let seven = fleet.device(7)?;
-    fleet.connect(&seven, "c-7").await?;
+    let mut connected = fleet.connect(&seven, "c-connected").await?;
     fleet
         .world
         .write("crl.pem", &list(&fleet.authority, &[], 2025)?)?;
@@ -133,5 +140,46 @@ async fn an_expired_or_foreign_revocation_list_admits_nobody() -> Result<()> {
     fleet.world.write("crl.pem", &list(&authority()?, &[], 2124)?)?;
     fleet.world.reloaded().await?;
     ensure!(fleet.connect(&seven, "c-7").await.is_err());
+    let log = fleet.world.broker.log();
+    ensure!(log.contains("no revocation list signed by this CA"), "{log}");
+    connected.ping().await
+}
+
+#[tokio::test]
+async fn removing_an_authority_closes_only_the_connections_of_its_clients() -> Result<()> {
+    let fleet = Fleet::start(&[])?;
+    // It has the same name, and another key.
+    let renewed = authority()?;
+    let lists = list(&fleet.authority, &[], 2124)? + &list(&renewed, &[], 2124)?;
+    fleet.world.write("crl.pem", &lists)?;
+    fleet
+        .world
+        .write("ca.pem", &(fleet.authority.pem() + &renewed.pem()))?;
+    fleet.world.reloaded().await?;
+    let old = fleet.device(7)?;
+    let new = tls_config(&fleet.server, Some(&numbered(&renewed, "device-8", 7)?))?;
+    let (mut of_old, mut of_new) = (
+        fleet.connect(&old, "c-7").await?,
+        fleet.connect(&new, "c-8").await?,
+    );
+    // This client completes the TLS handshake before the reload, and sends CONNECT after it.
+    let mut late = over(&fleet.world, Arc::clone(&old)).await?;
+    let is_done = async || {
+        fleet
+            .world
+            .counter("flotilla_tls_handshakes_total{result=\"done\"}")
+            .is_ok_and(|done| done == 3)
+    };
+    wait_for(is_done, LIMIT).await?;
+
+    fleet.world.write("ca.pem", &renewed.pem())?;
+    fleet.world.reloaded().await?;
+    of_old.expect_disconnect(ReasonCode::NotAuthorized).await?;
+    late.handshake(ConnectOptions::v5("c-late")).await?;
+    late.expect_disconnect(ReasonCode::NotAuthorized).await?;
+    of_new.ping().await?;
+    ensure!(fleet.connect(&old, "c-7").await.is_err());
+    let refusals = fleet.refusals()?;
+    ensure!(refusals.contains("removed from client_ca"), "{refusals}");
     Ok(())
 }

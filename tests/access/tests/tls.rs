@@ -1,5 +1,8 @@
 //! TLS handshakes of small and slow clients, and the reports about failed ones.
 
+mod load_balancers;
+mod resumption;
+
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -111,6 +114,28 @@ async fn tls_records_respect_the_clients_size_limit() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_server_name_with_a_port_or_a_url_is_listed_as_the_cause() -> Result<()> {
+    let (world, _) = listeners("")?;
+    for (sent, shown) in [
+        ("broker.local:8883", "broker.local:8883"),
+        ("mqtts://broker.local", "mqtts://broker.local"),
+        ("wss://anna:secret@broker.local/mqtt?secret", "broker.local/mqtt"),
+    ] {
+        let name = [&[0][..], &sized(sent.as_bytes())].concat();
+        let hello = client_hello(&[(0, &sized(&name))]);
+        ensure!(
+            longest_record(world.broker.address("usual"), &hello)
+                .await
+                .is_err()
+        );
+        world
+            .refused_for(&format!("\\\"{shown}\\\" as the TLS server name"))
+            .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn an_ip_address_as_tls_server_name_logs_nothing() -> Result<()> {
     let (world, _) = listeners("")?;
     let name = [&[0][..], &sized(b"127.0.0.1")].concat();
@@ -204,11 +229,7 @@ async fn a_failed_handshake_is_listed_with_its_cause() -> Result<()> {
     let name = ServerName::try_from("localhost")?;
     ensure!(other.connector()?.connect(name, stream).await.is_err());
     for cause in ["did not use TLS", "refused the listener's certificate"] {
-        let listed = async || {
-            let refusals = world.broker.admin_get("/api/v1/refusals").unwrap_or_default();
-            refusals.contains(cause)
-        };
-        wait_for(listed, LIMIT).await.with_context(|| cause)?;
+        world.refused_for(cause).await?;
     }
     let refusals = world.broker.admin_get("/api/v1/refusals")?;
     ensure!(!refusals.contains("closed the connection"), "{refusals}");

@@ -173,7 +173,7 @@ async fn a_version_1_certificate_is_validated_like_any_other() -> Result<()> {
             .ping()
             .await?;
         for (own, why) in [
-            (&revoked, "Revoked"),
+            (&revoked, "is revoked"),
             (&foreign, "BadSignature"),
             (&over, "certificate expired"),
             (&changed, "BadSignature"),

@@ -2,6 +2,8 @@
 //! before CONNECT.
 
 pub(crate) mod arrivals;
+pub mod certificates;
+pub(crate) mod forwarded;
 pub(crate) mod handshakes;
 pub(crate) mod peer_net;
 pub(crate) mod probing;
@@ -17,6 +19,8 @@ use access::Certificate;
 use config::Protocol;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use tls::{PeerCertificate, Withdrawal};
+
 /// A byte stream to a client: TCP, TLS or WebSocket.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Stream for T {}
@@ -31,6 +35,32 @@ pub(crate) struct Origin {
     pub(crate) permits_anonymous: bool,
     /// The client's certificate, as verified by TLS here or by a trusted proxy.
     pub(crate) certificate: Option<Arc<Certificate>>,
+    /// The certificate of the TLS handshake: the client's, or that of a proxy.
+    pub(crate) presented: Option<Arc<PeerCertificate>>,
+}
+
+impl Origin {
+    /// A connection that has not presented anything yet.
+    pub(crate) fn new(
+        peer: SocketAddr,
+        listener: Arc<str>,
+        transport: Protocol,
+        permits_anonymous: bool,
+    ) -> Self {
+        Self {
+            peer,
+            listener,
+            transport,
+            permits_anonymous,
+            certificate: None,
+            presented: None,
+        }
+    }
+
+    /// The reason why reloaded files exclude the certificate of this connection, if they do.
+    pub(crate) fn withdrawal(&self) -> Option<Withdrawal> {
+        self.presented.as_ref()?.withdrawal()
+    }
 }
 
 /// Error while opening a listener.

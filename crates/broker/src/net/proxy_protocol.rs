@@ -27,6 +27,8 @@ const REST_MAX: usize = 8 * 1024;
 const TLV_TLS: u8 = 0x20;
 const TLV_TLS_VERSION: u8 = 0x21;
 const TLV_TLS_COMMON_NAME: u8 = 0x22;
+/// Flag that is set if the client connected to the proxy with TLS.
+const CLIENT_USES_TLS: u8 = 0x01;
 /// Flags that are set if the client presented a certificate on this connection or earlier in its
 /// TLS session.
 const CERTIFICATE_SHOWN: u8 = 0x02 | 0x04;
@@ -198,7 +200,7 @@ fn parse_rest(family: u8, rest: &[u8]) -> Result<Header, Malformed> {
     let mut tls = None;
     for_each_tlv(additional, |kind, value| {
         if kind == TLV_TLS {
-            tls = Some(parse_tls(value)?);
+            tls = parse_tls(value)?;
         }
         Ok(())
     })?;
@@ -217,7 +219,8 @@ fn source_v6(addresses: &[u8]) -> SocketAddr {
     SocketAddr::from((host, u16::from_be_bytes([addresses[32], addresses[33]])))
 }
 
-fn parse_tls(value: &[u8]) -> Result<Tls, Malformed> {
+/// `None`: the proxy has not terminated TLS. HAProxy sends the field in any case.
+fn parse_tls(value: &[u8]) -> Result<Option<Tls>, Malformed> {
     let Some((&[client, a, b, c, d], additional)) = value.split_first_chunk::<5>() else {
         return Err(Malformed::Additional);
     };
@@ -236,7 +239,7 @@ fn parse_tls(value: &[u8]) -> Result<Tls, Malformed> {
         }
         Ok(())
     })?;
-    Ok(tls)
+    Ok((client & (CLIENT_USES_TLS | CERTIFICATE_SHOWN) != 0).then_some(tls))
 }
 
 /// Calls `visit` for each field: one byte of type, two bytes of length, and the value.

@@ -3,18 +3,25 @@
 
 mod client_hello;
 mod failure;
+mod handshake;
+mod revocation;
+mod revocation_list;
+mod signature;
+mod trust;
 mod version_1;
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use access::Certificate;
 use arc_swap::ArcSwap;
-use config::Listener;
+use cluster::TicketKeys;
+use config::{ClientCertificate, Listener};
+use parking_lot::Mutex;
 use pem_file::{PemError, PemFile, certified_key, first_unsigned, is_version_1, version_3_command};
 use rustls::crypto::CryptoProvider;
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache, StoresServerSessions};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::server::TlsStream;
@@ -24,77 +31,180 @@ use crate::net::ListenerError;
 use crate::net::Stream;
 
 pub(crate) use failure::{describe, is_plain_text};
-use version_1::ClientVerifier;
+use handshake::Handshake;
+pub(crate) use trust::Withdrawal;
+use trust::{Chain, Trust};
 
 /// Header of a TLS record, which rustls includes in `max_fragment_size`.
 const RECORD_HEADER_BYTES: usize = 5;
+/// Sessions that are kept for TLS 1.2 clients without tickets.
+const CACHED_SESSIONS_MAX: usize = 256;
 
-/// TLS settings of a listener, with the files as last read. Listeners that ask for client
-/// certificates do not resume TLS sessions: a resumed session presents no certificate, so an
-/// expired or revoked one would go unnoticed.
+/// TLS settings of a listener, with the files as last read.
 pub(crate) struct ListenerTls {
     listener: Listener,
-    current: ArcSwap<ServerConfig>,
+    provider: Arc<CryptoProvider>,
+    ticket_context: Arc<str>,
+    sessions: Arc<dyn StoresServerSessions>,
+    files: ArcSwap<TlsFiles>,
+}
+
+/// The content of a listener's files.
+pub(crate) struct TlsFiles {
+    own: Arc<SingleCertAndKey>,
+    trust: Option<Arc<Trust>>,
+}
+
+/// The certificate that the other end of a connection has presented.
+pub(crate) struct PeerCertificate {
+    listener: Arc<ListenerTls>,
+    chain: Chain,
 }
 
 impl ListenerTls {
     /// Reads the files for the first time.
     pub(crate) fn open(listener: &Listener) -> Result<Self, ListenerError> {
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        // Unlike a ticket, a cached session would skip the check of its certificate.
+        let (sessions, certificates): (Arc<dyn StoresServerSessions>, _) = match listener.client_ca {
+            Some(_) => (
+                Arc::new(NoServerSessionStorage {}),
+                listener.client_certificate.to_string(),
+            ),
+            None => (
+                ServerSessionMemoryCache::new(CACHED_SESSIONS_MAX),
+                "none".to_owned(),
+            ),
+        };
         let tls = Self {
-            current: ArcSwap::from(server_config(listener)?),
+            files: ArcSwap::from(read_files(listener, &provider)?),
             listener: listener.clone(),
+            provider,
+            // The number is the version of the tickets' format.
+            ticket_context: format!("1 {certificates} {}", listener.name).into(),
+            sessions,
         };
         tls.warn();
         Ok(tls)
     }
 
     fn warn(&self) {
+        let listener = &self.listener.name;
         if let Some(risk) = certificate_risk(&self.listener) {
-            warn!(listener = self.listener.name, "{risk}");
+            warn!(listener, "{risk}");
         }
-    }
-
-    /// The settings for one handshake.
-    pub(crate) fn config(&self) -> Arc<ServerConfig> {
-        self.current.load_full()
+        for authority in self
+            .files
+            .load()
+            .trust
+            .iter()
+            .flat_map(|trust| &trust.without_list)
+        {
+            warn!(
+                listener,
+                authority,
+                "client_crl has no revocation list signed by this CA of client_ca, so its clients are refused: \
+                 add its list"
+            );
+        }
     }
 
     /// Reads the files again, without applying them; `set` does that.
-    pub(crate) fn read_again(&self) -> Result<Arc<ServerConfig>, ListenerError> {
-        server_config(&self.listener)
+    pub(crate) fn read_again(&self) -> Result<Arc<TlsFiles>, ListenerError> {
+        read_files(&self.listener, &self.provider)
     }
 
-    pub(crate) fn set(&self, config: Arc<ServerConfig>) {
-        self.current.store(config);
+    pub(crate) fn set(&self, files: Arc<TlsFiles>) {
+        self.files.store(files);
         self.warn();
+    }
+
+    /// Performs the server side of a TLS handshake, and limits the record size if the client
+    /// requests it. `now_ms` is the cluster's time.
+    pub(crate) async fn accept<S: Stream>(
+        self: Arc<Self>,
+        stream: S,
+        keys: Arc<TicketKeys>,
+        now_ms: u64,
+    ) -> io::Result<(TlsStream<S>, Option<PeerCertificate>)> {
+        let greeted = client_hello::read(stream).await?;
+        let (listener, files) = (&self.listener, self.files.load_full());
+        let configured = listener.tls_record_size_max.as_usize();
+        let handshake = Arc::new(Handshake {
+            trust: files.trust.clone(),
+            needs_certificate: files.trust.is_some()
+                && listener.client_certificate != ClientCertificate::Optional,
+            algorithms: self.provider.signature_verification_algorithms,
+            keys,
+            ticket_context: Arc::clone(&self.ticket_context),
+            record_bytes_max: greeted
+                .record_max
+                .map_or(configured, |wanted| wanted.min(configured)),
+            now_ms,
+            session: Mutex::default(),
+        });
+        let config = self.config(&files, &handshake).map_err(io::Error::other)?;
+        let stream = greeted.handshake.into_stream(config).await?;
+        let chain = handshake.finish(stream.get_ref().1.peer_certificates())?;
+        Ok((
+            stream,
+            chain.map(|chain| PeerCertificate {
+                listener: self,
+                chain,
+            }),
+        ))
+    }
+
+    /// The settings for one handshake.
+    fn config(
+        &self,
+        files: &TlsFiles,
+        handshake: &Arc<Handshake>,
+    ) -> Result<Arc<ServerConfig>, rustls::Error> {
+        let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(handshake.clone())
+            .with_cert_resolver(files.own.clone());
+        config.ticketer = handshake.clone();
+        // An MQTT client opens one connection at a time.
+        config.send_tls13_tickets = 1;
+        config.session_storage = Arc::clone(&self.sessions);
+        if self.listener.protocol.is_websocket() {
+            config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        }
+        config.max_fragment_size = Some(handshake.record_bytes_max + RECORD_HEADER_BYTES);
+        Ok(Arc::new(config))
     }
 }
 
-/// Performs the server side of a TLS handshake, and limits the record size if the client requests
-/// it.
-pub(crate) async fn accept<S: Stream>(mut config: Arc<ServerConfig>, stream: S) -> io::Result<TlsStream<S>> {
-    let greeted = client_hello::read(stream).await?;
-    if let Some(record_max) = greeted.record_max {
-        let wanted = record_max + RECORD_HEADER_BYTES;
-        if config.max_fragment_size.is_none_or(|known| wanted < known) {
-            // The copy shares session storage and ticket keys with the original.
-            Arc::make_mut(&mut config).max_fragment_size = Some(wanted);
-        }
+impl PeerCertificate {
+    /// The names in the certificate. `None`: they cannot be read.
+    pub(crate) fn names(&self) -> Option<Certificate> {
+        panics::contained(|| Certificate::parse(self.chain.presented.first()?))
     }
-    greeted.handshake.into_stream(config).await
+
+    /// The reason why the listener's current files exclude the certificate, if they do.
+    pub(crate) fn withdrawal(&self) -> Option<Withdrawal> {
+        self.listener.files.load().trust.as_ref()?.withdrawal(&self.chain)
+    }
+}
+
+impl std::fmt::Debug for PeerCertificate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.names().fmt(f)
+    }
 }
 
 /// Problems with the files of a TLS listener that would prevent a start, each with its
 /// configuration key, such as `cert`.
 pub(crate) fn file_problems(listener: &Listener) -> Vec<(&'static str, String)> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
     let (Some(cert), Some(key), true) = (&listener.cert, &listener.key, listener.protocol.is_encrypted())
     else {
         return Vec::new();
     };
     let own = own_certificate(cert, key, &provider).err();
-    let ca = listener.client_ca.as_ref();
-    let clients = ca.and_then(|ca| client_verifier(listener, ca, provider).err());
+    let clients = read_trust(listener, &provider).err();
     let key_of = |error: &PemError| {
         let files = [
             ("cert", &listener.cert),
@@ -114,41 +224,26 @@ pub(crate) fn file_problems(listener: &Listener) -> Vec<(&'static str, String)> 
 
 /// # Errors
 /// A file is missing, is not PEM, or certificate and key do not belong together.
-fn server_config(listener: &Listener) -> Result<Arc<ServerConfig>, ListenerError> {
-    read_files(listener).map_err(|reason| ListenerError::Tls {
+fn read_files(listener: &Listener, provider: &CryptoProvider) -> Result<Arc<TlsFiles>, ListenerError> {
+    let wrong = |reason: String| ListenerError::Tls {
         listener: listener.name.clone(),
         reason,
-    })
+    };
+    let (Some(cert), Some(key)) = (&listener.cert, &listener.key) else {
+        return Err(wrong("needs `cert` and `key`".to_owned()));
+    };
+    let own = own_certificate(cert, key, provider).map_err(|error| wrong(error.to_string()))?;
+    let trust = read_trust(listener, provider).map_err(|error| wrong(error.to_string()))?;
+    Ok(Arc::new(TlsFiles {
+        own: Arc::new(own.into()),
+        trust: trust.map(Arc::new),
+    }))
 }
 
-fn read_files(listener: &Listener) -> Result<Arc<ServerConfig>, String> {
-    let (Some(cert), Some(key)) = (&listener.cert, &listener.key) else {
-        return Err("needs `cert` and `key`".to_owned());
-    };
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let own = own_certificate(cert, key, &provider).map_err(|error| error.to_string())?;
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?;
-    let builder = match &listener.client_ca {
-        None => builder.with_no_client_auth(),
-        Some(ca) => {
-            let verifier = client_verifier(listener, ca, provider).map_err(|error| error.to_string())?;
-            builder.with_client_cert_verifier(verifier)
-        }
-    };
-    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
-    if listener.client_ca.is_some() {
-        // Disables resumption by session id (TLS 1.2) and by ticket (TLS 1.3). rustls issues no
-        // tickets for TLS 1.2.
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-    }
-    if listener.protocol.is_websocket() {
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    }
-    config.max_fragment_size = Some(listener.tls_record_size_max.as_usize() + RECORD_HEADER_BYTES);
-    Ok(Arc::new(config))
+fn read_trust(listener: &Listener, provider: &CryptoProvider) -> Result<Option<Trust>, PemError> {
+    let algorithms = provider.signature_verification_algorithms.all;
+    let read = |ca: &Path| Trust::read(ca, listener.client_crl.as_deref(), algorithms);
+    listener.client_ca.as_deref().map(read).transpose()
 }
 
 /// The listener's certificate chain and its private key.
@@ -177,38 +272,6 @@ pub fn certificate_risk(listener: &Listener) -> Option<String> {
          chain: put the server certificate first, and after each certificate the one of its issuer",
         chain.len()
     ))
-}
-
-fn client_verifier(
-    listener: &Listener,
-    ca: &Path,
-    provider: Arc<CryptoProvider>,
-) -> Result<Arc<dyn ClientCertVerifier>, PemError> {
-    let roots = Arc::new(read_roots(ca)?);
-    let algorithms = provider.signature_verification_algorithms.all;
-    let mut verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider);
-    let mut revocations = Vec::new();
-    if let Some(path) = &listener.client_crl {
-        revocations = PemFile::read(path)?.revocation_lists()?;
-        // Every certificate of the chain is checked. It is refused if there is no current
-        // revocation list from its issuer.
-        verifier = verifier
-            .with_crls(revocations.iter().cloned())
-            .enforce_revocation_expiration();
-    }
-    if !listener.demands_certificates() {
-        verifier = verifier.allow_unauthenticated();
-    }
-    let rustls = verifier.build().map_err(|error| PemError {
-        path: listener.client_crl.as_deref().unwrap_or(ca).to_owned(),
-        reason: error.to_string(),
-    })?;
-    Ok(Arc::new(ClientVerifier {
-        rustls,
-        roots,
-        revocations,
-        algorithms,
-    }))
 }
 
 /// TLS settings for connections to a service that is verified against the CA certificates in this

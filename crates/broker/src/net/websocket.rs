@@ -9,6 +9,7 @@ use tokio_tungstenite::tungstenite::handshake::server::{ErrorResponse, Request, 
 use tokio_tungstenite::tungstenite::http::{HeaderMap, HeaderValue, StatusCode};
 
 use crate::net::Stream;
+use crate::net::forwarded::ForwardedFor;
 use crate::net::websocket_frames::ByteStream;
 
 /// Reason why the upgrade failed.
@@ -27,7 +28,8 @@ pub(crate) enum Failed {
 
 /// Performs the WebSocket handshake. The request needs the listener's path, if one is configured,
 /// and the subprotocol `mqtt` [MQTT-6.0.0-3] [MQTT-6.0.0-4]. Requests from web pages are accepted
-/// only from the node's own host and from allowed origins.
+/// only from the node's own host and from allowed origins. `forwarded` is set even if the request
+/// is refused.
 #[allow(
     clippy::result_large_err,
     reason = "the refusal is the HTTP response that the callback has to return"
@@ -36,9 +38,11 @@ pub(crate) async fn accept<S: Stream>(
     stream: S,
     listener: &Listener,
     permits_anonymous: bool,
+    forwarded: &mut Option<ForwardedFor>,
 ) -> Result<ByteStream<S>, Failed> {
     let mut failed = None;
     let judge = |request: &Request, mut response: Response| -> Result<Response, ErrorResponse> {
+        *forwarded = ForwardedFor::read(request.headers());
         if let Some(page) = foreign_page(listener, permits_anonymous, request.headers()) {
             failed = Some(Failed::ForeignPage(page));
             return Err(refusal(

@@ -81,8 +81,7 @@ impl ProxyCheck {
         deadline: Instant,
     ) -> Result<Option<Header>, Rejection> {
         let required = listener.proxy_protocol == ProxyProtocol::Required;
-        let trusted = listener.proxy_trusted.iter();
-        if !trusted.into_iter().any(|block| block.contains(peer.ip())) {
+        if !listener.trusts_proxy(peer.ip()) {
             // A header from an untrusted address stays in the stream, where it is refused as
             // invalid MQTT.
             return if required {

@@ -1,12 +1,14 @@
-//! Reads the ClientHello for an extension that rustls does not expose: the largest record that the
-//! client can receive.
+//! Reads the ClientHello for what rustls does not expose: the largest record that the client can
+//! receive, and a server name that rustls refuses.
 
 use std::io;
 
 use rustls::server::Acceptor;
+use rustls::{Error, PeerMisbehaved};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::StartHandshake;
 
+use super::failure::InvalidServerName;
 use crate::net::Stream;
 
 /// Bytes read at a time.
@@ -15,6 +17,8 @@ const PIECE_BYTES: usize = 2048;
 /// short ones; in a longer one, the extension is not found.
 const KEPT_MAX: usize = 16 * 1024;
 
+/// RFC 6066 section 3.
+const SERVER_NAME: u16 = 0;
 /// RFC 6066 section 4.
 const MAX_FRAGMENT_LENGTH: u16 = 1;
 /// RFC 8449.
@@ -56,26 +60,51 @@ pub(super) async fn read<S: Stream>(mut stream: S) -> io::Result<ClientHello<S>>
                 alert.write_all(&mut message)?;
                 // The handshake has failed whether or not the client receives the alert.
                 let _ = stream.write_all(&message).await;
-                return Err(io::Error::new(io::ErrorKind::InvalidData, error));
+                // rustls has no setting to ignore the name before version 0.24. Changing the bytes
+                // is no way out, since both sides sign the whole handshake.
+                let is_about_name =
+                    error == Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName);
+                return Err(match server_name(&kept).filter(|_| is_about_name) {
+                    Some(name) => io::Error::new(io::ErrorKind::InvalidData, InvalidServerName::new(&name)),
+                    None => io::Error::new(io::ErrorKind::InvalidData, error),
+                });
             }
         }
     }
 }
 
-/// The record size limit in a ClientHello. Malformed messages give `None`; rustls rejects them.
-fn record_max(records: &[u8]) -> Option<usize> {
-    let message = joined(records);
+/// Type and content of the extensions of a ClientHello. Malformed messages give `None`; rustls
+/// rejects them.
+fn extensions(message: &[u8]) -> Option<Vec<(u16, &[u8])>> {
     // Skip message type, length, version and random bytes.
     let (_, mut rest) = message.split_at_checked(1 + 3 + 2 + 32)?;
     let _session = vector::<1>(&mut rest)?;
     let _cipher_suites = vector::<2>(&mut rest)?;
     let _compression = vector::<1>(&mut rest)?;
-    let mut extensions = vector::<2>(&mut rest)?;
+    let (mut unread, mut found) = (vector::<2>(&mut rest)?, Vec::new());
+    while let Some((kind, rest)) = unread.split_first_chunk::<2>() {
+        unread = rest;
+        found.push((u16::from_be_bytes(*kind), vector::<2>(&mut unread)?));
+    }
+    Some(found)
+}
+
+/// The first server name in a ClientHello.
+fn server_name(records: &[u8]) -> Option<String> {
+    let message = joined(records);
+    let (_, mut content) = extensions(&message)?
+        .into_iter()
+        .find(|(kind, _)| *kind == SERVER_NAME)?;
+    let (_type, mut name) = vector::<2>(&mut content)?.split_first()?;
+    Some(String::from_utf8_lossy(vector::<2>(&mut name)?).into_owned())
+}
+
+/// The record size limit in a ClientHello.
+fn record_max(records: &[u8]) -> Option<usize> {
+    let message = joined(records);
     let mut smallest = None;
-    while let Some((kind, rest)) = extensions.split_first_chunk::<2>() {
-        extensions = rest;
-        let content = vector::<2>(&mut extensions)?;
-        let limit = match (u16::from_be_bytes(*kind), content) {
+    for extension in extensions(&message)? {
+        let limit = match extension {
             (MAX_FRAGMENT_LENGTH, &[code @ 1..=4]) => 256 << code,
             (RECORD_SIZE_LIMIT, &[high, low]) => {
                 // In TLS 1.3, the limit includes one byte for the content type.
@@ -169,7 +198,7 @@ mod tests {
             for bit in 0..8 {
                 let mut changed = whole.clone();
                 changed[position] ^= 1 << bit;
-                let _ = record_max(&changed);
+                let _ = (record_max(&changed), server_name(&changed));
             }
         }
     }

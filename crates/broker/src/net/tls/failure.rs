@@ -2,10 +2,36 @@
 
 use std::io;
 
-use rustls::{AlertDescription, Error, InvalidMessage};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+
+/// Characters of an invalid server name that are shown.
+const NAME_CHARS_MAX: usize = 100;
+
+/// A server name that is neither a host name nor an IP address.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the client sent {0:?} as the TLS server name (SNI), which is not a host name: give the client only \
+     the host, without scheme, port or path"
+)]
+pub(super) struct InvalidServerName(String);
+
+impl InvalidServerName {
+    /// Leaves out the parts of a URL that may hold credentials.
+    pub(super) fn new(name: &str) -> Self {
+        let host = name.rsplit_once('@').map_or(name, |(_, host)| host);
+        let host = host.split('?').next().unwrap_or_default();
+        Self(host.chars().take(NAME_CHARS_MAX).collect())
+    }
+}
 
 /// Describes the error and, if it is known, the remedy.
 pub(crate) fn describe(error: &io::Error) -> String {
+    if error
+        .get_ref()
+        .is_some_and(|inner| inner.is::<InvalidServerName>())
+    {
+        return error.to_string();
+    }
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     match inner {
         Some(error) => describe_tls(error),
@@ -26,6 +52,19 @@ pub(crate) fn is_plain_text(error: &io::Error) -> bool {
 
 fn describe_tls(error: &Error) -> String {
     match error {
+        Error::InvalidCertificate(CertificateError::Revoked) => {
+            "the client's certificate, or that of its CA, is revoked in `client_crl`".to_owned()
+        }
+        Error::InvalidCertificate(CertificateError::UnknownRevocationStatus) => {
+            "`client_crl` has no revocation list from a CA of the client's certificate: each intermediate CA \
+             and each key of a CA needs its own"
+                .to_owned()
+        }
+        Error::InvalidCertificate(CertificateError::ExpiredRevocationListContext { .. }) => {
+            "the revocation lists from a CA of the client's certificate have expired: add a current one to \
+             `client_crl`"
+                .to_owned()
+        }
         Error::InvalidCertificate(error) => format!("the client's certificate was refused: {error}"),
         Error::NoCertificatesPresented => {
             "the client presented no certificate, but the listener requires one (`client_ca`)".to_owned()
@@ -82,7 +121,7 @@ mod tests {
                 "did not use TLS",
             ),
             (of_tls(Error::NoCertificatesPresented), "presented no certificate"),
-            (of_tls(rustls::CertificateError::Revoked.into()), "Revoked"),
+            (of_tls(CertificateError::Revoked.into()), "is revoked"),
             (of_tls(Error::DecryptError), "failed"),
             (
                 describe(&io::ErrorKind::UnexpectedEof.into()),

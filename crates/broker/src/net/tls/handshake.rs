@@ -1,0 +1,246 @@
+//! The callbacks of rustls for one handshake: they verify the client's certificate, and issue and
+//! accept session tickets.
+//!
+//! A resumed session presents no certificate, and rustls does not verify the one in the ticket. So
+//! it is verified here when the ticket is decrypted. If it fails, the ticket is ignored. The client
+//! then gets a full handshake, in which it can present a renewed certificate.
+
+use std::io;
+use std::iter;
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut};
+use cluster::TicketKeys;
+use parking_lot::Mutex;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::server::ProducesTickets;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
+};
+use rustls_pki_types::{CertificateDer, UnixTime};
+
+use super::trust::{Chain, Trust};
+use super::version_1::readable;
+
+/// Largest ticket. Tickets contain the client's certificates, and return in its ClientHello.
+const TICKET_BYTES_MAX: usize = 8 * 1024;
+/// Room for the other fields of a NewSessionTicket message, and for the encryption of its record.
+const TICKET_MESSAGE_BYTES: usize = 96;
+
+/// The settings of one handshake, and what it has established so far.
+#[derive(Debug)]
+pub(super) struct Handshake {
+    /// `None`: clients are not asked for a certificate.
+    pub(super) trust: Option<Arc<Trust>>,
+    pub(super) needs_certificate: bool,
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
+    pub(super) keys: Arc<TicketKeys>,
+    /// Ties tickets to a listener and its way to treat certificates.
+    pub(super) ticket_context: Arc<str>,
+    pub(super) record_bytes_max: usize,
+    /// The cluster's time.
+    pub(super) now_ms: u64,
+    pub(super) session: Mutex<Session>,
+}
+
+/// The session as of the last ticket or certificate that was accepted.
+#[derive(Debug, Default)]
+pub(super) struct Session {
+    /// Time of the full handshake, if it is resumed. Each resumption yields a new ticket, which
+    /// keeps this time. Otherwise one stolen ticket could be renewed for ever.
+    began_ms: Option<u64>,
+    chain: Option<Chain>,
+}
+
+impl Handshake {
+    /// The verified form of the certificates that rustls reports for the completed handshake.
+    /// rustls may have discarded a ticket after it was decrypted, so only those count.
+    pub(super) fn finish(&self, proven: Option<&[CertificateDer<'static>]>) -> io::Result<Option<Chain>> {
+        let chain = self.session.lock().chain.take();
+        match chain.filter(|chain| Some(chain.presented.as_slice()) == proven) {
+            None if proven.is_some() || self.needs_certificate => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                Error::NoCertificatesPresented,
+            )),
+            chain => Ok(chain),
+        }
+    }
+}
+
+/// A ticket holds the time of the full handshake, the positions of the client's certificates, and
+/// the session as rustls encodes it. That encoding is private, but contains the certificates.
+impl ProducesTickets for Handshake {
+    fn enabled(&self) -> bool {
+        true
+    }
+
+    fn lifetime(&self) -> u32 {
+        TicketKeys::TICKET_LIFETIME.as_secs() as u32
+    }
+
+    fn encrypt(&self, encoded: &[u8]) -> Option<Vec<u8>> {
+        // Small devices cannot join a message from several records.
+        let bytes_max = TICKET_BYTES_MAX.min(self.record_bytes_max.saturating_sub(TICKET_MESSAGE_BYTES));
+        if encoded.len() > bytes_max {
+            return None;
+        }
+        let session = self.session.lock();
+        let presented = session.chain.as_ref().map_or(&[][..], |chain| &chain.presented);
+        let mut content = Vec::new();
+        content.put_u64(session.began_ms.unwrap_or(self.now_ms));
+        content.put_u8(presented.len().try_into().ok()?);
+        for certificate in presented {
+            let mut windows = encoded.windows(certificate.len().max(1));
+            let start = windows.position(|window| window == certificate.as_ref())?;
+            content.put_u16(start as u16);
+            content.put_u16(certificate.len() as u16);
+        }
+        content.put_slice(encoded);
+        let ticket = self
+            .keys
+            .seal(self.ticket_context.as_bytes(), content, self.now_ms)?;
+        (ticket.len() <= bytes_max).then_some(ticket)
+    }
+
+    fn decrypt(&self, ticket: &[u8]) -> Option<Vec<u8>> {
+        let content = self
+            .keys
+            .open(self.ticket_context.as_bytes(), ticket, self.now_ms)?;
+        let mut rest = content.as_slice();
+        let began_ms = rest.try_get_u64().ok()?;
+        if u128::from(began_ms.abs_diff(self.now_ms)) >= TicketKeys::TICKET_LIFETIME.as_millis() {
+            return None;
+        }
+        let count = usize::from(rest.try_get_u8().ok()?);
+        let (positions, encoded) = rest.split_at_checked(count * 4)?;
+        let presented = positions.chunks_exact(4).map(|mut position| {
+            let (start, length) = (usize::from(position.get_u16()), usize::from(position.get_u16()));
+            Some(CertificateDer::from(encoded.get(start..start + length)?.to_vec()))
+        });
+        let presented = presented.collect::<Option<Vec<_>>>()?;
+        let chain = match presented.is_empty() {
+            true => None,
+            false => Some(self.trust.as_ref()?.verify(presented, UnixTime::now()).ok()?),
+        };
+        *self.session.lock() = Session {
+            began_ms: Some(began_ms),
+            chain,
+        };
+        Some(encoded.to_vec())
+    }
+}
+
+impl ClientCertVerifier for Handshake {
+    fn offer_client_auth(&self) -> bool {
+        self.trust.is_some()
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.needs_certificate
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.trust.as_ref().map_or(&[], |trust| &trust.subjects)
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let trust = self.trust.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+        let presented = iter::once(own).chain(others).map(|der| der.to_vec().into());
+        let chain = trust.verify(presented.collect(), now).map_err(refusal)?;
+        *self.session.lock() = Session {
+            began_ms: None,
+            chain: Some(chain),
+        };
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, &readable(certificate), signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, &readable(certificate), signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// Translates the error for rustls, which selects the TLS alert by it.
+fn refusal(error: webpki::Error) -> CertificateError {
+    use webpki::Error;
+    match error {
+        Error::BadDer | Error::BadDerTime | Error::TrailingData(_) => CertificateError::BadEncoding,
+        Error::CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after },
+        Error::CertNotValidYet { time, not_before } => {
+            CertificateError::NotValidYetContext { time, not_before }
+        }
+        Error::InvalidCertValidity => CertificateError::Expired,
+        Error::CertRevoked => CertificateError::Revoked,
+        Error::UnknownRevocationStatus => CertificateError::UnknownRevocationStatus,
+        Error::CrlExpired { time, next_update } => {
+            CertificateError::ExpiredRevocationListContext { time, next_update }
+        }
+        Error::UnknownIssuer => CertificateError::UnknownIssuer,
+        Error::InvalidSignatureForPublicKey => CertificateError::BadSignature,
+        Error::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
+        other => CertificateError::Other(OtherError(Arc::new(other))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn at(keys: &Arc<TicketKeys>, now_ms: u64) -> Handshake {
+        Handshake {
+            trust: None,
+            needs_certificate: false,
+            algorithms: rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms,
+            keys: Arc::clone(keys),
+            ticket_context: "mqtts".into(),
+            record_bytes_max: 512,
+            now_ms,
+            session: Mutex::default(),
+        }
+    }
+
+    #[test]
+    fn resuming_does_not_extend_a_session() {
+        let keys = Arc::default();
+        let mut ticket = at(&keys, 0).encrypt(b"session").unwrap();
+        for hour in 1..24 {
+            let handshake = at(&keys, hour * HOUR_MS);
+            assert_eq!(handshake.decrypt(&ticket).unwrap(), b"session");
+            ticket = handshake.encrypt(b"session").unwrap();
+        }
+        assert_eq!(at(&keys, 24 * HOUR_MS).decrypt(&ticket), None);
+    }
+
+    #[test]
+    fn a_ticket_fits_into_one_record() {
+        let handshake = at(&Arc::default(), 0);
+        assert!(handshake.encrypt(&[0; 350]).is_some());
+        assert_eq!(handshake.encrypt(&[0; 400]), None);
+    }
+}
