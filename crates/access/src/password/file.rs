@@ -13,6 +13,8 @@ const DEFAULT_SCRAM_ITERATIONS: u32 = 4096;
 /// Number of users whose lines determine the decoy salt of an unknown name. With several, knowing
 /// one user's password is not enough to compute it.
 pub const NEIGHBOURS: usize = 8;
+/// The comment that lets a node replace the hashes in a file that Mosquitto could be reading.
+pub const OWN_FILE_LINE: &str = "# flotilla: upgrade hashes";
 
 /// The lines of a user: a hash for passwords, a verifier for SCRAM, or both.
 #[derive(Debug, Clone, Default)]
@@ -33,6 +35,8 @@ pub struct PasswordFile {
     ring: Vec<(u64, String)>,
     scram_iterations: u32,
     key: hmac::Key,
+    /// Whether Mosquitto may be using the file. Its hashes are never replaced then.
+    may_be_mosquittos: bool,
 }
 
 /// A password hash to be verified. It is separate from the file, so that the expensive part can run
@@ -75,7 +79,18 @@ impl PasswordFile {
         if !errors.is_empty() {
             return Err(errors);
         }
-        Ok(Self::new(users, secret))
+        let is_for_mosquitto = |entry: &Entry| {
+            entry.scram.is_none()
+                && entry
+                    .hash
+                    .as_ref()
+                    .is_some_and(PasswordHash::is_kind_of_mosquitto)
+        };
+        let is_own = text.lines().any(|line| line.trim() == OWN_FILE_LINE);
+        Ok(Self {
+            may_be_mosquittos: !is_own && users.values().all(is_for_mosquitto),
+            ..Self::new(users, secret)
+        })
     }
 
     /// Builds the same from pairs of a user name and its hashes, which are separated by a blank. A
@@ -107,6 +122,7 @@ impl PasswordFile {
             ring,
             scram_iterations,
             key: hmac::Key::new(hmac::HMAC_SHA256, &secret),
+            may_be_mosquittos: false,
         }
     }
 
@@ -153,10 +169,11 @@ impl PasswordFile {
         Some(self.revision_of(self.users.get(user)?))
     }
 
-    /// The hash of a user, if `flotilla passwd` would write another kind today.
+    /// The hash of a user, if `flotilla passwd` would write another kind today, and the node may
+    /// replace it.
     pub fn outdated_hash(&self, user: &str) -> Option<&PasswordHash> {
         let hash = self.users.get(user)?.hash.as_ref();
-        hash.filter(|hash| hash.is_outdated())
+        hash.filter(|hash| hash.is_outdated() && !self.may_be_mosquittos)
     }
 
     /// The revision that a user will have with another hash.
@@ -317,6 +334,22 @@ mod tests {
 
     fn hash(password: &str) -> PasswordHash {
         PasswordHash::argon2id(password.as_bytes(), [3; 16], CHEAP)
+    }
+
+    #[test]
+    fn hashes_are_not_replaced_in_a_file_that_mosquitto_can_read() {
+        let anna = format!("anna:$6$c2FsdA==${}==\n", "A".repeat(86));
+        let is_replaced = |more: &str| {
+            let file = PasswordFile::parse(&format!("{anna}{more}\n"), [1; 32]).unwrap();
+            file.outdated_hash("anna").is_some()
+        };
+        assert!(!is_replaced("# people"));
+        assert!(!is_replaced(&format!("dora:{}", hash("d"))));
+        assert!(is_replaced(OWN_FILE_LINE));
+        assert!(is_replaced(&format!(
+            "dora:{}",
+            PasswordHash::sha256(b"d", [1; 16])
+        )));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::{digest, pbkdf2};
 
 use super::memory::POOL;
+use super::salted::SaltedHash;
 use crate::base64::{decode, decode_bare, encode, encode_bare};
 use crate::scram::Verifier;
 
@@ -16,11 +17,11 @@ use crate::scram::Verifier;
 const ARGON_MEMORY_MAX_KIB: u32 = 1 << 20;
 const ARGON_PASSES_MAX: u32 = 64;
 const ARGON_LANES_MAX: u32 = 16;
-const PBKDF2_ITERATIONS_MAX: u32 = 10_000_000;
+pub(super) const PBKDF2_ITERATIONS_MAX: u32 = 10_000_000;
 /// Maximum cost of bcrypt. Each step doubles the time: 15 takes seconds, and 31, the library's
 /// maximum, takes days.
 const BCRYPT_COST_MAX: u32 = 15;
-const SALT_BYTES_MAX: usize = 64;
+pub(super) const SALT_BYTES_MAX: usize = 64;
 
 /// Cost parameters of argon2id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,16 +74,8 @@ pub enum PasswordHash {
         /// Hash of 64 bytes.
         hash: Vec<u8>,
     },
-    /// `$sha256$salt$hash`: SHA-256 of salt and password, as EMQX stores it. In `$sha256s$` the
-    /// salt follows the password. Weak, because it has a single round.
-    Sha256 {
-        /// Whether the salt precedes the password.
-        salt_first: bool,
-        /// Salt, possibly empty.
-        salt: Vec<u8>,
-        /// Hash of 32 bytes.
-        hash: Vec<u8>,
-    },
+    /// A salted digest or PBKDF2, as EMQX stores them. A digest is weak, because it has one round.
+    Salted(SaltedHash),
     /// `$2b$cost$salt and hash`, also with `2a` and `2y`: bcrypt, which ignores all but the first
     /// 72 bytes of a password.
     Bcrypt(String),
@@ -108,12 +101,7 @@ impl PasswordHash {
     /// Hashes a password with one round of salted SHA-256. This is safe only for long random
     /// passwords.
     pub fn sha256(password: &[u8], salt: [u8; 16]) -> Self {
-        let hash = digest::digest(&digest::SHA256, &[&salt, password].concat());
-        Self::Sha256 {
-            salt_first: true,
-            salt: salt.to_vec(),
-            hash: hash.as_ref().to_vec(),
-        }
+        Self::Salted(SaltedHash::sha256(password, &salt))
     }
 
     /// The name of the algorithm.
@@ -122,7 +110,7 @@ impl PasswordHash {
             Self::Argon2id { .. } => "argon2id",
             Self::Pbkdf2Sha512 { .. } => "pbkdf2",
             Self::Sha512 { .. } => "sha512",
-            Self::Sha256 { .. } => "sha256",
+            Self::Salted(hash) => hash.algorithm(),
             Self::Bcrypt(_) => "bcrypt",
             Self::Scram(_) => "scram",
         }
@@ -132,6 +120,19 @@ impl PasswordHash {
     /// login.
     pub fn is_outdated(&self) -> bool {
         !matches!(self, Self::Argon2id { .. } | Self::Scram(_))
+    }
+
+    /// Whether nodes before protocol 4 can read it. They refuse the user otherwise.
+    pub fn is_in_protocol_3(&self) -> bool {
+        !matches!(self, Self::Salted(hash) if !hash.is_in_protocol_3())
+    }
+
+    /// Whether `mosquitto_passwd` writes this kind. Version 2.1 can be built with argon2id.
+    pub(super) fn is_kind_of_mosquitto(&self) -> bool {
+        matches!(
+            self,
+            Self::Pbkdf2Sha512 { .. } | Self::Sha512 { .. } | Self::Argon2id { .. }
+        )
     }
 
     /// Parses a hash in any of these formats.
@@ -149,10 +150,8 @@ impl PasswordHash {
         if let Some(rest) = text.strip_prefix("$6$") {
             return parse_sha512(rest).ok_or("invalid $6$ hash");
         }
-        for (prefix, salt_first) in [("$sha256$", true), ("$sha256s$", false)] {
-            if let Some(rest) = text.strip_prefix(prefix) {
-                return parse_sha256(rest, salt_first).ok_or("invalid $sha256$ hash");
-            }
+        if let Some(parsed) = SaltedHash::parse(text) {
+            return parsed.map(Self::Salted);
         }
         if ["$2a$", "$2b$", "$2y$"]
             .iter()
@@ -188,21 +187,7 @@ impl PasswordHash {
                 context.update(salt);
                 verify_slices_are_equal(context.finish().as_ref(), hash).is_ok()
             }
-            Self::Sha256 {
-                salt_first,
-                salt,
-                hash,
-            } => {
-                let mut context = digest::Context::new(&digest::SHA256);
-                let (first, second) = if *salt_first {
-                    (&salt[..], password)
-                } else {
-                    (password, &salt[..])
-                };
-                context.update(first);
-                context.update(second);
-                verify_slices_are_equal(context.finish().as_ref(), hash).is_ok()
-            }
+            Self::Salted(hash) => hash.verify(password),
             Self::Bcrypt(text) => bcrypt::verify(password, text).unwrap_or(false),
             Self::Scram(verifier) => verifier.verify(password),
         }
@@ -228,14 +213,7 @@ impl fmt::Display for PasswordHash {
                 hash,
             } => write!(f, "$7${iterations}${}${}", encode(salt), encode(hash)),
             Self::Sha512 { salt, hash } => write!(f, "$6${}${}", encode(salt), encode(hash)),
-            Self::Sha256 {
-                salt_first,
-                salt,
-                hash,
-            } => {
-                let kind = if *salt_first { "sha256" } else { "sha256s" };
-                write!(f, "${kind}${}${}", encode_bare(salt), hex::encode(hash))
-            }
+            Self::Salted(hash) => hash.fmt(f),
             Self::Bcrypt(text) => f.write_str(text),
             Self::Scram(verifier) => verifier.fmt(f),
         }
@@ -248,7 +226,7 @@ impl fmt::Debug for PasswordHash {
             Self::Argon2id { .. } => "argon2id",
             Self::Pbkdf2Sha512 { .. } => "$7$",
             Self::Sha512 { .. } => "$6$",
-            Self::Sha256 { .. } => "$sha256$",
+            Self::Salted(hash) => hash.algorithm(),
             Self::Bcrypt(_) => "bcrypt",
             Self::Scram(_) => "SCRAM-SHA-256",
         })
@@ -308,16 +286,6 @@ fn parse_sha512(rest: &str) -> Option<PasswordHash> {
     Some(PasswordHash::Sha512 { salt, hash })
 }
 
-fn parse_sha256(rest: &str, salt_first: bool) -> Option<PasswordHash> {
-    let [salt, hash] = split(rest)?;
-    let (salt, hash) = (decode_bare(salt)?, hex::decode(hash).ok()?);
-    (salt.len() <= SALT_BYTES_MAX && hash.len() == 32).then_some(PasswordHash::Sha256 {
-        salt_first,
-        salt,
-        hash,
-    })
-}
-
 fn parse_bcrypt(text: &str) -> Option<PasswordHash> {
     let parts: bcrypt::HashParts = text.parse().ok()?;
     let is_affordable = (4..=BCRYPT_COST_MAX).contains(&parts.get_cost());
@@ -330,13 +298,13 @@ fn salt_and_sha512(salt: &str, hash: &str) -> Option<(Vec<u8>, Vec<u8>)> {
 }
 
 /// Splits a text at `$` into exactly `PARTS` parts.
-fn split<const PARTS: usize>(text: &str) -> Option<[&str; PARTS]> {
+pub(super) fn split<const PARTS: usize>(text: &str) -> Option<[&str; PARTS]> {
     let parts: Vec<&str> = text.split('$').collect();
     parts.try_into().ok()
 }
 
 /// Parses a number that consists only of digits. `parse` would also accept a sign.
-fn number(text: &str) -> Option<u32> {
+pub(super) fn number(text: &str) -> Option<u32> {
     let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
     is_digits.then(|| text.parse().ok()).flatten()
 }
@@ -383,11 +351,17 @@ mod tests {
     #[test]
     fn hashes_of_emqx_are_accepted() {
         // Made with Python: hashlib.sha256(b"salt" + b"secret"), with the order reversed, and
-        // without a salt; crypt.crypt("secret", "$2b$04$abcdefghijklmnopqrstuu").
+        // without a salt; other digests and hashlib.pbkdf2_hmac likewise;
+        // crypt.crypt("secret", "$2b$04$abcdefghijklmnopqrstuu").
         for text in [
             "$sha256$c2FsdA$bede90386d450cea8b77b822f8887065e4e5abf132c2f9dccfcc7fbd4cba5e35",
             "$sha256s$c2FsdA$f84fa2149dbb62ed4e0cf1f550d2949b33a6513d3a7707e08502511c79ccb0ee",
             "$sha256$$2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b",
+            "$md5$c2FsdA$d42a0f742ffc1be4e1cc0845c2429c97",
+            "$sha1s$c2FsdA$8152bc582f58c854f580cb101d3182813dec4afe",
+            "$md5e$c2FsdA$d42a0f742ffc1be4e1cc0845c2429c97",
+            "$md5e$c2FsdA$99cd2e5a95d555ee7be3b038a4a84625",
+            "$pbkdf2-sha1$3$c2FsdA$264b35529eaa6736c73791275f5c38e2dd4895298ad5e6ac",
             "$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW",
             "$2a$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW",
             "$2y$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW",
@@ -425,6 +399,12 @@ mod tests {
             "$7$101$/evfF8eWboPjHHTX$AAAA",
             "$6$$AAAA",
             "$sha256$c2FsdA$AAAA",
+            "$md5$c2FsdA$",
+            "$md5x$c2FsdA$d41d8cd98f00b204e9800998ecf8427e",
+            "$pbkdf2-md5$1$c2FsdA$d41d8cd98f00b204e9800998ecf8427e",
+            "$pbkdf2-sha1$0$c2FsdA$d41d8cd98f00b204e9800998ecf8427e",
+            "$pbkdf2-sha1$10000001$c2FsdA$d41d8cd98f00b204e9800998ecf8427e",
+            "$pbkdf2-sha1$1$c2FsdA$d4",
             "$sha256$c2FsdA==$bede90386d450cea8b77b822f8887065e4e5abf132c2f9dccfcc7fbd4cba5e35",
             "$sha256$c2FsdA$+ede90386d450cea8b77b822f8887065e4e5abf132c2f9dccfcc7fbd4cba5e35",
             "$2b$16$DCq7YPn5Rq63x1Lad4cll.TV4S6ytwfsfvkgY8jIucDrjc8deX1s.",

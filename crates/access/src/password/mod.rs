@@ -5,10 +5,13 @@ mod file;
 mod hash;
 mod memory;
 mod renewal;
+mod salted;
 
 pub use file::{
-    NEIGHBOURS, PasswordCheck, PasswordFile, check_hashes, check_user_name, with_user, without_user,
+    NEIGHBOURS, OWN_FILE_LINE, PasswordCheck, PasswordFile, check_hashes, check_user_name, with_user,
+    without_user,
 };
 pub use hash::{ArgonCost, PasswordHash};
 pub use memory::release_idle_memory;
 pub use renewal::{Renewal, with_renewals};
+pub use salted::SaltedHash;
