@@ -13,36 +13,46 @@ pub struct ImportArguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImportFrom {
-    /// Convert a mosquitto.conf and the files that it includes. Password files, ACL files and
-    /// certificates stay where they are. The data of the dynamic security plugin is converted to a
-    /// password file and a rules file. Exit code 2: some settings could not be converted, or
-    /// nothing was written; the output lists the lines concerned.
+    /// Convert a mosquitto.conf and the files that it includes. Password files are copied; ACL
+    /// files and certificates stay where they are. The data of the dynamic security plugin is
+    /// converted to users and rules. Exit code 2: some settings could not be converted, or nothing
+    /// was written; the output lists the lines concerned.
     Mosquitto {
         /// The mosquitto.conf.
         #[arg(long, value_name = "FILE")]
         conf: PathBuf,
-        /// Output directory for `flotilla.toml`, created if it does not exist. Default: standard
-        /// output.
-        #[arg(long, value_name = "DIR")]
-        out: Option<PathBuf>,
+        #[command(flatten)]
+        target: Target,
     },
-    /// Convert listeners, users and access rules of EMQX 5. Exit code 2: as for `import mosquitto`.
+    /// Convert listeners, limits, users and access rules of EMQX 4 or 5. Exit code 2: as for
+    /// `import mosquitto`.
     #[command(group = clap::ArgGroup::new("files").required(true).multiple(true))]
     Emqx {
-        /// The emqx.conf, or the cluster.hocon written by the dashboard. Its listeners and the
-        /// rules file that it names are converted.
+        /// The emqx.conf, or the cluster.hocon written by the dashboard. The other of the two,
+        /// included files and the rules file are read as well.
         #[arg(long, value_name = "FILE", group = "files")]
         conf: Option<PathBuf>,
         /// User list in the import format of EMQX: CSV or JSON with `user_id`, `password_hash`,
-        /// `salt` and `is_superuser`.
+        /// `salt` and `is_superuser`. For EMQX 4: the file of `emqx_ctl data export`.
         #[arg(long, value_name = "FILE", group = "files")]
         users: Option<PathBuf>,
         /// The acl.conf.
         #[arg(long, value_name = "FILE", group = "files")]
         acl: Option<PathBuf>,
-        /// Output directory for `flotilla.toml`, `users` and `rules`, created if it does not exist.
-        /// Default: standard output.
-        #[arg(long, value_name = "DIR")]
-        out: Option<PathBuf>,
+        #[command(flatten)]
+        target: Target,
     },
+}
+
+/// The place of the result.
+#[derive(Debug, Args)]
+pub(crate) struct Target {
+    /// Output directory for `flotilla.toml`, `users` and `rules`, created if it does not exist.
+    /// Default: standard output.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) out: Option<PathBuf>,
+    /// Store users and rules in a running cluster instead of files. The value is the address or URL
+    /// of a node's admin listener; the token comes from FLOTILLA_TOKEN or FLOTILLA_TOKEN_FILE.
+    #[arg(long, value_name = "ADDR", requires = "out")]
+    pub(crate) to_cluster: Option<String>,
 }

@@ -21,7 +21,7 @@ pub(super) struct SourceLine {
 pub(super) enum Severity {
     /// A detail differs.
     Note,
-    /// Something that clients or operators used is missing.
+    /// Something that clients or operators used is missing, or a limit is not converted.
     Warning,
     /// The result would permit more than before, or is impossible. Nothing is written.
     Error,
@@ -107,7 +107,8 @@ impl Findings {
         if finding.places.last() != Some(place) {
             finding.places.push(place.clone());
         }
-        let has_room = finding.keys.len() < SHOWN_MAX;
+        // One more than is shown tells that the list is incomplete.
+        let has_room = finding.keys.len() <= SHOWN_MAX;
         if has_room && !key.is_empty() && !finding.keys.iter().any(|known| known == key) {
             finding.keys.push(key.to_owned());
         }
@@ -143,7 +144,10 @@ impl fmt::Display for Finding {
             return Ok(());
         };
         write!(f, "{first}: {}: ", self.severity)?;
-        let keys: Vec<String> = self.keys.iter().map(|key| format!("`{key}`")).collect();
+        let mut keys: Vec<String> = self.keys.iter().map(|key| format!("`{key}`")).collect();
+        if let Some(last) = keys.get_mut(SHOWN_MAX) {
+            "…".clone_into(last);
+        }
         if !keys.is_empty() {
             write!(f, "{}: ", keys.join(", "))?;
         }
@@ -183,7 +187,10 @@ impl fmt::Display for SourceLine {
 
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|finding| writeln!(f, "{finding}"))
+        // The most serious ones come last, where they stay on the screen.
+        let mut sorted: Vec<&Finding> = self.0.iter().collect();
+        sorted.sort_by_key(|finding| finding.severity);
+        sorted.iter().try_for_each(|finding| writeln!(f, "{finding}"))
     }
 }
 

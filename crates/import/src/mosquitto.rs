@@ -3,6 +3,7 @@
 
 mod access;
 mod dynamic_security;
+mod files;
 mod limits;
 mod line;
 mod listener;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use anyhow::Context;
 
 use super::findings::{Findings, SourceLine, with_causes};
-use super::output::Output;
+use super::output::{Destination, Output};
 use access::Security;
 use line::Line;
 use listener::Listener;
@@ -25,6 +26,7 @@ use words::{Counterpart, counterpart};
 struct Import {
     /// The file that includes the others (`include_dir`).
     main: Arc<Path>,
+    destination: Destination,
     output: Output,
     findings: Findings,
     /// The first one is the default listener. It is opened if any line configures it, or if there
@@ -49,9 +51,10 @@ struct Cursor {
 ///
 /// # Errors
 /// The file cannot be read.
-pub(super) fn import(conf: &Path) -> anyhow::Result<(Output, Findings)> {
+pub(super) fn import(conf: &Path, destination: Destination) -> anyhow::Result<(Output, Findings)> {
     let mut import = Import {
         main: conf.into(),
+        destination,
         output: Output::new("a mosquitto.conf"),
         findings: Findings::default(),
         listeners: vec![Listener::default()],

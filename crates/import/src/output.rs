@@ -1,10 +1,39 @@
 //! The result of an import: a configuration with its password and rules files.
 
 use std::fmt::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use access::password::{OWN_FILE_LINE, check_user_name};
+use api::UserRequest;
 use config::{ByteSize, Config, TimeSpan};
 use toml::Value;
+
+use super::findings::{Findings, SourceLine};
+
+/// The place of the result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Destination {
+    /// Standard output, which has no room for other files.
+    Configuration,
+    Folder,
+    /// Users and rules are stored in a cluster, and the rest in a folder.
+    Cluster,
+}
+
+/// A user with a hash as in a password file.
+#[derive(Debug)]
+pub(super) struct User {
+    pub(super) name: String,
+    pub(super) hash: String,
+    place: SourceLine,
+}
+
+impl User {
+    pub(super) fn new(name: &str, hash: String, place: &SourceLine) -> Self {
+        let (name, place) = (name.to_owned(), place.clone());
+        Self { name, hash, place }
+    }
+}
 
 /// A configuration with its password and rules files. Listeners are written first, then the other
 /// sections in the order in which they were first used.
@@ -14,6 +43,9 @@ pub(super) struct Output {
     source: &'static str,
     sections: Vec<(&'static str, Lines)>,
     pub(super) listeners: Vec<Lines>,
+    /// The users and the text of the rules for all listeners, until they are placed.
+    pub(super) users: Option<Vec<User>>,
+    pub(super) rules: Option<String>,
     /// Files to write beside the configuration.
     pub(super) files: Vec<OwnFile>,
 }
@@ -21,9 +53,7 @@ pub(super) struct Output {
 /// A file that the configuration names.
 #[derive(Debug)]
 pub(super) struct OwnFile {
-    pub(super) name: &'static str,
-    /// Section and key of the configuration that name the file.
-    pub(super) key: (&'static str, &'static str),
+    pub(super) name: String,
     pub(super) text: String,
 }
 
@@ -49,7 +79,7 @@ impl Lines {
     }
 
     /// Whether all keys except one have the same values.
-    pub(super) fn are_alike_but_for(&self, key: &str, other: &Self) -> bool {
+    fn are_alike_but_for(&self, key: &str, other: &Self) -> bool {
         let others = |lines: &Self| -> Vec<_> {
             let lines = lines.0.iter().filter(|(name, _)| *name != key);
             lines.cloned().collect()
@@ -69,19 +99,92 @@ impl Output {
             source,
             sections: Vec::new(),
             listeners: Vec::new(),
+            users: None,
+            rules: None,
             files: Vec::new(),
         }
     }
 
-    /// Keeps the behaviour of other brokers for filters that match more than a client may read: the
-    /// SUBSCRIBE is accepted, and only permitted messages are delivered.
-    fn keep_wide_subscriptions(&mut self) {
-        let rules = ["rules", "mosquitto_acl"];
-        let common = self.sections.iter().filter(|(name, _)| *name == "access");
-        let mut all = common.map(|(_, lines)| lines).chain(&self.listeners);
-        let has_rules = all.any(|lines| rules.iter().any(|key| lines.get(key).is_some()));
-        if has_rules {
-            self.section("auth").set("wide_subscriptions", "filter");
+    /// Adds a listener. `listener 1883 0.0.0.0` and `listener 1883 ::` are merged, since `::` also
+    /// accepts IPv4.
+    pub(super) fn add_listener(&mut self, lines: Lines) {
+        let bind = |lines: &Lines| lines.get("bind").unwrap_or_default().trim_matches('"').to_owned();
+        let port = |lines: &Lines| {
+            let bind = bind(lines);
+            let port = bind
+                .strip_prefix("0.0.0.0:")
+                .or_else(|| bind.strip_prefix("[::]:"));
+            port.map(str::to_owned)
+        };
+        let is_twin = |known: &&mut Lines| {
+            port(known).is_some() && port(known) == port(&lines) && known.are_alike_but_for("bind", &lines)
+        };
+        match self.listeners.iter_mut().find(is_twin) {
+            Some(twin) if bind(&lines).starts_with('[') => *twin = lines,
+            Some(_) => {}
+            None => self.listeners.push(lines),
+        }
+    }
+
+    /// Adds a file, and returns the name that stands for it in the configuration. A different file
+    /// of the same kind gets a number.
+    pub(super) fn add_file(&mut self, kind: &str, text: String) -> PathBuf {
+        let mut name = kind.to_owned();
+        for number in 2.. {
+            match self.files.iter().find(|file| file.name == name) {
+                Some(known) if known.text == text => return name.into(),
+                Some(_) => name = format!("{kind}-{number}"),
+                None => break,
+            }
+        }
+        let path = PathBuf::from(&name);
+        self.files.push(OwnFile { name, text });
+        path
+    }
+
+    /// Puts the users and rules into files, unless the cluster stores them. Users whose names are
+    /// not possible there are reported.
+    pub(super) fn place_access(&mut self, destination: Destination, findings: &mut Findings) {
+        let is_stored = destination == Destination::Cluster;
+        let mut is_possible = |user: &User| {
+            let checked = match is_stored {
+                true => access_lists::users::check(&UserRequest {
+                    name: user.name.clone(),
+                    ..UserRequest::default()
+                })
+                .map_err(|error| error.to_string()),
+                false => check_user_name(&user.name).map_err(str::to_owned),
+            };
+            let reported = checked.map_err(|problem| {
+                findings.warning(
+                    &user.place,
+                    &user.name,
+                    format!("{problem}; the user is left out"),
+                )
+            });
+            reported.is_ok()
+        };
+        if let Some(users) = &mut self.users {
+            users.retain(&mut is_possible);
+        }
+        if let Some(users) = self.users.take_if(|_| !is_stored) {
+            let lines: String = users
+                .iter()
+                .map(|user| format!("{}:{}\n", user.name, user.hash))
+                .collect();
+            let file = self.add_file("users", format!("{OWN_FILE_LINE}\n{lines}"));
+            self.section("auth").path("password_file", &file);
+        }
+        let text = match is_stored {
+            // Without this file, a node of a cluster that lacks the rules would allow everything.
+            true => self.rules.as_ref().map(|_| {
+                "# The rules are stored in the cluster: see `flotilla ctl rules`.\ndeny all #\n".to_owned()
+            }),
+            false => self.rules.take(),
+        };
+        if let Some(text) = text {
+            let file = self.add_file("rules", text);
+            self.section("access").path("rules", &file);
         }
     }
 
@@ -124,12 +227,15 @@ impl Output {
 
     /// The text of the configuration, with its other files in `folder`.
     pub(super) fn configuration(&mut self, folder: &Path) -> String {
-        for file in std::mem::take(&mut self.files) {
-            let (section, key) = file.key;
-            self.section(section).path(key, &folder.join(file.name));
-            self.files.push(file);
+        let sections = self.sections.iter_mut().map(|(_, lines)| lines);
+        for lines in sections.chain(&mut self.listeners) {
+            for key in ["password_file", "rules"] {
+                let name = lines.get(key).map(|value| value.trim_matches('"'));
+                if let Some(file) = self.files.iter().find(|file| Some(file.name.as_str()) == name) {
+                    lines.path(key, &folder.join(&file.name));
+                }
+            }
         }
-        self.keep_wide_subscriptions();
         let mut text = format!("# Converted from {} by `flotilla import`.\n", self.source);
         let listeners = self
             .listeners

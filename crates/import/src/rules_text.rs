@@ -1,6 +1,8 @@
 //! Writes a file for `access.rules`.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
+
+use access::rules::Rules;
 
 /// The text of a rules file. Groups are written before the rules.
 #[derive(Debug, Default)]
@@ -17,13 +19,18 @@ pub(super) enum Action {
     Both,
 }
 
-/// A text with characters that are not possible in a rule.
+/// The reason why a rule cannot be written.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Unwritable(pub(super) String);
+pub(super) struct Unwritable(String);
+
+impl fmt::Display for Unwritable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
 
 impl RulesText {
-    /// Adds a rule: `allow publish TOPIC KEY=VALUE...`. A condition without a value is written as
-    /// its key alone.
+    /// Adds a rule: `allow publish TOPIC KEY=VALUE...`. The condition `anonymous` has no value.
     pub(super) fn rule(
         &mut self,
         allows: bool,
@@ -39,10 +46,20 @@ impl RulesText {
         };
         let mut line = format!("{effect} {action} {}", word(topic, "/+#$%{}:")?);
         for (key, value) in conditions {
-            match value.as_str() {
-                "" => line.extend([" ", key]),
-                value => line.extend([" ", key, "=", &word(value, "/:")?]),
+            match (*key, value.as_str()) {
+                ("anonymous", _) => line.extend([" ", key]),
+                ("user", "*") => {
+                    return Err(Unwritable(
+                        "the name `*` would stand for all users in a rule".to_owned(),
+                    ));
+                }
+                (_, value) => line.extend([" ", key, "=", &word(value, "/:")?]),
             }
+        }
+        if let Err(errors) = Rules::parse(&line) {
+            return Err(Unwritable(
+                errors.into_iter().map(|error| error.message).collect(),
+            ));
         }
         line.push('\n');
         // An immediate repetition has no effect.
@@ -50,6 +67,16 @@ impl RulesText {
             self.rules.push_str(&line);
         }
         Ok(())
+    }
+
+    /// Adds a comment above the next rule.
+    pub(super) fn comment(&mut self, text: &str) {
+        self.rules
+            .extend(["# ", &text.replace(char::is_control, " "), "\n"]);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.rules.is_empty()
     }
 
     /// Adds a group of users.
@@ -75,7 +102,9 @@ impl RulesText {
 /// digits, `_-.@` and those in `plain`.
 fn word(text: &str, plain: &str) -> Result<String, Unwritable> {
     if text.contains(['"', '\n', '\r']) {
-        return Err(Unwritable(text.to_owned()));
+        return Err(Unwritable(format!(
+            "`{text}` contains characters that are not possible in a rule"
+        )));
     }
     let is_plain = |sign: char| sign.is_alphanumeric() || "_-.@".contains(sign) || plain.contains(sign);
     Ok(match !text.is_empty() && text.chars().all(is_plain) {
@@ -86,8 +115,6 @@ fn word(text: &str, plain: &str) -> Result<String, Unwritable> {
 
 #[cfg(test)]
 mod tests {
-    use access::rules::Rules;
-
     use super::*;
 
     #[test]
@@ -101,7 +128,9 @@ mod tests {
             .rule(false, Action::Publish, "#", &[("anonymous", String::new())])
             .unwrap();
         assert_eq!(Rules::parse(&rules.text("a test")).unwrap().len(), 2);
-        let unwritable = rules.rule(true, Action::Both, "a\"b", &[]);
-        assert_eq!(unwritable, Err(Unwritable("a\"b".to_owned())));
+        for (topic, user) in [("a\"b", "anna"), ("a/#/b", "anna"), ("a", "*"), ("a", "")] {
+            let written = rules.rule(true, Action::Both, topic, &[("user", user.to_owned())]);
+            assert!(written.is_err(), "{topic} {user}");
+        }
     }
 }

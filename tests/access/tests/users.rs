@@ -290,3 +290,46 @@ async fn old_passwords_of_other_devices_do_not_lock_their_user_name() -> Result<
     ensure!(answer == ReasonCode::Success, "{answer:?}");
     Ok(())
 }
+
+/// Imports a `mosquitto.conf` with a password file and an ACL file into the broker's cluster.
+fn import_to_cluster(world: &World, acl: &str, out: &str) -> Result<std::process::Output> {
+    world.write("passwd", MADE_BY_MOSQUITTO)?;
+    world.write("acl", acl)?;
+    world.write(
+        "mosquitto.conf",
+        "listener 1883 127.0.0.1\npassword_file passwd\nacl_file acl\n",
+    )?;
+    let admin = world.broker.admin_addr();
+    let mut import = harness::flotilla(admin)?;
+    import.current_dir(world.files.path());
+    import.args(["import", "mosquitto", "--conf", "mosquitto.conf", "--out", out]);
+    Ok(import.args(["--to-cluster", &admin.to_string()]).output()?)
+}
+
+#[tokio::test]
+async fn import_stores_users_and_rules_but_replaces_no_other_rules() -> Result<()> {
+    let world = world(&[], "")?;
+    for out in ["new", "repeated"] {
+        let imported = import_to_cluster(&world, "user anna\ntopic house/#\n", out)?;
+        ensure!(imported.status.success(), "{imported:?}");
+    }
+    ensure!(!world.files.path().join("new/users").exists());
+    let wider = import_to_cluster(&world, "user anna\ntopic #\n", "wider")?;
+    ensure!(!wider.status.success() && String::from_utf8(wider.stderr)?.contains("has other rules"));
+    ensure!(!world.files.path().join("wider/flotilla.toml").exists());
+
+    for (user, topic, is_allowed) in [
+        (ANNA, "house/a", true),
+        (ANNA, "a", false),
+        (CARL, "house/a", false),
+    ] {
+        let mut client = world.client(user, ConnectOptions::v5("c")).await?;
+        let answer = client.publish(Message::new(topic, "x").qos(1)).await?;
+        ensure!(
+            (answer != ReasonCode::NotAuthorized) == is_allowed,
+            "{user:?} {topic}"
+        );
+    }
+    ensure!(std::fs::read_to_string(world.files.path().join("passwd"))? == MADE_BY_MOSQUITTO);
+    Ok(())
+}

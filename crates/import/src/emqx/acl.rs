@@ -1,80 +1,222 @@
-//! Converts the `acl.conf` of EMQX. Each rule becomes one or more rules; in both formats, the first
-//! matching rule decides.
+//! Parses the `acl.conf` of EMQX 4 and 5. As in Flotilla, the first matching rule decides.
 
 use std::path::Path;
 
 use anyhow::anyhow;
 
-use super::super::findings::{Findings, Severity, SourceLine};
-use super::super::rules_text::{Action, RulesText, Unwritable};
+use super::super::findings::{Findings, SourceLine};
+use super::super::rules_text::Action;
 use super::erlang::{self, Term};
 
-/// Conditions of a rule, all of which have to be met.
-type Conditions = Vec<(&'static str, String)>;
+/// Maximum number of alternatives that the `and` and `or` of one rule expand to.
+const ALTERNATIVES_MAX: usize = 10_000;
+const INVALID_CLIENT: &str =
+    "invalid client: write `all`, or a condition on `username`, `clientid` or `ipaddr`";
 
-/// Converts the rules of a file and adds them to `rules`.
-///
-/// # Errors
-/// The file cannot be read or parsed.
-pub(super) fn read(path: &Path, rules: &mut RulesText, findings: &mut Findings) -> anyhow::Result<()> {
-    let text = text_file::read(path)?;
-    let terms =
-        erlang::read(&text).map_err(|(line, problem)| anyhow!("{}:{line}: {problem}", path.display()))?;
-    if terms.is_empty() {
-        // Only `no_match` would decide then, and its default allows everything.
-        findings.error(
-            &SourceLine::new(path, 0),
-            "",
-            "contains no rules: write `{allow, all}.` to allow everything",
-        );
-    }
-    for (line, term) in terms {
-        let place = SourceLine::new(path, line);
-        let allows =
-            !matches!(&term, Term::Tuple(parts) if parts.first().is_some_and(|part| is_atom(part, "deny")));
-        if let Err(problem) = add(&term, rules) {
-            // Without an `allow` rule, clients can do less than before; without a `deny` rule,
-            // more.
-            let severity = if allows {
-                Severity::Warning
-            } else {
-                Severity::Error
-            };
-            findings.add(severity, &place, "", format!("{problem}; the rule is left out"));
-        }
-    }
-    Ok(())
+/// Conditions of a rule, all of which have to be met.
+pub(super) type Conditions = Vec<(&'static str, String)>;
+
+/// A rule with one topic and no alternatives.
+#[derive(Debug)]
+pub(super) struct Rule {
+    pub(super) allows: bool,
+    pub(super) action: Action,
+    pub(super) topic: Topic,
+    pub(super) conditions: Conditions,
+    pub(super) place: SourceLine,
 }
 
-fn add(rule: &Term, rules: &mut RulesText) -> Result<(), String> {
-    let Term::Tuple(parts) = rule else {
-        return Err("not a rule: write it like `{allow, all}.`".to_owned());
-    };
-    let allows = match parts.first() {
-        Some(effect) if is_atom(effect, "allow") => true,
-        Some(effect) if is_atom(effect, "deny") => false,
-        _ => return Err("a rule has to begin with `allow` or `deny`".to_owned()),
-    };
-    let (who, action, topics) = match &parts[1..] {
-        [who] if is_atom(who, "all") => (who, Action::Both, vec!["#".to_owned()]),
-        [who, action, Term::List(filters)] => (who, read_action(action)?, read_topics(filters, allows)?),
-        _ => {
-            return Err(
-                "a rule needs `allow` or `deny`, a client, an action and a list of topics".to_owned(),
-            );
-        }
-    };
-    let clients = read_who(who)?;
-    for topic in &topics {
-        for conditions in &clients {
-            rules
-                .rule(allows, action, topic, conditions)
-                .map_err(|Unwritable(text)| {
-                    format!("`{text}` contains characters that are not possible in a rule")
-                })?;
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Topic {
+    /// All topics, also those that begin with `$`.
+    All,
+    /// A topic filter with Flotilla's placeholders.
+    Filter(String),
+    /// A subscription with exactly this filter, which has wildcards. Only denied.
+    Exact(String),
+}
+
+impl Rule {
+    pub(super) fn for_everything(allows: bool, conditions: Conditions, place: SourceLine) -> Self {
+        Self {
+            allows,
+            action: Action::Both,
+            topic: Topic::All,
+            conditions,
+            place,
         }
     }
-    Ok(())
+
+    pub(super) fn decides_everything(&self) -> bool {
+        self.topic == Topic::All && self.action == Action::Both && self.conditions.is_empty()
+    }
+}
+
+/// Converts the text of a file.
+///
+/// # Errors
+/// The text cannot be parsed.
+pub(super) fn convert(
+    path: &Path,
+    text: &str,
+    is_version_4: bool,
+    findings: &mut Findings,
+) -> anyhow::Result<Vec<Rule>> {
+    let terms =
+        erlang::read(text).map_err(|(line, problem)| anyhow!("{}:{line}: {problem}", path.display()))?;
+    if terms.is_empty() {
+        // Only `no_match` would decide then, and its default allows everything.
+        let text = "contains no rules: write `{allow, all}.` to allow everything";
+        findings.error(&SourceLine::new(path, 0), "", text);
+    }
+    // Only EMQX 4 knows the action `pubsub`.
+    let has_pubsub =
+        |term: &Term| matches!(term, Term::Tuple(parts) if parts.iter().any(|part| is_atom(part, "pubsub")));
+    let is_version_4 = is_version_4 || terms.iter().any(|(_, term)| has_pubsub(term));
+    let mut rules = Vec::new();
+    for (line, term) in terms {
+        let place = SourceLine::new(path, line);
+        let (allows, parts) = match &term {
+            Term::Tuple(parts) if parts.first().is_some_and(|first| is_atom(first, "allow")) => {
+                (true, &parts[1..])
+            }
+            Term::Tuple(parts) if parts.first().is_some_and(|first| is_atom(first, "deny")) => {
+                (false, &parts[1..])
+            }
+            _ => {
+                findings.error(&place, "", "not a rule: write it like `{allow, all}.`");
+                continue;
+            }
+        };
+        let reader = Reader {
+            allows,
+            is_version_4,
+            place,
+        };
+        match reader.rules(parts, findings) {
+            Ok(more) => rules.extend(more),
+            Err(problem) => leave_out(allows, &reader.place, &problem, findings),
+        }
+    }
+    Ok(rules)
+}
+
+/// Reports a rule that cannot be converted. Without an `allow` rule, clients can do less than
+/// before; without a `deny` rule, more.
+pub(super) fn leave_out(allows: bool, place: &SourceLine, problem: &str, findings: &mut Findings) {
+    match allows {
+        true => findings.warning(place, "", format!("{problem}; the permission is left out")),
+        false => findings.error(place, "", problem),
+    }
+}
+
+/// The context of one rule.
+struct Reader {
+    allows: bool,
+    is_version_4: bool,
+    place: SourceLine,
+}
+
+impl Reader {
+    fn rules(&self, parts: &[Term], findings: &mut Findings) -> Result<Vec<Rule>, String> {
+        let (who, action, filters) = match parts {
+            [who] if is_atom(who, "all") => (who, Action::Both, parts),
+            [who, action, Term::List(filters)] => (who, read_action(action)?, &filters[..]),
+            [who, action, _] => (who, read_action(action)?, &parts[2..]),
+            _ => {
+                return Err(
+                    "a rule needs `allow` or `deny`, a client, an action and a list of topics".to_owned(),
+                );
+            }
+        };
+        let (clients, mut rules) = (read_who(who)?, Vec::new());
+        for filter in filters {
+            match self.topic(filter, action) {
+                Ok(Some(topic)) => rules.extend(clients.iter().map(|conditions| Rule {
+                    allows: self.allows,
+                    action,
+                    topic: topic.clone(),
+                    conditions: conditions.clone(),
+                    place: self.place.clone(),
+                })),
+                Ok(None) => {}
+                Err(problem) => leave_out(self.allows, &self.place, &problem, findings),
+            }
+        }
+        Ok(rules)
+    }
+
+    /// Parses a topic. `None`: it matches no operation.
+    fn topic(&self, filter: &Term, action: Action) -> Result<Option<Topic>, String> {
+        let exact = match filter {
+            Term::Atom(all) if all == "all" => return Ok(Some(Topic::All)),
+            Term::Text(text) => match text.strip_prefix("eq ").filter(|_| !self.is_version_4) {
+                Some(exact) => exact,
+                None => {
+                    return self
+                        .with_placeholders(text)
+                        .map(|filter| Some(Topic::Filter(filter)));
+                }
+            },
+            Term::Tuple(parts) => match &parts[..] {
+                [eq, Term::Text(text)] if is_atom(eq, "eq") => text,
+                _ => return Err("invalid topic: write \"a/b\" or {eq, \"a/b\"}".to_owned()),
+            },
+            _ => return Err("invalid topic: write \"a/b\" or {eq, \"a/b\"}".to_owned()),
+        };
+        check_literal(exact)?;
+        match exact.contains(['+', '#']) {
+            false => Ok(Some(Topic::Filter(exact.to_owned()))),
+            // The topic of a message has no wildcards.
+            true if action == Action::Publish => Ok(None),
+            true if self.allows => Err(format!(
+                "`{{eq, \"{exact}\"}}` cannot be allowed without the filters within it: write \"{exact}\" for all of them"
+            )),
+            true => Ok(Some(Topic::Exact(exact.to_owned()))),
+        }
+    }
+
+    /// Replaces the placeholders of EMQX by those of Flotilla.
+    fn with_placeholders(&self, filter: &str) -> Result<String, String> {
+        const NAMES: [(&str, &str); 3] = [
+            ("${username}", "${user}"),
+            ("${clientid}", "${client}"),
+            ("${cert_common_name}", "${cn}"),
+        ];
+        if filter.starts_with("$share/") || filter.starts_with("$queue/") {
+            return Err(
+                "rules also apply to shared subscriptions: leave out `$share/NAME/` and `$queue/`".to_owned(),
+            );
+        }
+        let level = |level: &str| match level {
+            "%u" if self.is_version_4 => Ok("${user}".to_owned()),
+            "%c" if self.is_version_4 => Ok("${client}".to_owned()),
+            _ if self.is_version_4 => check_literal(level).map(|()| level.to_owned()),
+            _ => {
+                check_literal(
+                    &NAMES
+                        .iter()
+                        .fold(level.to_owned(), |text, (name, _)| text.replace(name, "x")),
+                )?;
+                Ok(NAMES
+                    .iter()
+                    .fold(level.to_owned(), |text, (name, own)| text.replace(name, own)))
+            }
+        };
+        let levels: Result<Vec<String>, String> = filter.split('/').map(level).collect();
+        Ok(levels?.join("/"))
+    }
+}
+
+/// Refuses text that would be a placeholder in Flotilla, but is none or another one in EMQX.
+fn check_literal(text: &str) -> Result<(), String> {
+    match ["${", "%u", "%c"].iter().any(|begin| text.contains(begin)) {
+        true => Err(format!(
+            "the placeholder in `{text}` is not supported here: EMQX 5 has `${{username}}`, `${{clientid}}` and \
+             `${{cert_common_name}}`; `%u` and `%c` need the `--conf` of EMQX 4"
+        )),
+        false => Ok(()),
+    }
 }
 
 fn is_atom(term: &Term, name: &str) -> bool {
@@ -85,176 +227,79 @@ fn read_action(term: &Term) -> Result<Action, String> {
     match term {
         Term::Atom(name) if name == "publish" => Ok(Action::Publish),
         Term::Atom(name) if name == "subscribe" => Ok(Action::Subscribe),
-        Term::Atom(name) if name == "all" => Ok(Action::Both),
-        _ => Err("conditions on QoS and on the retain flag are not supported".to_owned()),
+        Term::Atom(name) if name == "all" || name == "pubsub" => Ok(Action::Both),
+        Term::Tuple(_) => Err("conditions on QoS and on the retain flag are not supported".to_owned()),
+        _ => Err("invalid action: write `publish`, `subscribe` or `all`".to_owned()),
     }
-}
-
-fn read_topics(filters: &[Term], allows: bool) -> Result<Vec<String>, String> {
-    let mut topics = Vec::new();
-    for filter in filters {
-        let (text, is_exact) = match filter {
-            Term::Text(text) => match text.strip_prefix("eq ") {
-                Some(text) => (text, true),
-                None => (text.as_str(), false),
-            },
-            Term::Tuple(parts) => match &parts[..] {
-                [eq, Term::Text(text)] if is_atom(eq, "eq") => (text.as_str(), true),
-                _ => return Err("invalid topic: write \"a/b\" or {eq, \"a/b\"}".to_owned()),
-            },
-            _ => return Err("invalid topic: write \"a/b\" or {eq, \"a/b\"}".to_owned()),
-        };
-        // Denying exactly one filter with wildcards, but not equivalent ones, protects no topic.
-        if is_exact && !allows && text.contains(['+', '#']) {
-            continue;
-        }
-        let topic = text
-            .replace("${clientid}", "${client}")
-            .replace("${username}", "${user}");
-        let mut places = topic.split("${").skip(1);
-        let is_known = |place: &str| {
-            ["client}", "user}", "cn}"]
-                .iter()
-                .any(|known| place.starts_with(known))
-        };
-        if let Some(unknown) = places.find(|place| !is_known(place)) {
-            let name = unknown.split('}').next().unwrap_or_default();
-            return Err(format!("the placeholder `${{{name}}}` is not supported"));
-        }
-        topics.push(topic);
-    }
-    Ok(topics)
 }
 
 /// Parses the clients of a rule. The result is a list of alternatives.
 fn read_who(term: &Term) -> Result<Vec<Conditions>, String> {
-    if is_atom(term, "all") {
-        return Ok(vec![Vec::new()]);
-    }
-    let Term::Tuple(parts) = term else {
-        return Err(
-            "invalid client: write `all`, or a condition on `username`, `clientid` or `ipaddr`".to_owned(),
-        );
+    let (key, value) = match term {
+        Term::Atom(all) if all == "all" => return Ok(vec![Vec::new()]),
+        Term::Tuple(parts) => match &parts[..] {
+            [Term::Atom(key), value] => (key.as_str(), value),
+            [Term::Atom(key), ..] => return Err(format!("conditions on `{key}` are not supported")),
+            _ => return Err(INVALID_CLIENT.to_owned()),
+        },
+        _ => return Err(INVALID_CLIENT.to_owned()),
     };
-    match &parts[..] {
-        [Term::Atom(key), Term::List(list)] if key == "and" => {
-            let mut all: Vec<Conditions> = vec![Vec::new()];
-            for one in list {
-                let next = read_who(one)?;
-                let with_each = |known: &Conditions| -> Vec<Conditions> {
-                    next.iter().map(|more| [&known[..], more].concat()).collect()
-                };
-                all = all.iter().flat_map(with_each).collect();
-            }
-            Ok(all)
-        }
-        [Term::Atom(key), Term::List(list)] if key == "or" => {
-            let lists: Result<Vec<_>, _> = list.iter().map(read_who).collect();
-            Ok(lists?.concat())
-        }
-        [Term::Atom(key), Term::List(list)] if key == "ipaddrs" => {
-            let address =
-                |one: &Term| read_who(&Term::Tuple(vec![Term::Atom("ipaddr".to_owned()), one.clone()]));
-            let lists: Result<Vec<_>, _> = list.iter().map(address).collect();
-            Ok(lists?.concat())
-        }
-        [Term::Atom(key), value] => {
-            let key = match key.as_str() {
-                "user" | "username" => "user",
-                "client" | "clientid" => "client",
-                "ipaddr" => "address",
-                other => return Err(format!("conditions on `{other}` are not supported")),
-            };
-            Ok(vec![vec![(key, read_name(value)?)]])
-        }
-        _ => Err(
-            "invalid client: write `all`, or a condition on `username`, `clientid` or `ipaddr`".to_owned(),
-        ),
+    let each = |key: &'static str, value: &Term| -> Result<Vec<Conditions>, String> {
+        Ok(read_names(value)?
+            .into_iter()
+            .map(|name| vec![(key, name)])
+            .collect())
+    };
+    let any = |lists: Result<Vec<Vec<Conditions>>, String>| Ok(lists?.concat());
+    match (key, value) {
+        ("and", Term::List(list)) => list
+            .iter()
+            .try_fold(vec![Vec::new()], |all, one| combine(&all, &read_who(one)?)),
+        ("or", Term::List(list)) => any(list.iter().map(read_who).collect()),
+        ("ipaddrs", Term::List(list)) => any(list.iter().map(|one| each("address", one)).collect()),
+        ("ipaddr", _) => each("address", value),
+        ("user" | "client", _) if is_atom(value, "all") => Ok(vec![Vec::new()]),
+        ("user" | "username", _) => each("user", value),
+        ("client" | "clientid", _) => each("client", value),
+        _ => Err(format!("conditions on `{key}` are not supported")),
     }
 }
 
-/// Parses a name. A regular expression is accepted if it matches only one name, such as `^anna$`.
-fn read_name(term: &Term) -> Result<String, String> {
-    match term {
-        Term::Text(text) => Ok(text.clone()),
-        Term::Tuple(parts) => {
-            let whole = match &parts[..] {
-                [re, Term::Text(text)] if is_atom(re, "re") => {
-                    text.strip_prefix('^').and_then(|text| text.strip_suffix('$'))
-                }
-                _ => None,
-            };
-            let is_name = |text: &&str| !text.contains(|sign| "\\.+*?()[]{}|^$".contains(sign));
-            let name = whole.filter(is_name).map(str::to_owned);
-            name.ok_or_else(|| "regular expressions are not supported: list the names in a group".to_owned())
-        }
-        _ => Err("invalid name: write \"anna\"".to_owned()),
+/// The alternatives that meet one of each list.
+fn combine(first: &[Conditions], second: &[Conditions]) -> Result<Vec<Conditions>, String> {
+    if first.len() * second.len() > ALTERNATIVES_MAX {
+        return Err(format!(
+            "more than {ALTERNATIVES_MAX} combinations of conditions: split the rule"
+        ));
     }
+    let pairs = first
+        .iter()
+        .flat_map(|one| second.iter().map(move |other| [&one[..], other].concat()));
+    Ok(pairs.collect())
 }
 
-#[cfg(test)]
-mod tests {
-    use access::rules::Rules;
-
-    use super::*;
-
-    fn import(text: &str) -> (String, String) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("acl.conf");
-        std::fs::write(&path, text).unwrap();
-        let (mut rules, mut findings) = (RulesText::default(), Findings::default());
-        read(&path, &mut rules, &mut findings).unwrap();
-        let text = rules.text("a test");
-        Rules::parse(&text).unwrap_or_else(|errors| panic!("{errors:?}\n{text}"));
-        let lines = text.lines().skip(1).map(|line| format!("{line}\n"));
-        (lines.collect(), findings.to_string())
-    }
-
-    #[test]
-    fn default_rules_of_emqx_are_converted() {
-        let (rules, findings) = import(
-            "%% default\n\
-             {allow, {username, {re, \"^dashboard$\"}}, subscribe, [\"$SYS/#\"]}.\n\
-             {allow, {ipaddr, \"127.0.0.1\"}, all, [\"$SYS/#\", \"#\"]}.\n\
-             {deny, all, subscribe, [\"$SYS/#\", {eq, \"#\"}]}.\n\
-             {allow, all}.\n",
-        );
-        assert_eq!(
-            rules,
-            "allow subscribe $SYS/# user=dashboard\n\
-             allow all $SYS/# address=127.0.0.1\n\
-             allow all # address=127.0.0.1\n\
-             deny subscribe $SYS/#\n\
-             allow all #\n"
-        );
-        assert_eq!(findings, "");
-    }
-
-    #[test]
-    fn combined_clients_and_placeholders_are_converted() {
-        let (rules, _) = import(
-            "{allow, {'and', [{user, \"anna\"}, {'or', [{clientid, \"a\"}, {ipaddrs, [\"10.0.0.0/8\"]}]}]}, publish, [\"u/${username}\"]}.\n\
-             {allow, all, all, [<<\"c/${clientid}/#\">>]}.\n",
-        );
-        assert_eq!(
-            rules,
-            "allow publish u/${user} user=anna client=a\n\
-             allow publish u/${user} user=anna address=10.0.0.0/8\n\
-             allow all c/${client}/#\n"
-        );
-    }
-
-    #[test]
-    fn unsupported_denials_are_errors_and_permissions_warnings() {
-        let rule = "all, {publish, [{qos, 0}]}, [\"a\"]}.\n{EFFECT, {username, {re, \"^dev\"}}, all, [\"b\"]}.\n\
-                    {EFFECT, all, all, [\"${client_attrs.group}/#\"]}.\n";
-        for (effect, severity) in [("allow", "warning"), ("deny", "error")] {
-            let (rules, findings) = import(&format!("{{{effect}, {}", rule.replace("EFFECT", effect)));
-            assert_eq!(
-                (rules.as_str(), findings.matches(severity).count()),
-                ("", 3),
-                "{findings}"
-            );
-        }
+/// Parses a name, or a regular expression that lists names: `^anna$`, `^(anna|dora)$`.
+fn read_names(term: &Term) -> Result<Vec<String>, String> {
+    let unsupported = || "regular expressions are not supported: list the names in a group".to_owned();
+    let pattern = match term {
+        Term::Text(text) => return Ok(vec![text.clone()]),
+        Term::Tuple(parts) => match &parts[..] {
+            [re, Term::Text(pattern)] if is_atom(re, "re") => pattern,
+            _ => return Err(unsupported()),
+        },
+        _ => return Err("invalid name: write \"anna\"".to_owned()),
+    };
+    let between = |begin, end| pattern.strip_prefix(begin)?.strip_suffix(end);
+    let names: Vec<&str> = match (between("^(", ")$"), between("^", "$")) {
+        (Some(list), _) => list.split('|').collect(),
+        (None, Some(name)) => vec![name],
+        (None, None) => return Err(unsupported()),
+    };
+    match names
+        .iter()
+        .any(|name| name.contains(|sign| "\\.+*?()[]{}|^$".contains(sign)))
+    {
+        true => Err(unsupported()),
+        false => Ok(names.into_iter().map(str::to_owned).collect()),
     }
 }

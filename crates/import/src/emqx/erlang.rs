@@ -123,7 +123,12 @@ impl Reader<'_> {
         let mut text = String::new();
         loop {
             match self.next() {
-                Some('\\') => text.extend(self.next()),
+                Some('\\') => match self.next() {
+                    Some(next) if next.is_alphanumeric() => {
+                        return Err(format!("the escape `\\{next}` is not supported"));
+                    }
+                    next => text.extend(next),
+                },
                 Some(next) if next == end => return Ok(text),
                 Some('\n') | None => return Err(format!("missing closing `{end}`")),
                 Some(next) => text.push(next),

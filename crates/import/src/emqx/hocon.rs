@@ -1,4 +1,4 @@
-//! Reads HOCON, the format of `emqx.conf`, into a list of values with their paths and line numbers.
+//! Reads HOCON, the format of `emqx.conf`, into a list of statements with their paths and line numbers.
 //! Substitutions are kept as written.
 //!
 //! The crate `hocon-rs` is not used: it keeps no line numbers, which the findings of an import
@@ -7,12 +7,24 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
-/// One value with its path, such as `listeners.tcp.default.bind`. List items are numbered from 0.
+/// One statement with its path, such as `listeners.tcp.default.bind`. List items are numbered from
+/// 1, as in EMQX.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Setting {
+pub(super) struct Entry {
     pub(super) path: String,
-    pub(super) value: String,
+    pub(super) statement: Statement,
     pub(super) line: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Statement {
+    Value(String),
+    /// The start of a list, which replaces an earlier one. Its items follow.
+    List,
+    /// Removes an earlier value.
+    Null,
+    /// The name of a file whose keys belong below the path.
+    Include(String),
 }
 
 /// Maximum nesting depth. Protects the stack from malformed files.
@@ -21,24 +33,24 @@ const DEPTH_MAX: usize = 64;
 struct Reader<'a> {
     rest: Peekable<Chars<'a>>,
     line: usize,
-    settings: Vec<Setting>,
+    entries: Vec<Entry>,
 }
 
-/// Parses a file.
+/// Parses a file whose keys belong below the path `prefix`.
 ///
 /// # Errors
 /// Returns the line number and the problem.
-pub(super) fn read(text: &str) -> Result<Vec<Setting>, (usize, String)> {
+pub(super) fn read(text: &str, prefix: &str) -> Result<Vec<Entry>, (usize, String)> {
     let mut reader = Reader {
         rest: text.chars().peekable(),
         line: 1,
-        settings: Vec::new(),
+        entries: Vec::new(),
     };
     reader.space();
     let is_braced = reader.rest.next_if_eq(&'{').is_some();
-    let read = reader.object("", is_braced, 0).map(|()| reader.space());
+    let read = reader.object(prefix, is_braced, 0).map(|()| reader.space());
     match read {
-        Ok(()) if reader.rest.peek().is_none() => Ok(reader.settings),
+        Ok(()) if reader.rest.peek().is_none() => Ok(reader.entries),
         Ok(()) => Err((reader.line, "unexpected `}`".to_owned())),
         Err(problem) => Err((reader.line, problem)),
     }
@@ -91,9 +103,17 @@ impl Reader<'_> {
                 Some('}') => return Ok(()),
                 Some(_) => {}
             }
-            let key = self.words(&['=', ':', '{', '\n', '+'])?;
-            self.rest.next_if_eq(&'+');
-            while self.rest.next_if(|next| "=: \t".contains(*next)).is_some() {}
+            let key = self.words(&['=', ':', '{', '}', ',', '\n', '+'])?;
+            if let Some(name) = included_name(&key) {
+                self.add(path, Statement::Include(name.to_owned()));
+                continue;
+            }
+            self.space();
+            let has_sign = self.rest.next_if(|next| "=:".contains(*next)).is_some();
+            self.space();
+            if key.is_empty() || !(has_sign || self.rest.peek() == Some(&'{')) {
+                return Err("write `key = value` or `key { … }`".to_owned());
+            }
             let path = if path.is_empty() {
                 key
             } else {
@@ -101,6 +121,15 @@ impl Reader<'_> {
             };
             self.value(&path, depth + 1)?;
         }
+    }
+
+    fn add(&mut self, path: &str, statement: Statement) {
+        let (path, line) = (path.to_owned(), self.line);
+        self.entries.push(Entry {
+            path,
+            statement,
+            line,
+        });
     }
 
     fn value(&mut self, path: &str, depth: usize) -> Result<(), String> {
@@ -111,20 +140,23 @@ impl Reader<'_> {
             }
             Some('[') => {
                 self.next();
+                self.add(path, Statement::List);
                 self.list(path, depth)
             }
             _ => {
-                let line = self.line;
+                let is_quoted = self.rest.peek() == Some(&'"');
                 let value = self.words(&[',', '}', ']', '\n'])?;
-                let path = path.to_owned();
-                self.settings.push(Setting { path, value, line });
+                match value == "null" && !is_quoted {
+                    true => self.add(path, Statement::Null),
+                    false => self.add(path, Statement::Value(value)),
+                }
                 Ok(())
             }
         }
     }
 
     fn list(&mut self, path: &str, depth: usize) -> Result<(), String> {
-        for index in 0.. {
+        for index in 1.. {
             self.space();
             match self.rest.peek() {
                 None => return Err("missing `]`".to_owned()),
@@ -158,6 +190,12 @@ impl Reader<'_> {
                 '"' => {
                     self.quoted(&mut text)?;
                     kept = text.len();
+                }
+                // Another key on the same line must not become a part of this value.
+                '=' | '{' | ':' if !is_substitution && (next != ':' || text.contains([' ', '\t'])) => {
+                    return Err(format!(
+                        "unexpected `{next}`: put each key on its own line, and text in quotes"
+                    ));
                 }
                 '{' => {
                     text.push('{');
@@ -204,15 +242,25 @@ impl Reader<'_> {
     }
 }
 
+/// The file of `include "FILE"` or `include required("FILE")`, whose quotes are removed already.
+fn included_name(words: &str) -> Option<&str> {
+    let name = words.strip_prefix("include")?.strip_prefix([' ', '\t'])?.trim();
+    let required = name
+        .strip_prefix("required(")
+        .and_then(|name| name.strip_suffix(')'));
+    Some(required.unwrap_or(name))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn paths(text: &str) -> Vec<String> {
-        let settings = read(text).unwrap();
-        let shown = settings
-            .iter()
-            .map(|one| format!("{}:{}={}", one.line, one.path, one.value));
+        let entries = read(text, "").unwrap();
+        let shown = entries.iter().map(|one| match &one.statement {
+            Statement::Value(value) => format!("{}:{}={value}", one.line, one.path),
+            other => format!("{}:{} {other:?}", one.line, one.path),
+        });
         shown.collect()
     }
 
@@ -226,14 +274,19 @@ mod tests {
                 "2:listeners.tcp.default.bind=0.0.0.0:1883",
                 "2:listeners.tcp.default.max=10",
                 "4:a.b=x # y",
-                "4:a.c.0.d=1",
-                "4:a.c.1=2",
+                "4:a.c List",
+                "4:a.c.1.d=1",
+                "4:a.c.2=2",
                 "5:e f=${DIR}/g",
                 "6:h=${DIR}/i j",
                 "7:l=m\"n",
             ]
         );
         assert_eq!(paths("{a = 1}"), ["1:a=1"]);
+        assert_eq!(
+            paths("a\n{ include \"b\" }\ninclude required(\"c\")\nd =\n null"),
+            ["2:a Include(\"b\")", "3: Include(\"c\")", "5:d Null"]
+        );
     }
 
     #[test]
@@ -243,10 +296,15 @@ mod tests {
             ("a = [1\n", 2),
             ("\na = \"b\n", 3),
             ("a = 1 }", 1),
+            ("a = 1 b = 2", 1),
+            ("a: 1 b: 2", 1),
+            ("a = 1 b { c = 2 }", 1),
+            ("a += 1", 1),
+            ("word", 1),
         ] {
-            assert_eq!(read(text).unwrap_err().0, line, "{text}");
+            assert_eq!(read(text, "").unwrap_err().0, line, "{text}");
         }
-        assert!(read(&"a{".repeat(10_000)).is_err());
-        assert!(read(&format!("a={}", "[".repeat(10_000))).is_err());
+        assert!(read(&"a{".repeat(10_000), "").is_err());
+        assert!(read(&format!("a={}", "[".repeat(10_000)), "").is_err());
     }
 }

@@ -1,10 +1,12 @@
-//! Converts the listeners of an `emqx.conf`. EMQX opens one listener of each type by default.
+//! Converts the addresses and transports of listeners. A listener with a restriction that cannot be
+//! converted is left out, so it admits nobody.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::super::findings::{Findings, SourceLine};
-use super::super::output::{Lines, Output};
-use super::settings::Settings;
+use super::super::output::Lines;
+use super::installation::Installation;
+use super::settings::{LIST, Setting};
 
 /// Listener types of EMQX, the corresponding protocols, and the default ports.
 const KINDS: [(&str, &str, u16); 4] = [
@@ -13,169 +15,257 @@ const KINDS: [(&str, &str, u16); 4] = [
     ("ws", "ws", 8083),
     ("wss", "wss", 8084),
 ];
+/// The most intermediate certificates that a client may send here.
+const CHAIN_DEPTH_MAX: u32 = 6;
 
-/// One listener of the `emqx.conf`.
-struct Source<'a> {
-    settings: &'a Settings,
-    path: String,
-    protocol: &'static str,
-    port: u16,
+/// One listener, with its keys in the new configuration.
+pub(super) struct Listener<'a> {
+    node: &'a Installation,
+    pub(super) path: String,
+    pub(super) lines: Lines,
 }
 
-pub(super) fn import(settings: &Settings, output: &mut Output, findings: &mut Findings) {
-    let mut maxima = Vec::new();
+/// The setting that prevents a conversion, and the reason.
+pub(super) type Obstacle<'a> = (Option<&'a Setting>, &'static str);
+
+/// Converts the enabled listeners. EMQX 5 opens one of each type by default.
+pub(super) fn convert<'a>(node: &'a Installation, findings: &mut Findings) -> Vec<Listener<'a>> {
+    let (settings, mut listeners) = (&node.settings, Vec::new());
     for (kind, protocol, port) in KINDS {
-        let mut names = settings.items(&format!("listeners.{kind}"));
-        if !names.iter().any(|name| name == "default") {
-            names.push("default".to_owned());
+        let mut paths = settings.items(&format!("listeners.{kind}"));
+        let default = format!("listeners.{kind}.default");
+        if !node.is_version_4 && !paths.contains(&default) {
+            paths.push(default);
         }
-        for name in names {
-            let path = format!("listeners.{kind}.{name}");
-            let source = Source {
-                settings,
-                path,
-                protocol,
-                port,
-            };
-            let is_off = ["enable", "enabled"]
-                .iter()
-                .any(|key| source.value(key) == Some("false"));
-            if is_off {
+        for path in paths {
+            let is_deleted = settings
+                .first(&path)
+                .is_some_and(|first| first.value == "marked_for_deletion");
+            if is_deleted || !settings.is_enabled(&path, findings) {
+                settings.dismiss(&path);
                 continue;
             }
-            match source.lines(findings) {
-                Ok(lines) => {
-                    output.listeners.push(lines);
-                    maxima.push(
-                        source
-                            .value("max_connections")
-                            .and_then(|max| max.parse::<u64>().ok()),
-                    );
-                }
-                Err(problem) => {
-                    let text = format!("{problem}; the listener is left out");
-                    // Default listeners may not have been used at all, so a note is enough for
-                    // them.
-                    match settings.line_of(&source.path) {
-                        Some(line) => findings.warning(&settings.place(line), &source.path, text),
-                        None => findings.note(&settings.place(0), &source.path, text),
-                    }
-                }
+            let lines = Lines::default();
+            let mut listener = Listener { node, path, lines };
+            match listener.transport(protocol, port, findings) {
+                Ok(()) => listeners.push(listener),
+                Err(obstacle) => listener.leave_out(obstacle, findings),
             }
         }
     }
-    if let Some(line) = settings.line_of("listeners.quic") {
-        findings.warning(
-            &settings.place(line),
-            "listeners.quic",
-            "MQTT over QUIC is not supported",
-        );
+    for path in settings.items("listeners.quic") {
+        if let Some(first) = settings
+            .first(&path)
+            .filter(|_| settings.is_enabled(&path, findings))
+        {
+            findings.warning(&first.place, &path, "MQTT over QUIC is not supported");
+        }
+        settings.dismiss(&path);
     }
-    if let Some(sum) = maxima.into_iter().sum::<Option<u64>>().filter(|sum| *sum > 0) {
-        output.number("limits", "connections_max", sum);
-    }
-    if output.listeners.is_empty() {
-        let text =
-            "no listener could be converted, and without any, Flotilla would open its default listeners";
-        findings.error(&settings.place(0), "", text);
-    }
-    if output
-        .listeners
-        .iter()
-        .any(|lines| lines.get("client_ca").is_some())
-    {
-        // In EMQX, a client certificate is required in addition to the password.
-        output.section("auth").set("order", vec!["password"]);
-    }
+    listeners
 }
 
-impl Source<'_> {
-    fn value(&self, key: &str) -> Option<&str> {
-        self.settings.value(&format!("{}.{key}", self.path))
+impl<'a> Listener<'a> {
+    pub(super) fn get(&self, key: &str) -> Option<&'a Setting> {
+        self.node.settings.get(&format!("{}.{key}", self.path))
     }
 
-    fn place(&self) -> SourceLine {
-        self.settings
-            .place(self.settings.line_of(&self.path).unwrap_or_default())
+    /// The path of the listener's zone.
+    pub(super) fn zone(&self) -> String {
+        format!("zones.{}", self.get("zone").map_or("default", |zone| &zone.value))
     }
 
-    fn lines(&self, findings: &mut Findings) -> Result<Lines, String> {
-        if self.value("mountpoint").is_some_and(|mount| !mount.is_empty()) {
-            return Err("`mountpoint` is not supported: use tenants (`docs/tenants.md`)".to_owned());
+    /// A key below `mqtt`, which the listener's zone may override.
+    pub(super) fn mqtt(&self, key: &str) -> Option<&'a Setting> {
+        let paths = [
+            format!("{}.", self.path),
+            format!("{}.", self.zone()),
+            String::new(),
+        ];
+        // All are read, so that the overridden ones are accounted for.
+        let found = paths.map(|path| self.node.settings.get(&format!("{path}mqtt.{key}")));
+        found.into_iter().flatten().next()
+    }
+
+    pub(super) fn place(&self) -> &'a SourceLine {
+        let first = self.node.settings.first(&self.path);
+        first.map_or(&self.node.main, |first| &first.place)
+    }
+
+    pub(super) fn leave_out(&self, (setting, reason): Obstacle<'_>, findings: &mut Findings) {
+        let text = format!("{reason}; the listener is left out");
+        match (setting, self.node.settings.first(&self.path)) {
+            (Some(setting), _) => findings.warning(&setting.place, &setting.key, text),
+            (None, Some(first)) => findings.warning(&first.place, &self.path, text),
+            // A default listener may not have been used at all.
+            (None, None) => findings.note(&self.node.main, &self.path, text),
         }
-        if self
-            .value("access_rules.0")
-            .is_some_and(|rule| rule != "allow all")
-        {
-            return Err(
-                "`access_rules` is not supported: use `address=` in access rules, or a firewall".to_owned(),
-            );
-        }
-        let own_users = format!("{}.authentication", self.path);
-        if self.value("enable_authn") == Some("false") || self.settings.line_of(&own_users).is_some() {
-            return Err(
-                "authentication settings of single listeners are not converted: see \
-                        `password_file` and `auth_order` of a listener"
-                    .to_owned(),
-            );
-        }
-        let address = self.address()?;
-        let mut lines = Lines::default();
-        lines.set("protocol", self.protocol);
-        lines.set("bind", address.to_string());
-        if self.protocol.starts_with("ws") {
-            lines.set("path", self.value("websocket.mqtt_path").unwrap_or("/mqtt"));
-        }
-        if ["tls", "wss"].contains(&self.protocol) {
-            self.encryption(&mut lines)?;
+        self.node.settings.dismiss(&self.path);
+    }
+
+    /// A switch, if it is on.
+    fn switched_on(&self, key: &str, findings: &mut Findings) -> Option<&'a Setting> {
+        self.get(key).filter(|switch| switch.flag(findings))
+    }
+
+    /// The values of a list, or of a text with commas.
+    fn list(&self, key: &str) -> Vec<&'a str> {
+        let (settings, path) = (&self.node.settings, format!("{}.{key}", self.path));
+        let items = settings.items(&path).into_iter().chain([path]);
+        let values = items.filter_map(|item| settings.value(&item));
+        let values = values.flat_map(|value| value.split(',')).map(str::trim);
+        values.filter(|value| !["", LIST].contains(value)).collect()
+    }
+
+    fn transport(&mut self, protocol: &str, port: u16, findings: &mut Findings) -> Result<(), Obstacle<'a>> {
+        self.check_restrictions()?;
+        let address = match self.get("bind") {
+            Some(bind) => {
+                address(&bind.value).ok_or((Some(bind), "write a port, or an IP address with a port"))?
+            }
+            None => SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)),
+        };
+        self.lines.set("protocol", protocol);
+        self.lines.set("bind", address.to_string());
+        if ["tls", "wss"].contains(&protocol) {
+            self.encryption(findings)?;
         } else if !address.ip().is_loopback() {
-            lines.set("insecure", true);
+            self.lines.set("insecure", true);
             let text = "messages and passwords are sent unencrypted, as before";
-            findings.note(&self.place(), &self.path, text);
+            findings.note(self.place(), &self.path, text);
         }
-        if self.value("proxy_protocol") == Some("true") {
-            lines.set("proxy_protocol", "required");
+        if protocol.starts_with("ws") {
+            self.websocket(findings)?;
+        }
+        if let Some(proxy) = self.switched_on("proxy_protocol", findings) {
+            self.lines.set("proxy_protocol", "required");
             let text = "only accepted from this machine: add the addresses of your proxies to \
                         `proxy_trusted` of the listener";
-            findings.warning(&self.place(), "proxy_protocol", text);
-        }
-        lines.set("allow_anonymous", false);
-        Ok(lines)
-    }
-
-    fn encryption(&self, lines: &mut Lines) -> Result<(), String> {
-        let path = |key: &str| {
-            self.value(&format!("ssl_options.{key}"))
-                .map(|path| self.settings.path(path))
-        };
-        let (Some(cert), Some(key)) = (path("certfile"), path("keyfile")) else {
-            return Err(
-                "EMQX uses its example certificate, whose key is public: set `certfile` and `keyfile`"
-                    .to_owned(),
-            );
-        };
-        lines.path("cert", &cert);
-        lines.path("key", &key);
-        if self.value("ssl_options.verify") == Some("verify_peer") {
-            let ca = path("cacertfile")
-                .ok_or("`verify_peer` needs `cacertfile`, the CA of the client certificates")?;
-            lines.path("client_ca", &ca);
-            if self.value("ssl_options.fail_if_no_peer_cert") != Some("true") {
-                lines.set("client_certificate", "optional");
-            }
+            findings.warning(&proxy.place, &proxy.key, text);
         }
         Ok(())
     }
 
-    /// Parses `bind`: `1883`, `:1883` or `ADDRESS:1883`.
-    fn address(&self) -> Result<SocketAddr, String> {
-        let Some(bind) = self.value("bind") else {
-            return Ok(SocketAddr::from((Ipv4Addr::UNSPECIFIED, self.port)));
-        };
-        let port = bind.strip_prefix(':').unwrap_or(bind).parse::<u16>();
-        let address = port.map(|port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
-        address
-            .or_else(|_| bind.parse())
-            .map_err(|_| format!("`bind = {bind}` is neither a port nor an address with a port"))
+    fn check_restrictions(&self) -> Result<(), Obstacle<'a>> {
+        let settings = &self.node.settings;
+        let mut mounts = [self.get("mountpoint"), self.mqtt("mountpoint")]
+            .into_iter()
+            .flatten();
+        if let Some(mount) = mounts.find(|mount| !mount.value.is_empty()) {
+            return Err((Some(mount), "not supported: use tenants (`docs/tenants.md`)"));
+        }
+        let rules = format!("{}.access_rules", self.path);
+        if self.list("access_rules").iter().any(|rule| *rule != "allow all") {
+            let reason = "not supported: use `address=` in access rules, or a firewall";
+            return Err((settings.first(&rules), reason));
+        }
+        let own = settings.items(&format!("{}.authentication", self.path));
+        let reason = "not converted: see `password_file` and `auth_order` of a listener";
+        own.first()
+            .map_or(Ok(()), |own| Err((settings.first(own), reason)))
     }
+
+    fn encryption(&mut self, findings: &mut Findings) -> Result<(), Obstacle<'a>> {
+        let versions = self.list("ssl_options.versions");
+        if !versions.is_empty() && !versions.contains(&"tlsv1.2") {
+            return Err((self.get("ssl_options.versions"), "TLS 1.2 cannot be turned off"));
+        }
+        let (Some(cert), Some(key)) = (self.get("ssl_options.certfile"), self.get("ssl_options.keyfile"))
+        else {
+            let reason =
+                "EMQX uses its example certificate, whose key is public: set `certfile` and `keyfile`";
+            return Err((None, reason));
+        };
+        let mut files = vec![("cert", cert), ("key", key)];
+        files.extend(self.client_ca(findings)?.map(|ca| ("client_ca", ca)));
+        for (name, file) in files {
+            let path = self.node.folders.resolve(&file.value);
+            if !path.exists() {
+                let text = "file not found: create it, or name another one in the new configuration";
+                findings.warning(&file.place, &file.key, text);
+            }
+            self.lines.path(name, &path);
+        }
+        Ok(())
+    }
+
+    /// The file with the CA of client certificates, if they are verified.
+    fn client_ca(&mut self, findings: &mut Findings) -> Result<Option<&'a Setting>, Obstacle<'a>> {
+        let ca = self.get("ssl_options.cacertfile");
+        let is_required = self
+            .switched_on("ssl_options.fail_if_no_peer_cert", findings)
+            .is_some();
+        let crl = self.switched_on("ssl_options.enable_crl_check", findings);
+        let depth = self.get("ssl_options.depth");
+        let usage = self.get("ssl_options.verify_peer_ext_key_usage");
+        let verify = self.get("ssl_options.verify");
+        match verify.map(|verify| verify.value.as_str()) {
+            None | Some("verify_none") => return Ok(None),
+            Some("verify_peer") => {}
+            Some(_) => return Err((verify, "write `verify_peer` or `verify_none`")),
+        }
+        if crl.is_some() {
+            let reason = "revocation lists are not downloaded: save them in a file, and name it in \
+                          `client_crl` of a listener (`docs/tls.md`)";
+            return Err((crl, reason));
+        }
+        if depth.is_some_and(|depth| {
+            !depth
+                .value
+                .parse()
+                .is_ok_and(|depth: u32| depth >= CHAIN_DEPTH_MAX)
+        }) {
+            return Err((depth, "the length of certificate chains cannot be limited"));
+        }
+        if usage.is_some_and(|usage| !usage.value.is_empty()) {
+            return Err((usage, "extended key usages cannot be required"));
+        }
+        if !is_required {
+            self.lines.set("client_certificate", "optional");
+        }
+        let reason = "`verify_peer` needs `cacertfile`, the CA of the client certificates";
+        ca.map(Some).ok_or((verify, reason))
+    }
+
+    fn websocket(&mut self, findings: &mut Findings) -> Result<(), Obstacle<'a>> {
+        let path = self
+            .get("websocket.mqtt_path")
+            .map_or("/mqtt", |path| &path.value);
+        self.lines.set("path", path);
+        let origins = self.list("websocket.check_origins");
+        let absence = self.get("websocket.allow_origin_absence");
+        for header in ["websocket.proxy_address_header", "websocket.proxy_port_header"] {
+            if let Some(header) = self.get(header) {
+                let text = "not converted: see `proxy_trusted` of the listener";
+                findings.note(&header.place, &header.key, text);
+            }
+        }
+        let Some(check) = self.switched_on("websocket.check_origin_enable", findings) else {
+            let text =
+                "web pages from other hosts cannot connect: add them to `allowed_origins` of the listener";
+            findings.note(self.place(), &self.path, text);
+            return Ok(());
+        };
+        if absence.is_some_and(|absence| !absence.flag(findings)) {
+            return Err((absence, "clients without an origin cannot be refused"));
+        }
+        self.lines.set("allowed_origins", origins);
+        findings.warning(
+            &check.place,
+            &check.key,
+            "pages from the broker's own host can connect as well",
+        );
+        Ok(())
+    }
+}
+
+/// Parses `1883`, `:1883` or `ADDRESS:1883`. An IPv6 address may lack its brackets.
+fn address(bind: &str) -> Option<SocketAddr> {
+    let (host, port) = bind.rsplit_once(':').unwrap_or(("", bind));
+    let host: IpAddr = match host.trim_matches(['[', ']']) {
+        "" => Ipv4Addr::UNSPECIFIED.into(),
+        "localhost" => Ipv4Addr::LOCALHOST.into(),
+        host => host.parse().ok()?,
+    };
+    Some(SocketAddr::new(host, port.parse().ok()?))
 }

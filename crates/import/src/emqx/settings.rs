@@ -1,76 +1,120 @@
-//! Access to the values of an `emqx.conf` by their paths.
+//! The values of a configuration by their paths in EMQX 5, such as `listeners.tcp.default.bind`.
+//!
+//! Reading a value marks it as accounted for. The rest is judged by the table in `keys`, so no value
+//! is dropped silently.
 
-use std::path::{Path, PathBuf};
+use std::cell::Cell;
+use std::collections::BTreeMap;
 
-use anyhow::anyhow;
+use super::super::findings::{Findings, SourceLine};
 
-use super::super::findings::SourceLine;
-use super::hocon::{self, Setting};
+/// The value of a list's own path. Its items are numbered from 1, as in EMQX.
+pub(super) const LIST: &str = "[]";
 
-pub(super) struct Settings {
-    file: PathBuf,
-    list: Vec<Setting>,
+#[derive(Debug)]
+pub(super) struct Setting {
+    /// The key as the file has it. It differs from the path in EMQX 4.
+    pub(super) key: String,
+    pub(super) value: String,
+    pub(super) place: SourceLine,
+    is_accounted: Cell<bool>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Settings(BTreeMap<String, Setting>);
+
+impl Setting {
+    pub(super) fn new(key: &str, value: &str, place: SourceLine) -> Self {
+        Self {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            place,
+            is_accounted: Cell::new(false),
+        }
+    }
+
+    /// Parses a switch. Anything else is an error, since it may hide a restriction.
+    pub(super) fn flag(&self, findings: &mut Findings) -> bool {
+        let is_on = ["true", "on"].contains(&self.value.as_str());
+        if !is_on && !["false", "off"].contains(&self.value.as_str()) {
+            findings.error(&self.place, &self.key, "write `true` or `false`");
+        }
+        is_on
+    }
 }
 
 impl Settings {
-    pub(super) fn read(file: &Path) -> anyhow::Result<Self> {
-        let text = text_file::read(file)?;
-        let list =
-            hocon::read(&text).map_err(|(line, problem)| anyhow!("{}:{line}: {problem}", file.display()))?;
-        Ok(Self {
-            file: file.to_owned(),
-            list,
-        })
+    /// Sets a value. It replaces everything that was at or below its path.
+    pub(super) fn set(&mut self, path: &str, setting: Setting) {
+        self.unset(path);
+        // An object replaces a plain value, and changes single items of a list.
+        for (end, _) in path.match_indices('.') {
+            if self.0.get(&path[..end]).is_some_and(|outer| outer.value != LIST) {
+                self.0.remove(&path[..end]);
+            }
+        }
+        self.0.insert(path.to_owned(), setting);
     }
 
-    /// Finds a value. If it is set more than once, the last one wins.
-    pub(super) fn setting(&self, path: &str) -> Option<&Setting> {
-        self.list.iter().rev().find(|setting| setting.path == path)
+    pub(super) fn unset(&mut self, path: &str) {
+        let below: Vec<String> = self.below(path).map(|(path, _)| path.clone()).collect();
+        for path in below.iter().map(String::as_str).chain([path]) {
+            self.0.remove(path);
+        }
+    }
+
+    pub(super) fn get(&self, path: &str) -> Option<&Setting> {
+        self.0.get(path).inspect(|setting| setting.is_accounted.set(true))
     }
 
     pub(super) fn value(&self, path: &str) -> Option<&str> {
-        self.setting(path).map(|setting| setting.value.as_str())
+        self.get(path).map(|setting| setting.value.as_str())
     }
 
-    /// The line of the first value below a path.
-    pub(super) fn line_of(&self, path: &str) -> Option<usize> {
-        let is_below = |setting: &&Setting| {
-            let rest = setting.path.strip_prefix(path);
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-        };
-        self.list.iter().find(is_below).map(|setting| setting.line)
+    /// Whether the object at a path is enabled, which is the default.
+    pub(super) fn is_enabled(&self, path: &str, findings: &mut Findings) -> bool {
+        let switches = ["enable", "enabled"].map(|key| self.get(&format!("{path}.{key}")));
+        switches.into_iter().flatten().all(|switch| switch.flag(findings))
     }
 
-    /// The names directly below a path, without duplicates.
+    /// The first value at or below a path, without accounting for it.
+    pub(super) fn first(&self, path: &str) -> Option<&Setting> {
+        let below = self.below(path).map(|(_, setting)| setting);
+        let all = self.0.get(path).into_iter().chain(below);
+        all.min_by_key(|setting| setting.place.line)
+    }
+
+    /// The paths directly below a path: the items of a list in order, or the keys of an object.
     pub(super) fn items(&self, path: &str) -> Vec<String> {
-        let mut items: Vec<String> = Vec::new();
-        for setting in &self.list {
-            let rest = setting
-                .path
-                .strip_prefix(path)
-                .and_then(|rest| rest.strip_prefix('.'));
-            let item = rest.and_then(|rest| rest.split('.').next());
-            if let Some(item) = item.filter(|item| !items.iter().any(|known| known == item)) {
-                items.push(item.to_owned());
-            }
+        if let Some(list) = self.0.get(path).filter(|list| list.value == LIST) {
+            list.is_accounted.set(true);
         }
-        items
+        let mut names: Vec<&str> = self
+            .below(path)
+            .filter_map(|(below, _)| below[path.len() + 1..].split('.').next())
+            .collect();
+        names.sort_by_key(|name| (name.parse::<u64>().ok(), *name));
+        names.dedup();
+        names.iter().map(|name| format!("{path}.{name}")).collect()
     }
 
-    pub(super) fn place(&self, line: usize) -> SourceLine {
-        SourceLine::new(&self.file, line)
+    /// Accounts for everything below a path that has no effect in the result.
+    pub(super) fn dismiss(&self, path: &str) {
+        self.get(path);
+        self.below(path)
+            .for_each(|(_, setting)| setting.is_accounted.set(true));
     }
 
-    /// Resolves a file name as EMQX does: `${EMQX_ETC_DIR}` is the folder of the imported file, and
-    /// relative names are looked up from its parent folder first.
-    pub(super) fn path(&self, text: &str) -> PathBuf {
-        let file = std::path::absolute(&self.file).unwrap_or_else(|_| self.file.clone());
-        let folder = file.parent().unwrap_or(Path::new("/"));
-        let text = text.replace("${EMQX_ETC_DIR}", &folder.display().to_string());
-        let from_home = folder.parent().map(|home| home.join(&text));
-        match from_home.filter(|path| path.exists()) {
-            Some(path) => path,
-            None => folder.join(text.strip_prefix("etc/").unwrap_or(&text)),
-        }
+    /// The values that nothing has read, in the order of their files.
+    pub(super) fn unaccounted(&self) -> Vec<(&str, &Setting)> {
+        let all = self.0.iter().map(|(path, setting)| (path.as_str(), setting));
+        let mut rest: Vec<_> = all.filter(|(_, setting)| !setting.is_accounted.get()).collect();
+        rest.sort_by_key(|(_, setting)| (setting.place.file.clone(), setting.place.line));
+        rest
+    }
+
+    fn below(&self, path: &str) -> impl Iterator<Item = (&String, &Setting)> + use<'_> {
+        // `/` is the character behind `.`.
+        self.0.range(format!("{path}.")..format!("{path}/"))
     }
 }

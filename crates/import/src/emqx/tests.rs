@@ -1,113 +1,128 @@
-//! Whole folders of EMQX, and what becomes of them.
+//! Folders of EMQX, and what their clients may do after the import.
 
-use std::path::PathBuf;
+mod configuration;
+mod passwords;
+mod rules;
 
-use config::AuthMethod;
+use access::Principal;
+use access::password::PasswordFile;
+use access::rules::Rules;
+use config::Config;
+use mqtt_topic::{TopicFilter, TopicName};
 use tempfile::TempDir;
 
 use super::super::findings::Severity;
+use super::super::output::Destination;
 use super::*;
 
-const USERS: &str = "user_id,password,is_superuser\nanna,secret,true\ndora,secret,false\n";
+const USERS: (&str, &str) = (
+    "users",
+    "user_id,password_hash,is_superuser\nanna,$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW,false\n",
+);
 
-fn folder(files: &[(&str, &str)]) -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    for (name, text) in files {
-        std::fs::write(folder.path().join(name), text).unwrap();
-    }
-    folder
+struct Imported {
+    home: TempDir,
+    output: Output,
+    findings: String,
+    worst: Option<Severity>,
 }
 
-fn import_in(folder: &TempDir, users: bool) -> (Output, Findings) {
-    let path = |name: &str| folder.path().join(name);
-    let (conf, users_path) = (path("emqx.conf"), path("users.csv"));
-    let files = Files {
+/// Imports `etc/emqx.conf` among further files. The file `users` is passed as `--users`.
+fn try_import(conf: &str, files: &[(&str, &str)]) -> anyhow::Result<Imported> {
+    let home = tempfile::tempdir()?;
+    for (name, text) in files.iter().chain([&("etc/emqx.conf", conf)]) {
+        let path = home.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap())?;
+        std::fs::write(path, text)?;
+    }
+    certs::test_files::write_certificates(&home.path().join("etc"));
+    let (conf, users) = (home.path().join("etc/emqx.conf"), home.path().join("users"));
+    let (mut output, mut findings) = import(&Files {
         conf: Some(&conf),
-        users: users.then_some(&users_path),
+        users: users.exists().then_some(&users),
         acl: None,
-    };
-    import(&files).unwrap()
+    })?;
+    output.place_access(Destination::Folder, &mut findings);
+    let (findings, worst) = (findings.to_string(), findings.worst());
+    Ok(Imported {
+        home,
+        output,
+        findings,
+        worst,
+    })
 }
 
-#[test]
-fn listeners_users_and_rules_are_taken_over() {
-    let conf = "listeners.tcp.default { bind = 1884, max_connections = 100 }\n\
-        listeners.ssl.default {\n bind = \"127.0.0.1:8884\"\n max_connections = 200\n ssl_options {\n certfile = \"${EMQX_ETC_DIR}/cert.pem\"\n\
-        keyfile = \"etc/key.pem\"\n cacertfile = \"ca.pem\"\n verify = verify_peer\n fail_if_no_peer_cert = true\n }\n}\n\
-        listeners.ws.default.enable = false\nlisteners.wss.default.enable = false\n";
-    let acl = "{allow, {user, \"dora\"}, all, [\"d/#\"]}.\n{deny, all}.\n";
-    let folder = folder(&[("emqx.conf", conf), ("users.csv", USERS), ("acl.conf", acl)]);
-    let (mut output, findings) = import_in(&folder, true);
-    assert_eq!(findings.worst(), Some(Severity::Note), "{findings}");
-    for file in &output.files {
-        std::fs::write(folder.path().join(file.name), &file.text).unwrap();
+fn imported(conf: &str, files: &[(&str, &str)]) -> Imported {
+    try_import(conf, files).unwrap()
+}
+
+impl Imported {
+    /// Asserts the exit code 0.
+    #[track_caller]
+    fn clean(self) -> Self {
+        assert!(self.worst <= Some(Severity::Note), "{}", self.findings);
+        self
     }
-    certs::test_files::write_certificates(folder.path());
-    let toml = output.configuration(folder.path());
-    let config = flotilla_server::check_configuration(&PathBuf::from("flotilla.toml"), &toml);
-    let config = config.unwrap_or_else(|mistakes| panic!("{mistakes}\n{toml}"));
-    let binds: Vec<String> = config.listeners.iter().map(|one| one.bind.to_string()).collect();
-    assert_eq!(binds, ["0.0.0.0:1884", "127.0.0.1:8884"]);
-    assert!(
-        config
-            .listeners
-            .iter()
-            .all(|one| one.allow_anonymous == Some(false))
-    );
-    assert!(config.listeners[1].demands_certificates());
-    assert_eq!(config.auth.order, [AuthMethod::Password]);
-    assert_eq!(config.limits.connections_max, 300);
-    let rules = &output
-        .files
-        .iter()
-        .find(|file| file.name == "rules")
-        .unwrap()
-        .text;
-    assert!(
-        rules.contains("\nallow all # user=anna\n"),
-        "superusers come first: {rules}"
-    );
-}
 
-#[test]
-fn a_default_listener_with_the_example_certificate_is_not_opened() {
-    let (output, findings) = import_in(&folder(&[("emqx.conf", "node.name = \"a@b\"\n")]), false);
-    assert_eq!(output.listeners.len(), 2, "tcp and ws");
-    assert!(findings.to_string().contains("example certificate"), "{findings}");
-    assert!(
-        findings.to_string().contains("no client can connect"),
-        "{findings}"
-    );
-}
-
-#[test]
-fn a_listener_that_would_let_in_others_than_before_is_left_out() {
-    for line in [
-        "mountpoint = \"${clientid}/\"",
-        "enable_authn = false",
-        "access_rules = [\"allow 10.0.0.0/8\", \"deny all\"]",
-        "authentication = [{backend = http}]",
-        "bind = everywhere",
-    ] {
-        let conf = format!("listeners.tcp.default {{ {line} }}\n");
-        let (output, findings) = import_in(&folder(&[("emqx.conf", &conf)]), false);
-        assert_eq!(output.listeners.len(), 1, "{line}");
+    #[track_caller]
+    fn reports(&self, severity: &str, words: &str) {
+        let is_it = |line: &str| line.contains(&format!(": {severity}: ")) && line.contains(words);
         assert!(
-            findings
-                .to_string()
-                .contains("conf:1: warning: `listeners.tcp.default`"),
-            "{findings}"
+            self.findings.lines().any(is_it),
+            "no {severity} with {words}:\n{}",
+            self.findings
         );
     }
-}
 
-#[test]
-fn a_source_of_rules_that_is_not_there_is_an_error() {
-    let conf = "authorization { sources = [ {type = mysql}, {type = http, enable = false} ] }\n";
-    let (_, findings) = import_in(&folder(&[("emqx.conf", conf)]), false);
-    assert_eq!(findings.worst(), Some(Severity::Error));
-    assert!(
-        findings.to_string().contains("emqx.conf:1: error: `mysql`"),
-        "{findings}"
-    );
+    /// The result, which has to be valid.
+    fn config(&mut self) -> Config {
+        let folder = self.home.path().join("new");
+        std::fs::create_dir_all(&folder).unwrap();
+        for file in &self.output.files {
+            std::fs::write(folder.join(&file.name), &file.text).unwrap();
+        }
+        let toml = self.output.configuration(&folder);
+        let config = flotilla_server::check_configuration(Path::new("flotilla.toml"), &toml);
+        config.unwrap_or_else(|mistakes| panic!("{mistakes}\n{toml}"))
+    }
+
+    fn file(&self, name: &str) -> &str {
+        &self
+            .output
+            .files
+            .iter()
+            .find(|file| file.name == name)
+            .unwrap()
+            .text
+    }
+
+    fn logs_in(&self, user: &str, password: &str) -> bool {
+        let file = PasswordFile::parse(self.file("users"), [0; 32]).unwrap();
+        file.check(user).run(password.as_bytes())
+    }
+
+    /// Whether a user on another machine may do `pub TOPIC` or `sub FILTER`.
+    fn may(&self, user: &str, operation: &str) -> bool {
+        let mut client = Principal::anonymous("device", [192, 0, 2, 1].into());
+        client.user = Some(user.to_owned());
+        let permissions = Rules::parse(self.file("rules")).unwrap().permissions(&client);
+        match operation.split_once(' ').unwrap() {
+            ("pub", topic) => permissions.may_publish(&TopicName::parse(topic.into()).unwrap()),
+            (_, filter) => permissions.may_subscribe(&TopicFilter::parse(filter.into()).unwrap()),
+        }
+    }
+
+    #[track_caller]
+    fn decides(&self, user: &str, allowed: &[&str], denied: &[&str]) {
+        for (operations, expected) in [(allowed, true), (denied, false)] {
+            for operation in operations {
+                assert_eq!(
+                    self.may(user, operation),
+                    expected,
+                    "{operation}\n{}",
+                    self.file("rules")
+                );
+            }
+        }
+    }
 }

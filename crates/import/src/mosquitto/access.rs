@@ -39,12 +39,14 @@ impl Import {
     }
 
     fn access(&mut self, line: &Line<'_>, listener: usize) -> Result<bool, String> {
+        if line.key == "per_listener_settings" {
+            return self.per_listener_settings(line.boolean()?).map(|()| true);
+        }
         let security = match self.per_listener {
             true => &mut self.listeners[listener].security,
             false => &mut self.security,
         };
         match line.key {
-            "per_listener_settings" => self.per_listener = line.boolean()?,
             "allow_anonymous" => security.allow_anonymous = Some(line.boolean()?),
             "password_file" | "acl_file" => {
                 let named = NamedFile {
@@ -74,10 +76,10 @@ impl Import {
                     self.findings.warning(&line.place, line.key, text);
                 }
             }
-            "plugin" | "auth_plugin" | "global_plugin" if line.text().contains("dynamic_security") => {
+            "plugin" | "auth_plugin" | "global_plugin" if is_plugin(line, "mosquitto_dynamic_security") => {
                 security.plugin = Some(line.place.clone());
             }
-            "plugin" | "auth_plugin" | "global_plugin" => self.plugin(line),
+            "plugin" | "auth_plugin" | "global_plugin" | "plugin_load" => self.plugin(line),
             "plugin_opt_config_file" | "auth_opt_config_file" if security.plugin.is_some() => {
                 security.dynamic_security = Some(NamedFile {
                     place: line.place.clone(),
@@ -90,8 +92,21 @@ impl Import {
         Ok(true)
     }
 
+    fn per_listener_settings(&mut self, is_on: bool) -> Result<(), String> {
+        let mut all = self
+            .listeners
+            .iter()
+            .map(|one| &one.security)
+            .chain([&self.security]);
+        if is_on != self.per_listener && all.any(|security| *security != Security::default()) {
+            return Err("move it above the options for users and rules, which would be lost".to_owned());
+        }
+        self.per_listener = is_on;
+        Ok(())
+    }
+
     fn plugin(&mut self, line: &Line<'_>) {
-        if line.text().contains("persist") {
+        if is_plugin(line, "mosquitto_persist") {
             return;
         }
         let text = "authentication plugins are not supported: use `auth.jwt_keys` or `[auth.http]` \
@@ -99,4 +114,10 @@ impl Import {
                     the file";
         self.findings.error(&line.place, line.key, text);
     }
+}
+
+/// Whether the name of the plugin's file begins like this. Its directories say nothing about it.
+fn is_plugin(line: &Line<'_>, name: &str) -> bool {
+    let file = line.text().rsplit(['/', '\\']).next().unwrap_or_default();
+    file.starts_with(name)
 }

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use access::password::{PasswordHash, check_user_name};
+use access::password::PasswordHash;
 use anyhow::Context;
 use serde::Deserialize;
 
-use super::super::findings::{Findings, LineFinder, SourceLine};
-use super::super::output::{Output, OwnFile};
+use super::super::findings::{Findings, LineFinder, Severity, SourceLine};
+use super::super::output::{Output, User};
 use super::super::rules_text::{Action, RulesText, Unwritable};
 
 mod decisions;
@@ -94,20 +94,34 @@ fn lowest() -> i64 {
     -1
 }
 
-/// Converts the file into a password file and a rules file.
+/// Converts the file into users and rules.
 ///
 /// # Errors
 /// The file cannot be read or parsed.
 pub(super) fn import(path: &Path, output: &mut Output, findings: &mut Findings) -> anyhow::Result<()> {
     let text = text_file::read(path)?;
     let file: File = serde_json::from_str(&text).with_context(|| path.display().to_string())?;
-    let mut users = String::new();
+    let mut users = Vec::new();
     let mut lines = LineFinder::new(&text);
     for client in &file.clients {
-        let line = lines.find(&client.username);
-        match client.line() {
-            Ok(line) => users.push_str(&line),
-            Err(problem) => findings.warning(&SourceLine::new(path, line), &client.username, problem),
+        let (name, place) = (
+            &client.username,
+            SourceLine::new(path, lines.find(&client.username)),
+        );
+        match client.hash() {
+            Ok(hash) => users.push(User::new(name, hash, &place)),
+            Err(problem) => findings.warning(&place, name, problem),
+        }
+        if client.clientid.is_some() && !client.disabled {
+            let text = "with another `clientid`, the user can connect, but neither publish nor subscribe: \
+                        see `auth.client_ids`";
+            findings.warning(&place, name, text);
+        }
+    }
+    for role in &file.roles {
+        let place = SourceLine::new(path, LineFinder::new(&text).find(&role.rolename));
+        for (severity, text) in role.acls.iter().filter_map(Acl::difference) {
+            findings.add(severity, &place, &role.rolename, text);
         }
     }
     let rules = file.rules(&mut |name, problem| {
@@ -117,22 +131,47 @@ pub(super) fn import(path: &Path, output: &mut Output, findings: &mut Findings) 
     findings.note(
         &SourceLine::new(path, 0),
         "",
-        "users and rules become files, and there is no `$CONTROL` topic: change users with \
-         `flotilla passwd` and rules with an editor. Running nodes reload both",
+        "there is no `$CONTROL` topic: change users and rules with `flotilla ctl`, or in their files",
     );
-    let mut add = |name, key, text| output.files.push(OwnFile { name, key, text });
-    add("users", ("auth", "password_file"), users);
-    add("rules", ("access", "rules"), rules.text("dynamic-security.json"));
+    output.users = Some(users);
+    output.rules = Some(rules.text("dynamic-security.json"));
     Ok(())
 }
 
+impl Acl {
+    /// The finding for an ACL that no rule can express.
+    fn difference(&self) -> Option<(Severity, &'static str)> {
+        match self.acltype.as_str() {
+            "subscribeLiteral" if self.topic.contains(['+', '#']) => Some(match self.allow {
+                true => (
+                    Severity::Warning,
+                    "`subscribeLiteral` with wildcards also allows the filters within it",
+                ),
+                false => (
+                    Severity::Error,
+                    "`subscribeLiteral` cannot deny a filter without its topics: use `subscribePattern`",
+                ),
+            }),
+            "unsubscribeLiteral" | "unsubscribePattern" if !self.allow => {
+                Some((Severity::Warning, "clients can always unsubscribe"))
+            }
+            "publishClientSend"
+            | "publishClientReceive"
+            | "subscribeLiteral"
+            | "subscribePattern"
+            | "unsubscribeLiteral"
+            | "unsubscribePattern" => None,
+            _ => Some((Severity::Error, "unknown `acltype`, so it may restrict clients")),
+        }
+    }
+}
+
 impl Client {
-    /// Formats the client as a line of a password file. The error is the reason why it is left out.
-    fn line(&self) -> Result<String, &'static str> {
+    /// The hash as in a password file. The error is the reason why the client is left out.
+    fn hash(&self) -> Result<String, &'static str> {
         if self.disabled {
             return Err("is disabled: left out");
         }
-        check_user_name(&self.username)?;
         let hash = match (&self.encoded_password, &self.salt, &self.password) {
             (Some(encoded), _, _) => encoded.clone(),
             (None, Some(salt), Some(password)) => {
@@ -141,7 +180,7 @@ impl Client {
             _ => return Err("has no password: left out"),
         };
         PasswordHash::parse(&hash)?;
-        Ok(format!("{}:{hash}\n", self.username))
+        Ok(hash)
     }
 }
 
@@ -162,44 +201,53 @@ impl File {
                         vec![("group", name)]
                     }
                 };
-                decisions.write(&mut rules, &conditions)
+                decisions.write(&mut rules, &conditions)?;
+                match members[0].clientid {
+                    Some(_) => self.close_for_other_ids(&mut rules, &conditions),
+                    None => Ok(()),
+                }
             };
-            if let Err(Unwritable(text)) = write() {
-                refuse(
-                    &members[0].username,
-                    format!("`{text}` contains characters that are not possible in a rule"),
-                );
+            if let Err(problem) = write() {
+                refuse(&members[0].username, problem.to_string());
             }
         }
         let anonymous = self.anonymous_group.as_ref();
         let group = anonymous.and_then(|name| self.groups.iter().find(|group| group.groupname == *name));
         if let Some(group) = group {
             let decisions = Decisions::new(&self.acls(&ranked(&group.roles)), self.default_access);
-            if let Err(Unwritable(text)) = decisions.write(&mut rules, &[("anonymous", String::new())]) {
-                refuse(
-                    &group.groupname,
-                    format!("`{text}` contains characters that are not possible in a rule"),
-                );
+            if let Err(problem) = decisions.write(&mut rules, &[("anonymous", String::new())]) {
+                refuse(&group.groupname, problem.to_string());
             }
         }
-        self.default_rules(&mut rules);
+        // Cannot fail: the topics are valid.
+        let _ = self.default_rules(&mut rules, &[]);
         rules
     }
 
     /// Adds the default rules, which apply if no role decides.
-    fn default_rules(&self, rules: &mut RulesText) {
+    fn default_rules(&self, rules: &mut RulesText, conditions: &[(&str, String)]) -> Result<(), Unwritable> {
         let access = self.default_access;
-        let mut allow = |action, topic| {
-            // Cannot fail: these topics are valid.
-            let _ = rules.rule(true, action, topic, &[]);
-        };
         if access.publish_client_send {
-            allow(Action::Publish, "#");
+            rules.rule(true, Action::Publish, "#", conditions)?;
         }
         if access.subscribe && access.publish_client_receive {
-            allow(Action::Subscribe, "#");
-            allow(Action::Subscribe, "$SYS/#");
+            rules.rule(true, Action::Subscribe, "#", conditions)?;
+            rules.rule(true, Action::Subscribe, "$SYS/#", conditions)?;
         }
+        Ok(())
+    }
+
+    /// Keeps the default rules from a user with another client id. `conditions` are its name and
+    /// its client id.
+    fn close_for_other_ids(
+        &self,
+        rules: &mut RulesText,
+        conditions: &[(&str, String)],
+    ) -> Result<(), Unwritable> {
+        self.default_rules(rules, conditions)?;
+        ["#", "$SYS/#"]
+            .iter()
+            .try_for_each(|topic| rules.rule(false, Action::Both, topic, &conditions[..1]))
     }
 
     /// Groups clients with the same roles and groups, and returns the names of these with the

@@ -100,9 +100,11 @@ impl Import {
     /// that sessions expire by default.
     pub(super) fn finish_limits(&mut self, listeners: &[&Listener]) {
         let file = SourceLine::new(&self.main, 0);
-        // The highest value, so that no client is refused that was accepted before.
-        let qos_max = listeners.iter().map(|one| one.qos_max.unwrap_or(2)).max();
-        if let Some(qos_max) = qos_max.filter(|qos| *qos < 2) {
+        if let Some(qos_max) = listeners.iter().filter_map(|one| one.qos_max).min() {
+            if listeners.iter().any(|one| one.qos_max != Some(qos_max)) {
+                let text = "differs between listeners: the lowest value counts for all";
+                self.findings.warning(&file, "max_qos", text);
+            }
             self.output.number("mqtt", "maximum_qos", qos_max.into());
         }
         let maxima = || listeners.iter().map(|one| one.connections_max);

@@ -33,6 +33,8 @@ pub(super) struct Listener {
     /// `None` for no limit.
     pub(super) connections_max: Option<u32>,
     pub(super) qos_max: Option<u8>,
+    /// `listener_allow_anonymous`, which overrides `allow_anonymous`.
+    pub(super) allows_anonymous: Option<bool>,
     /// Users and rules, used with `per_listener_settings`.
     pub(super) security: Security,
     /// The line that prevents the conversion, its option and the reason. The listener is left out
@@ -70,6 +72,7 @@ impl Listener {
             "protocol" => match line.word() {
                 "mqtt" => self.is_websocket = false,
                 "websockets" => self.is_websocket = true,
+                "http_api" => self.leave_out(line, "not supported: the admin listener has the HTTP API"),
                 word => return Err(format!("`{word}` is not supported: use `mqtt` or `websockets`")),
             },
             "websockets_origin" => self.origins.push(line.word().to_owned()),
@@ -77,6 +80,7 @@ impl Listener {
             "keyfile" => set_once(&mut self.key, line, main)?,
             "cafile" => set_once(&mut self.ca, line, main)?,
             "crlfile" => self.crl = Some((line.place.clone(), line.path(main))),
+            "listener_allow_anonymous" => self.allows_anonymous = Some(line.boolean()?),
             "require_certificate" => self.requires_certificate = line.boolean()?,
             "use_identity_as_username" => self.uses_certificate_name = line.boolean()?,
             "max_connections" => self.connections_max = u32::try_from(line.number::<i64>()?).ok(),
@@ -121,6 +125,17 @@ impl Listener {
 
     pub(super) fn is_encrypted(&self) -> bool {
         self.cert.is_some() || self.key.is_some()
+    }
+
+    /// Whether mosquitto serves this port only by IPv6. Here, `::` also accepts IPv4.
+    pub(super) fn gains_ipv4(&self, all: &[&Self]) -> bool {
+        let is_twin = |other: &&Self| {
+            let is_any_ipv4 =
+                other.host == "0.0.0.0" || (other.host.is_empty() && other.is_ipv6 == Some(false));
+            other.port == self.port && is_any_ipv4
+        };
+        let is_any_ipv6 = self.host == "::" || (self.host.is_empty() && self.is_ipv6 == Some(true));
+        self.has_address && is_any_ipv6 && !all.iter().any(is_twin)
     }
 
     /// Whether every client needs a certificate.
@@ -169,7 +184,14 @@ impl Listener {
                     "web pages from other hosts cannot connect: add them to `allowed_origins` of \
                      the listener",
                 ),
-                false => lines.set("allowed_origins", self.origins.clone()),
+                false => {
+                    lines.set("allowed_origins", self.origins.clone());
+                    findings.warning(
+                        place,
+                        "websockets_origin",
+                        "pages from the broker's own host can connect as well",
+                    );
+                }
             }
         }
         self.certificate_lines(&mut lines, findings);
@@ -219,8 +241,9 @@ impl Listener {
         if self.demands_certificates() && self.ca.is_none() {
             return Some("client certificates are required, but `cafile` with their CA is missing");
         }
-        (self.authenticates_by_certificate() && !self.requires_certificate)
-            .then_some("`use_identity_as_username` admits no client without `require_certificate true`")
+        (self.uses_certificate_name && !self.demands_certificates()).then_some(
+            "`use_identity_as_username` admits no client without TLS and `require_certificate true`",
+        )
     }
 
     fn address(&self) -> Result<SocketAddr, String> {

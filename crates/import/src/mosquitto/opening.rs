@@ -1,11 +1,13 @@
 //! Last step of an import: writes the listeners with their users and rules, after all lines are
 //! read.
 
+use std::path::{Path, PathBuf};
+
 use super::super::findings::{Findings, SourceLine, with_causes};
-use super::super::output::Lines;
+use super::super::output::{Destination, Lines};
 use super::access::{NamedFile, Security};
 use super::listener::Listener;
-use super::{Import, dynamic_security};
+use super::{Import, dynamic_security, files};
 
 /// A listener that can be converted.
 struct Convertible {
@@ -21,21 +23,22 @@ impl Import {
     pub(super) fn finish(&mut self) {
         let mut opened = self.convertible_listeners();
         self.set_auth_order(&mut opened);
-        self.name_file(&mut opened, "auth", "password_file", |security| {
-            &security.password_file
-        });
         for one in &opened {
             self.warn_of_unauthenticated_users(one);
         }
-        self.name_file(&mut opened, "access", "mosquitto_acl", |security| {
-            &security.acl_file
-        });
+        self.password_files(&mut opened);
+        self.acl_files(&mut opened);
         self.dynamic_security(&opened);
         self.finish_limits(&opened.iter().map(|one| &one.listener).collect::<Vec<_>>());
+        let all: Vec<&Listener> = opened.iter().map(|one| &one.listener).collect();
+        for one in opened.iter().filter(|one| one.listener.gains_ipv4(&all)) {
+            let text = "clients can connect by IPv4 as well: name an IPv6 address, or use a firewall";
+            self.findings.warning(&one.place, "listener", text);
+        }
         for one in opened {
             if let Some(mut lines) = one.lines(&mut self.findings) {
                 lines.append(one.own);
-                add_listener(&mut self.output.listeners, lines);
+                self.output.add_listener(lines);
             }
         }
         if self.output.listeners.is_empty() {
@@ -65,11 +68,13 @@ impl Import {
                 self.findings.warning(place, key, text);
                 continue;
             }
+            let mut security = match self.per_listener {
+                true => listener.security.clone(),
+                false => self.security.clone(),
+            };
+            security.allow_anonymous = listener.allows_anonymous.or(security.allow_anonymous);
             opened.push(Convertible {
-                security: match self.per_listener {
-                    true => listener.security.clone(),
-                    false => self.security.clone(),
-                },
+                security,
                 listener,
                 place,
                 own: Lines::default(),
@@ -101,24 +106,72 @@ impl Import {
         }
     }
 
+    /// Copies the password files, or takes their users for the cluster.
+    fn password_files(&mut self, opened: &mut [Convertible]) {
+        let named = |one: &Convertible| {
+            one.security
+                .password_file
+                .as_ref()
+                .map(|named| named.path.clone())
+        };
+        let mut paths: Vec<_> = opened.iter().map(named).collect();
+        match (self.destination, common(&paths)) {
+            (Destination::Configuration, _) => {}
+            (Destination::Folder, _) => {
+                for path in paths.iter_mut().flatten().filter(|path| path.exists()) {
+                    if let Some(copy) = files::copy_passwords(path, &mut self.output, &mut self.findings) {
+                        *path = copy;
+                    }
+                }
+            }
+            (Destination::Cluster, Some(path)) => {
+                self.output.users = files::users(path, &mut self.findings);
+                return;
+            }
+            (Destination::Cluster, None) => {
+                for named in opened
+                    .iter()
+                    .filter_map(|one| one.security.password_file.as_ref())
+                {
+                    let text = "listeners have different users, but those of the cluster count for all: \
+                                import without `--to-cluster`";
+                    self.findings.error(&named.place, "password_file", text);
+                }
+            }
+        }
+        self.name_files(opened, "auth", "password_file", &paths);
+    }
+
+    /// Names the ACL files, or converts the one of all listeners for the cluster.
+    fn acl_files(&mut self, opened: &mut [Convertible]) {
+        let named = |one: &Convertible| one.security.acl_file.as_ref().map(|named| named.path.clone());
+        let paths: Vec<_> = opened.iter().map(named).collect();
+        match (self.destination, common(&paths)) {
+            (Destination::Cluster, Some(path)) => self.output.rules = files::rules(path, &mut self.findings),
+            _ => self.name_files(opened, "access", "mosquitto_acl", &paths),
+        }
+        let has_rules = |one: &Convertible| one.security.acl_file.is_some() || one.security.plugin.is_some();
+        if opened.iter().any(has_rules) {
+            // mosquitto accepts a filter that is wider than the rules, and delivers what they allow.
+            self.output.section("auth").set("wide_subscriptions", "filter");
+        }
+    }
+
     /// Sets the key of a file in its section if all listeners use the same file, otherwise in each
     /// listener.
-    fn name_file(
+    fn name_files(
         &mut self,
         opened: &mut [Convertible],
         section: &'static str,
         key: &'static str,
-        named: fn(&Security) -> &Option<NamedFile>,
+        paths: &[Option<PathBuf>],
     ) {
-        let path = |one: &Convertible| named(&one.security).as_ref().map(|named| named.path.clone());
-        let of_all = opened.first().and_then(path);
-        if opened.iter().all(|one| path(one) == of_all) {
-            let path = of_all.iter();
-            return path.for_each(|path| self.output.section(section).path(key, path));
+        if let Some(path) = common(paths) {
+            return self.output.section(section).path(key, path);
         }
-        for one in opened {
-            if let Some(path) = path(one) {
-                one.own.path(key, &path);
+        for (one, path) in opened.iter_mut().zip(paths) {
+            if let Some(path) = path {
+                one.own.path(key, path);
             }
         }
     }
@@ -212,23 +265,10 @@ impl Convertible {
     }
 }
 
-/// Adds a listener. `listener 1883 0.0.0.0` and `listener 1883 ::` are merged, since `::` also
-/// accepts IPv4.
-fn add_listener(listeners: &mut Vec<Lines>, lines: Lines) {
-    let bind = |lines: &Lines| lines.get("bind").unwrap_or_default().trim_matches('"').to_owned();
-    let port = |lines: &Lines| {
-        let bind = bind(lines);
-        let port = bind
-            .strip_prefix("0.0.0.0:")
-            .or_else(|| bind.strip_prefix("[::]:"));
-        port.map(str::to_owned)
-    };
-    let is_twin = |known: &&mut Lines| {
-        port(known).is_some() && port(known) == port(&lines) && known.are_alike_but_for("bind", &lines)
-    };
-    match listeners.iter_mut().find(is_twin) {
-        Some(twin) if bind(&lines).starts_with('[') => *twin = lines,
-        Some(_) => {}
-        None => listeners.push(lines),
-    }
+/// The file that all listeners use.
+fn common(paths: &[Option<PathBuf>]) -> Option<&Path> {
+    let first = paths.first()?;
+    first
+        .as_deref()
+        .filter(|_| paths.iter().all(|path| path == first))
 }

@@ -22,7 +22,7 @@ fn folder() -> TempDir {
 
 /// Imports `mosquitto.conf` from a folder.
 fn import_in(folder: &TempDir) -> (Output, Findings) {
-    import(&folder.path().join("mosquitto.conf")).unwrap()
+    import(&folder.path().join("mosquitto.conf"), Destination::Configuration).unwrap()
 }
 
 fn import_text(text: &str) -> (TempDir, Output, Findings) {
@@ -126,8 +126,8 @@ fn typical_file_is_converted_completely() {
     assert_eq!(config.limits.session_expiry_max.get().as_secs(), 14 * 86_400);
     assert_eq!(config.mqtt.sys_interval.get().as_secs(), 60);
     assert_eq!(config.log.level, "debug");
-    // Plain text, as before.
-    assert_eq!(lines(&findings, Severity::Note), [2], "{findings}");
+    // Plain text, as before, and pages of the same host.
+    assert_eq!(lines(&findings, Severity::Note), [2, 9], "{findings}");
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn unsupported_options_share_findings() {
          max_packet_size 20\n\
          max_queued_bytes 0\n\
          max_inflight_messages many\n\
-         no_such_key 7\n\
+         http_dir pages\n\
          connection to-centre\n\
          address centre.example:8883\n\
          topic # out 1\n\
@@ -315,7 +315,14 @@ fn results_that_permit_more_are_errors() {
         "allow_anonymous no",
         "require_certificate yes",
         "plugin /usr/lib/mosquitto_go_auth.so",
+        "plugin /opt/persistent/dynamic_security/other.so",
+        "plugin_load auth /usr/lib/other.so",
         "clientid_prefixes device-",
+        "no_such_key 7",
+        "tls_version tlsv1.3",
+        "accept_protocol_versions 4,5",
+        "enable_proxy_protocol 2",
+        "per_listener_settings true",
         "certfile other.pem",
     ] {
         let text = format!("listener 1884 127.0.0.1\nallow_anonymous true\ncertfile cert.pem\n{line}\n");
@@ -421,5 +428,94 @@ fn host_names_and_durations_are_parsed() {
         ("1ü", Err(())),
     ] {
         assert_eq!(words::expiration_seconds(text).map_err(drop), seconds, "{text}");
+    }
+}
+
+#[test]
+fn restrictions_of_one_listener_are_kept() {
+    let (config, findings) = imported(
+        "allow_anonymous true\nlistener 1 127.0.0.1\nlistener 2 127.0.0.1\nlistener_allow_anonymous false\nmax_qos 0\n\
+         listener 3 127.0.0.1\nuse_identity_as_username true\nlistener 4 ::\n",
+    );
+    let anonymous = config
+        .listeners
+        .iter()
+        .map(|one| (one.bind.port(), one.allow_anonymous == Some(true)));
+    assert_eq!(anonymous.collect::<Vec<_>>(), [(1, true), (2, false), (4, true)]);
+    assert_eq!(config.mqtt.maximum_qos, 0);
+    assert_eq!(lines(&findings, Severity::Warning), [0, 6, 8], "{findings}");
+}
+
+/// Imports a configuration and further files for a destination.
+fn import_to(destination: Destination, files: &[(&str, &str)]) -> (TempDir, Output, Findings) {
+    let folder = folder();
+    for (name, text) in files {
+        std::fs::write(folder.path().join(name), text).unwrap();
+    }
+    let (output, findings) = import(&folder.path().join("mosquitto.conf"), destination).unwrap();
+    (folder, output, findings)
+}
+
+#[test]
+fn each_password_file_is_copied() {
+    let conf = "per_listener_settings true\nlistener 1 127.0.0.1\npassword_file users\nlistener 2 127.0.0.1\n\
+                password_file other-users\nlistener 3 127.0.0.1\npassword_file users\n";
+    let files = [
+        ("mosquitto.conf", conf),
+        ("users", "# first\n"),
+        ("other-users", "# second\n"),
+    ];
+    let (_, mut output, _) = import_to(Destination::Folder, &files);
+    let toml = output.configuration(Path::new("/new"));
+    let named: Vec<_> = toml
+        .lines()
+        .filter_map(|line| line.strip_prefix("password_file = "))
+        .collect();
+    assert_eq!(named, ["\"/new/users\"", "\"/new/users-2\"", "\"/new/users\""]);
+    assert!(output.files[1].text.ends_with("# second\n"));
+    let for_cluster = import_to(Destination::Cluster, &files).2;
+    assert_eq!(
+        lines(&for_cluster, Severity::Error),
+        [3, 5, 7],
+        "the users differ"
+    );
+}
+
+#[test]
+fn stored_rules_decide_like_the_acl_file() {
+    use ::access::rules::Rules;
+
+    let acl = "topic read open/#\npattern own/%u/#\npattern deny own/+/key\npattern write id/%c\n\
+               user anna b\ntopic house/#\ntopic deny house/safe\ntopic read own/dora/key\nuser dora\ntopic write a b\n";
+    let import = |acl| {
+        import_to(
+            Destination::Cluster,
+            &[("mosquitto.conf", "acl_file acl\n"), ("acl", acl)],
+        )
+    };
+    let stored = Rules::parse(&import(acl).1.rules.unwrap()).unwrap();
+    let original = Rules::parse_mosquitto(acl).unwrap();
+    for user in [None, Some("anna b"), Some("dora"), Some("emil")] {
+        let mut client = ::access::Principal::anonymous("c", [127, 0, 0, 1].into());
+        client.user = user.map(str::to_owned);
+        for topic in [
+            "open/a",
+            "own/dora/a",
+            "own/dora/key",
+            "id/c",
+            "house/a",
+            "house/safe",
+            "a b",
+        ] {
+            let name = mqtt_topic::TopicName::parse(topic.into()).unwrap();
+            let decide = |rules: &Rules| {
+                let permissions = rules.permissions(&client);
+                (permissions.may_publish(&name), permissions.may_receive(&name))
+            };
+            assert_eq!(decide(&stored), decide(&original), "{user:?} {topic}");
+        }
+    }
+    for wider in ["user *\ntopic a\n", "\ntopic a/%u\n"] {
+        assert_eq!(lines(&import(wider).2, Severity::Error), [2], "{wider}");
     }
 }

@@ -59,7 +59,7 @@ pub(super) fn is_bridge_option(key: &str) -> bool {
 
 /// Finds the counterpart of an option without a corresponding configuration key.
 pub(super) fn counterpart(line: &Line<'_>) -> Counterpart {
-    use Counterpart::{Missing, Needed, Other, Same};
+    use Counterpart::{Missing, Other, Same};
     let is_on = line.boolean().unwrap_or(true);
     match line.key {
         "persistence"
@@ -75,9 +75,12 @@ pub(super) fn counterpart(line: &Line<'_>) -> Counterpart {
         | "pid_file"
         | "max_log_entries"
         | "enable_control_api"
-        | "tls_version" => Same,
+        | "retained_persistence"
+        | "packet_buffer_size"
+        | "max_topic_alias_broker"
+        | "auth_plugin_deny_special_chars" => Same,
         "allow_zero_length_clientid" if is_on => Same,
-        "queue_qos0_messages" | "check_retain_source" if !is_on => Same,
+        "queue_qos0_messages" | "check_retain_source" | "disable_client_cert_date_checks" if !is_on => Same,
         "persistence_location" | "persistence_file" => Other(
             "the stored data of mosquitto is not imported; Flotilla stores its own data in `node.data_dir`",
         ),
@@ -94,12 +97,8 @@ pub(super) fn counterpart(line: &Line<'_>) -> Counterpart {
         "ciphers" | "ciphers_tls1.3" | "dhparamfile" => {
             Other("not configurable: TLS 1.2 and 1.3 with secure cipher suites")
         }
-        "accept_protocol_versions" => Other("not configurable: MQTT 3.1, 3.1.1 and 5.0 are always accepted"),
         "websockets_headers_size" => Other("not configurable: the limit suits all browsers"),
-        "allow_zero_length_clientid" => {
-            Other("not configurable: clients without a client id always get one assigned")
-        }
-        "auto_id_prefix" => Other("assigned client ids begin with `flotilla-`"),
+        "auto_id_prefix" | "listener_auto_id_prefix" => Other("assigned client ids begin with `flotilla-`"),
         "check_retain_source" => {
             Other("not supported: retained messages are kept if their publisher loses its permission")
         }
@@ -118,11 +117,46 @@ pub(super) fn counterpart(line: &Line<'_>) -> Counterpart {
             Missing("not supported: private keys are only read from PEM files (`key`)")
         }
         "psk_file" => Missing("pre-shared keys are not supported: use client certificates (`client_ca`)"),
+        "disable_client_cert_date_checks" => Missing("not supported: expired certificates are refused"),
+        _ => restriction(line),
+    }
+}
+
+/// Finds the counterpart of an option that restricts clients. An unknown one may do so too.
+fn restriction(line: &Line<'_>) -> Counterpart {
+    use Counterpart::{Missing, Needed, Same};
+    match line.key {
+        "tls_version" if ["tlsv1", "tlsv1.1", "tlsv1.2"].contains(&line.word()) => Same,
+        "tls_version" => {
+            Needed("TLS 1.2 cannot be turned off: to accept it, remove this line from a copy of the file")
+        }
+        "accept_protocol_versions"
+            if ['3', '4', '5']
+                .iter()
+                .all(|version| line.text().contains(*version)) =>
+        {
+            Same
+        }
+        "accept_protocol_versions" => {
+            Needed("MQTT 3.1, 3.1.1 and 5.0 are always accepted: remove this line from a copy of the file")
+        }
+        "allow_zero_length_clientid" => {
+            Missing("not configurable: clients without a client id get one assigned")
+        }
+        "global_max_clients" | "global_max_connections" => {
+            Missing("not converted: see `limits.sessions_max` and `limits.connections_max`")
+        }
+        "enable_proxy_protocol" | "proxy_protocol_v2_require_tls" => Needed(
+            "not converted: set `proxy_protocol` and `proxy_trusted` of the listener, and remove this \
+             line from a copy of the file",
+        ),
         "clientid_prefixes" => Needed(
             "not supported: use `auth.client_ids = \"user-prefix\"`, which requires that client \
              ids start with the user name",
         ),
-        _ => Missing("unknown option: check whether you need its effect"),
+        _ => Needed(
+            "unknown, so it may restrict clients: check its effect, and remove it from a copy of the file",
+        ),
     }
 }
 

@@ -14,14 +14,11 @@ pub(super) struct Decisions(Vec<(bool, Action, String)>);
 impl Decisions {
     /// Converts ACLs, given in the order in which mosquitto checks them.
     pub(super) fn new(acls: &[Acl], default: DefaultAccess) -> Self {
-        // Two kinds of ACLs are left out. Topics below `$CONTROL` have no function here. A denied
-        // `subscribeLiteral` with wildcards forbids only that exact filter, not the topics that it
-        // matches.
-        let is_relevant = |acl: &&Acl| {
-            let is_exact_filter = acl.acltype == "subscribeLiteral" && acl.topic.contains(['+', '#']);
-            !acl.topic.starts_with("$CONTROL") && (acl.allow || !is_exact_filter)
-        };
-        let acls: Vec<&Acl> = acls.iter().filter(is_relevant).collect();
+        // Topics below `$CONTROL` have no function here.
+        let acls: Vec<&Acl> = acls
+            .iter()
+            .filter(|acl| !acl.topic.starts_with("$CONTROL"))
+            .collect();
         let of = |kinds: &'static [&str]| {
             let acls = acls.iter().filter(|acl| kinds.contains(&acl.acltype.as_str()));
             acls.map(|acl| (acl.allow, acl.topic.clone())).collect::<Vec<_>>()

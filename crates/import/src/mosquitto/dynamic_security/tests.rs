@@ -7,6 +7,7 @@ use access::password::PasswordFile;
 use access::rules::{Permissions, Rules};
 use mqtt_topic::{TopicFilter, TopicName};
 
+use super::super::super::output::Destination;
 use super::*;
 
 const FILE: &str = r##"{
@@ -43,6 +44,7 @@ fn imported(text: &str) -> (Output, Findings) {
     std::fs::write(&path, text).unwrap();
     let (mut output, mut findings) = (Output::new("a test"), Findings::default());
     import(&path, &mut output, &mut findings).unwrap();
+    output.place_access(Destination::Folder, &mut findings);
     (output, findings)
 }
 
@@ -68,7 +70,7 @@ fn may_subscribe(permissions: &Permissions, filter: &str) -> bool {
 fn clients_become_users_with_their_passwords() {
     let (output, findings) = imported(FILE);
     let users = &output.files[0];
-    assert_eq!(users.key, ("auth", "password_file"));
+    assert_eq!(users.name, "users");
     let file = PasswordFile::parse(&users.text, [0; 32]).unwrap();
     assert!(file.knows("anna") && file.knows("meter 1") && !file.knows("carl"));
     let findings = findings.to_string();
@@ -106,4 +108,27 @@ fn topics_not_received_by_default_need_a_role() {
     let some = strict.replace(reader, &format!("{reader}{received}"));
     let dora = permissions(&imported(&some).0, Some("dora"), "x");
     assert!(may_subscribe(&dora, "house/door/1") && !may_subscribe(&dora, "house/window"));
+}
+
+#[test]
+fn user_with_another_client_id_gets_no_default_rights() {
+    let open = FILE.replace("\"publishClientSend\": false", "\"publishClientSend\": true");
+    let (output, findings) = imported(&open);
+    let meter = |client_id| permissions(&output, Some("meter 1"), client_id);
+    assert!(may_publish(&meter("m1"), "a") && !may_publish(&meter("m2"), "a"));
+    assert!(
+        findings
+            .to_string()
+            .contains("warning: `meter 1`: with another `clientid`"),
+        "{findings}"
+    );
+}
+
+#[test]
+fn denials_without_an_equivalent_are_errors() {
+    let guard = r#""subscribePattern", "topic": "house/safe/#""#;
+    for kind in ["subscribeLiteral", "subscribeLater"] {
+        let findings = imported(&FILE.replace(guard, &guard.replace("subscribePattern", kind))).1;
+        assert!(findings.to_string().contains("error: `guard`"), "{findings}");
+    }
 }

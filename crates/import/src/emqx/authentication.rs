@@ -1,0 +1,302 @@
+//! Converts authenticators, and decides which clients each listener admits.
+
+use std::path::Path;
+
+use super::super::findings::{Findings, SourceLine};
+use super::super::output::Output;
+use super::hashes::Algorithm;
+use super::installation::Installation;
+use super::listeners::{Listener, Obstacle};
+use super::settings::Setting;
+use super::users::Users;
+use super::version_4::DATABASE_PLUGIN;
+
+/// Backends whose tables can be exported for `--users`.
+const DATABASES: [&str; 4] = ["mysql", "postgresql", "mongodb", "redis"];
+
+/// The authentication of a node.
+pub(super) struct Authentication {
+    pub(super) users: Users,
+    /// Whether the files show that no authenticator is enabled.
+    is_absent: bool,
+}
+
+impl Authentication {
+    /// Reads the users of the file `export`, and those that the configuration names.
+    pub(super) fn read(
+        node: &Installation,
+        export: Option<&Path>,
+        findings: &mut Findings,
+    ) -> anyhow::Result<Self> {
+        if node.is_version_4 {
+            return Self::read_version_4(node, export, findings);
+        }
+        let settings = &node.settings;
+        let chain = enabled_authenticators(node, findings);
+        let backend = |path: &str| {
+            let is_password = settings.value(&format!("{path}.mechanism")) == Some("password_based");
+            settings
+                .value(&format!("{path}.backend"))
+                .filter(|_| is_password)
+                .unwrap_or_default()
+        };
+        let exported = |path: &String| export.is_some() && DATABASES.contains(&backend(path));
+        let built_in = chain.iter().position(|path| backend(path) == "built_in_database");
+        let chosen = built_in.or_else(|| chain.iter().position(exported));
+        let mut users = Users::default();
+        for (index, path) in chain.iter().enumerate() {
+            let place = settings.first(path).map_or(&node.main, |first| &first.place);
+            // A token authenticator passes on every client whose password is not its token.
+            let is_token = settings.value(&format!("{path}.mechanism")) == Some("jwt");
+            let is_ahead = chosen.map_or(export.is_some(), |chosen| index < chosen);
+            if Some(index) == chosen {
+                users = read_users(node, path, export, findings)?;
+            } else if is_ahead && !is_token {
+                let text = "not converted, and it can refuse the imported users: configure `[auth.http]` \
+                            in its place, and remove it from a copy of the file";
+                findings.error(place, path, text);
+            } else {
+                let text = "not converted, so its clients cannot log in: configure `auth.jwt_keys` or \
+                            `[auth.http]`, or export its users for `--users`";
+                findings.warning(place, path, text);
+            }
+            if Some(index) != built_in {
+                settings.dismiss(path);
+            }
+        }
+        if let (None, Some(export)) = (chosen, export) {
+            users.read(export, &Algorithm::Unknown, findings)?;
+        }
+        let is_stated = node.is_complete || settings.first("authentication").is_some();
+        let is_absent = is_stated && chain.is_empty() && export.is_none();
+        Ok(Self { users, is_absent })
+    }
+
+    fn read_version_4(
+        node: &Installation,
+        export: Option<&Path>,
+        findings: &mut Findings,
+    ) -> anyhow::Result<Self> {
+        let settings = &node.settings;
+        let mut users = Users::default();
+        let name = settings.value("auth.mnesia.password_hash");
+        if let Some(export) = export {
+            users.read(
+                export,
+                &name.map_or(Algorithm::Unknown, Algorithm::salt_first),
+                findings,
+            )?;
+        }
+        let plugin = settings
+            .get(DATABASE_PLUGIN)
+            .filter(|plugin| plugin.flag(findings));
+        let may_have_users = plugin.is_some() || !node.is_complete;
+        for path in settings.items("auth.user").iter().filter(|_| may_have_users) {
+            let value = |key: &str| settings.get(&format!("{path}.{key}"));
+            if let (Some(name), Some(password)) = (value("username"), value("password")) {
+                users.add_initial(&name.value, &password.value, &name.place);
+            }
+        }
+        if let Some(plugin) = plugin.filter(|_| export.is_none()) {
+            let text = "its users and rules are in the database: pass the file of `emqx_ctl data export` \
+                        as `--users`";
+            findings.error(&plugin.place, &plugin.key, text);
+        }
+        // Other plugins that authenticate are errors in the table of keys.
+        let is_absent = node.is_complete;
+        Ok(Self { users, is_absent })
+    }
+
+    /// Decides how the clients of a listener log in. Returns `false` if it has to be left out.
+    pub(super) fn admit(
+        &self,
+        node: &Installation,
+        listener: &mut Listener<'_>,
+        output: &mut Output,
+        findings: &mut Findings,
+    ) -> bool {
+        let admission = match node.is_version_4 {
+            true => self.admission_in_version_4(listener, findings),
+            false => Ok(self.admission(listener, findings)),
+        };
+        let admission = match admission {
+            Ok(admission) => admission,
+            Err(obstacle) => {
+                listener.leave_out(obstacle, findings);
+                return false;
+            }
+        };
+        let mut is_anonymous = admission != Admission::Password;
+        client_ids(listener, output, findings);
+        if let Some(setting) = common_name(listener, "peer_cert_as_username", findings) {
+            if admission != Admission::Unchecked && !self.users.list.is_empty() {
+                let text = "a password cannot be bound to the name in a certificate: use either \
+                            certificates or passwords on this listener";
+                findings.error(&setting.place, &setting.key, text);
+            } else if is_anonymous && !self.users.superusers.is_empty() {
+                let text = "a certificate with the name of a superuser would get its rights: set \
+                            `is_superuser` to false, and write rules for these users";
+                findings.error(&setting.place, &setting.key, text);
+            }
+            if is_anonymous {
+                listener.lines.set("auth_order", vec!["certificate"]);
+                is_anonymous = listener.lines.get("client_certificate").is_some();
+            }
+        }
+        if listener.lines.get("auth_order").is_none() {
+            if listener.lines.get("client_ca").is_some() {
+                // In EMQX, a client certificate does not replace the password.
+                output.section("auth").set("order", vec!["password"]);
+            }
+            self.report_admission(listener, is_anonymous, findings);
+        }
+        listener.lines.set("allow_anonymous", is_anonymous);
+        true
+    }
+
+    fn admission(&self, listener: &Listener<'_>, findings: &mut Findings) -> Admission {
+        match listener.get("enable_authn") {
+            Some(switch) if switch.value == "quick_deny_anonymous" => Admission::Password,
+            Some(switch) if !switch.flag(findings) => Admission::Unchecked,
+            _ if self.is_absent => Admission::Unchecked,
+            _ => Admission::Password,
+        }
+    }
+
+    fn admission_in_version_4<'a>(
+        &self,
+        listener: &Listener<'a>,
+        findings: &mut Findings,
+    ) -> Result<Admission, Obstacle<'a>> {
+        let anonymous = listener
+            .mqtt("allow_anonymous")
+            .filter(|switch| switch.value != "false_quick_deny");
+        let is_anonymous = anonymous.is_some_and(|switch| switch.flag(findings));
+        match listener
+            .mqtt("bypass_auth_plugins")
+            .filter(|switch| switch.flag(findings))
+        {
+            Some(_) if is_anonymous => Ok(Admission::Unchecked),
+            Some(bypass) => Err((Some(bypass), "admits no client without `allow_anonymous`")),
+            None if is_anonymous && self.is_absent => Ok(Admission::PasswordOrAnonymous),
+            None => Ok(Admission::Password),
+        }
+    }
+
+    fn report_admission(&self, listener: &Listener<'_>, is_anonymous: bool, findings: &mut Findings) {
+        let (place, key) = (listener.place(), &listener.path);
+        match (is_anonymous, self.users.list.is_empty()) {
+            (false, false) => {}
+            (false, true) => {
+                let text = "no client can connect, since there are no users (`--users`). If EMQX admitted \
+                            anonymous clients, set `allow_anonymous = true`";
+                findings.warning(place, key, text);
+            }
+            (true, true) => findings.note(place, key, "admits anonymous clients, as before"),
+            (true, false) => {
+                let text = "admits anonymous clients, as before, but refuses unknown user names";
+                findings.note(place, key, text);
+            }
+        }
+    }
+}
+
+/// The clients that a listener of EMQX admits.
+#[derive(Clone, Copy, PartialEq)]
+enum Admission {
+    Password,
+    /// Known users need their password, and all others are admitted.
+    PasswordOrAnonymous,
+    Unchecked,
+}
+
+fn enabled_authenticators(node: &Installation, findings: &mut Findings) -> Vec<String> {
+    let settings = &node.settings;
+    // A single authenticator needs no list.
+    let mut paths = match settings.first("authentication.mechanism") {
+        Some(_) => vec!["authentication".to_owned()],
+        None => settings.items("authentication"),
+    };
+    paths.retain(|path| {
+        let is_enabled = settings.is_enabled(path, findings);
+        if !is_enabled {
+            settings.dismiss(path);
+        }
+        is_enabled
+    });
+    paths
+}
+
+/// Reads the users of the authenticator at `path`.
+fn read_users(
+    node: &Installation,
+    path: &str,
+    export: Option<&Path>,
+    findings: &mut Findings,
+) -> anyhow::Result<Users> {
+    let get = |key: &str| node.settings.get(&format!("{path}.{key}"));
+    let by_client_id = get("user_id_type").filter(|kind| kind.value != "username");
+    let condition = get("precondition").filter(|condition| !condition.value.is_empty());
+    for setting in by_client_id.into_iter().chain(condition) {
+        let text = "not supported: a user name and its password would be enough to log in";
+        findings.error(&setting.place, &setting.key, text);
+    }
+    let algorithm = Algorithm::of(&node.settings, &format!("{path}.password_hash_algorithm"));
+    let mut users = Users::default();
+    if let Some(export) = export {
+        users.read(export, &algorithm, findings)?;
+    }
+    let Some(backend) = get("backend") else {
+        return Ok(users);
+    };
+    if backend.value != "built_in_database" {
+        let text = "the users of `--users` replace this database: the conditions of its query do not apply";
+        findings.warning(&backend.place, path, text);
+        return Ok(users);
+    }
+    // The columns of the file show its type.
+    get("bootstrap_type");
+    let name = get("bootstrap_file").map_or("etc/auth-built-in-db-bootstrap.csv", |file| &file.value);
+    let bootstrap = node.folders.resolve(name);
+    if bootstrap.is_file() && export != Some(&bootstrap) {
+        users.read_initial(&bootstrap, &algorithm, findings)?;
+        findings.note(&SourceLine::new(&bootstrap, 0), "", "read as well");
+    }
+    if export.is_none() {
+        let text = "the users in its database are not imported: export them, and pass the file as `--users`";
+        findings.warning(&backend.place, path, text);
+    }
+    Ok(users)
+}
+
+/// Converts the settings that replace the client id.
+fn client_ids(listener: &Listener<'_>, output: &mut Output, findings: &mut Findings) {
+    let text =
+        "EMQX replaces the client id; Flotilla refuses clients that send another one, on all listeners";
+    if let Some(setting) = listener
+        .mqtt("use_username_as_clientid")
+        .filter(|switch| switch.flag(findings))
+    {
+        output.section("auth").set("client_ids", "user");
+        findings.warning(&setting.place, &setting.key, text);
+    }
+    if let Some(setting) = common_name(listener, "peer_cert_as_clientid", findings) {
+        output.section("auth").set("certificate_client_id", "common-name");
+        findings.warning(&setting.place, &setting.key, text);
+    }
+}
+
+/// A setting that takes a name from the client's certificate, if it has an effect on the listener.
+fn common_name<'a>(listener: &Listener<'a>, key: &str, findings: &mut Findings) -> Option<&'a Setting> {
+    let has_certificates = ["client_ca", "proxy_protocol"]
+        .iter()
+        .any(|key| listener.lines.get(key).is_some());
+    let setting = listener
+        .mqtt(key)
+        .filter(|setting| has_certificates && setting.value != "disabled")?;
+    if setting.value != "cn" {
+        let text = "only `cn` is supported: see `auth.certificate_user` for the other names";
+        findings.error(&setting.place, &setting.key, text);
+    }
+    Some(setting)
+}

@@ -1,0 +1,262 @@
+//! Converts the sources of authorization, and the decision for operations that no rule matches.
+
+use std::path::{Path, PathBuf};
+
+use super::super::findings::{Findings, SourceLine};
+use super::super::rules_text::{Action, RulesText};
+use super::acl::{self, Rule, Topic};
+use super::installation::Installation;
+use super::listeners::Listener;
+use super::users::Users;
+use super::version_4::ACL_MODULE;
+
+/// The rules that EMQX installs, apart from the last one, which allows everything.
+const INSTALLED_RULES: &str = r##"{allow, {user, "dashboard"}, subscribe, ["$SYS/#"]}.
+{allow, {ipaddr, "127.0.0.1"}, all, ["$SYS/#", "#"]}.
+{deny, all, subscribe, ["$SYS/#", {eq, "#"}]}."##;
+
+/// Levels that replace the `#` of a denied exact filter. With many, filters such as `+/state` do
+/// not match the result.
+const UNUSED_LEVELS: &str = "exact-filter/1/2/3/4/5/6/7/8/9";
+
+/// The rules of a node, in their order.
+pub(super) struct Authorization {
+    rules: Vec<Rule>,
+}
+
+impl Authorization {
+    /// Reads the rules. `acl` replaces the file that the configuration names.
+    pub(super) fn read(
+        node: Option<&Installation>,
+        listeners: &[Listener<'_>],
+        acl: Option<&Path>,
+        findings: &mut Findings,
+    ) -> anyhow::Result<Self> {
+        let allows_rest = node.is_some_and(|node| allows_unmatched(node, listeners, findings));
+        let is_version_4 = node.is_some_and(|node| node.is_version_4);
+        let source = node.map(|node| file_source(node, acl, findings));
+        let mut rules = match (acl, node, source) {
+            (Some(path), ..) => acl::convert(path, &text_file::read(path)?, is_version_4, findings)?,
+            (None, _, Some(Source::File(path))) => {
+                acl::convert(&path, &text_file::read(&path)?, is_version_4, findings)?
+            }
+            (None, Some(node), Some(Source::Missing)) if allows_rest => {
+                let text = "`acl.conf` was not found, so the rules that EMQX installs are assumed: if you \
+                            changed them, pass the file as `--acl`";
+                findings.note(&node.main, "authorization", text);
+                acl::convert(
+                    Path::new("the installed acl.conf"),
+                    INSTALLED_RULES,
+                    false,
+                    findings,
+                )?
+            }
+            (None, Some(node), Some(Source::Missing)) => {
+                let text =
+                    "`acl.conf` was not found, and `no_match` denies everything: pass the file as `--acl`";
+                findings.warning(&node.main, "authorization", text);
+                Vec::new()
+            }
+            _ => Vec::new(),
+        };
+        let file = acl.or(node.map(|node| &*node.main.file)).unwrap_or(Path::new(""));
+        let place = SourceLine::new(file, 0);
+        match rules.iter().position(Rule::decides_everything) {
+            Some(last) => rules.truncate(last + 1),
+            None => {
+                if node.is_none() {
+                    let text = "not known without `--conf`, so operations without a matching rule are denied";
+                    findings.warning(&place, "no_match", text);
+                } else if allows_rest {
+                    let text = "operations without a matching rule are allowed, as before: delete the last \
+                                lines of `rules` to deny them";
+                    findings.note(&place, "no_match", text);
+                }
+                rules.push(Rule::for_everything(allows_rest, Vec::new(), place));
+            }
+        }
+        Ok(Self { rules })
+    }
+
+    /// Reports the rules for user names, for a listener that admits clients without verifying them.
+    /// EMQX believes the name in CONNECT, and Flotilla does not.
+    pub(super) fn report_unverified_names(&self, findings: &mut Findings) {
+        let names_user = |rule: &&Rule| {
+            let has_placeholder = matches!(&rule.topic, Topic::Filter(filter) if filter.contains("${user}"));
+            has_placeholder || rule.conditions.iter().any(|(key, _)| *key == "user")
+        };
+        for rule in self.rules.iter().filter(names_user) {
+            let text = "a listener admits clients without a password, and rules for user names do not apply \
+                        to them: add users, or name client ids";
+            match (rule.allows, &rule.topic) {
+                (false, _) => findings.error(&rule.place, "", text),
+                // EMQX installs such a rule.
+                (true, Topic::Filter(filter)) if filter == "$SYS/#" => findings.note(&rule.place, "", text),
+                (true, _) => findings.warning(&rule.place, "", text),
+            }
+        }
+    }
+
+    /// The text of a rules file. Superusers come first, since EMQX checks no rules for them.
+    /// `None`: everything is allowed.
+    pub(super) fn text(&self, users: &Users, findings: &mut Findings) -> Option<String> {
+        if matches!(&self.rules[..], [only] if only.allows) {
+            return None;
+        }
+        let superusers = users.superusers.iter();
+        let superusers: Vec<Rule> = superusers
+            .map(|(name, place)| Rule::for_everything(true, vec![("user", name.clone())], place.clone()))
+            .collect();
+        let mut text = RulesText::default();
+        for rule in &superusers {
+            write(rule, &[], &mut text, findings);
+        }
+        for (index, rule) in self.rules.iter().enumerate() {
+            write(rule, &self.rules[index + 1..], &mut text, findings);
+        }
+        Some(text.text("files of EMQX"))
+    }
+}
+
+/// The file with the rules.
+enum Source {
+    File(PathBuf),
+    /// The configuration does not name one, and the default is not there.
+    Missing,
+    /// EMQX checks no file.
+    None,
+}
+
+fn file_source(node: &Installation, acl: Option<&Path>, findings: &mut Findings) -> Source {
+    let settings = &node.settings;
+    let (mut named, mut is_used) = (None, true);
+    if node.is_version_4 {
+        named = settings.get("acl_file");
+        let module = settings.get(ACL_MODULE);
+        is_used = module.is_none_or(|module| module.flag(findings));
+    } else if settings.first("authorization.sources").is_some() {
+        is_used = false;
+        for path in settings.items("authorization.sources") {
+            let kind = settings.value(&format!("{path}.type")).unwrap_or_default();
+            let is_enabled = settings.is_enabled(&path, findings);
+            if is_enabled && kind == "file" && !is_used {
+                (named, is_used) = (settings.get(&format!("{path}.path")), true);
+                continue;
+            }
+            if let Some(first) = settings.first(&path).filter(|_| is_enabled) {
+                let text = "authorization sources other than one file are not supported: write the rules into \
+                            an `acl.conf`, pass it with `--acl`, and remove this source from a copy of the file";
+                findings.error(&first.place, &format!("{path}: {kind}"), text);
+            }
+            settings.dismiss(&path);
+        }
+    }
+    let path = node
+        .folders
+        .resolve(named.map_or("etc/acl.conf", |named| &named.value));
+    match (is_used, named, acl) {
+        (false, _, Some(acl)) => {
+            let text = "imported, although the configuration does not check a file";
+            findings.warning(&SourceLine::new(acl, 0), "authorization", text);
+            Source::None
+        }
+        (false, ..) | (_, _, Some(_)) => Source::None,
+        _ if path.exists() => Source::File(path),
+        (_, Some(named), _) => {
+            findings.error(&named.place, &named.key, "file not found: pass it as `--acl`");
+            Source::None
+        }
+        _ => Source::Missing,
+    }
+}
+
+/// Whether operations without a matching rule are allowed. That is the default only in EMQX 5.
+fn allows_unmatched(node: &Installation, listeners: &[Listener<'_>], findings: &mut Findings) -> bool {
+    let settings: Vec<_> = match node.is_version_4 {
+        true => listeners
+            .iter()
+            .map(|listener| listener.mqtt("acl_nomatch"))
+            .collect(),
+        false => vec![node.settings.get("authorization.no_match")],
+    };
+    let mut allows = true;
+    for setting in &settings {
+        allows &= setting.map_or(!node.is_version_4, |setting| setting.value == "allow");
+    }
+    for setting in settings.into_iter().flatten() {
+        match setting.value.as_str() {
+            "allow" if !allows => findings.warning(
+                &setting.place,
+                &setting.key,
+                "another zone denies, which counts for all",
+            ),
+            "allow" | "deny" => {}
+            _ => findings.error(&setting.place, &setting.key, "write `allow` or `deny`"),
+        }
+    }
+    allows
+}
+
+/// Writes a rule as one or more lines. `later` are the rules behind it.
+fn write(rule: &Rule, later: &[Rule], text: &mut RulesText, findings: &mut Findings) {
+    let mut lines = Vec::new();
+    match &rule.topic {
+        Topic::All if rule.allows && rule.action == Action::Publish => {
+            lines.push((rule.action, "#".to_owned()))
+        }
+        Topic::All if rule.allows => lines.extend([
+            (rule.action, "#".to_owned()),
+            (Action::Subscribe, "$SYS/#".to_owned()),
+        ]),
+        Topic::All => lines.extend(with_dollar_topics("#", later).map(|filter| (rule.action, filter))),
+        Topic::Filter(filter) if rule.allows => lines.push((rule.action, filter.clone())),
+        Topic::Filter(filter) => {
+            lines.extend(with_dollar_topics(filter, later).map(|filter| (rule.action, filter)));
+            let is_partial = !filter.starts_with(['$', '#']) && later.iter().any(|later| later.allows);
+            if is_partial && rule.action != Action::Publish {
+                let text = "wider filters that include a denied topic are refused too; EMQX accepts them: see \
+                            `auth.wide_subscriptions`";
+                findings.note(&rule.place, "", text);
+            }
+        }
+        // A subscription is refused if it includes a denied topic. Only this filter and wider ones
+        // include a topic whose levels nobody uses.
+        Topic::Exact(filter) => {
+            text.comment(&format!(
+                "Refuses the filter {filter} and wider ones, unless wide_subscriptions is \"filter\"."
+            ));
+            let unused = filter.replace('+', "exact-filter").replace('#', UNUSED_LEVELS);
+            lines.push((Action::Subscribe, unused));
+        }
+    }
+    for (action, filter) in lines {
+        if let Err(problem) = text.rule(rule.allows, action, &filter, &rule.conditions) {
+            acl::leave_out(rule.allows, &rule.place, &problem.to_string(), findings);
+        }
+    }
+}
+
+/// A denied filter, and its variants for the `$` topics that could be allowed later. In most
+/// versions of EMQX, a wildcard at the start of a rule includes those.
+fn with_dollar_topics(filter: &str, later: &[Rule]) -> impl Iterator<Item = String> {
+    let mut filters = vec![filter.to_owned()];
+    let rest = if filter == "#" {
+        Some("/#")
+    } else {
+        filter.strip_prefix('+')
+    };
+    if let Some(rest) = rest {
+        let allowed = later
+            .iter()
+            .filter(|rule| rule.allows)
+            .filter_map(|rule| match &rule.topic {
+                Topic::Filter(filter) => filter.split('/').next().filter(|root| root.starts_with('$')),
+                _ => None,
+            });
+        let roots = allowed.filter(|root| !root.starts_with("${")).chain(["$SYS"]);
+        filters.extend(roots.map(|root| format!("{root}{rest}")));
+        filters[1..].sort();
+        filters.dedup();
+    }
+    filters.into_iter()
+}

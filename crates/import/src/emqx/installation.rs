@@ -1,0 +1,158 @@
+//! Finds and reads the configuration files of an EMQX node, in their order of precedence.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow, ensure};
+
+use super::super::findings::{Findings, SourceLine};
+use super::hocon::{self, Statement};
+use super::settings::{LIST, Setting, Settings};
+use super::version_4;
+
+/// Maximum depth of includes. Ends a cycle.
+pub(super) const INCLUDES_MAX: usize = 16;
+
+/// The configuration of a node.
+pub(super) struct Installation {
+    pub(super) settings: Settings,
+    pub(super) folders: Folders,
+    /// The file named by `--conf`.
+    pub(super) main: SourceLine,
+    pub(super) is_version_4: bool,
+    /// Whether the file with the changes made at run time was read: `cluster.hocon`, or
+    /// `loaded_plugins` in EMQX 4. Without it, authentication may be configured unseen.
+    pub(super) is_complete: bool,
+}
+
+/// Resolves file names, also in a copy of the node's directories.
+pub(super) struct Folders {
+    etc: PathBuf,
+}
+
+impl Installation {
+    /// Reads `emqx.conf` or `cluster.hocon`, and the files that belong to it.
+    pub(super) fn read(conf: &Path, findings: &mut Findings) -> anyhow::Result<Self> {
+        let text = text_file::read(conf)?;
+        let absolute = std::path::absolute(conf)?;
+        let folder = absolute.parent().unwrap_or(Path::new("/"));
+        let etc = match folder.ancestors().nth(2) {
+            Some(home) if folder.ends_with("data/configs") => home.join("etc"),
+            _ => folder.to_owned(),
+        };
+        let mut node = Self {
+            settings: Settings::default(),
+            folders: Folders { etc },
+            main: SourceLine::new(conf, 0),
+            is_version_4: version_4::is_its_format(&text),
+            is_complete: false,
+        };
+        match node.is_version_4 {
+            true => version_4::read(&mut node, conf, findings)?,
+            false => node.read_layers(conf, findings)?,
+        }
+        let text = "`EMQX_…` environment variables override these files, and bans are in the database \
+                    of EMQX: neither is imported";
+        findings.note(&node.main, "", text);
+        Ok(node)
+    }
+
+    fn read_layers(&mut self, conf: &Path, findings: &mut Findings) -> anyhow::Result<()> {
+        let in_etc = |name: &str| Some(self.folders.etc.join(name)).filter(|path| path.exists());
+        let (base, named) = (in_etc("base.hocon"), Some(conf.to_owned()));
+        let (main, dashboard) = match conf.ends_with("cluster.hocon") {
+            true => (in_etc("emqx.conf"), named),
+            false => (named, None),
+        };
+        if let Some(main) = &main {
+            // The place of the other files depends on `node.data_dir`.
+            self.read_hocon(main, "", 0)?;
+        }
+        let layers = match self.data_file("configs/cluster-override.conf") {
+            // Nodes that began with EMQX 5.0 keep this file, and read neither of the other two.
+            Some(overrides) => vec![main, Some(overrides)],
+            None => vec![
+                base,
+                dashboard.or_else(|| self.data_file("configs/cluster.hocon")),
+                main,
+            ],
+        };
+        self.is_complete = layers[1].is_some();
+        for path in layers.iter().flatten() {
+            self.read_hocon(path, "", 0)?;
+            if path != conf {
+                findings.note(&SourceLine::new(path, 0), "", "read as well");
+            }
+        }
+        if !self.is_complete {
+            let text = "`data/configs/cluster.hocon` was not found, so changes made in the dashboard \
+                        are not imported: if there is one, put it next to this file";
+            findings.note(&self.main, "", text);
+        }
+        Ok(())
+    }
+
+    /// Reads a file into the object at `prefix`.
+    fn read_hocon(&mut self, file: &Path, prefix: &str, depth: usize) -> anyhow::Result<()> {
+        let text = text_file::read(file)?;
+        let entries = hocon::read(&text, prefix)
+            .map_err(|(line, problem)| anyhow!("{}:{line}: {problem}", file.display()))?;
+        for hocon::Entry {
+            path,
+            statement,
+            line,
+        } in entries
+        {
+            let place = SourceLine::new(file, line);
+            match statement {
+                Statement::Value(value) => self.settings.set(&path, Setting::new(&path, &value, place)),
+                Statement::List => self.settings.set(&path, Setting::new(&path, LIST, place)),
+                Statement::Null => self.settings.unset(&path),
+                Statement::Include(name) => {
+                    ensure!(
+                        depth < INCLUDES_MAX,
+                        "{place}: `include`: the files include each other"
+                    );
+                    let beside = Some(file.with_file_name(&name)).filter(|path| path.exists());
+                    let found = beside.or_else(|| self.data_file(&format!("configs/{name}")));
+                    let included = found.unwrap_or_else(|| self.folders.resolve(&name));
+                    let read = self.read_hocon(&included, &path, depth + 1);
+                    read.with_context(|| format!("{place}: `include`"))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds a file of the data directory, or its copy next to `emqx.conf`.
+    pub(super) fn data_file(&self, name: &str) -> Option<PathBuf> {
+        let data = self.settings.value("node.data_dir").unwrap_or("data");
+        let places = [
+            self.folders.etc.join(Path::new(name).file_name()?),
+            self.folders.resolve(&format!("{data}/{name}")),
+            self.folders.resolve(&format!("data/{name}")),
+        ];
+        places.into_iter().find(|path| path.exists())
+    }
+}
+
+impl Folders {
+    /// Resolves a file name. Relative names start at the parent of `etc`. Names below the
+    /// directories of the official image and packages are also looked for in the copy.
+    pub(super) fn resolve(&self, name: &str) -> PathBuf {
+        const PLACES: [(&str, &str); 5] = [
+            ("${EMQX_ETC_DIR}/", "etc/"),
+            ("/etc/emqx/", "etc/"),
+            ("/var/lib/emqx/", "data/"),
+            ("/opt/emqx/", ""),
+            ("./", ""),
+        ];
+        let in_home = |(place, folder): &(&str, &str)| Some(format!("{folder}{}", name.strip_prefix(place)?));
+        let relative = PLACES.iter().find_map(in_home).unwrap_or_else(|| name.to_owned());
+        let in_etc = self.etc.join(relative.strip_prefix("etc/").unwrap_or(&relative));
+        let from_home = self.etc.parent().unwrap_or(&self.etc).join(&relative);
+        let absolute = Some(PathBuf::from(name)).filter(|path| path.is_absolute());
+        let mut places = [&in_etc, &from_home].into_iter().chain(&absolute);
+        let found = places.find(|path| path.exists());
+        found.or(absolute.as_ref()).unwrap_or(&in_etc).clone()
+    }
+}
