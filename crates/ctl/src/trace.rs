@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(
             shown(&publish),
             "23:59:59.007  (3 lines lost here: the trace was not read fast enough)  c  received  PUBLISH  id=7  \
-             qos=1  topic=a\u{fffd}b  bytes=9  payload=2  flags=dup,retain\n"
+             qos=1  topic=a\\u001bb  bytes=9  payload=2  flags=dup,retain\n"
         );
         let denied = json!({
             "at_ms": 0, "node": "n-1", "event": "denied", "client_id": "c", "action": "publish", "topic": "b", "rule_line": 2,

@@ -1,9 +1,11 @@
 //! Input and output that the commands share: tables, output formats, exit codes and passwords.
 
 mod password;
+mod print;
 mod table;
 
 pub use password::read_password;
+pub use print::plain_lines;
 pub use table::{Cell, cell, facts, plain, span, table};
 
 /// Exit code for a wrong command line or configuration, the same as clap uses.

@@ -3,9 +3,10 @@
 use std::fmt::Write as _;
 
 /// Formats rows below a header. Columns are as wide as their widest cell, and two spaces apart.
+/// Cells are escaped with [`plain`].
 pub fn table<const COLUMNS: usize>(head: [&str; COLUMNS], rows: Vec<[String; COLUMNS]>) -> String {
     let mut all = vec![head.map(str::to_owned)];
-    all.extend(rows);
+    all.extend(rows.iter().map(|row| row.each_ref().map(|cell| plain(cell))));
     let widths: [usize; COLUMNS] = std::array::from_fn(|column| {
         let cells = all.iter().map(|row| row[column].chars().count());
         cells.max().unwrap_or(0)
@@ -22,12 +23,12 @@ pub fn table<const COLUMNS: usize>(head: [&str; COLUMNS], rows: Vec<[String; COL
     text
 }
 
-/// Formats pairs of names and values, one per line.
+/// Formats pairs of names and values, one per line. Values are escaped with [`plain`].
 pub fn facts(facts: &[(&str, String)]) -> String {
     let width = facts.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     let lines = facts
         .iter()
-        .map(|(name, value)| format!("{name:width$}  {value}\n"));
+        .map(|(name, value)| format!("{name:width$}  {}\n", plain(value)));
     lines.collect()
 }
 
@@ -61,8 +62,7 @@ macro_rules! displayed {
 
 displayed!(String, u8, u16, u32, u64, usize);
 
-/// Formats a value. Missing and empty values become `-`. Control characters are replaced, since
-/// clients choose their own names.
+/// Formats a value. Missing and empty values become `-`. Others are escaped with [`plain`].
 pub fn cell(value: &impl Cell) -> String {
     match value.text() {
         text if text.is_empty() => "-".to_owned(),
@@ -70,11 +70,10 @@ pub fn cell(value: &impl Cell) -> String {
     }
 }
 
-/// Replaces control characters, which could manipulate the terminal.
+/// Escapes control characters, line breaks and direction marks. Clients choose their own names, and
+/// could otherwise control the terminal or forge a line.
 pub fn plain(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() { '\u{fffd}' } else { c })
-        .collect()
+    text_file::escape(text, &[]).into_owned()
 }
 
 /// Formats a number of seconds with two units at the most: 5400 becomes `1h30m`.
@@ -117,8 +116,11 @@ mod tests {
     }
 
     #[test]
-    fn control_characters_are_replaced() {
-        assert_eq!(cell(&"a\u{1b}[2Jb".to_owned()), "a\u{fffd}[2Jb");
+    fn control_characters_are_escaped() {
+        let (text, escaped) = ("a\u{1b}\n\u{202e}".to_owned(), r"a\u001b\u000a\u202e");
+        assert_eq!(cell(&text), escaped);
+        assert_eq!(facts(&[("a", text.clone())]), format!("a  {escaped}\n"));
+        assert_eq!(table(["A"], vec![[text]]), format!("A\n{escaped}\n"));
         assert_eq!([cell(&None::<u8>), cell(&true), cell(&7_u8)], ["-", "yes", "7"]);
     }
 

@@ -4,14 +4,17 @@
 //! Text that is not UTF-8 is refused. The error names the line, the likely encoding and the command
 //! that converts the file.
 //!
-//! [`StagedFile`] writes files, so that a failure never leaves a part of one.
+//! [`StagedFile`] writes files, so that a failure never leaves a part of one. [`escape`] makes
+//! text from others safe to show.
 
+mod escape;
 mod staged;
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+pub use escape::{escape, needs_escape};
 pub use staged::{NewFileMode, StagedFile, SyncedFile};
 
 /// Maximum size of a file in bytes.
