@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cluster_proto::meta_command::Command;
 use cluster_proto::{Ban, BanKind, ChangeAccess, RulesChange, UserChange};
-use cluster_state::access::{BANS_MAX, GROUPS_MAX, refusal};
+use cluster_state::access::{BANS_MAX, GROUPS_MAX, VERSIONS_MAX, refusal};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -89,6 +89,39 @@ fn groups_and_bans_are_limited() {
             |command: &mut ChangeAccess| (command.now_ms, command.bans) = (now_ms, vec![ban(BANS_MAX, 9)]);
         assert_eq!(change(&mut meta, one_more), has_room);
     }
+}
+
+#[test]
+fn shorter_ban_replaces_a_longer_one_only_on_request() {
+    let mut meta = Meta::new();
+    for (until_ms, keeps_longer, expected) in [(9, true, 9), (5, true, 9), (12, true, 12), (5, false, 5)] {
+        assert!(change(&mut meta, |command| {
+            (command.bans, command.keeps_longer_bans) = (vec![ban(1, until_ms)], keeps_longer);
+        }));
+        let stored = meta.state.access().bans().get(BanKind::Address, "1/1", 0);
+        assert_eq!(stored.unwrap().until_ms, Some(expected));
+    }
+}
+
+#[test]
+fn earlier_rules_are_bounded_and_survive_checkpoints() {
+    let mut meta = Meta::new();
+    let mut store = |text: String, keeps_earlier: bool| {
+        assert!(change(&mut meta, |command| {
+            command.rules.get_or_insert_default().text = Some(text);
+            command.keeps_earlier_rules = keeps_earlier;
+        }));
+        meta.restart();
+        let earlier = meta.state.access().earlier_rules();
+        earlier.map(|rules| rules.revision).collect::<Vec<_>>()
+    };
+    assert_eq!(store("a".into(), false), [0; 0], "as under protocol 3");
+    assert_eq!(store("b".into(), true), [1]);
+    assert_eq!(store("b".into(), true), [1], "the same text again");
+    let kept = (0..30).map(|number| store(number.to_string(), true)).last();
+    assert_eq!(kept.unwrap(), Vec::from_iter((0..33).rev().take(VERSIONS_MAX)));
+    let kept = (0..6).map(|number| store(number.to_string().repeat(1 << 20), true));
+    assert_eq!(kept.last().unwrap().len(), 4);
 }
 
 /// Compares the sizes of groups and the indexes of bans with the entries themselves.

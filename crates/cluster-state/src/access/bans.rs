@@ -70,13 +70,17 @@ impl Bans {
         }
     }
 
-    pub(super) fn change(&mut self, added: Vec<Ban>, lifted: &[Ban], now_ms: u64) {
+    pub(super) fn change(&mut self, added: Vec<Ban>, lifted: &[Ban], now_ms: u64, keeps_longer: bool) {
         let ended = self.ended(now_ms).take(REMOVED_PER_BATCH + added.len()).cloned();
         let gone: Vec<String> = ended.chain(lifted.iter().map(key_of)).collect();
         for key in gone {
             self.remove(key);
         }
         for ban in added {
+            let earlier = self.get(ban.kind(), &ban.value, now_ms);
+            if keeps_longer && earlier.is_some_and(|earlier| outlasts(earlier, &ban)) {
+                continue;
+            }
             self.remove(key_of(&ban));
             self.insert(ban);
         }
@@ -107,6 +111,11 @@ impl Bans {
             _ => drop(self.prefix_lengths.remove(&length)),
         }
     }
+}
+
+/// Whether a ban ends later than another one.
+pub fn outlasts(ban: &Ban, other: &Ban) -> bool {
+    ban.until_ms.unwrap_or(u64::MAX) > other.until_ms.unwrap_or(u64::MAX)
 }
 
 fn is_in_force(ban: &Ban, now_ms: u64) -> bool {

@@ -1,7 +1,7 @@
-//! Checkpoint records of users (`u`), bans (`b`), rules (`r`) and their summary (`s`). A cluster
-//! that never had any writes none, so that older versions can read its checkpoints.
+//! Checkpoint records of users (`u`), bans (`b`), rules (`r`), earlier rules (`h`) and their summary
+//! (`s`). A cluster that never had any writes none, so that older versions can read its checkpoints.
 
-use cluster_proto::{AccessRecord, UserRecord};
+use cluster_proto::{AccessRecord, EarlierRules, UserRecord};
 use prost::Message;
 
 use super::AccessState;
@@ -10,6 +10,7 @@ use crate::encoding::{Changes, RestoreError, decode, fault, name_of, named};
 const USER: u8 = b'u';
 const BAN: u8 = b'b';
 const RULES: u8 = b'r';
+const EARLIER_RULES: u8 = b'h';
 const SUMMARY: u8 = b's';
 
 impl AccessState {
@@ -34,6 +35,10 @@ impl AccessState {
         if std::mem::take(&mut self.are_rules_dirty) {
             changes.insert(vec![RULES], Some(self.rules.encode_to_vec()));
         }
+        for revision in std::mem::take(&mut self.history.dirty) {
+            let value = self.history.by_revision.get(&revision);
+            changes.insert(earlier_key(revision), value.map(Message::encode_to_vec));
+        }
         if std::mem::take(&mut self.is_summary_dirty) {
             changes.insert(vec![SUMMARY], Some(self.encode_summary()));
         }
@@ -51,7 +56,9 @@ impl AccessState {
         let bans = bans.map(|(key, ban)| (named(BAN, key), ban.encode_to_vec()));
         let rules = (self.rules.revision > 0).then(|| (vec![RULES], self.rules.encode_to_vec()));
         let summary = (!self.requests.is_empty()).then(|| (vec![SUMMARY], self.encode_summary()));
-        users.chain(bans).chain(rules).chain(summary)
+        let earlier = self.earlier_rules();
+        let earlier = earlier.map(|rules| (earlier_key(rules.revision), rules.encode_to_vec()));
+        users.chain(bans).chain(rules).chain(earlier).chain(summary)
     }
 
     /// Restores one record.
@@ -64,6 +71,10 @@ impl AccessState {
             }
             Some(&BAN) => self.bans.insert(decode(key, value)?),
             Some(&RULES) => self.rules = decode(key, value)?,
+            Some(&EARLIER_RULES) => {
+                let rules: EarlierRules = decode(key, value)?;
+                self.history.by_revision.insert(rules.revision, rules);
+            }
             Some(&SUMMARY) => {
                 let summary: AccessRecord = decode(key, value)?;
                 self.has_passwords = summary.has_passwords;
@@ -81,4 +92,8 @@ impl AccessState {
         };
         summary.encode_to_vec()
     }
+}
+
+fn earlier_key(revision: u64) -> Vec<u8> {
+    named(EARLIER_RULES, &revision.to_string())
 }

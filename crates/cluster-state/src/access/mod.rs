@@ -3,13 +3,16 @@
 
 mod bans;
 mod checkpoint;
+mod history;
 mod users;
 
 use std::collections::VecDeque;
 
-use cluster_proto::{ChangeAccess, RulesRecord};
+use cluster_proto::{ChangeAccess, EarlierRules, RulesRecord};
 
-pub use bans::Bans;
+pub use bans::{Bans, outlasts};
+use history::History;
+pub use history::VERSIONS_MAX;
 pub use users::{User, Users};
 
 /// Reasons for refusing a `ChangeAccess`.
@@ -44,6 +47,7 @@ const REQUESTS_KEPT: usize = 1024;
 pub struct AccessState {
     users: Users,
     rules: RulesRecord,
+    history: History,
     bans: Bans,
     has_passwords: bool,
     requests: VecDeque<u64>,
@@ -60,6 +64,11 @@ impl AccessState {
     /// The access rules.
     pub fn rules(&self) -> &RulesRecord {
         &self.rules
+    }
+
+    /// The earlier versions of the rules, the newest first.
+    pub fn earlier_rules(&self) -> impl Iterator<Item = &EarlierRules> {
+        self.history.by_revision.values().rev()
     }
 
     /// The bans.
@@ -87,12 +96,24 @@ impl AccessState {
             self.users.remove(name);
         }
         if let Some(rules) = command.rules {
-            self.rules.text = rules.text;
+            let text = std::mem::replace(&mut self.rules.text, rules.text);
+            // A tool that stores the same rules again and again must not displace the history.
+            if command.keeps_earlier_rules && text != self.rules.text {
+                self.history.push(EarlierRules {
+                    text,
+                    revision: self.rules.revision,
+                    replaced_ms: command.now_ms,
+                });
+            }
             self.rules.revision += 1;
             self.are_rules_dirty = true;
         }
-        self.bans
-            .change(command.bans, &command.lifted_bans, command.now_ms);
+        self.bans.change(
+            command.bans,
+            &command.lifted_bans,
+            command.now_ms,
+            command.keeps_longer_bans,
+        );
         if self.requests.len() >= REQUESTS_KEPT {
             self.requests.pop_front();
         }

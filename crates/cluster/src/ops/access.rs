@@ -53,6 +53,9 @@ impl Ops {
         if adds_users && self.local.is_short_of_disk() {
             return Err(ChangeError::DiskFull);
         }
+        let has_safeguards = self.meta.protocol() >= since::ACCESS_SAFEGUARDS;
+        change.keeps_longer_bans &= has_safeguards;
+        change.keeps_earlier_rules = has_safeguards;
         change.now_ms = self.local.clock.now_ms();
         let (index, response) = self
             .meta
