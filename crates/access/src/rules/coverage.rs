@@ -32,7 +32,7 @@ pub(super) fn allows_part(rules: &[Filled], filter: &TopicFilter) -> bool {
 }
 
 /// The filter that matches the common topics of two filters. Returns `None` if there are none.
-fn common(one: &TopicFilter, other: &TopicFilter) -> Option<TopicFilter> {
+pub(super) fn common(one: &TopicFilter, other: &TopicFilter) -> Option<TopicFilter> {
     let (one, other) = (one.as_str(), other.as_str());
     if !overlaps(one, other) {
         return None;
@@ -58,7 +58,7 @@ fn common(one: &TopicFilter, other: &TopicFilter) -> Option<TopicFilter> {
 }
 
 /// Whether the filter matches a topic that none of the denied filters match.
-fn matches_undenied_topic(filter: &TopicFilter, denied: &[&TopicFilter]) -> bool {
+pub(super) fn matches_undenied_topic(filter: &TopicFilter, denied: &[&TopicFilter]) -> bool {
     let deepest = denied.iter().map(|denied| denied.levels()).max().unwrap_or(0);
     let mut rest = filter.clone();
     loop {

@@ -3,10 +3,13 @@
 
 mod condition;
 mod coverage;
+mod denials;
+mod difference;
 mod mosquitto;
 mod parse;
 mod permissions;
 mod shadowing;
+mod syntax_warnings;
 mod template;
 mod words;
 
@@ -18,7 +21,9 @@ use condition::Condition;
 use template::Template;
 
 pub use coverage::Coverage;
+pub use difference::{Topics, lost_topics};
 pub use permissions::{Permissions, Verdict};
+pub use syntax_warnings::{mosquitto_syntax_warnings, syntax_warnings};
 
 /// Maximum number of rules in a file.
 pub const RULES_MAX: usize = 100_000;
@@ -174,6 +179,14 @@ impl Rules {
         }
         self.rules.push(rule);
     }
+}
+
+/// The numbers of equal items at the start and at the end of two lists. The two parts do not overlap.
+fn common_ends<T: PartialEq>(one: &[T], other: &[T]) -> (usize, usize) {
+    let is_equal = |(one, other): &(&T, &T)| one == other;
+    let start = one.iter().zip(other).take_while(is_equal).count();
+    let from_end = one[start..].iter().rev().zip(other[start..].iter().rev());
+    (start, from_end.take_while(is_equal).count())
 }
 
 /// Merges two sorted lists.

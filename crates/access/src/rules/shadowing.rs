@@ -12,23 +12,23 @@ impl Rules {
     pub fn shadowed_by(&self, line: u32) -> Option<u32> {
         let mut deciding = Vec::new();
         for rule in self.rules.iter().filter(|rule| rule.line == line) {
-            let topics = comparable(&rule.topics)?;
             let actions = [Action::Publish, Action::Subscribe];
             for action in actions.into_iter().filter(|action| has_action(rule, *action)) {
                 let mut before = self.rules.iter().take_while(|earlier| earlier.line < line);
-                let first = before.find(|earlier| {
-                    has_action(earlier, action)
-                        && earlier
-                            .conditions
-                            .iter()
-                            .all(|condition| implies(rule, condition))
-                        && comparable(&earlier.topics).is_some_and(|wide| wide.covers(&topics))
-                })?;
+                let first = before.find(|earlier| covers(earlier, rule, action))?;
                 deciding.push(first.line);
             }
         }
         deciding.into_iter().min()
     }
+}
+
+/// Whether `wide` applies to an action for all topics and clients of `rule`.
+pub(super) fn covers(wide: &Rule, rule: &Rule, action: Action) -> bool {
+    let filters = || comparable(&wide.topics).zip(comparable(&rule.topics));
+    has_action(wide, action)
+        && wide.conditions.iter().all(|condition| implies(rule, condition))
+        && filters().is_some_and(|(wide, topics)| wide.covers(&topics))
 }
 
 fn has_action(rule: &Rule, action: Action) -> bool {

@@ -1,0 +1,128 @@
+//! Computes the topics that a client loses when its permissions change.
+
+use mqtt_topic::TopicFilter;
+
+use super::coverage::{common, matches_undenied_topic};
+use super::permissions::Filled;
+use super::{Effect, Permissions};
+
+/// The topics of a filter, except those of other filters. There is at least one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Topics {
+    /// The filter.
+    pub filter: TopicFilter,
+    /// Parts of it that are not meant.
+    pub except: Vec<TopicFilter>,
+}
+
+/// The topics to which `before` lets a client publish and `after` does not, and those that it may no
+/// longer receive. `None` stands for a cluster without rules.
+pub fn lost_topics(before: Option<&Permissions>, after: Option<&Permissions>) -> [Vec<Topics>; 2] {
+    let all = TopicFilter::parse("#".into()).expect("# is a filter");
+    let lists: [fn(&Permissions) -> &[Filled]; 2] = [|rules| &rules.publish, |rules| &rules.subscribe];
+    lists.map(|list| {
+        let [before, after] = [before, after].map(|permissions| match permissions.map(list) {
+            Some(rules) => rules.iter().map(|rule| (rule.effect, &rule.filter)).collect(),
+            None => vec![(Effect::Allow, &all)],
+        });
+        lost(&before, &after)
+    })
+}
+
+fn lost(before: &[(Effect, &TopicFilter)], after: &[(Effect, &TopicFilter)]) -> Vec<Topics> {
+    // A decision can only change for topics that a changed rule matches.
+    let (start, end) = super::common_ends(before, after);
+    let changed = [before, after].map(|rules| &rules[start..rules.len() - end]);
+    let mut found = Vec::new();
+    for (_, scope) in changed.into_iter().flatten() {
+        let [before, mut after] = [before, after].map(|rules| {
+            let within = |(effect, filter): &(Effect, &TopicFilter)| Some((*effect, common(filter, scope)?));
+            rules.iter().filter_map(within).collect::<Vec<_>>()
+        });
+        after.push((Effect::Deny, (*scope).clone()));
+        let denials: Vec<_> = deciding(&after, Effect::Deny).collect();
+        for (allowed, denied_earlier) in deciding(&before, Effect::Allow) {
+            for (denied, allowed_earlier) in &denials {
+                let except = denied_earlier.iter().chain(allowed_earlier).copied();
+                let topics = common(allowed, denied).and_then(|filter| Topics::new(filter, except));
+                found.extend(topics.filter(|topics| !found.iter().any(|known| topics.is_within(known))));
+            }
+        }
+    }
+    found
+}
+
+/// The filter of each rule with this effect, and those of the earlier rules with the other one.
+fn deciding(
+    rules: &[(Effect, TopicFilter)],
+    effect: Effect,
+) -> impl Iterator<Item = (&TopicFilter, Vec<&TopicFilter>)> {
+    let own = rules.iter().enumerate().filter(move |(_, rule)| rule.0 == effect);
+    own.map(move |(index, (_, filter))| {
+        let others = rules[..index].iter().filter(|rule| rule.0 != effect);
+        (filter, others.map(|(_, filter)| filter).collect())
+    })
+}
+
+impl Topics {
+    /// `None` if the exceptions leave nothing.
+    fn new<'a>(filter: TopicFilter, except: impl Iterator<Item = &'a TopicFilter>) -> Option<Self> {
+        let mut except: Vec<TopicFilter> = except.filter_map(|other| common(other, &filter)).collect();
+        except.dedup();
+        matches_undenied_topic(&filter, &except.iter().collect::<Vec<_>>()).then_some(Self { filter, except })
+    }
+
+    fn is_within(&self, other: &Self) -> bool {
+        let is_excepted = |except: &TopicFilter| {
+            common(except, &self.filter).is_none_or(|part| self.except.iter().any(|own| own.covers(&part)))
+        };
+        other.filter.covers(&self.filter) && other.except.iter().all(is_excepted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mqtt_topic::TopicName;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+    use crate::Principal;
+    use crate::rules::Rules;
+
+    const FILTERS: [&str; 8] = ["#", "a", "a/#", "a/+", "a/b", "+/b", "a/+/#", "b/#"];
+    /// At least one topic for each combination of the filters.
+    const TOPICS: [&str; 10] = ["a", "b", "c", "a/a", "a/b", "b/a", "b/b", "c/b", "a/b/c", "b/b/c"];
+
+    fn permissions() -> impl Strategy<Value = Option<Permissions>> {
+        let rule = (select(&["allow", "deny"][..]), select(&FILTERS[..]));
+        prop::option::of(prop::collection::vec(rule, 0..5).prop_map(|rules| {
+            let lines: Vec<_> = rules
+                .iter()
+                .map(|(effect, filter)| format!("{effect} all {filter}"))
+                .collect();
+            let client = Principal::anonymous("c", [127, 0, 0, 1].into());
+            Rules::parse(&lines.join("\n")).unwrap().permissions(&client)
+        }))
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn exactly_the_topics_that_become_denied_are_lost(before in permissions(), after in permissions()) {
+            let [lost, _] = lost_topics(before.as_ref(), after.as_ref());
+            let topics = TOPICS.map(|topic| TopicName::parse(topic.into()).unwrap());
+            let has = |part: &Topics, topic: &TopicName| {
+                part.filter.matches(topic) && !part.except.iter().any(|except| except.matches(topic))
+            };
+            for topic in &topics {
+                let may = |rules: &Option<Permissions>| rules.as_ref().is_none_or(|rules| rules.may_publish(topic));
+                let is_listed = lost.iter().any(|part| has(part, topic));
+                prop_assert_eq!(is_listed, may(&before) && !may(&after), "{} in {:?}", topic, lost);
+            }
+            prop_assert!(lost.iter().all(|part| topics.iter().any(|topic| has(part, topic))));
+        }
+    }
+}
