@@ -68,9 +68,14 @@ pub fn checked(request: &BanRequest, now_ms: u64) -> anyhow::Result<Ban> {
 }
 
 /// Reads and checks the bans in a table. `visit` also gets the row of each.
-pub fn read(text: &str, now_ms: u64, mut visit: impl FnMut(Ban, &Row)) -> anyhow::Result<()> {
+pub fn read(
+    text: &str,
+    skipped: &[String],
+    now_ms: u64,
+    mut visit: impl FnMut(Ban, &Row),
+) -> anyhow::Result<()> {
     let mut count = 0;
-    rows::for_each_checked(text, &["kind"], &COLUMNS, |row| {
+    rows::for_each_checked(text, &["kind"], &COLUMNS, skipped, |row| {
         count += 1;
         ensure!(count <= BANS_MAX, refusal::TOO_MANY_BANS);
         from_row(&row, now_ms).map(|ban| visit(ban, &row))
@@ -78,7 +83,7 @@ pub fn read(text: &str, now_ms: u64, mut visit: impl FnMut(Ban, &Row)) -> anyhow
 }
 
 fn from_row(row: &Row, now_ms: u64) -> anyhow::Result<Ban> {
-    row.check_not_rounded("value")?;
+    row.check_intact("value")?;
     let text = |column| row.get(column).unwrap_or_default().to_owned();
     let duration = row.filled("duration").map(str::parse::<TimeSpan>).transpose();
     let request = BanRequest {

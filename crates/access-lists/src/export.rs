@@ -4,7 +4,8 @@ use api::{Format, List};
 use serde_json::Value;
 
 use super::rules;
-use crate::rows::{csv_text, json_text};
+use crate::rows::json_text;
+use crate::spreadsheet;
 
 /// An export in progress.
 pub struct Export {
@@ -48,7 +49,9 @@ impl Export {
         }
         match self.format {
             Format::Csv => self.csv(rows, is_first),
-            Format::Json => Ok(self.json(rows, is_first).into_bytes()),
+            Format::Json => Ok(text_file::escape(&self.json(rows, is_first), &['\n'])
+                .as_bytes()
+                .into()),
         }
     }
 
@@ -79,7 +82,7 @@ impl Export {
             out.write_record(self.columns())?;
         }
         for row in rows {
-            out.write_record(row.into_iter().map(json_text).map(csv_text))?;
+            out.write_record(row.into_iter().map(json_text).map(spreadsheet::mark))?;
             self.count += 1;
         }
         out.into_inner().map_err(csv::IntoInnerError::into_error)

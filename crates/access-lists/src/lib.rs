@@ -4,8 +4,11 @@
 pub mod bans;
 pub mod export;
 pub mod passwords;
+pub mod review;
 pub mod rows;
+pub mod rule_warnings;
 pub mod rules;
+mod spreadsheet;
 #[cfg(test)]
 mod tests;
 pub mod users;
@@ -27,4 +30,21 @@ fn check_text(what: &str, text: &str, bytes_max: usize) -> anyhow::Result<()> {
         "the {what} {text:?} has an invisible character, or a blank at an end: remove it"
     );
     Ok(())
+}
+
+/// Joins the first items for a message, and counts the others.
+fn some_of(items: impl ExactSizeIterator<Item = String>) -> String {
+    const NAMED_MAX: usize = 5;
+    let more = items.len().saturating_sub(NAMED_MAX);
+    let named = items.take(NAMED_MAX).collect::<Vec<_>>().join(", ");
+    match more {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
+/// Formats `line 1` or `lines 1, 2`.
+fn line_numbers(lines: &[u32]) -> String {
+    let noun = if lines.len() == 1 { "line" } else { "lines" };
+    format!("{noun} {}", some_of(lines.iter().map(u32::to_string)))
 }

@@ -7,11 +7,11 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use crate::{some_of, spreadsheet};
+
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 /// Number of lines in which the column names are searched. Titles may stand above them.
 const HEAD_LINES_MAX: usize = 20;
-/// First characters that start a formula in a spreadsheet, and the one that prevents it.
-const FORMULA_STARTS: [char; 6] = ['=', '+', '-', '@', '\t', '\''];
 
 /// One row of a table.
 pub struct Row {
@@ -25,19 +25,20 @@ pub struct Row {
     pub is_csv: bool,
     /// Whether the row ends before the last named column.
     is_short: bool,
-    /// The first column with a value but without a name, counted from 1.
-    unnamed_column: Option<usize>,
+    /// The columns with a value but without a name, counted from 1.
+    unnamed_columns: Vec<usize>,
+    /// The values that an export has marked as text, without their marks.
+    unmarked: BTreeMap<String, String>,
 }
 
 impl Row {
-    /// The value of a column without surrounding blanks, and without the mark of [`csv_text`].
+    /// The value of a column without surrounding blanks, and without the mark of an export.
     pub fn get(&self, column: &str) -> Option<&str> {
         let value = self.values.get(column)?;
         if !self.is_csv {
             return Some(value);
         }
-        let unmarked = value.strip_prefix('\'').filter(|rest| needs_mark(rest));
-        Some(unmarked.unwrap_or(value.trim()))
+        Some(self.unmarked.get(column).map_or(value.trim(), String::as_str))
     }
 
     /// Like `get`, for a value that is not empty.
@@ -45,15 +46,29 @@ impl Row {
         self.get(column).filter(|value| !value.is_empty())
     }
 
-    /// Refuses a long number that a spreadsheet has rounded. The error leaves out the value, which
-    /// may be a password.
-    pub fn check_not_rounded(&self, column: &str) -> anyhow::Result<()> {
-        let is_rounded = self.is_csv && self.values.get(column).is_some_and(|value| looks_rounded(value));
+    /// Refuses a long number that a spreadsheet has rounded, and its error values. The error leaves
+    /// out the value, which may be a password.
+    pub fn check_intact(&self, column: &str) -> anyhow::Result<()> {
+        let Some(value) = self.values.get(column).filter(|_| self.is_csv) else {
+            return Ok(());
+        };
         ensure!(
-            !is_rounded,
+            !spreadsheet::looks_rounded(value),
             "`{column}` was rounded by a spreadsheet: format the column as text, and fill it again"
         );
+        ensure!(
+            !spreadsheet::is_error(value),
+            "`{column}` is an error value of a spreadsheet, like #N/A: correct its formula"
+        );
         Ok(())
+    }
+
+    /// Removes columns by name, and unnamed ones by number.
+    fn skip(&mut self, columns: &[String]) {
+        self.values.retain(|name, _| !columns.contains(name));
+        self.unmarked.retain(|name, _| !columns.contains(name));
+        self.unnamed_columns
+            .retain(|number| !columns.contains(&number.to_string()));
     }
 
     /// Refuses a value that has swallowed the next rows because of stray quotes. An export marks
@@ -74,9 +89,9 @@ impl Row {
             !self.is_short,
             "fewer values than column names: complete the line, or remove it"
         );
-        if let Some(column) = self.unnamed_column {
+        if let Some(column) = self.unnamed_columns.first() {
             bail!(
-                "column {column} has a value but no name: name it, or put values that contain the separator in double quotes"
+                "column {column} has a value but no name: name it, skip it (--skip-columns {column}), or put values that contain the separator in double quotes"
             );
         }
         let is_unknown =
@@ -85,37 +100,21 @@ impl Row {
             .iter()
             .filter(|column| self.values.contains_key(**column))
             .count();
-        match self.values.keys().find(is_unknown) {
-            // The supposed column names may be a user with the name `user`, and its password.
-            Some(_) if self.is_csv && known_count == 1 => bail!(
-                "unknown column: begin the file with names out of {}",
-                known.join(", ")
-            ),
-            Some(column) => bail!(
-                "unknown column {column:?}: remove it, or name it one of {}",
-                known.join(", ")
-            ),
-            None => Ok(()),
+        if !self.values.keys().any(|column| is_unknown(&column)) {
+            return Ok(());
         }
+        let names = known.join(", ");
+        // The supposed column names may be a user with the name `user`, and its password.
+        ensure!(
+            !self.is_csv || known_count > 1,
+            "unknown column: begin the file with names out of {names}, and name others in --skip-columns"
+        );
+        let unknown: Vec<&String> = self.values.keys().filter(is_unknown).collect();
+        bail!(
+            "unknown column {}: name it one of {names}, or skip it with --skip-columns",
+            some_of(unknown.iter().map(|column| format!("{column:?}")))
+        )
     }
-}
-
-/// Marks a CSV value as text if a spreadsheet would run it as a formula, or if an import would trim
-/// or refuse it.
-pub fn csv_text(value: String) -> String {
-    match needs_mark(&value) {
-        true => format!("'{value}"),
-        false => value,
-    }
-}
-
-fn needs_mark(value: &str) -> bool {
-    value.starts_with(FORMULA_STARTS) || value.trim() != value || value.contains('\n') || looks_rounded(value)
-}
-
-/// Whether a value is a number such as `3.5209E+14`.
-fn looks_rounded(value: &str) -> bool {
-    (value.contains("E+") || value.contains("e+")) && value.trim().replace(',', ".").parse::<f64>().is_ok()
 }
 
 /// Whether a text is JSON, or CSV with one of these columns.
@@ -142,16 +141,20 @@ pub fn for_each(
     }
 }
 
-/// Like [`for_each`], but refuses a file with data outside the `known` columns of its rows.
+/// Like [`for_each`], but refuses a file with data outside the `known` columns of its rows. The
+/// `skipped` columns are ignored, whether they are known or not.
 pub fn for_each_checked(
     text: &str,
     key_columns: &[&str],
     known: &[&str],
+    skipped: &[String],
     mut visit: impl FnMut(Row) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
+    let skipped: Vec<String> = skipped.iter().map(|name| column_name(name)).collect();
     let mut has_rows = false;
-    for_each(text, key_columns, |row| {
+    for_each(text, key_columns, |mut row| {
         has_rows = true;
+        row.skip(&skipped);
         row.check_one_line()?;
         row.check_columns(known)?;
         visit(row)
@@ -162,7 +165,8 @@ pub fn for_each_checked(
     // The supposed column names may be the last entry, with a value such as `user`.
     if let Some((line, separator)) = find_head(text, key_columns) {
         ensure!(
-            cells(text, line, separator).all(|name| name.is_empty() || known.contains(&name.as_str())),
+            cells(text, line, separator)
+                .all(|name| name.is_empty() || known.contains(&name.as_str()) || skipped.contains(&name)),
             "line {line}: unknown column: begin the file with names out of {}",
             known.join(", ")
         );
@@ -203,7 +207,8 @@ fn from_json(text: &str, visit: Visit<'_>) -> anyhow::Result<()> {
             values,
             is_csv: false,
             is_short: false,
-            unnamed_column: None,
+            unnamed_columns: Vec::new(),
+            unmarked: BTreeMap::new(),
         })?;
     }
     Ok(())
@@ -265,14 +270,15 @@ fn has_entry_above(text: &str, head_line: usize, separator: char) -> bool {
     head_line > 1 && cells(text, head_line - 1, separator).take_while(is_value).count() >= width.min(2)
 }
 
-/// The first column with a value but without a name, counted from 1. Row numbers in the first
-/// column are no values: pandas and R write them.
-fn unnamed_column(names: &[String], record: &csv::StringRecord) -> Option<usize> {
-    let mut columns = names.iter().zip(record.iter().map(str::trim)).zip(1_usize..);
-    columns.find_map(|((name, value), column)| {
+/// The columns with a value but without a name, counted from 1. Row numbers in the first column are
+/// no values: pandas and R write them.
+fn unnamed_columns(names: &[String], record: &csv::StringRecord) -> Vec<usize> {
+    let columns = names.iter().zip(record.iter().map(str::trim)).zip(1_usize..);
+    let unnamed = columns.filter_map(|((name, value), column)| {
         let is_row_number = column == 1 && value.parse::<u32>().is_ok();
         (name.is_empty() && !value.is_empty() && !is_row_number).then_some(column)
-    })
+    });
+    unnamed.collect()
 }
 
 fn from_csv(text: &str, key_columns: &[&str], visit: Visit<'_>) -> anyhow::Result<()> {
@@ -317,23 +323,27 @@ fn from_csv(text: &str, key_columns: &[&str], visit: Visit<'_>) -> anyhow::Resul
                 .all(|value| value.trim().is_empty()),
             "line {line}: more values than column names: put values that contain {separator:?} in double quotes"
         );
-        let values = record
-            .iter()
-            .map(|value| if is_padded { value.trim() } else { value }.to_owned());
-        visit(Row {
-            line,
-            values: names
-                .iter()
-                .cloned()
-                .zip(values)
-                .filter(|(name, _)| !name.is_empty())
-                .collect(),
-            is_csv: true,
-            is_short: names.iter().skip(record.len()).any(|name| !name.is_empty()),
-            unnamed_column: unnamed_column(&names, &record),
-        })?;
+        visit(csv_row(line, &names, &record, is_padded))?;
     }
     Ok(())
+}
+
+fn csv_row(line: usize, names: &[String], record: &csv::StringRecord, is_padded: bool) -> Row {
+    let values = record
+        .iter()
+        .map(|value| if is_padded { value.trim() } else { value });
+    let named = names.iter().zip(values).filter(|(name, _)| !name.is_empty());
+    let unmarked = |(name, value): (&String, &str)| Some((name.clone(), spreadsheet::unmark(value)?));
+    Row {
+        line,
+        unmarked: named.clone().filter_map(unmarked).collect(),
+        values: named
+            .map(|(name, value)| (name.clone(), value.to_owned()))
+            .collect(),
+        is_csv: true,
+        is_short: names.iter().skip(record.len()).any(|name| !name.is_empty()),
+        unnamed_columns: unnamed_columns(names, record),
+    }
 }
 
 fn column_names(head: &csv::StringRecord) -> anyhow::Result<Vec<String>> {

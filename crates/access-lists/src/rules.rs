@@ -44,11 +44,13 @@ pub fn check_one(rule: &str) -> anyhow::Result<()> {
 
 /// Reads and checks a rules file, or a table with the column `rule`. A file without entries gives
 /// no lines: storing only its comments would deny everything.
-pub fn read(text: &str) -> anyhow::Result<Vec<String>> {
+pub fn read(text: &str, skipped: &[String]) -> anyhow::Result<Vec<String>> {
     let mut lines = Vec::new();
     // A rules file may have the word `rule` in a comment.
     if Rules::parse(text).is_err() && rows::is_table(text, &["rule"]) {
-        rows::for_each_checked(text, &["rule"], &["rule"], |row| {
+        rows::for_each_checked(text, &["rule"], &["rule"], skipped, |row| {
+            // It would be taken for a comment.
+            row.check_intact("rule")?;
             let rule = row.get("rule").unwrap_or_default();
             check_one(rule).map(|()| lines.push(rule.to_owned()))
         })?;

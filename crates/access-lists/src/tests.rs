@@ -2,24 +2,30 @@
 
 use api::{Format, List};
 use cluster_proto::Ban;
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
 use super::export::Export;
-use super::{bans, rules, users};
+use super::{bans, rule_warnings, rules, users};
 
 const HASH: &str = "$sha256$$b6c743545a7817ae8c8f624371d5f5f0373234bb0ff36b8ffbf19bce0e06ab75";
 const NOW_MS: u64 = 1_800_000_000_000;
 
 fn users_of(text: &str) -> Value {
-    let users = users::read(text, false).unwrap().into_iter();
+    let users = users::read(text, &[], false).unwrap().into_iter();
     users
         .map(|user| json!([user.name, user.password.or(user.password_hash), user.groups]))
         .collect()
 }
 
+fn rules_of(text: &str) -> anyhow::Result<Vec<String>> {
+    rules::read(text, &[])
+}
+
 fn bans_of(text: &str) -> anyhow::Result<Vec<Ban>> {
     let mut found = Vec::new();
-    bans::read(text, NOW_MS, |ban, _| found.push(ban)).map(|()| found)
+    bans::read(text, &[], NOW_MS, |ban, _| found.push(ban)).map(|()| found)
 }
 
 /// The files in both formats, with each item on a page of its own.
@@ -101,10 +107,10 @@ fn mistakes_in_users_are_named_with_their_line() {
         ),
         ("[\n{\"name\": \"a\"},\n", "line 3"),
     ] {
-        assert_refused(users::read(text, false), expected);
+        assert_refused(users::read(text, &[], false), expected);
     }
     assert_refused(
-        users::read("name,password\nanna,hunter2\n", true),
+        users::read("name,password\nanna,hunter2\n", &[], true),
         "line 2: a fast hash needs",
     );
 }
@@ -148,14 +154,11 @@ fn rules_import_from_exports_and_rules_files() {
     ];
     let files = exported(List::Rules, &lines.map(Value::from));
     for file in files.into_iter().chain([lines.join("\n")]) {
-        assert_eq!(rules::read(&file).unwrap(), lines);
+        assert_eq!(rules_of(&file).unwrap(), lines);
     }
-    assert_refused(
-        rules::read("Title\n\nrule\nallow all #\npermit all #\n"),
-        "line 5",
-    );
-    assert_refused(rules::read(&"permit all a\n".repeat(7)), "; and 2 more");
-    assert_refused(rules::read(&"allow all a\n".repeat(90_000)), "larger than 1 MiB");
+    assert_refused(rules_of("Title\n\nrule\nallow all #\npermit all #\n"), "line 5");
+    assert_refused(rules_of(&"permit all a\n".repeat(7)), "; and 2 more");
+    assert_refused(rules_of(&"allow all a\n".repeat(90_000)), "larger than 1 MiB");
 }
 
 #[test]
@@ -181,7 +184,7 @@ fn bans_keep_their_end_through_an_export() {
 #[test]
 fn comments_alone_are_no_rules_to_import() {
     for text in ["", "# x\n", "\n # x\n\n# y", "rule\n# x\n", "[{}]"] {
-        assert!(rules::read(text).unwrap().is_empty(), "{text}");
+        assert!(rules_of(text).unwrap().is_empty(), "{text}");
     }
 }
 
@@ -190,7 +193,7 @@ fn an_enabled_list_without_rules_survives_an_export() {
     for items in [json!([]), json!(["# x"]), json!([rules::EMPTY_LIST])] {
         let page = json!({"enabled": true, "items": items});
         let file = Export::new(List::Rules, Format::Csv).piece(&page).unwrap();
-        let lines = rules::read(&String::from_utf8(file).unwrap()).unwrap();
+        let lines = rules_of(&String::from_utf8(file).unwrap()).unwrap();
         assert_eq!(lines.concat().matches(rules::EMPTY_LIST).count(), 1, "{page}");
     }
 }
@@ -209,10 +212,14 @@ fn tables_that_would_lose_data_are_refused() {
             "a,hunter2,\nname,password,groups\nz,x,\n",
             "line 1: missing column names",
         ),
+        (
+            "name,password\na,x\nTotal,\n",
+            "line 3: this looks like a row of sums",
+        ),
         ("a\nuser\nb\n", "line 1: missing column names"),
         ("a,hunter2,user\n", "line 1: unknown column"),
     ] {
-        assert_refused(users::read(text, false), expected);
+        assert_refused(users::read(text, &[], false), expected);
     }
     assert_eq!(users_of("name,password,\n"), json!([]));
 }
@@ -222,10 +229,115 @@ fn long_numbers_are_never_imported_rounded() {
     let number = "89490200001234567890";
     let text = r#"[{"name": N, "password": N, "groups": [ N ], "group": null}]"#.replace('N', number);
     assert_eq!(users_of(&text), json!([[number, number, [number]]]));
-    let refused = users::read("name,password\na,1.23457E+19\n", false).map(drop);
+    let refused = users::read("name,password\na,1.23457E+19\n", &[], false).map(drop);
     let error = format!("{:#}", refused.unwrap_err());
     assert!(
         error.contains("line 2: `password` was rounded") && !error.contains("23457"),
         "{error}"
     );
+}
+
+#[test]
+fn error_values_of_spreadsheets_are_refused_in_every_column() {
+    let values = "#N/A #REF! #VALUE! #DIV/0! #NAME? #NUM! #NULL! #SPILL! #ERROR! #GETTING_DATA #NV #BEZUG! #ÜBERLAUF! \
+                  #¡REF! #¿NOMBRE? #N/D #NOM? #N/B #Н/Д #ЗНАЧ! #ДЕЛ/0! #YOK #名前? Err:502 Fehler:522 ######";
+    for value in values.split(' ').chain(["Erreur :502"]) {
+        for row in ["V,pw,a", "anna,V,a", "anna,pw,V"] {
+            let text = format!("name,password,groups\n{}\n", row.replace('V', value));
+            assert_refused(users::read(&text, &[], false), "is an error value");
+        }
+        let json = json!([{"name": "anna", "password": value}]).to_string();
+        assert_refused(users::read(&json, &[], false), "line 1: the password stands for");
+        assert_refused(
+            bans_of(&format!("kind,value\nuser,{value}\n")),
+            "is an error value",
+        );
+        assert_refused(
+            rules_of(&format!("rule\n{value}\nallow all #\n")),
+            "is an error value",
+        );
+    }
+    for value in ["NULL", "NaN", "\\N", "None"] {
+        let text = format!("name,password\nanna,{value}\n");
+        assert_refused(users::read(&text, &[], false), "a missing value");
+    }
+    for password in ["#Secret!", "#K7Q2ZP!", "#1", "abc:502", "#A/b", "nullable"] {
+        assert_eq!(
+            users_of(&format!("name,password\na,{password}\n"))[0][1],
+            password
+        );
+    }
+}
+
+#[test]
+fn extra_columns_are_skipped_only_by_name_or_number() {
+    let text = "Name,User Name,password,Serial No.,,Notes\nAnna A.,anna,pw,#N/A,x,\"two\nlines\"\n";
+    let all = ["name", "Serial No.", "5", "notes"].map(str::to_owned);
+    let users = users::read(text, &all, false).unwrap();
+    assert_eq!(
+        (&*users[0].name, users[0].password.as_deref()),
+        ("anna", Some("pw"))
+    );
+    for index in 0..all.len() {
+        let mut fewer = all.to_vec();
+        fewer.remove(index);
+        assert_refused(users::read(text, &fewer, false), "line 2: ");
+    }
+    let notes = &all[3..];
+    assert_eq!(
+        rules::read("rule,notes\nallow all a,x\n", notes).unwrap(),
+        ["allow all a"]
+    );
+    bans::read(
+        r#"[{"kind": "user", "value": "a", "Notes": 1}]"#,
+        notes,
+        0,
+        |_, _| {},
+    )
+    .unwrap();
+}
+
+#[test]
+fn rules_warn_of_client_ids_while_those_are_free_and_only_once() {
+    let text = "allow all d/${client}\nallow all house/*\n";
+    let starts = |known, are_free| {
+        let warnings = rule_warnings::of_text(text, known, are_free);
+        warnings
+            .iter()
+            .map(|warning| warning[..10].to_owned())
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(starts("", true), ["line 1: cl", "line 2: `h"]);
+    assert_eq!(starts("", false), ["line 2: `h"]);
+    assert_eq!(starts("allow all house/*", true), ["line 1: cl"]);
+    assert_eq!(
+        rule_warnings::of_text(&"allow all *\n".repeat(99), "", true).len(),
+        11
+    );
+}
+
+/// Pieces of the names that clients can choose.
+const PIECES: [&str; 24] = [
+    "a", "kind", " ", "\u{a0}", "\t", "\n", "\r", "\r\n", "\"", "'", ",", ";", "=", "-", "@", "\\", "\\n",
+    "#N/A", "1E+5", "\u{1b}", "\u{9b}", "\u{202e}", "\u{feff}", "\0",
+];
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn any_client_id_is_exported_as_harmless_text_and_imported_unchanged(
+        pieces in prop::collection::vec(prop::sample::select(&PIECES[..]), 1..5),
+    ) {
+        let value = pieces.concat();
+        let item = json!({"kind": "client", "value": value});
+        let files = exported(List::Bans, &[item.clone(), item]);
+        let mut records = csv::Reader::from_reader(files[0].as_bytes()).into_records();
+        prop_assert!(!records.next().unwrap().unwrap()[1].trim_start().starts_with(['=', '+', '-', '@']));
+        for file in &files {
+            prop_assert_eq!(&text_file::escape(file, &['\n']), file);
+            let bans = bans_of(&text_file::decode(file.as_bytes()).unwrap()).unwrap();
+            prop_assert_eq!(bans.iter().map(|ban| &ban.value).collect::<Vec<_>>(), [&value; 2], "{}", file);
+        }
+    }
 }

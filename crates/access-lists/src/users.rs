@@ -9,8 +9,8 @@ use cluster_proto::UserChange;
 use cluster_state::access::{GROUPS_MAX, USERS_MAX, refusal};
 
 use super::check_text;
-use crate::passwords;
 use crate::rows::{self, Row};
+use crate::{passwords, spreadsheet};
 
 const NAME_BYTES_MAX: usize = 256;
 const GROUP_BYTES_MAX: usize = 64;
@@ -80,13 +80,13 @@ pub fn change(user: UserRequest, exists: Option<bool>) -> UserChange {
 }
 
 /// Reads and checks the users in a table or a password file.
-pub fn read(text: &str, fast_hash: bool) -> anyhow::Result<Vec<UserRequest>> {
+pub fn read(text: &str, skipped: &[String], fast_hash: bool) -> anyhow::Result<Vec<UserRequest>> {
     let has_hash = |(_, line): (usize, &str)| line.contains(':') && line.contains('$');
     if !rows::is_table(text, NAME_COLUMNS) && entries(text).next().is_some_and(has_hash) {
         return from_password_file(text);
     }
     let (mut users, mut lines) = (Vec::new(), HashMap::new());
-    rows::for_each_checked(text, NAME_COLUMNS, &COLUMNS, |row| {
+    rows::for_each_checked(text, NAME_COLUMNS, &COLUMNS, skipped, |row| {
         ensure!(users.len() < USERS_MAX, refusal::TOO_MANY_USERS);
         let user = from_row(&row, fast_hash)?;
         if let Some(line) = lines.insert(user.name.clone(), row.line) {
@@ -107,7 +107,7 @@ pub fn names_in_table(text: &str) -> anyhow::Result<Option<Vec<(usize, String)>>
         return Ok(None);
     }
     let mut names = Vec::new();
-    rows::for_each_checked(text, NAME_COLUMNS, &COLUMNS, |row| {
+    rows::for_each_checked(text, NAME_COLUMNS, &COLUMNS, &[], |row| {
         names.push((row.line, name_of(&row)?.to_owned()));
         Ok(())
     })?;
@@ -116,13 +116,13 @@ pub fn names_in_table(text: &str) -> anyhow::Result<Option<Vec<(usize, String)>>
 
 fn name_of(row: &Row) -> anyhow::Result<&str> {
     for column in NAME_COLUMNS {
-        row.check_not_rounded(column)?;
+        row.check_intact(column)?;
     }
     let mut names = NAME_COLUMNS.iter().filter_map(|column| row.filled(column));
     let name = names.next().unwrap_or_default();
     ensure!(
         names.next().is_none(),
-        "several columns could be the user name: keep only one of {}",
+        "several columns could be the user name: keep only one of {}, or use --skip-columns",
         NAME_COLUMNS.join(", ")
     );
     Ok(name)
@@ -130,12 +130,19 @@ fn name_of(row: &Row) -> anyhow::Result<&str> {
 
 fn from_row(row: &Row, fast_hash: bool) -> anyhow::Result<UserRequest> {
     let name = name_of(row)?;
-    row.check_not_rounded("password")?;
+    for column in ["password", "password_hash", "groups", "group"] {
+        row.check_intact(column)?;
+    }
     let password = row.filled("password").and(row.values.get("password"));
     if let Some(password) = password {
         ensure!(
             !row.is_csv || (password.trim() == password && !password.contains('\n')),
             "the password begins or ends with a blank, or has a line break: remove it, or use JSON if it belongs to the password"
+        );
+        // JSON is often converted from a spreadsheet, and anybody could guess such a password.
+        ensure!(
+            !spreadsheet::is_error(password) && !spreadsheet::is_missing(password),
+            "the password stands for an error or a missing value, like #N/A or NULL: fill it in, or leave it empty"
         );
         ensure!(
             check_hashes(password).is_err(),
@@ -164,6 +171,18 @@ fn from_row(row: &Row, fast_hash: bool) -> anyhow::Result<UserRequest> {
         groups: row.get("groups").or(row.get("group")).map(split),
         ..UserRequest::default()
     };
+    let has_total = |column: &&str| {
+        row.values
+            .get(*column)
+            .is_some_and(|name| spreadsheet::is_total(name))
+    };
+    ensure!(
+        !row.is_csv
+            || password.is_some()
+            || user.password_hash.is_some()
+            || !NAME_COLUMNS.iter().any(has_total),
+        "this looks like a row of sums: remove it, or write '{name} if it is a user"
+    );
     check(&user).map(|()| user)
 }
 
