@@ -136,6 +136,9 @@ pub struct RulesView {
     /// This node's rules file, which is checked after these rules.
     #[schema(required)]
     pub file: Option<String>,
+    /// Rules that probably do not do what they are meant to.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// The rules that replace the present ones.
@@ -147,6 +150,128 @@ pub struct NewRules {
     /// The rules are replaced only if they still have this revision.
     #[schema(nullable = false)]
     pub revision: Option<u64>,
+}
+
+/// The earlier versions of the cluster's rules.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct RulesHistory {
+    /// Revision of the present rules.
+    pub revision: u64,
+    /// The versions, the newest first.
+    pub items: Vec<RulesVersion>,
+}
+
+/// An earlier version of the cluster's rules.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct RulesVersion {
+    /// Revision of the version.
+    pub revision: u64,
+    /// Seconds since it was replaced.
+    pub replaced_ago_s: u64,
+    /// Whether the cluster had a list of rules.
+    pub enabled: bool,
+    /// Lines as in a rules file.
+    pub items: Vec<String>,
+    /// Number of its lines that the present rules lack.
+    pub restores: usize,
+    /// Number of present lines that it lacks.
+    pub removes: usize,
+}
+
+/// The version of the rules to go back to.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RulesRollback {
+    /// Revision of the version. `None`: the version before the last change.
+    #[schema(nullable = false)]
+    pub to: Option<u64>,
+    /// The rules are replaced only if they still have this revision.
+    #[schema(nullable = false)]
+    pub revision: Option<u64>,
+}
+
+/// Rules whose effect is to be shown.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ProposedRules {
+    /// Lines as in a rules file. `None`: the rules are switched off.
+    #[serde(deserialize_with = "Option::deserialize")]
+    #[schema(required)]
+    pub items: Option<Vec<String>>,
+}
+
+/// The effect that other rules would have on sessions and stored users.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct RulesPreview {
+    /// The warnings that the change would give.
+    pub warnings: Vec<String>,
+    /// Numbers of sessions, connected or not.
+    pub sessions: PreviewCounts,
+    /// Numbers of stored users.
+    pub users: PreviewCounts,
+    /// Number of existing subscriptions that would be forbidden.
+    pub subscriptions: usize,
+    /// Up to 100 of the affected sessions and users. Those that lose subscriptions come first.
+    pub items: Vec<RightsChange>,
+    /// Whether all sessions and stored users were checked.
+    pub complete: bool,
+    /// The limits of this preview.
+    pub notes: Vec<String>,
+}
+
+/// Numbers of sessions or users in a preview.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct PreviewCounts {
+    /// All that were checked.
+    pub checked: usize,
+    /// Those that would lose something.
+    pub losing: usize,
+    /// Those that would gain something.
+    pub gaining: usize,
+}
+
+/// The rights that a session or a stored user would lose and gain. Each list has up to 20 entries,
+/// such as `a/#` or `a/# except a/b`, in the view of the client's tenant.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct RightsChange {
+    /// Client id. `None`: this is a stored user.
+    #[schema(required)]
+    pub client_id: Option<String>,
+    /// User name. `None`: the client is anonymous.
+    #[schema(required)]
+    pub user: Option<String>,
+    /// Whether the client is connected.
+    pub connected: bool,
+    /// Whether its address, token and certificate were known. Otherwise only its names were.
+    pub exact: bool,
+    /// Existing subscriptions that would be forbidden.
+    pub subscriptions: Vec<String>,
+    /// Topics to which it could no longer publish.
+    pub loses_publish: Vec<String>,
+    /// Topics that it could no longer receive.
+    pub loses_subscribe: Vec<String>,
+    /// Topics to which it could publish only then.
+    pub gains_publish: Vec<String>,
+    /// Topics that it could receive only then.
+    pub gains_subscribe: Vec<String>,
+}
+
+/// Options of the removal of a user.
+#[derive(Debug, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub struct RemovalQuery {
+    /// Remove the user even if it can do more afterwards.
+    pub force: bool,
+}
+
+/// Options of a new ban.
+#[derive(Debug, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub struct BanQuery {
+    /// Replace a ban of the same target even if that ends later.
+    pub replace: bool,
 }
 
 /// A ban in force.
@@ -198,6 +323,12 @@ pub struct ImportQuery {
     /// Hash plain passwords with salted SHA-256. Only for random ones of at least 20 characters.
     #[serde(default)]
     pub fast_hash: bool,
+    /// Columns to ignore, separated by commas: names, or numbers of unnamed ones.
+    #[serde(default)]
+    pub skip_columns: String,
+    /// Replace bans even by ones that end earlier.
+    #[serde(default)]
+    pub replace: bool,
 }
 
 /// The result of an import.
@@ -205,6 +336,9 @@ pub struct ImportQuery {
 pub struct Imported {
     /// Number of entries.
     pub imported: usize,
+    /// Effects that may be unexpected, as in the header `Flotilla-Warning`.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// Options of an export.
@@ -217,3 +351,7 @@ pub struct ExportQuery {
     #[param(inline)]
     pub format: Format,
 }
+
+/// The response header with a warning about a change of users, rules or bans, as a JSON string. It
+/// is repeated for each warning.
+pub const WARNING_HEADER: &str = "flotilla-warning";

@@ -26,7 +26,8 @@ pub(crate) struct BanFlags {
 pub(crate) enum BansCommand {
     /// List the bans in force.
     List(BanFlags),
-    /// Disconnect the clients of a target and refuse them. Replaces an earlier ban of the target.
+    /// Disconnect the clients of a target and refuse them. An earlier ban of the target stays if it
+    /// ends later.
     Add {
         #[command(flatten)]
         target: Target,
@@ -36,6 +37,9 @@ pub(crate) enum BansCommand {
         /// The reason, for operators. Clients do not get it.
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
+        /// Replace an earlier ban of the target even if that ends later.
+        #[arg(long)]
+        replace: bool,
     },
     /// Lift a ban.
     #[command(visible_alias = "delete")]
@@ -82,6 +86,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<BanFlags, BansCommand>) -> anyhow::
             target,
             duration,
             reason,
+            replace,
         }) => {
             let (kind, value) = target.kind_and_value();
             let ban = BanRequest {
@@ -90,7 +95,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<BanFlags, BansCommand>) -> anyhow::
                 reason: reason.clone().unwrap_or_default(),
                 duration_s: duration.map(|duration| duration.get().as_secs()),
             };
-            ctl.send("POST", "/api/v1/bans", &ban)?;
+            ctl.send("POST", &format!("/api/v1/bans?replace={replace}"), &ban)?;
             if let Some(name) = target.client.as_deref().or(target.user.as_deref()) {
                 warn_of_unlikely_name(name);
             }

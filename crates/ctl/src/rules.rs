@@ -1,19 +1,22 @@
 //! `flotilla ctl rules`: lists and edits the access rules that are stored in the cluster.
 
+pub(super) mod preview;
+
 use std::process::ExitCode;
 
 use access::rules::Rules;
 use anyhow::{Context, ensure};
-use api::{List, NewRules, RulesView};
-use clap::Subcommand;
+use api::{List, NewRules, RulesHistory, RulesRollback, RulesVersion, RulesView};
+use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::transfer::{self, ExportFlags, ImportFlags};
 use super::{Ctl, Refused};
 use access_lists::rules;
-use terminal::{plain, table};
+use terminal::{cell, plain, span, table};
 
 const PATH: &str = "/api/v1/rules";
+const HISTORY_PATH: &str = "/api/v1/rules/history";
 /// Attempts to add a rule while others change the rules, too.
 const ATTEMPTS_MAX: usize = 20;
 
@@ -30,29 +33,67 @@ pub(crate) enum RulesCommand {
         /// Insert them before this line instead.
         #[arg(long, value_name = "LINE")]
         before: Option<usize>,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Remove a rule. An empty list allows nothing.
     #[command(visible_alias = "delete")]
     Remove {
-        /// Line number or text of the rule.
+        /// Line number, or text of the rule. A text removes every copy.
         rule: String,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Remove the whole list. Only rules files count then; without one, everything is allowed.
-    Disable,
+    Disable(DryRun),
+    /// List the earlier versions of the rules, or show one.
+    History {
+        /// The revision to show.
+        revision: Option<u64>,
+    },
+    /// Go back to an earlier version of the rules.
+    #[command(visible_alias = "undo")]
+    Rollback {
+        /// Revision to go back to. Default: the version before the last change.
+        revision: Option<u64>,
+        #[command(flatten)]
+        dry_run: DryRun,
+    },
     /// Replace the rules by those of a rules file, or of CSV or JSON with the column `rule`.
     Import(ImportFlags),
     /// Write all rules.
     Export(ExportFlags),
 }
 
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct DryRun {
+    /// Change nothing, and show who would lose and gain what.
+    #[arg(long = "dry-run", id = "dry_run")]
+    is_set: bool,
+}
+
 pub(super) fn run(ctl: &Ctl<'_>, command: Option<&RulesCommand>) -> anyhow::Result<ExitCode> {
     match command {
         None | Some(RulesCommand::List) => list(ctl),
-        Some(RulesCommand::Add { rules, before }) => add(ctl, rules, *before),
-        Some(RulesCommand::Remove { rule }) => remove(ctl, rule),
-        Some(RulesCommand::Disable) => ctl.change("DELETE", PATH),
+        Some(RulesCommand::Add {
+            rules,
+            before,
+            dry_run,
+        }) => add(ctl, rules, *before, *dry_run),
+        Some(RulesCommand::Remove { rule, dry_run }) => remove(ctl, rule, *dry_run),
+        Some(RulesCommand::Disable(DryRun { is_set: true })) => preview::show(ctl, None),
+        Some(RulesCommand::Disable(_)) => ctl.change("DELETE", PATH),
+        Some(RulesCommand::History { revision: None }) => history(ctl),
+        Some(RulesCommand::History { revision }) => show_version(ctl, *revision),
+        Some(RulesCommand::Rollback { revision, dry_run }) => roll_back(ctl, *revision, *dry_run),
         Some(RulesCommand::Import(flags)) => transfer::import_rules(ctl, flags),
         Some(RulesCommand::Export(flags)) => transfer::export(ctl, List::Rules, flags),
+    }
+}
+
+pub(super) fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        eprintln!("warning: {}", plain(warning));
     }
 }
 
@@ -61,7 +102,10 @@ fn fetch(ctl: &Ctl<'_>) -> anyhow::Result<RulesView> {
 }
 
 /// Stores edited rules, unless somebody else has changed them since `fetch`.
-fn store(ctl: &Ctl<'_>, rules: &RulesView) -> anyhow::Result<ExitCode> {
+fn store(ctl: &Ctl<'_>, rules: &RulesView, dry_run: DryRun) -> anyhow::Result<ExitCode> {
+    if dry_run.is_set {
+        return preview::show(ctl, Some(rules.items.clone()));
+    }
     let new = NewRules {
         items: rules.items.clone(),
         revision: Some(rules.revision),
@@ -76,12 +120,8 @@ fn list(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     if ctl.is_json() {
         return ctl.write_json(&json!(rules));
     }
-    let rows = rules
-        .items
-        .iter()
-        .zip(1_u32..)
-        .map(|(rule, line)| [line.to_string(), plain(&rule.replace('\t', " "))]);
-    ctl.write(&table(["LINE", "RULE"], rows.collect()))?;
+    ctl.write(&numbered(&rules.items))?;
+    print_warnings(&rules.warnings);
     match (rules.file, rules.enabled) {
         (Some(file), _) => eprintln!("after these, the node checks {}", plain(&file)),
         (None, true) => eprintln!("everything that no rule allows is denied"),
@@ -90,7 +130,66 @@ fn list(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn add(ctl: &Ctl<'_>, new: &[String], before: Option<usize>) -> anyhow::Result<ExitCode> {
+fn numbered(lines: &[String]) -> String {
+    let rows = lines.iter().zip(1_u32..);
+    let rows = rows.map(|(rule, line)| [line.to_string(), rule.replace('\t', " ")]);
+    table(["LINE", "RULE"], rows.collect())
+}
+
+fn history(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
+    let row = |version: &RulesVersion| {
+        [
+            cell(&version.revision),
+            span(Some(version.replaced_ago_s)) + " ago",
+            if version.enabled {
+                cell(&version.items.len())
+            } else {
+                "off".to_owned()
+            },
+            format!("+{} -{}", version.restores, version.removes),
+        ]
+    };
+    ctl.show("GET", HISTORY_PATH, |history: &RulesHistory| {
+        let head = ["REVISION", "REPLACED", "LINES", "ROLLBACK CHANGES"];
+        table(head, history.items.iter().map(row).collect())
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// An earlier version, or the newest of them. Also returns the revision of the present rules.
+fn fetch_version(ctl: &Ctl<'_>, revision: Option<u64>) -> anyhow::Result<(RulesVersion, u64)> {
+    let history: RulesHistory = ctl.get(HISTORY_PATH)?;
+    let is_meant = |version: &RulesVersion| revision.is_none_or(|revision| revision == version.revision);
+    let version = history.items.into_iter().find(is_meant).ok_or(Refused {
+        status: 404,
+        reason: "no such earlier version: `flotilla ctl rules history` lists them".to_owned(),
+    })?;
+    Ok((version, history.revision))
+}
+
+fn show_version(ctl: &Ctl<'_>, revision: Option<u64>) -> anyhow::Result<ExitCode> {
+    match fetch_version(ctl, revision)? {
+        (version, _) if ctl.is_json() => ctl.write_json(&json!(version)),
+        (version, _) if version.enabled => ctl.write(&numbered(&version.items)),
+        _ => ctl.write("the rules were switched off\n"),
+    }
+}
+
+fn roll_back(ctl: &Ctl<'_>, revision: Option<u64>, dry_run: DryRun) -> anyhow::Result<ExitCode> {
+    let (version, present) = fetch_version(ctl, revision)?;
+    if dry_run.is_set {
+        return preview::show(ctl, version.enabled.then_some(version.items));
+    }
+    let rollback = RulesRollback {
+        to: Some(version.revision),
+        revision: Some(present),
+    };
+    ctl.send("POST", "/api/v1/rules/rollback", &rollback)?;
+    eprintln!("the rules of revision {} are in force again", version.revision);
+    ctl.done()
+}
+
+fn add(ctl: &Ctl<'_>, new: &[String], before: Option<usize>, dry_run: DryRun) -> anyhow::Result<ExitCode> {
     for rule in new {
         rules::check_one(rule)
             .with_context(|| format!("{rule:?} is not a rule (put each rule in single quotes)"))?;
@@ -106,7 +205,7 @@ fn add(ctl: &Ctl<'_>, new: &[String], before: Option<usize>) -> anyhow::Result<E
             .filter(|rule| before.is_some() || !rules.items.contains(rule))
             .collect();
         rules.items.splice(line - 1..line - 1, added);
-        store(ctl, &rules).inspect(|_| warn_of_shadowed(&rules.items, new))
+        store(ctl, &rules, dry_run).inspect(|_| warn_of_shadowed(&rules.items, new))
     };
     let is_conflict =
         |error: &anyhow::Error| matches!(error.downcast_ref(), Some(Refused { status: 409, .. }));
@@ -139,15 +238,18 @@ fn warn_of_shadowed(lines: &[String], new: &[String]) {
     }
 }
 
-fn remove(ctl: &Ctl<'_>, rule: &str) -> anyhow::Result<ExitCode> {
+fn remove(ctl: &Ctl<'_>, rule: &str, dry_run: DryRun) -> anyhow::Result<ExitCode> {
     let mut rules = fetch(ctl)?;
     let is_meant = |(known, line): (&String, usize)| {
         rule.parse() == Ok(line) || known.split_whitespace().eq(rule.split_whitespace())
     };
-    let index = rules.items.iter().zip(1..).position(is_meant).ok_or(Refused {
+    let others = rules.items.iter().zip(1..).filter(|line| !is_meant(*line));
+    let others: Vec<String> = others.map(|(rule, _)| rule.clone()).collect();
+    let missing = Refused {
         status: 404,
         reason: "no such rule: `flotilla ctl rules` lists them".to_owned(),
-    })?;
-    rules.items.remove(index);
-    store(ctl, &rules)
+    };
+    ensure!(others.len() < rules.items.len(), missing);
+    rules.items = others;
+    store(ctl, &rules, dry_run)
 }

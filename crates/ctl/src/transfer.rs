@@ -15,9 +15,10 @@ use super::arguments::ProgressFlag;
 use super::backup_output::BackupOutput;
 use super::http::escaped;
 use super::progress::Progress;
+use super::rules::{preview, print_warnings};
 use super::{Ctl, parse};
 use access_lists::export::Export;
-use access_lists::{bans, rules, users};
+use access_lists::{bans, rule_warnings, rules, users};
 
 /// Entries in one request.
 const BATCH: usize = 1000;
@@ -26,9 +27,12 @@ const FILE_BYTES_MAX: u64 = 4 << 30;
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportFlags {
-    /// Only check the file.
+    /// Only check the file. For rules, also show who would lose and gain what.
     #[arg(long)]
     dry_run: bool,
+    /// Columns to ignore, separated by commas: names, or numbers of unnamed ones.
+    #[arg(long, value_name = "COLUMNS", value_delimiter = ',')]
+    skip_columns: Vec<String>,
     #[command(flatten)]
     progress: ProgressFlag,
     /// The file. Default: standard input.
@@ -83,7 +87,7 @@ pub(super) fn import_users(
     fast_hash: bool,
     scram: bool,
 ) -> anyhow::Result<ExitCode> {
-    let mut all = flags.read(|text| users::read(text, fast_hash))?;
+    let mut all = flags.read(|text| users::read(text, &flags.skip_columns, fast_hash))?;
     for user in all.iter_mut().filter(|_| scram) {
         let is_ascii = user.password.as_deref().is_none_or(str::is_ascii);
         ensure!(
@@ -118,9 +122,12 @@ fn hash_on_all_cores(batch: &mut [UserRequest], fast: bool) -> anyhow::Result<()
 }
 
 pub(super) fn import_rules(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result<ExitCode> {
-    let lines = flags.read(rules::read)?;
+    let lines = flags.read(|text| rules::read(text, &flags.skip_columns))?;
+    if flags.dry_run && !lines.is_empty() {
+        return check_rules(ctl, lines);
+    }
     let rows = lines.iter().map(|rule| json!({"rule": rule})).collect();
-    let before: Option<RulesView> = match flags.dry_run || lines.is_empty() {
+    let before: Option<RulesView> = match lines.is_empty() {
         true => None,
         false => Some(ctl.get("/api/v1/rules")?),
     };
@@ -129,6 +136,20 @@ pub(super) fn import_rules(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result
         warn_of_first_rules(before);
     }
     Ok(code)
+}
+
+/// Reports that rules are valid, and their effect. A file can be checked without a node, too.
+fn check_rules(ctl: &Ctl<'_>, lines: Vec<String>) -> anyhow::Result<ExitCode> {
+    let (count, text) = (lines.len(), lines.join("\n"));
+    let preview = preview::fetch(ctl, Some(lines)).inspect_err(|error| {
+        print_warnings(&rule_warnings::of_text(&text, "", false));
+        eprintln!("the effect on clients is unknown: {error:#}");
+    });
+    if ctl.is_json() {
+        return ctl.write_json(&json!({"valid": count, "imported": 0, "preview": preview.ok()}));
+    }
+    ctl.write(&format!("rules: {count} valid, 0 imported\n"))?;
+    preview.map_or(Ok(ExitCode::SUCCESS), |preview| preview::print(ctl, &preview))
 }
 
 /// Prints a warning after rules were stored, if everything was allowed before.
@@ -142,7 +163,7 @@ pub(super) fn import_bans(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result<
     let mut rows: Vec<Value> = Vec::new();
     // The node gets the rows as they are, since durations count from the cluster's time.
     flags.read(|text| {
-        bans::read(text, 0, |_, row| {
+        bans::read(text, &flags.skip_columns, 0, |_, row| {
             rows.push(
                 row.values
                     .keys()

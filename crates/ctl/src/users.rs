@@ -61,12 +61,15 @@ pub(crate) enum UsersCommand {
         #[arg(long)]
         scram: bool,
     },
-    /// Remove a user, and disconnect the clients that used its password. A password file may
-    /// still have an entry for the name.
+    /// Remove a user, and disconnect the clients that used its password. Refused if the user could
+    /// do more afterwards, for example with its entry in a password file.
     #[command(visible_alias = "delete")]
     Remove {
         /// User name.
         name: String,
+        /// Remove the user even if it can do more afterwards.
+        #[arg(long)]
+        force: bool,
     },
     /// Add and change users from a password file, or from CSV or JSON with the columns `name`,
     /// `password` or `password_hash`, and `groups`. An interrupted import can be repeated.
@@ -134,7 +137,9 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<UserFlags, UsersCommand>) -> anyhow
             ctl.send("PUT", &path(name), &change)?;
             ctl.done()
         }
-        Some(UsersCommand::Remove { name }) => ctl.change("DELETE", &path(name)),
+        Some(UsersCommand::Remove { name, force }) => {
+            ctl.change("DELETE", &format!("{}?force={force}", path(name)))
+        }
         Some(UsersCommand::Import {
             fast_hash,
             scram,

@@ -1,6 +1,9 @@
 //! Users, groups, rules and bans that are stored in the cluster, alone and beside files. No test
 //! waits after a change: it is in force when `flotilla ctl` returns.
 
+mod changes;
+mod escaping;
+
 use std::time::Duration;
 
 use anyhow::{Result, ensure};

@@ -2,23 +2,29 @@
 //! are in force on all nodes.
 
 mod bans;
+mod preview;
+mod retire;
 mod rules;
 mod transfer;
 mod users;
+mod warned;
 
+use access_lists::review::{Affected, Review, Surroundings};
 use api::{ListPage, ListQuery, Role, limit_of};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use axum::response::NoContent;
 use cluster::access::{ChangeError, refusal};
 use cluster::proto::ChangeAccess;
 use cluster::{Clock, Cluster};
 use tokio::sync::Semaphore;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::Routes;
 use crate::access::{Granted, Peer};
 use crate::error::AdminError;
 use crate::node::{NodeCell, ThisNode, not_ready};
+use warned::Warned;
 
 /// Entries that one page searches while the state is locked.
 const SEARCHED_MAX: usize = 20_000;
@@ -26,9 +32,12 @@ const SEARCHED_MAX: usize = 20_000;
 /// of waiting requests.
 static WORKERS: Semaphore = Semaphore::const_new(2);
 
+/// The result of a handler that changes a list.
+type Changed = Result<Warned<NoContent>, AdminError>;
+
 pub(super) fn routes() -> Routes {
     let lists = users::routes().merge(rules::routes()).merge(bans::routes());
-    lists.merge(transfer::routes())
+    lists.merge(transfer::routes()).merge(retire::routes())
 }
 
 /// Extractor for the stored lists.
@@ -37,6 +46,7 @@ struct Lists {
     cluster: Cluster,
     /// Path of this node's rules file.
     rules_file: Option<String>,
+    around: Surroundings,
 }
 
 impl FromRequestParts<NodeCell> for Lists {
@@ -44,7 +54,8 @@ impl FromRequestParts<NodeCell> for Lists {
 
     async fn from_request_parts(parts: &mut Parts, cell: &NodeCell) -> Result<Self, AdminError> {
         let this = ThisNode::from_request_parts(parts, cell).await?;
-        let cluster = this.operator()?.cluster().clone();
+        let operator = this.operator()?;
+        let cluster = operator.cluster().clone();
         if !cluster.is_ready() {
             let reason =
                 "this node is not ready, so its users, rules and bans may be out of date: ask another node";
@@ -52,8 +63,19 @@ impl FromRequestParts<NodeCell> for Lists {
         }
         let access = &this.config.access;
         let rules_file = access.rules.as_ref().or(access.mosquitto_acl.as_ref());
+        let mut around = Surroundings::new(&this.config);
+        (around.password_file, around.rules_file) = operator.access_files("");
+        for listener in &this.config.listeners {
+            if listener.has_own_rules()
+                && listener.password_file.is_none()
+                && let (_, Some(rules)) = operator.access_files(&listener.name)
+            {
+                around.listener_rules.push((listener.name.clone(), rules));
+            }
+        }
         Ok(Self {
             cluster,
+            around,
             rules_file: rules_file.map(|path| path.display().to_string()),
         })
     }
@@ -64,7 +86,52 @@ impl Lists {
         self.cluster.clock().now_ms()
     }
 
-    async fn commit(&self, mut change: ChangeAccess) -> Result<(), AdminError> {
+    /// Finds the ways in which a change widens access. It may take bans out of the change.
+    async fn review(&self, mut change: ChangeAccess) -> Result<(ChangeAccess, Review), AdminError> {
+        let (now_ms, around) = (self.now_ms(), self.around.clone());
+        let affected = self
+            .cluster
+            .read_access(|state| Affected::read(state, &change, now_ms));
+        // Not `on_worker`: a ban must not wait for imports that hash passwords.
+        let reviewed = tokio::task::spawn_blocking(move || {
+            let review = affected.review(&mut change, &around);
+            (change, review)
+        });
+        reviewed
+            .await
+            .map_err(|error| AdminError::Unavailable(error.to_string()))
+    }
+
+    /// Reviews a change and commits it, unless the review objects.
+    async fn commit(&self, change: ChangeAccess) -> Changed {
+        self.commit_with(change, false).await
+    }
+
+    /// Like `commit`. With `force`, objections become warnings.
+    async fn commit_with(&self, change: ChangeAccess, force: bool) -> Changed {
+        let (change, Review { objections, warnings }) = self.review(change).await?;
+        if !force {
+            refuse_objections(&objections)?;
+        }
+        self.propose(change).await?;
+        let warnings = [objections, warnings].concat();
+        if let Some(first) = warnings.first() {
+            warn!(
+                warnings = warnings.len(),
+                first, "users, rules or bans were changed with warnings"
+            );
+        }
+        Ok(Warned(warnings, NoContent))
+    }
+
+    async fn propose(&self, mut change: ChangeAccess) -> Result<(), AdminError> {
+        let is_new =
+            |hash| access::password::PasswordHash::parse(hash).is_ok_and(|hash| !hash.is_in_protocol_3());
+        let mut hashes = change.users.iter().filter_map(|user| user.hashes.as_deref());
+        if self.cluster.protocol() == 3 && hashes.any(|hashes| hashes.split(' ').any(is_new)) {
+            let reason = "older members cannot read this kind of password hash: upgrade all nodes first";
+            return Err(AdminError::Conflict(reason.to_owned()));
+        }
         change.request = rand::random();
         self.cluster
             .ops()
@@ -77,6 +144,17 @@ impl Lists {
                 ChangeError::Refused(reason) => AdminError::Conflict(reason),
                 other => AdminError::Unavailable(other.to_string()),
             })
+    }
+}
+
+fn refuse_objections(objections: &[String]) -> Result<(), AdminError> {
+    match objections {
+        [] => Ok(()),
+        _ => Err(AdminError::Conflict(format!(
+            "the user was not removed, because it could then do more: {}. To lock it out, ban it. To remove it \
+             anyway, use `flotilla ctl users remove --force` (API: force=true)",
+            objections.join("; ")
+        ))),
     }
 }
 

@@ -1,14 +1,13 @@
 //! Bans of client ids, users and addresses.
 
 use access_lists::bans;
-use api::{BanRequest, BanView, ListPage, ListQuery};
-use axum::response::NoContent;
+use api::{BanQuery, BanRequest, BanView, ListPage, ListQuery};
 use cluster::proto::{Ban, ChangeAccess};
 use tracing::info;
 use utoipa_axum::routes;
 
-use super::{Lists, Routes, invalid, page};
-use crate::http::{Done, Json, Query};
+use super::{Changed, Lists, Routes, invalid, page};
+use crate::http::{Json, Query};
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(bans, ban, lift_ban))
@@ -38,23 +37,27 @@ pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
     })
 }
 
-/// Adds a ban, or replaces the one with the same target.
+/// Adds a ban.
+///
+/// It replaces the ban of the same target, unless that ends later.
 #[utoipa::path(
     post, path = "/api/v1/bans",
+    params(BanQuery),
     request_body = BanRequest,
     responses((status = 204, description = "In force on all nodes."), (status = 409)),
 )]
-async fn ban(lists: Lists, Json(request): Json<BanRequest>) -> Done {
+async fn ban(lists: Lists, Query(query): Query<BanQuery>, Json(request): Json<BanRequest>) -> Changed {
     let bans = vec![bans::checked(&request, lists.now_ms()).map_err(invalid)?];
-    lists
+    let changed = lists
         .commit(ChangeAccess {
             bans,
+            keeps_longer_bans: !query.replace,
             ..ChangeAccess::default()
         })
         .await?;
     info!(target: "audit", event = "ban added", kind = request.kind, value = ?request.value,
         reason = ?request.reason, duration_s = request.duration_s);
-    Ok(NoContent)
+    Ok(changed)
 }
 
 /// Lifts a ban.
@@ -63,16 +66,16 @@ async fn ban(lists: Lists, Json(request): Json<BanRequest>) -> Done {
     params(BanRequest),
     responses((status = 204, description = "In force on all nodes."), (status = 404)),
 )]
-async fn lift_ban(lists: Lists, Query(request): Query<BanRequest>) -> Done {
+async fn lift_ban(lists: Lists, Query(request): Query<BanRequest>) -> Changed {
     let lifted_bans = vec![bans::checked(&request, lists.now_ms()).map_err(invalid)?];
-    lists
+    let changed = lists
         .commit(ChangeAccess {
             lifted_bans,
             ..ChangeAccess::default()
         })
         .await?;
     info!(target: "audit", event = "ban lifted", kind = request.kind, value = ?request.value);
-    Ok(NoContent)
+    Ok(changed)
 }
 
 fn ban_view(ban: &Ban, now_ms: u64) -> BanView {

@@ -1,23 +1,42 @@
 //! The routes that show and change the access rules.
 
-use api::{NewRules, RulesView};
-use axum::response::NoContent;
-use cluster::proto::{ChangeAccess, RulesChange};
+use std::collections::HashSet;
+
+use access::rules::Rules;
+use access_lists::rule_warnings;
+use api::{NewRules, ProposedRules, RulesHistory, RulesPreview, RulesRollback, RulesVersion, RulesView};
+use broker::config::WideSubscriptions;
+use cluster::proto::{ChangeAccess, EarlierRules, RulesChange};
 use utoipa_axum::routes;
 
-use super::{Lists, Routes, invalid, on_worker};
-use crate::http::{Done, Json};
+use super::preview::{self, Comparison};
+use super::{Changed, Lists, Routes, invalid, on_worker};
+use crate::error::AdminError;
+use crate::http::{Json, Reply};
+use crate::node::ThisNode;
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(rules, set_rules, disable_rules))
+    Routes::new()
+        .routes(routes!(rules, set_rules, disable_rules))
+        .routes(routes!(preview_rules))
+        .routes(routes!(rules_history))
+        .routes(routes!(roll_back_rules))
 }
 
 /// The access rules that are stored in the cluster.
 #[utoipa::path(get, path = "/api/v1/rules", responses((status = 200, body = RulesView)))]
-async fn rules(lists: Lists) -> Json<RulesView> {
-    Json(list(&lists))
+async fn rules(lists: Lists) -> Reply<RulesView> {
+    let mut view = list(&lists);
+    let warned = tokio::task::spawn_blocking(move || {
+        view.warnings = rule_warnings::of_text(&view.items.join("\n"), "", lists.around.are_client_ids_free);
+        Json(view)
+    });
+    warned
+        .await
+        .map_err(|error| AdminError::Unavailable(error.to_string()))
 }
 
+/// The rules without their warnings.
 pub(super) fn list(lists: &Lists) -> RulesView {
     let rules = lists.cluster.read_access(|state| state.rules().clone());
     RulesView {
@@ -25,6 +44,7 @@ pub(super) fn list(lists: &Lists) -> RulesView {
         revision: rules.revision,
         items: rules.text().lines().map(str::to_owned).collect(),
         file: lists.rules_file.clone(),
+        warnings: Vec::new(),
     }
 }
 
@@ -34,9 +54,9 @@ pub(super) fn list(lists: &Lists) -> RulesView {
     request_body = NewRules,
     responses((status = 204, description = "In force on all nodes."), (status = 409)),
 )]
-async fn set_rules(lists: Lists, Json(new): Json<NewRules>) -> Done {
+async fn set_rules(lists: Lists, Json(new): Json<NewRules>) -> Changed {
     let change = on_worker(move || change(Some(&new.items), new.revision)).await?;
-    lists.commit(change).await.map(|()| NoContent)
+    lists.commit(change).await
 }
 
 /// Removes the list of rules.
@@ -46,9 +66,103 @@ async fn set_rules(lists: Lists, Json(new): Json<NewRules>) -> Done {
     delete, path = "/api/v1/rules",
     responses((status = 204, description = "In force on all nodes.")),
 )]
-async fn disable_rules(lists: Lists) -> Done {
+async fn disable_rules(lists: Lists) -> Changed {
     let change = change(None, None).map_err(invalid)?;
-    lists.commit(change).await.map(|()| NoContent)
+    lists.commit(change).await
+}
+
+/// Shows who would lose and gain what under other rules.
+///
+/// Changes nothing, and takes up to 15 seconds.
+#[utoipa::path(
+    post, path = "/api/v1/rules/preview",
+    request_body = ProposedRules,
+    responses((status = 200, body = RulesPreview)),
+)]
+async fn preview_rules(this: ThisNode, lists: Lists, Json(new): Json<ProposedRules>) -> Reply<RulesPreview> {
+    preview(&this, &lists, new.items).await
+}
+
+pub(super) async fn preview(
+    this: &ThisNode,
+    lists: &Lists,
+    lines: Option<Vec<String>>,
+) -> Reply<RulesPreview> {
+    let change = on_worker(move || change(lines.as_deref(), None)).await?;
+    let (change, review) = lists.review(change).await?;
+    let texts = [
+        lists.cluster.read_access(|state| state.rules().text.clone()),
+        change.rules.and_then(|rules| rules.text),
+    ];
+    // Rules that this version cannot read allow nothing.
+    let parse = |text: Option<String>| text.map(|text| Rules::parse(&text).unwrap_or_default());
+    let [before, after] = on_worker(move || Ok(texts.map(parse))).await?;
+    let comparison = Comparison {
+        operator: this.operator()?,
+        before,
+        after,
+        accepts_wide: this.config.auth.wide_subscriptions == WideSubscriptions::Filter,
+    };
+    Ok(Json(RulesPreview {
+        warnings: review.warnings,
+        ..preview::run(comparison).await?
+    }))
+}
+
+/// The earlier versions of the rules.
+#[utoipa::path(get, path = "/api/v1/rules/history", responses((status = 200, body = RulesHistory)))]
+async fn rules_history(lists: Lists) -> Reply<RulesHistory> {
+    let (present, earlier): (_, Vec<EarlierRules>) = lists
+        .cluster
+        .read_access(|state| (state.rules().clone(), state.earlier_rules().cloned().collect()));
+    let now_ms = lists.now_ms();
+    let history = on_worker(move || {
+        let present_lines: HashSet<&str> = present.text().lines().collect();
+        let version = |rules: &EarlierRules| {
+            let lines: HashSet<&str> = rules.text().lines().collect();
+            RulesVersion {
+                revision: rules.revision,
+                replaced_ago_s: now_ms.saturating_sub(rules.replaced_ms) / 1000,
+                enabled: rules.text.is_some(),
+                items: rules.text().lines().map(str::to_owned).collect(),
+                restores: lines.difference(&present_lines).count(),
+                removes: present_lines.difference(&lines).count(),
+            }
+        };
+        Ok(RulesHistory {
+            revision: present.revision,
+            items: earlier.iter().map(version).collect(),
+        })
+    });
+    history.await.map(Json)
+}
+
+/// Goes back to an earlier version of the rules.
+///
+/// This is a change like any other, so the present rules become an earlier version.
+#[utoipa::path(
+    post, path = "/api/v1/rules/rollback",
+    request_body = RulesRollback,
+    responses((status = 204, description = "In force on all nodes."), (status = 404), (status = 409)),
+)]
+async fn roll_back_rules(lists: Lists, Json(rollback): Json<RulesRollback>) -> Changed {
+    let rules = lists.cluster.read_access(|state| {
+        let is_meant = |rules: &&EarlierRules| rollback.to.is_none_or(|revision| revision == rules.revision);
+        Some(RulesChange {
+            text: state.earlier_rules().find(is_meant)?.text.clone(),
+            revision: rollback.revision.or(Some(state.rules().revision)),
+        })
+    });
+    if rules.is_none() {
+        let reason = "no such earlier version: `flotilla ctl rules history` lists them";
+        return Err(AdminError::NotFound(reason.to_owned()));
+    }
+    lists
+        .commit(ChangeAccess {
+            rules,
+            ..ChangeAccess::default()
+        })
+        .await
 }
 
 /// The command that replaces the rules if they still have this revision. Without lines, it switches

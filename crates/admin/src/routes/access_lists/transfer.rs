@@ -3,7 +3,7 @@
 use access_lists::export::Export;
 use access_lists::{bans, rules, users};
 use anyhow::ensure;
-use api::{ExportQuery, Format, ImportQuery, Imported, List, ListQuery};
+use api::{ExportQuery, Format, ImportQuery, Imported, List, ListQuery, RulesPreview};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::rejection::BytesRejection;
@@ -16,10 +16,11 @@ use futures_util::StreamExt;
 use serde_json::json;
 use utoipa_axum::routes;
 
-use super::{Lists, Routes, on_worker, permit_hashes};
+use super::{Lists, Routes, Warned, on_worker, permit_hashes};
 use crate::access::{Granted, Peer};
 use crate::error::AdminError;
 use crate::http::{BODY_BYTES_MAX, Json, Query, Reply};
+use crate::node::ThisNode;
 
 /// Users or bans in one log entry. Applying them takes about a millisecond.
 const ENTRIES_PER_BATCH: usize = 1000;
@@ -29,6 +30,7 @@ const PASSWORDS_MAX: usize = 1000;
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(import_list))
+        .routes(routes!(preview_rules_import))
         .routes(routes!(export_list))
 }
 
@@ -46,36 +48,71 @@ async fn import_list(
     Path(list): Path<List>,
     Query(query): Query<ImportQuery>,
     file: Result<Bytes, BytesRejection>,
-) -> Reply<Imported> {
-    let file = file.map_err(|rejection| match rejection.status() {
+) -> Result<Warned<Json<Imported>>, AdminError> {
+    let file = body(list, file)?;
+    let now_ms = lists.now_ms();
+    let read = move || {
+        let text = text_file::decode(&file)?;
+        let skipped = skipped(&query);
+        match list {
+            List::Users => import_users(&text, &skipped, query.fast_hash),
+            List::Rules => import_rules(&text, &skipped),
+            List::Bans => import_bans(&text, &skipped, now_ms, query.replace),
+        }
+    };
+    let (imported, changes) = on_worker(read).await?;
+    let mut warnings = Vec::new();
+    for change in changes {
+        warnings.extend(lists.commit(change).await?.0);
+    }
+    Ok(Warned(warnings.clone(), Json(Imported { imported, warnings })))
+}
+
+/// Shows who would lose and gain what by an import of rules.
+#[utoipa::path(
+    post, path = "/api/v1/import/rules/preview",
+    params(ImportQuery),
+    request_body(content((Vec<Object> = "application/json"), (String = "text/csv"))),
+    responses((status = 200, body = RulesPreview)),
+)]
+async fn preview_rules_import(
+    this: ThisNode,
+    lists: Lists,
+    Query(query): Query<ImportQuery>,
+    file: Result<Bytes, BytesRejection>,
+) -> Reply<RulesPreview> {
+    let file = body(List::Rules, file)?;
+    let lines = on_worker(move || {
+        let lines = rules::read(&text_file::decode(&file)?, &skipped(&query))?;
+        ensure!(
+            !lines.is_empty(),
+            "the file has no rules, so an import would change nothing"
+        );
+        Ok(lines)
+    });
+    super::rules::preview(&this, &lists, Some(lines.await?)).await
+}
+
+fn body(list: List, file: Result<Bytes, BytesRejection>) -> Result<Bytes, AdminError> {
+    file.map_err(|rejection| match rejection.status() {
         StatusCode::PAYLOAD_TOO_LARGE => AdminError::TooLarge(format!(
             "the file is larger than {} MiB: use `flotilla ctl {} import`",
             BODY_BYTES_MAX >> 20,
             list.as_str()
         )),
         _ => AdminError::Invalid(rejection.body_text()),
-    })?;
-    let now_ms = lists.now_ms();
-    let read = move || {
-        let text = text_file::decode(&file)?;
-        match list {
-            List::Users => import_users(&text, query.fast_hash),
-            List::Rules => import_rules(&text),
-            List::Bans => import_bans(&text, now_ms),
-        }
-    };
-    let (imported, changes) = on_worker(read).await?;
-    for change in changes {
-        lists.commit(change).await?;
-    }
-    Ok(Json(Imported { imported }))
+    })
+}
+
+fn skipped(query: &ImportQuery) -> Vec<String> {
+    query.skip_columns.split(',').map(str::to_owned).collect()
 }
 
 /// The number of entries in a file, and the commands that store them.
 type Import = anyhow::Result<(usize, Vec<ChangeAccess>)>;
 
-fn import_users(text: &str, fast_hash: bool) -> Import {
-    let read = users::read(text, fast_hash)?;
+fn import_users(text: &str, skipped: &[String], fast_hash: bool) -> Import {
+    let read = users::read(text, skipped, fast_hash)?;
     ensure!(
         fast_hash || read.iter().filter(|user| user.password.is_some()).count() <= PASSWORDS_MAX,
         "the file has more than {PASSWORDS_MAX} plain passwords: use `flotilla ctl users import`, which hashes them itself"
@@ -90,20 +127,21 @@ fn import_users(text: &str, fast_hash: bool) -> Import {
 }
 
 /// A file without rules changes nothing: it is the export of a cluster that has none.
-fn import_rules(text: &str) -> Import {
-    match rules::read(text)?.as_slice() {
+fn import_rules(text: &str, skipped: &[String]) -> Import {
+    match rules::read(text, skipped)?.as_slice() {
         [] => Ok((0, Vec::new())),
         lines => Ok((lines.len(), vec![super::rules::change(Some(lines), None)?])),
     }
 }
 
 /// Bans that have ended are left out, so that they do not replace newer ones.
-fn import_bans(text: &str, now_ms: u64) -> Import {
+fn import_bans(text: &str, skipped: &[String], now_ms: u64, replace: bool) -> Import {
     let mut all = Vec::new();
-    bans::read(text, now_ms, |ban, _| all.push(ban))?;
+    bans::read(text, skipped, now_ms, |ban, _| all.push(ban))?;
     all.retain(|ban| ban.until_ms.is_none_or(|end| end > now_ms));
     let changes = all.chunks(ENTRIES_PER_BATCH).map(|bans| ChangeAccess {
         bans: bans.to_vec(),
+        keeps_longer_bans: !replace,
         ..ChangeAccess::default()
     });
     Ok((all.len(), changes.collect()))

@@ -3,19 +3,18 @@
 use access::password::PasswordHash;
 use access_lists::users;
 use anyhow::ensure;
-use api::{GroupView, ListPage, ListQuery, UserPage, UserRequest, UserView};
+use api::{GroupView, ListPage, ListQuery, RemovalQuery, UserPage, UserRequest, UserView};
 use axum::Extension;
 use axum::extract::{ConnectInfo, Path};
-use axum::response::NoContent;
 use cluster::access::{User, refusal};
 use cluster::proto::ChangeAccess;
 use tracing::info;
 use utoipa_axum::routes;
 
-use super::{Lists, Routes, on_worker, page, permit_hashes};
+use super::{Changed, Lists, Routes, on_worker, page, permit_hashes, refuse_objections};
 use crate::access::{Granted, Peer};
 use crate::error::AdminError;
-use crate::http::{Done, Json, Query, Reply};
+use crate::http::{Json, Query, Reply};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -77,7 +76,7 @@ fn find(lists: &Lists, name: &str) -> Result<UserView, AdminError> {
     request_body = UserRequest,
     responses((status = 204, description = "In force on all nodes."), (status = 409)),
 )]
-async fn add_user(lists: Lists, Json(user): Json<UserRequest>) -> Done {
+async fn add_user(lists: Lists, Json(user): Json<UserRequest>) -> Changed {
     store(&lists, user, false).await
 }
 
@@ -88,7 +87,7 @@ async fn add_user(lists: Lists, Json(user): Json<UserRequest>) -> Done {
     request_body = UserRequest,
     responses((status = 204, description = "In force on all nodes."), (status = 404), (status = 409)),
 )]
-async fn change_user(lists: Lists, Path(name): Path<String>, Json(user): Json<UserRequest>) -> Done {
+async fn change_user(lists: Lists, Path(name): Path<String>, Json(user): Json<UserRequest>) -> Changed {
     if !user.name.is_empty() && user.name != name {
         return Err(AdminError::Invalid(
             "a user cannot be renamed: add a new one".to_owned(),
@@ -98,7 +97,7 @@ async fn change_user(lists: Lists, Path(name): Path<String>, Json(user): Json<Us
 }
 
 /// Changes a user that `exists`, or adds one that does not.
-async fn store(lists: &Lists, mut user: UserRequest, exists: bool) -> Done {
+async fn store(lists: &Lists, mut user: UserRequest, exists: bool) -> Changed {
     let had_scram = find(lists, &user.name).is_ok_and(|old| old.scram);
     let change = on_worker(move || {
         users::check(&user)?;
@@ -111,7 +110,7 @@ async fn store(lists: &Lists, mut user: UserRequest, exists: bool) -> Done {
         Ok(users::change(user, Some(exists)))
     });
     let change = change.await?;
-    lists
+    let changed = lists
         .commit(ChangeAccess {
             users: vec![change.clone()],
             ..ChangeAccess::default()
@@ -119,24 +118,38 @@ async fn store(lists: &Lists, mut user: UserRequest, exists: bool) -> Done {
         .await?;
     info!(target: "audit", event = if exists { "user changed" } else { "user added" },
         user = ?change.name, new_password = change.hashes.is_some(), joins = ?change.joins);
-    Ok(NoContent)
+    Ok(changed)
 }
 
 /// Removes a user, and disconnects the clients that used its password.
+///
+/// 409: the user could do more afterwards, for example with its password in a file.
 #[utoipa::path(
     delete, path = "/api/v1/users/{name}",
-    params(("name" = String, Path, description = "User name.")),
-    responses((status = 204, description = "In force on all nodes."), (status = 404)),
+    params(("name" = String, Path, description = "User name."), RemovalQuery),
+    responses((status = 204, description = "In force on all nodes."), (status = 404), (status = 409)),
 )]
-async fn remove_user(lists: Lists, Path(name): Path<String>) -> Done {
-    lists
-        .commit(ChangeAccess {
-            removed_users: vec![name.clone()],
-            ..ChangeAccess::default()
-        })
-        .await?;
+async fn remove_user(lists: Lists, Path(name): Path<String>, Query(query): Query<RemovalQuery>) -> Changed {
+    remove(&lists, &name, query.force).await
+}
+
+fn removal(name: &str) -> ChangeAccess {
+    ChangeAccess {
+        removed_users: vec![name.to_owned()],
+        ..ChangeAccess::default()
+    }
+}
+
+/// Fails if the user could do more after its removal.
+pub(super) async fn check_removal(lists: &Lists, name: &str) -> Result<(), AdminError> {
+    let (_, review) = lists.review(removal(name)).await?;
+    refuse_objections(&review.objections)
+}
+
+pub(super) async fn remove(lists: &Lists, name: &str, force: bool) -> Changed {
+    let changed = lists.commit_with(removal(name), force).await?;
     info!(target: "audit", event = "user removed", user = ?name);
-    Ok(NoContent)
+    Ok(changed)
 }
 
 /// The groups of the stored users.

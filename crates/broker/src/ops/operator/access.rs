@@ -1,0 +1,73 @@
+//! The facts that the admin API needs to judge a change of users or rules before it is made.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use access::Principal;
+use access::password::PasswordFile;
+use access::rules::{Permissions, Rules};
+use cluster::proto::{Author, SessionFacts};
+use mqtt_topic::{SubscriptionFilter, TopicFilter, TopicSpace};
+
+use super::Operator;
+use crate::auth::author;
+
+impl Operator {
+    /// The password file and the rules file of a listener, as they were loaded. An empty name stands
+    /// for `[auth]` and `[access]`.
+    pub fn access_files(&self, listener: &str) -> (Option<Arc<PasswordFile>>, Option<Arc<Rules>>) {
+        self.node.authenticator.files(listener)
+    }
+
+    /// A client's permissions if the cluster had these rules. `None`: everything is allowed.
+    pub fn permissions_with(&self, stored: Option<&Rules>, principal: &Principal) -> Option<Permissions> {
+        self.node.authenticator.permissions_with(stored, principal)
+    }
+
+    /// The client of a session. Without the `author` from its node, only its names are known.
+    pub fn principal_of(&self, session: &SessionFacts, author: Option<&Author>) -> Principal {
+        let known = author.and_then(author::principal);
+        let is_of_a_tenant = self.node.tenants().is_of_a_tenant(&session.client);
+        let (tenant, client_id) = match session.client.split_once('/').filter(|_| is_of_a_tenant) {
+            Some((tenant, client_id)) => (Some(tenant.to_owned()), client_id),
+            None => (None, session.client.as_str()),
+        };
+        Principal {
+            user: Some(session.user.clone()).filter(|user| !user.is_empty()),
+            tenant,
+            client_id: client_id.to_owned(),
+            ..known.unwrap_or_else(|| Principal::anonymous("", Ipv4Addr::UNSPECIFIED.into()))
+        }
+    }
+
+    /// The filter that access rules are asked about for a subscription in the cluster's view.
+    pub fn judged_filter(&self, tenant: Option<&str>, subscription: &str) -> Option<TopicFilter> {
+        let space = tenant.map(TopicSpace::new).transpose().ok()?;
+        let local = |filter: TopicFilter| match &space {
+            Some(space) => space.to_local_filter(&filter),
+            None => Some(filter),
+        };
+        let filter = local(
+            SubscriptionFilter::parse(subscription.into())
+                .ok()?
+                .filter()
+                .clone(),
+        )?;
+        let Some(rest) = filter.as_str().strip_prefix("$stream/") else {
+            return Some(filter);
+        };
+        let (name, own) = rest
+            .split_once('/')
+            .map_or((rest, None), |(name, own)| (name, Some(own)));
+        let name = space
+            .as_ref()
+            .map_or_else(|| name.to_owned(), |space| space.to_global_text(name));
+        let Some(stream) = self.node.cluster.streams().find(&name) else {
+            return Some(filter);
+        };
+        match (own, stream.filters.as_slice()) {
+            (None, [only]) => local(TopicFilter::parse(only.as_str().into()).ok()?),
+            (own, _) => TopicFilter::parse(own.unwrap_or("#").into()).ok(),
+        }
+    }
+}

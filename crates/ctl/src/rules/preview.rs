@@ -1,0 +1,85 @@
+//! `--dry-run` of the commands that change the rules: shows who would lose and gain what.
+
+use std::process::ExitCode;
+
+use anyhow::bail;
+use api::{PreviewCounts, ProposedRules, RightsChange, RulesPreview};
+use serde_json::Value;
+use terminal::{cell, table};
+
+use crate::list::print_notes;
+use crate::{Ctl, Refused, parse, typed};
+
+/// Prints the effect of these rules. `None`: the rules are switched off.
+pub(super) fn show(ctl: &Ctl<'_>, items: Option<Vec<String>>) -> anyhow::Result<ExitCode> {
+    let preview = fetch(ctl, items)?;
+    match ctl.is_json() {
+        true => ctl.write_json(&preview),
+        false => print(ctl, &preview),
+    }
+}
+
+pub(crate) fn fetch(ctl: &Ctl<'_>, items: Option<Vec<String>>) -> anyhow::Result<Value> {
+    match ctl.send("POST", "/api/v1/rules/preview", &ProposedRules { items }) {
+        Err(error) if matches!(error.downcast_ref(), Some(Refused { status: 404, .. })) => {
+            bail!("the node is too old to show the effect of rules: upgrade it")
+        }
+        body => parse(&body?),
+    }
+}
+
+pub(crate) fn print(ctl: &Ctl<'_>, preview: &Value) -> anyhow::Result<ExitCode> {
+    let preview: RulesPreview = typed(preview)?;
+    ctl.write(&text(&preview))?;
+    super::print_warnings(&preview.warnings);
+    print_notes(&preview.notes);
+    eprintln!("dry run: nothing was changed");
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Formats the affected sessions and users, and their numbers.
+fn text(preview: &RulesPreview) -> String {
+    let rows: Vec<[String; 5]> = preview.items.iter().flat_map(rows).collect();
+    let mut text = match rows.is_empty() {
+        true => String::new(),
+        false => table(["CLIENT", "USER", "STATE", "WOULD", "TOPICS"], rows) + "\n",
+    };
+    for (name, counts) in [("sessions", &preview.sessions), ("stored users", &preview.users)] {
+        let PreviewCounts {
+            checked,
+            losing,
+            gaining,
+        } = counts;
+        text +=
+            &format!("{name}: {checked} checked, {losing} would lose rights, {gaining} would gain rights\n");
+    }
+    text + &format!("subscriptions: {} would be forbidden\n", preview.subscriptions)
+}
+
+fn rows(change: &RightsChange) -> Vec<[String; 5]> {
+    let state = match (&change.client_id, change.connected) {
+        (None, _) => "stored user",
+        (Some(_), true) => "connected",
+        (Some(_), false) => "away",
+    };
+    let lists = [
+        ("lose subscription", &change.subscriptions),
+        ("lose publish", &change.loses_publish),
+        ("lose subscribe", &change.loses_subscribe),
+        ("gain publish", &change.gains_publish),
+        ("gain subscribe", &change.gains_subscribe),
+    ];
+    let row = |effect: &str, topics: &String| {
+        [
+            cell(&change.client_id),
+            cell(&change.user),
+            state.to_owned(),
+            effect.to_owned(),
+            cell(topics),
+        ]
+    };
+    let rows = lists
+        .into_iter()
+        .flat_map(|(effect, all)| all.iter().map(move |topics| row(effect, topics)));
+    rows.collect()
+}
