@@ -93,7 +93,7 @@ function editBan(ban) {
     text: `Expires: ${expiry(ban.expires_in_s)}. A new duration counts from now.`,
     content: termFields([['keep', 'unchanged'], ...UNITS], 'keep', ban.reason),
     verb: 'Save',
-    submit: (values) => (values.unit === 'keep' ? saveReason : saveBan)({ ...ban, ...values }),
+    submit: (values) => (values.unit === 'keep' ? saveReason : saveBan)({ ...ban, ...values, replace: true }),
   });
 }
 
@@ -117,14 +117,15 @@ function termFields(units, chosen, reason) {
 async function saveReason({ kind, value, reason, since_ms, until_ms }) {
   const [since, until] = [since_ms, until_ms].map((time) => time && Math.floor(time / 1000));
   const file = new Blob([JSON.stringify([{ kind, value, reason, since, until }])]);
-  const { imported } = await upload('import/bans', file);
+  const { imported } = await upload('import/bans?replace=true', file);
   if (!imported) throw new Error('The ban has expired. Choose a duration to renew it.');
   return 'Reason saved';
 }
 
-async function saveBan({ kind, value, reason, duration, unit }) {
+async function saveBan({ kind, value, reason, duration, unit, replace }) {
   await ask('bans', {
     method: 'POST',
+    query: { replace },
     body: { kind, value, reason, duration_s: duration && duration * unit },
   });
   return `Banned ${value}`;

@@ -4,9 +4,11 @@
 import { ask, newestOnly } from './api.js';
 import { dialog, lockoutWarning } from './dialog.js';
 import { h, show, update } from './dom.js';
-import { counted, whole } from './format.js';
+import { counted, span, whole } from './format.js';
 import { live, mayWrite } from './live.js';
+import { previewOf, previewPanel } from './preview.js';
 import { exportFile, importFile } from './transfer.js';
+import { warningBanners } from './warnings.js';
 import {
   banner,
   button,
@@ -33,6 +35,7 @@ const LINES_MAX = 500;
 export function rules(page, query) {
   const [rows, footer] = [h('div'), h('div', { class: 'foot-note optional' })];
   const [actions, state] = [h('div', { class: 'row' }), h('div', { class: 'row end grow' })];
+  const notices = h('div', { class: 'form optional' });
   const toolbar = h(
     'div',
     { class: 'toolbar', oninput: draw },
@@ -52,7 +55,8 @@ export function rules(page, query) {
 
   function draw() {
     if (!current) return;
-    const { items, enabled, file } = current;
+    const { items, enabled, file, warnings } = current;
+    show(notices, warningBanners(warnings));
     const search = toolbar.querySelector('input').value.trim().toLowerCase();
     const lines = items
       .map((text, index) => ({ text, index }))
@@ -84,6 +88,7 @@ export function rules(page, query) {
       enabled ? pill('good', 'enforced') : pill('warn', 'off'),
       mayWrite() && [
         button('Edit as text', change(editAll)),
+        current.revision > 0 && button('History', change(goBack)),
         enabled && button('Switch off', change(switchOff), 'danger'),
       ],
     );
@@ -101,6 +106,7 @@ export function rules(page, query) {
       ['The first matching rule decides whether a client may use a topic. ', syntaxLink()],
       actions,
     ),
+    notices,
     h('section', { class: 'card' }, toolbar, rows, footer),
     testCard(),
   );
@@ -158,6 +164,16 @@ async function save({ revision }, items) {
   return 'Rules saved';
 }
 
+/// A dialog that replaces the rules by the lines that `itemsOf` makes of its values.
+function rulesDialog(current, itemsOf, { content, ...options }) {
+  return dialog({
+    ...options,
+    wide: true,
+    content: [content, previewPanel((values) => previewOf(itemsOf(values)))],
+    submit: (values) => save(current, itemsOf(values)),
+  });
+}
+
 function firstRuleWarning({ enabled, file }) {
   const connected = counted(live.overview?.totals.connected ?? 0, 'client');
   const text =
@@ -177,7 +193,12 @@ function addRule(current) {
   effects.addEventListener('change', () => {
     positions.value = effects.value === 'deny' ? 'first' : 'last';
   });
-  return dialog({
+  const itemsOf = ({ effect, action, position, topic, conditions }) => {
+    const filter = topic.trim().replace(/^[^"]*[\s,][^"]*$/, '"$&"');
+    const line = `${effect} ${action} ${filter} ${conditions}`.trim();
+    return position === 'first' ? [line, ...current.items] : [...current.items, line];
+  };
+  return rulesDialog(current, itemsOf, {
     title: 'Add a rule',
     content: [
       field('Effect', 'w2', effects),
@@ -187,7 +208,7 @@ function addRule(current) {
         'Topic filter',
         'w6',
         input('topic', { required: true, autofocus: true }),
-        prose('Such as `fleet/+/position`, `devices/${client}/#` or `users/${user}/#`.'),
+        prose('Such as `fleet/+/position` or `devices/${user}/#`.'),
       ),
       field(
         'Conditions',
@@ -198,11 +219,6 @@ function addRule(current) {
       firstRuleWarning(current),
     ],
     verb: 'Add rule',
-    submit({ effect, action, position, topic, conditions }) {
-      const filter = topic.trim().replace(/^[^"]*[\s,][^"]*$/, '"$&"');
-      const line = `${effect} ${action} ${filter} ${conditions}`.trim();
-      return save(current, position === 'first' ? [line, ...current.items] : [...current.items, line]);
-    },
   });
 }
 
@@ -211,12 +227,10 @@ function editRule(current, index) {
   const oninput = ({ target }) =>
     update(warning, lastRuleWarning(current, current.items.with(index, target.value)));
   const editor = input('line', { class: 'mono', required: true, value: current.items[index], oninput });
-  return dialog({
+  return rulesDialog(current, ({ line }) => current.items.with(index, line), {
     title: `Edit line ${index + 1}`,
     content: [field('Rule', 'w6', editor, syntaxLink()), warning],
     verb: 'Save',
-    wide: true,
-    submit: ({ line }) => save(current, current.items.with(index, line)),
   });
 }
 
@@ -224,12 +238,11 @@ function editRule(current, index) {
 function swap(current, one, other) {
   const items = current.items.with(one, current.items[other]).with(other, current.items[one]);
   const [upper, lower] = [Math.min(one, other), Math.max(one, other)];
-  return dialog({
+  return rulesDialog(current, () => items, {
     title: `Swap lines ${upper + 1} and ${lower + 1}?`,
     text: 'The first matching rule decides. This new order applies to all clients at once:',
     content: h('pre', { class: 'w6' }, `${upper + 1}  ${items[upper]}\n${lower + 1}  ${items[lower]}`),
     verb: 'Swap',
-    submit: () => save(current, items),
   });
 }
 
@@ -250,12 +263,11 @@ function lastRuleWarning(current, items) {
 
 function deleteRule(current, index) {
   const items = current.items.toSpliced(index, 1);
-  return dialog({
+  return rulesDialog(current, () => items, {
     title: `Delete line ${index + 1}?`,
     content: [h('pre', { class: 'w6' }, current.items[index]), lastRuleWarning(current, items)],
     verb: 'Delete',
     danger: true,
-    submit: () => save(current, items),
   });
 }
 
@@ -286,7 +298,7 @@ function editAll(current) {
     onscroll,
   });
   oninput();
-  return dialog({
+  return rulesDialog(current, lines, {
     title: 'Edit the rules',
     content: [
       field('One rule on each line', 'w6', h('div', { class: 'editor' }, numbers, editor), syntaxLink()),
@@ -294,8 +306,6 @@ function editAll(current) {
       warning,
     ],
     verb: 'Save',
-    wide: true,
-    submit: () => save(current, lines()),
   });
 }
 
@@ -308,17 +318,62 @@ function switchOff({ file }) {
         ? `Only the rules in ${file} remain.`
         : 'Every client may then publish and subscribe to any topic.',
     ],
+    content: previewPanel(() => previewOf(null)),
     verb: 'Delete all rules',
+    wide: true,
     danger: true,
     submit: () => ask('rules', { method: 'DELETE' }).then(() => 'Rules switched off'),
+  });
+}
+
+/// The lines that a version adds and removes. A version with the same lines shows their order.
+function difference(current, version) {
+  if (!version.enabled) return 'The rules were switched off.';
+  const only = (sign, lines, others) =>
+    [...new Set(lines).difference(new Set(others))].map((line) => `${sign} ${line}`);
+  const changed = [...only('−', current.items, version.items), ...only('+', version.items, current.items)];
+  const lines = changed.length ? changed : version.items;
+  const rest = lines.length > LINES_MAX ? [`and ${whole(lines.length - LINES_MAX)} more`] : [];
+  return [...lines.slice(0, LINES_MAX), ...rest].join('\n') || 'The list was empty.';
+}
+
+async function goBack(current) {
+  const { items } = await ask('rules/history');
+  if (!items.length) throw new Error('No earlier version of the rules is kept.');
+  const label = ({ revision, replaced_ago_s, enabled, items }) =>
+    `Revision ${revision}: ${enabled ? counted(items.length, 'line') : 'off'}, ` +
+    `replaced ${span(replaced_ago_s)} ago`;
+  const versions = select(
+    'version',
+    items.map((version, index) => [index, label(version)]),
+  );
+  const chosen = () => items[versions.value];
+  const changes = h('pre', { class: 'w6 affected' }, difference(current, chosen()));
+  versions.addEventListener('change', () => show(changes, difference(current, chosen())));
+  return dialog({
+    title: 'Go back to earlier rules',
+    text: 'The present rules are kept as an earlier version, too.',
+    content: [
+      field('Version', 'w6', versions),
+      changes,
+      previewPanel(() => previewOf(chosen().enabled ? chosen().items : null)),
+    ],
+    verb: 'Go back',
+    wide: true,
+    async submit() {
+      const to = chosen().revision;
+      await ask('rules/rollback', { method: 'POST', body: { to, revision: current.revision } });
+      return `Restored the rules of revision ${to}`;
+    },
   });
 }
 
 function importRules(current) {
   return importFile('rules', {
     text: 'Replaces all rules of the cluster by those of the file.',
-    example: 'rule\nallow all devices/${client}/#',
+    example: 'rule\nallow all devices/${user}/#',
     warning: firstRuleWarning(current),
+    hasPreview: true,
   });
 }
 

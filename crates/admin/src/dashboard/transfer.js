@@ -1,9 +1,10 @@
 // Import and export of users, rules and bans as CSV or JSON files.
 
-import { download, upload } from './api.js';
+import { download, queryString, upload } from './api.js';
 import { dialog } from './dialog.js';
 import { h } from './dom.js';
 import { bytes, whole } from './format.js';
+import { previewPanel } from './preview.js';
 import { documentLink, field, input, select } from './widgets.js';
 
 const FILE_BYTES_MAX = 8 * 1024 * 1024;
@@ -11,12 +12,23 @@ const FILE_BYTES_MAX = 8 * 1024 * 1024;
 const SAVE_MS = 60_000;
 
 /// Asks for a file of `users`, `rules` or `bans`, and imports it.
-export function importFile(kind, { text, example, warning }) {
+export function importFile(kind, { text, example, warning, hasPreview }) {
+  const send = async (path, { file, skip_columns }) => {
+    if (!file.name) throw new Error('Choose a file.');
+    if (file.size > FILE_BYTES_MAX)
+      throw new Error(
+        `${file.name} is larger than ${bytes(FILE_BYTES_MAX)}: use \`flotilla ctl ${kind} import\`.`,
+      );
+    return upload(path + queryString({ skip_columns }), file).catch((error) => {
+      throw new Error(`${file.name}: ${error.message.replace('--skip-columns', '“Skip columns”')}`);
+    });
+  };
   return dialog({
     title: `Import ${kind}`,
     text,
     content: [
       field('CSV or JSON file', 'w6', input('file', { type: 'file', required: true })),
+      field('Skip columns', 'w6', input('skip_columns'), 'Names of extra columns, separated by commas.'),
       h(
         'div',
         { class: 'field w6' },
@@ -24,16 +36,12 @@ export function importFile(kind, { text, example, warning }) {
         h('pre', {}, example),
       ),
       warning,
+      hasPreview && previewPanel((values) => send('import/rules/preview', values)),
     ],
     verb: 'Import',
-    async submit({ file }) {
-      if (file.size > FILE_BYTES_MAX)
-        throw new Error(
-          `${file.name} is larger than ${bytes(FILE_BYTES_MAX)}: use \`flotilla ctl ${kind} import\`.`,
-        );
-      const { imported } = await upload(`import/${kind}`, file).catch((error) => {
-        throw new Error(`${file.name}: ${error.message}`);
-      });
+    wide: hasPreview,
+    async submit(values) {
+      const { imported } = await send(`import/${kind}`, values);
       return `Imported ${kind}: ${whole(imported)}`;
     },
   });

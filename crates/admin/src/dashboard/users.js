@@ -2,7 +2,7 @@
 
 import { ask, queryString } from './api.js';
 import { dialog, lockoutWarning } from './dialog.js';
-import { h } from './dom.js';
+import { h, show } from './dom.js';
 import { counted } from './format.js';
 import { List } from './list.js';
 import { live, mayWrite } from './live.js';
@@ -162,14 +162,24 @@ async function editUser(user) {
 }
 
 function deleteUser({ name }) {
+  const objection = h('div', { class: 'w6 optional' });
   return dialog({
     title: `Delete ${name}?`,
     text:
       'Clients that logged in with its password are disconnected, and their sessions are kept. ' +
       'To stop logins with a certificate or token too, ban the user.',
+    content: objection,
     verb: 'Delete',
     danger: true,
-    submit: () => ask(userPath(name), { method: 'DELETE' }).then(() => `Deleted ${name}`),
+    async submit({ consent }) {
+      await ask(userPath(name), { method: 'DELETE', query: { force: Boolean(consent) } }).catch((error) => {
+        if (error.status !== 409) throw error;
+        const reason = error.message.replace(/^.*?: (.*) To remove it anyway.*$/s, '$1');
+        show(objection, lockoutWarning('Deleting this user lets it do more', reason));
+        throw new Error('Nothing was deleted. Confirm the warning to delete the user anyway.');
+      });
+      return `Deleted ${name}`;
+    },
   });
 }
 

@@ -269,3 +269,76 @@ async fn a_pasted_id_is_banned_and_a_new_reason_keeps_the_times() -> Result<()> 
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn a_change_of_rules_is_previewed_warned_of_and_undone() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let api = Api::at(broker.admin_addr());
+    let rules = json!({"items": ["allow all house/#"]});
+    api.ask("PUT", "/api/v1/rules", Some(&rules))?.good()?;
+    let mut client = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("lamp")).await?;
+    client.subscribe("house/lamp", 1).await?;
+    let mut page = open(&browser, broker.admin_addr(), "rules").await?;
+
+    page.click("Import").await?;
+    page.choose_file("rules.csv", b"rule,owner\nallow all garden/#,anna\n")
+        .await?;
+    page.fill("skip_columns", "owner").await?;
+    page.click("Show who is affected").await?;
+    page.expect("gains publish").await?;
+    page.submit("Cancel").await?;
+
+    page.click("Edit line 1").await?;
+    page.fill("line", "allow all house/*").await?;
+    page.click("Show who is affected").await?;
+    page.expect("1 subscription would be forbidden").await?;
+    page.expect("house/lamp").await?;
+    page.click("Save").await?;
+    page.expect("Saved with warnings").await?;
+    page.submit("Understood").await?;
+    page.expect("has no wildcard").await?;
+
+    page.click("History").await?;
+    page.expect("+ allow all house/#").await?;
+    page.submit("Go back").await?;
+    assert_eq!(api.get("/api/v1/rules")?["items"], rules["items"]);
+    assert!(page.complaints.is_empty(), "{:?}", page.complaints);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn deleting_a_user_of_the_password_file_and_shortening_a_ban_are_never_silent() -> Result<()> {
+    let (browser, folder) = (browser().await?, tempfile::tempdir()?);
+    let file = folder.path().join("users");
+    std::fs::write(&file, format!("anna:$sha256$${}\n", "0".repeat(64)))?;
+    let broker = Broker::start(BrokerOptions {
+        config: Some(format!("[auth]\npassword_file = {file:?}\n")),
+        ..BrokerOptions::default()
+    })?;
+    let api = Api::at(broker.admin_addr());
+    api.post("/api/v1/users", &json!({"name": "anna", "password": "new"}))?;
+    api.post("/api/v1/bans", &json!({"kind": "client", "value": "phone"}))?;
+    let mut page = open(&browser, broker.admin_addr(), "users").await?;
+    page.click("Delete anna").await?;
+    page.click("Delete").await?;
+    page.expect("counts again").await?;
+    assert_eq!(api.get("/api/v1/users")?["total"], 1);
+    page.tick("consent").await?;
+    page.click("Delete").await?;
+    page.submit("Understood").await?;
+    assert_eq!(api.get("/api/v1/users")?["total"], 0);
+
+    page.click("Bans").await?;
+    page.click("Add ban").await?;
+    page.fill("value", "phone").await?;
+    page.click("Ban").await?;
+    page.expect("stays in force").await?;
+    page.submit("Understood").await?;
+    assert_eq!(api.get("/api/v1/bans")?["items"][0]["until_ms"], Value::Null);
+    page.click("Edit the ban of phone").await?;
+    page.fill("unit", "60").await?;
+    page.click("Save").await?;
+    page.expect("now ends earlier").await
+}
