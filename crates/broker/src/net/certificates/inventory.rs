@@ -92,7 +92,7 @@ pub struct Notice {
 /// All entries of the configured files.
 #[derive(Debug, Default)]
 pub struct Inventory {
-    /// In the order of the configuration and of each file.
+    /// The entries, in the order of the configuration and of each file.
     pub entries: Vec<Entry>,
 }
 
