@@ -1,214 +1,162 @@
-//! Backup and restore of retained messages as JSON lines.
+//! `flotilla ctl backup` and `flotilla ctl restore`: all that the cluster stores, in one file.
 
-use std::path::Path;
+mod access;
+mod archive;
+mod directory;
+pub(super) mod retained;
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use api::Encoding;
-use serde::Deserialize;
+use anyhow::{Context, ensure};
+use api::List;
+use clap::Args;
 use serde_json::{Value, json};
 
-use super::backup_lines::{BackupLine, BackupLines};
+use super::arguments::ProgressFlag;
 use super::backup_output::BackupOutput;
-use super::http::escaped;
-use super::items;
+use super::backup_payloads::Earlier;
 use super::progress::Progress;
-use super::publish::send;
-use super::{Ctl, exit_code};
+use super::{Ctl, exit_code, sessions};
+use archive::{Archive, Section, SectionWriter};
 
-/// Maximum number and size of the messages in one request, well below the limits of the API.
-const BATCH: usize = 500;
-const BATCH_BYTES: usize = 2 * 1024 * 1024;
-/// The keys of a backup line that are restored. The others are for information only.
-const KEYS: [&str; 6] = [
-    "topic",
-    "payload",
-    "encoding",
-    "qos",
-    "properties",
-    "expires_in_s",
-];
+#[derive(Debug, Args)]
+pub(crate) struct BackupFlags {
+    /// After a successful backup into a directory, delete this cluster's backups there except the
+    /// newest COUNT.
+    #[arg(long, value_name = "COUNT", requires = "path", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+    #[command(flatten)]
+    progress: ProgressFlag,
+    /// The file, or an existing directory for a file named after the time. Default: standard output.
+    path: Option<PathBuf>,
+}
 
-pub(super) fn back_up(
-    ctl: &Ctl<'_>,
-    filter: &str,
-    file: Option<&Path>,
-    mut progress: Progress,
-) -> anyhow::Result<ExitCode> {
-    let mut lines = BackupOutput::open(file)?;
-    let (mut count, mut after) = (0, String::new());
-    loop {
-        let query = format!(
-            "filter={}&after={}&limit={BATCH}&full=true",
-            escaped(filter),
-            escaped(&after)
-        );
-        let page: Value = ctl.get(&format!("/api/v1/retained?{query}"))?;
-        for message in items(&page) {
-            lines.write_line(message)?;
-            count += 1;
-        }
-        progress.update(|| format!("writing retained messages: {count}"));
-        match page["next"].as_str() {
-            Some(next) => next.clone_into(&mut after),
-            None => break,
+#[derive(Debug, Args)]
+pub(crate) struct RestoreFlags {
+    /// Only check that the backup is complete and undamaged. Needs no node.
+    #[arg(long)]
+    dry_run: bool,
+    /// Maximum number of lines of sessions and streams to restore per second.
+    #[arg(long, value_name = "COUNT", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    rate: u32,
+    #[command(flatten)]
+    progress: ProgressFlag,
+    /// The file, or a directory for its newest backup. Default: standard input.
+    path: Option<PathBuf>,
+}
+
+/// The result of a restore, or of a part of it.
+pub(super) struct Outcome {
+    pub(super) is_complete: bool,
+    pub(super) json: Value,
+    pub(super) text: String,
+}
+
+impl Outcome {
+    pub(super) fn print(&self, ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
+        match ctl.is_json() {
+            true => ctl.write_json(&self.json)?,
+            false => ctl.write(&self.text)?,
+        };
+        Ok(exit_code(self.is_complete))
+    }
+}
+
+/// The path, unless it stands for standard input or output.
+fn named(path: Option<&Path>) -> Option<&Path> {
+    path.filter(|path| path.as_os_str() != "-")
+}
+
+pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<ExitCode> {
+    let path = named(flags.path.as_deref());
+    let folder = path.filter(|path| path.is_dir());
+    ensure!(
+        flags.keep.is_none() || folder.is_some(),
+        "--keep needs an existing directory, not a file"
+    );
+    let head = sessions::head(ctl, archive::VERSION)?;
+    let file = match folder {
+        Some(folder) => Some(folder.join(directory::file_name(&head)?)),
+        None => path.map(Path::to_owned),
+    };
+    file.as_deref().map(hide_from_others).transpose()?;
+    let progress = || Progress::new(flags.progress.progress);
+    let mut writer = SectionWriter::start(BackupOutput::open(file.as_deref())?, &head)?;
+    let mut parts = Vec::new();
+    for section in Section::ALL {
+        let lines = writer.section();
+        match section {
+            Section::Rules => parts.push(access::write_rules(ctl, lines)?),
+            Section::Bans => parts.push(access::write_list(ctl, List::Bans, lines, progress())?),
+            Section::Users => parts.push(access::write_list(ctl, List::Users, lines, progress())?),
+            Section::Login => access::write_login(ctl, lines)?,
+            Section::Retained => {
+                parts.push(format!(
+                    "{} retained messages",
+                    retained::write(ctl, "", lines, progress())?
+                ));
+            }
+            Section::Sessions => parts.extend(sessions::write(ctl, lines, progress())?),
         }
     }
-    lines.commit()?;
-    progress.finish(|| format!("writing retained messages: {count}"));
-    eprintln!("{count} retained messages written");
+    writer.commit()?;
+    let name = file.as_deref().unwrap_or(Path::new("standard output"));
+    eprintln!("written to {}: {}", name.display(), parts.join(", "));
+    if let Some(keep) = flags.keep {
+        directory::delete_older(name, keep as usize)?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) fn restore(
-    ctl: &Ctl<'_>,
-    file: Option<&Path>,
-    mut progress: Progress,
-) -> anyhow::Result<ExitCode> {
-    // A file is validated completely before anything is changed. Standard input cannot be read
-    // twice.
-    if let Some(path) = file.filter(|path| path.is_file()) {
-        let mut lines = BackupLines::open(Some(path))?;
-        while let Some(line) = lines.next_line()? {
-            message_of(&line)?;
+/// A backup inherits the permissions of the file that it replaces. Its group may keep them.
+fn hide_from_others(file: &Path) -> anyhow::Result<()> {
+    let old = file.metadata().ok().filter(|old| old.is_file());
+    match old.map(|old| old.permissions().mode()) {
+        Some(mode) if mode & 0o007 != 0 => {
+            std::fs::set_permissions(file, PermissionsExt::from_mode(mode & 0o770))
+                .with_context(|| format!("making {} private", file.display()))
         }
+        _ => Ok(()),
     }
-    let mut lines = BackupLines::open(file)?;
-    let (mut batch, mut bytes, mut tally) = (Vec::new(), 0, Tally::default());
-    while let Some(line) = lines.next_line()? {
-        batch.push(message_of(&line)?);
-        bytes += line.text.len();
-        if batch.len() >= BATCH || bytes >= BATCH_BYTES {
-            tally.set(ctl, std::mem::take(&mut batch))?;
-            progress.update(|| tally.progress(&lines.percentage()));
-            bytes = 0;
-        }
-    }
-    tally.set(ctl, batch)?;
-    progress.finish(|| tally.progress(&lines.percentage()));
-    match ctl.is_json() {
-        true => ctl.write_json(&json!({"done": tally.done, "failed": tally.failed}))?,
-        false => ctl.write(&format!(
-            "{} retained messages set, {} failed\n",
-            tally.done, tally.failed
-        ))?,
+}
+
+pub(super) fn restore(ctl: &Ctl<'_>, flags: &RestoreFlags) -> anyhow::Result<ExitCode> {
+    let file = match named(flags.path.as_deref()) {
+        Some(folder) if folder.is_dir() => Some(directory::newest(folder)?),
+        path => path.map(Path::to_owned),
     };
-    Ok(exit_code(tally.failed == 0))
-}
-
-/// Results of the restored messages.
-#[derive(Default)]
-struct Tally {
-    done: usize,
-    failed: usize,
-}
-
-impl Tally {
-    fn progress(&self, percentage: &str) -> String {
-        let failed = match self.failed {
-            0 => String::new(),
-            failed => format!(", {failed} failed"),
-        };
-        format!("setting retained messages: {}{failed}{percentage}", self.done)
+    let archive = Archive::verified(file.as_deref()).context("nothing was restored")?;
+    let mut all = Outcome {
+        is_complete: true,
+        json: json!({"backup": archive.head}),
+        text: format!("{}\n", archive.description()),
+    };
+    if flags.dry_run {
+        return all.print(ctl);
     }
-
-    fn set(&mut self, ctl: &Ctl<'_>, batch: Vec<Value>) -> anyhow::Result<()> {
-        if batch.is_empty() {
-            return Ok(());
-        }
-        let outcomes = send(ctl, "/api/v1/retained", &json!({ "messages": batch }))?;
-        for outcome in items(&outcomes) {
-            if outcome["done"] == true {
-                self.done += 1;
-            } else {
-                self.failed += 1;
-                eprintln!("flotilla: {}: {}", outcome["topic"], outcome["reason"]);
+    let progress = || Progress::new(flags.progress.progress);
+    let mut lines = archive.body()?;
+    for (section, count) in archive.sections() {
+        lines.end_after(count);
+        let outcome = match section {
+            Section::Rules => access::restore_rules(ctl, &mut lines),
+            Section::Bans => access::restore_list(ctl, List::Bans, &mut lines, progress()),
+            Section::Users => access::restore_list(ctl, List::Users, &mut lines, progress()),
+            Section::Login => access::restore_login(ctl, &mut lines),
+            Section::Retained => retained::restore_lines(ctl, &mut lines, progress()),
+            Section::Sessions => {
+                let earlier = Earlier::new(Some(archive.path()))?;
+                sessions::restore(ctl, flags.rate, &mut lines, earlier, progress())
             }
-        }
-        Ok(())
+        };
+        let name = section.as_str();
+        let outcome = outcome
+            .with_context(|| format!("the restore stopped at the part `{name}`, and can be repeated"))?;
+        all.is_complete &= outcome.is_complete;
+        all.json[name] = outcome.json;
+        all.text += &outcome.text;
     }
-}
-
-/// The known keys of a backup line with their types.
-#[derive(Deserialize)]
-#[expect(
-    dead_code,
-    reason = "only used to validate the types; the line itself is sent"
-)]
-struct Retained {
-    topic: String,
-    payload: Option<String>,
-    encoding: Option<Encoding>,
-    qos: Option<u8>,
-    properties: Option<String>,
-    expires_in_s: Option<u32>,
-    #[serde(default)]
-    truncated: bool,
-}
-
-/// Validates a backup line, and reduces it to the keys that are restored. An empty payload is an
-/// error, since it would delete the retained message.
-fn message_of(line: &BackupLine) -> anyhow::Result<Value> {
-    let read: Retained = line.parse()?;
-    if read.truncated {
-        return Err(
-            line.wrong("the payload is truncated: this is the output of `retained list`, not a backup")
-        );
-    }
-    match read.payload.as_deref() {
-        None => return Err(line.wrong("`payload` is missing")),
-        Some("") => {
-            let reason = "the payload is empty, which would delete the message: use `flotilla ctl \
-                          retained delete` instead";
-            return Err(line.wrong(reason));
-        }
-        Some(_) => {}
-    }
-    let whole: Value = line.parse()?;
-    let known = KEYS.iter().filter(|key| !whole[**key].is_null());
-    let known = known.map(|key| ((*key).to_owned(), whole[*key].clone()));
-    Ok(known.collect::<serde_json::Map<_, _>>().into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn line(text: String) -> BackupLine {
-        let place = "line 2".to_owned();
-        BackupLine { place, text }
-    }
-
-    #[test]
-    fn only_restored_keys_are_sent() {
-        let whole = json!({"topic": "a", "payload": "x", "encoding": "utf8", "qos": 1, "bytes": 1, "shard": 3,
-            "publisher": "p", "truncated": false, "expires_in_s": null});
-        assert_eq!(
-            message_of(&line(whole.to_string())).unwrap(),
-            json!({"topic": "a", "payload": "x", "encoding": "utf8", "qos": 1})
-        );
-    }
-
-    #[test]
-    fn invalid_lines_are_rejected_with_their_number() {
-        for (text, expected) in [
-            (
-                r#"{"topic":"a","payload":21.5}"#,
-                "line 2: payload: expected a text, found floating point `21.5`",
-            ),
-            (r#"{"topic":"a","payload":null}"#, "line 2: `payload` is missing"),
-            (r#"{"topic":"a","paylod":"x"}"#, "line 2: `payload` is missing"),
-            (r#"{"topic":"a","payload":""}"#, "line 2: the payload is empty"),
-            (
-                r#"{"topic":"a","payload":"x","qos":"1"}"#,
-                "line 2: qos: expected a whole number",
-            ),
-            (r#"{"topic":"a","payload":"x","encoding":"hex"}"#, "line 2: "),
-            (r#"{"payload":"x"}"#, "line 2: missing field `topic`"),
-            (r#"{"topic":"a","payload":"x"#, "line 2: invalid JSON"),
-            (r#"["a"]"#, "line 2: each line of a backup must be a JSON object"),
-        ] {
-            let error = message_of(&line(text.to_owned())).unwrap_err().to_string();
-            assert!(error.starts_with(expected), "{text}: {error}");
-        }
-    }
+    all.print(ctl)
 }

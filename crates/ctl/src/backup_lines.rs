@@ -22,6 +22,8 @@ pub(super) struct BackupLines {
     /// as one line.
     waiting: VecDeque<BackupLine>,
     progress: ReadProgress,
+    /// Number of lines that `next_line` may still return.
+    left: u64,
 }
 
 /// A line without its line ending.
@@ -50,11 +52,21 @@ impl BackupLines {
             number: 0,
             waiting: VecDeque::new(),
             progress: ReadProgress::new(bytes),
+            left: u64::MAX,
         }
+    }
+
+    /// Makes the input seem to end after this many further lines, until the next call.
+    pub(super) fn end_after(&mut self, lines: u64) {
+        self.left = lines;
     }
 
     /// Returns the next line that is not blank, or `None` at the end.
     pub(super) fn next_line(&mut self) -> anyhow::Result<Option<BackupLine>> {
+        let Some(left) = self.left.checked_sub(1) else {
+            return Ok(None);
+        };
+        self.left = left;
         while self.waiting.is_empty() {
             let mut bytes = Vec::new();
             if self.input.read_until(b'\n', &mut bytes)? == 0 {

@@ -26,9 +26,9 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<RetainedFlags, RetainedCommand>) ->
             filter,
             progress,
             file,
-        } => backup::back_up(ctl, filter, file.as_deref(), Progress::new(progress.progress)),
+        } => backup::retained::back_up(ctl, filter, file.as_deref(), Progress::new(progress.progress)),
         RetainedCommand::Restore { progress, file } => {
-            backup::restore(ctl, file.as_deref(), Progress::new(progress.progress))
+            backup::retained::restore(ctl, file.as_deref(), Progress::new(progress.progress))
         }
     }
 }

@@ -4,14 +4,15 @@
 //! Declared streams and groups precede the sessions, whose members would create a group with
 //! default settings. Undeclared groups follow them, since they do not exist without members.
 
-use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use api::SessionLine;
 use serde_json::{Value, json};
 
+use super::Ctl;
 use super::arguments::{ClientFlags, Noun, SessionsCommand};
+use super::backup::Outcome;
 use super::backup_lines::{BackupLine, BackupLines};
 use super::backup_output::BackupOutput;
 use super::backup_pace::Pace;
@@ -20,7 +21,6 @@ use super::backup_streams::{self, StreamCount, StreamRestore, is_stream_line};
 use super::http::escaped;
 use super::progress::Progress;
 use super::publish::send;
-use super::{Ctl, exit_code};
 use super::{clients, items};
 use terminal::plain;
 
@@ -36,10 +36,18 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, SessionsCommand>) -> a
     match command {
         SessionsCommand::List(flags) => clients::list(ctl, flags),
         SessionsCommand::Backup { progress, file } => {
-            back_up(ctl, file.as_deref(), Progress::new(progress.progress))
+            let mut lines = BackupOutput::open(file.as_deref())?;
+            let written = write(ctl, &mut lines, Progress::new(progress.progress))?;
+            lines.commit()?;
+            written.iter().for_each(|part| eprintln!("{part} written"));
+            Ok(ExitCode::SUCCESS)
         }
         SessionsCommand::Restore { rate, progress, file } => {
-            restore(ctl, *rate, file.as_deref(), Progress::new(progress.progress))
+            let (mut lines, earlier) = (
+                BackupLines::open(file.as_deref())?,
+                Earlier::new(file.as_deref())?,
+            );
+            restore(ctl, *rate, &mut lines, earlier, Progress::new(progress.progress))?.print(ctl)
         }
     }
 }
@@ -77,8 +85,12 @@ fn end_of(sessions: &Count, streams: &StreamCount) -> Value {
     end
 }
 
-fn back_up(ctl: &Ctl<'_>, file: Option<&Path>, mut progress: Progress) -> anyhow::Result<ExitCode> {
-    let mut lines = BackupOutput::open(file)?;
+/// Writes a backup of sessions, streams and groups. Returns descriptions of its parts.
+pub(super) fn write(
+    ctl: &Ctl<'_>,
+    lines: &mut BackupOutput<'_>,
+    mut progress: Progress,
+) -> anyhow::Result<Vec<String>> {
     let definitions = backup_streams::definitions(ctl)?;
     let version = match definitions.is_empty() {
         true => VERSION_WITHOUT_STREAMS,
@@ -88,27 +100,24 @@ fn back_up(ctl: &Ctl<'_>, file: Option<&Path>, mut progress: Progress) -> anyhow
     let (declared, undeclared): (Vec<_>, Vec<_>) = definitions.into_iter().partition(|one| one.is_declared);
     let mut streams = StreamCount::default();
     for stream in declared {
-        backup_streams::back_up(ctl, stream, &mut lines, &mut streams, &mut progress)?;
+        backup_streams::back_up(ctl, stream, lines, &mut streams, &mut progress)?;
     }
-    let count = write_sessions(ctl, &mut lines, &mut progress)?;
+    let count = write_sessions(ctl, lines, &mut progress)?;
     for group in undeclared {
-        backup_streams::back_up(ctl, group, &mut lines, &mut streams, &mut progress)?;
+        backup_streams::back_up(ctl, group, lines, &mut streams, &mut progress)?;
     }
     lines.write_line(&json!({ "end": end_of(&count, &streams) }))?;
-    lines.commit()?;
     progress.finish(|| format!("writing {}", count.summary()));
-    eprintln!(
-        "{} sessions with {} messages written",
+    let mut parts = vec![format!(
+        "{} sessions with {} messages",
         count.sessions, count.messages
-    );
-    if streams.streams > 0 {
-        eprintln!("{} written", streams.summary());
-    }
-    Ok(ExitCode::SUCCESS)
+    )];
+    parts.extend((streams.streams > 0).then(|| streams.summary()));
+    Ok(parts)
 }
 
 /// The content of the first line.
-fn head(ctl: &Ctl<'_>, version: u64) -> anyhow::Result<Value> {
+pub(super) fn head(ctl: &Ctl<'_>, version: u64) -> anyhow::Result<Value> {
     let status: Value = ctl.get("/api/v1/cluster")?;
     #[allow(clippy::disallowed_methods, reason = "the time only labels the backup")]
     let taken_ms = std::time::SystemTime::now()
@@ -146,16 +155,16 @@ fn write_sessions(
     }
 }
 
-fn restore(
+pub(super) fn restore(
     ctl: &Ctl<'_>,
     rate: u32,
-    file: Option<&Path>,
+    lines: &mut BackupLines,
+    mut earlier: Earlier,
     mut progress: Progress,
-) -> anyhow::Result<ExitCode> {
-    let mut lines = BackupLines::open(file)?;
+) -> anyhow::Result<Outcome> {
     let head = lines.next_line()?.context("the backup is empty")?;
     let mut restoring = Restoring::new(ctl, rate, backup_of(&head)?);
-    let (mut earlier, mut end) = (Earlier::new(file)?, None);
+    let mut end = None;
     while let Some(mut line) = lines.next_line()? {
         let mut value: Value = line.parse()?;
         if value["end"].is_object() {
@@ -172,12 +181,16 @@ fn restore(
     restoring.send()?;
     restoring.streams.end_stream()?;
     progress.finish(|| restoring.progress(&lines.percentage()));
-    restoring.finish(end == Some(end_of(&restoring.read, &restoring.streams.read)))
+    Ok(restoring.finish(end == Some(end_of(&restoring.read, &restoring.streams.read))))
 }
 
 /// Reads the backup id from the first line. Fails for an unknown version.
 fn backup_of(line: &BackupLine) -> anyhow::Result<String> {
     let head: Value = line.parse()?;
+    ensure!(
+        head["flotilla_backup"].is_null(),
+        line.wrong("this is a backup of the whole cluster: use `flotilla ctl restore`")
+    );
     let head = &head["flotilla_sessions"];
     ensure!(head.is_object(), line.wrong("this is not a backup of sessions"));
     let version = &head["version"];
@@ -300,18 +313,13 @@ impl<'a> Restoring<'a> {
         None
     }
 
-    fn finish(&self, is_complete: bool) -> anyhow::Result<ExitCode> {
-        if self.ctl.is_json() {
-            let mut results = json!({
-                "restored": self.restored.to_json(), "known": self.known.to_json(), "newer": self.newer.to_json(),
-                "full": self.full, "failed": self.failed, "whole": is_complete,
-            });
-            if self.streams.read.streams > 0 {
-                results["streams"] = json!(self.streams.results);
-            }
-            self.ctl.write_json(&results)?;
-        } else {
-            self.ctl.write(&self.summary())?;
+    fn finish(&self, is_complete: bool) -> Outcome {
+        let mut json = json!({
+            "restored": self.restored.to_json(), "known": self.known.to_json(), "newer": self.newer.to_json(),
+            "full": self.full, "failed": self.failed, "whole": is_complete,
+        });
+        if self.streams.read.streams > 0 {
+            json["streams"] = json!(self.streams.results);
         }
         if !is_complete {
             eprintln!(
@@ -320,7 +328,11 @@ impl<'a> Restoring<'a> {
             );
         }
         let missing = self.full + self.failed + self.streams.results.failed.streams;
-        Ok(exit_code(is_complete && missing == 0))
+        Outcome {
+            is_complete: is_complete && missing == 0,
+            json,
+            text: self.summary(),
+        }
     }
 
     fn summary(&self) -> String {

@@ -1,0 +1,161 @@
+//! The sections of a backup with rules, bans, users, and the end of anonymous access. Bans and users
+//! are lines as in an export.
+
+use access_lists::export::Export;
+use anyhow::Context;
+use api::{Format, List, RulesView, UserPage};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::Outcome;
+use crate::Ctl;
+use crate::backup_lines::BackupLines;
+use crate::backup_output::BackupOutput;
+use crate::http::escaped;
+use crate::progress::Progress;
+
+/// Maximum number and size of the entries in one request.
+const BATCH: usize = 1000;
+const BATCH_BYTES: usize = 1 << 20;
+
+#[derive(Serialize, Deserialize)]
+struct SavedRules {
+    /// `None`: the cluster has no rules. An empty list allows nothing.
+    rules: Option<Vec<String>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SavedLogin {
+    /// Whether a user has ever had a password.
+    login_required: bool,
+}
+
+fn rules(ctl: &Ctl<'_>) -> anyhow::Result<Option<Vec<String>>> {
+    let view: RulesView = ctl.get("/api/v1/rules")?;
+    Ok(view.enabled.then_some(view.items))
+}
+
+fn is_login_required(ctl: &Ctl<'_>) -> anyhow::Result<bool> {
+    Ok(ctl.get::<UserPage>("/api/v1/users?limit=1")?.enabled)
+}
+
+fn describe(rules: Option<&Vec<String>>) -> String {
+    rules.map_or("no rules".to_owned(), |lines| {
+        format!("{} lines of rules", lines.len())
+    })
+}
+
+/// Returns a description of what it has written.
+pub(super) fn write_rules(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Result<String> {
+    let saved = SavedRules { rules: rules(ctl)? };
+    lines.write_line(&json!(saved))?;
+    Ok(describe(saved.rules.as_ref()))
+}
+
+pub(super) fn write_login(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Result<()> {
+    lines.write_line(&json!(SavedLogin {
+        login_required: is_login_required(ctl)?
+    }))
+}
+
+/// Writes users or bans. Returns a description of them.
+pub(super) fn write_list(
+    ctl: &Ctl<'_>,
+    list: List,
+    lines: &mut BackupOutput<'_>,
+    mut progress: Progress,
+) -> anyhow::Result<String> {
+    let (name, mut export) = (list.as_str(), Export::new(list, Format::Json));
+    export.is_json_lines = true;
+    while let Some(after) = export.wanted() {
+        let page = ctl.get(&format!(
+            "/api/v1/{name}?limit={BATCH}&hashes=true&after={}",
+            escaped(after)
+        ))?;
+        lines.write(&export.piece(&page)?)?;
+        progress.update(|| format!("writing {name}: {}", export.count));
+    }
+    Ok(format!("{} {name}", export.count))
+}
+
+/// A backup without rules leaves the cluster's rules, since removing them would allow everything.
+pub(super) fn restore_rules(ctl: &Ctl<'_>, lines: &mut BackupLines) -> anyhow::Result<Outcome> {
+    let saved: SavedRules = lines.next_line()?.context("the rules are missing")?.parse()?;
+    let text = match (&saved.rules, rules(ctl)?) {
+        (None, Some(_)) => "the backup has no rules: those of the cluster stay\n".to_owned(),
+        (Some(items), present) if present.as_ref() != Some(items) => {
+            ctl.send("PUT", "/api/v1/rules", &json!({"items": items}))?;
+            format!("restored: {}\n", describe(Some(items)))
+        }
+        (same, _) => format!("unchanged: {}\n", describe(same.as_ref())),
+    };
+    let json = json!(saved.rules.map(|lines| lines.len()));
+    Ok(Outcome {
+        is_complete: true,
+        json,
+        text,
+    })
+}
+
+pub(super) fn restore_list(
+    ctl: &Ctl<'_>,
+    list: List,
+    lines: &mut BackupLines,
+    mut progress: Progress,
+) -> anyhow::Result<Outcome> {
+    let (name, mut count) = (list.as_str(), 0);
+    loop {
+        let (mut batch, mut bytes) = (Vec::<Value>::new(), 0);
+        while batch.len() < BATCH
+            && bytes < BATCH_BYTES
+            && let Some(line) = lines.next_line()?
+        {
+            bytes += line.text.len();
+            batch.push(line.parse()?);
+        }
+        if batch.is_empty() {
+            let text = format!("restored: {count} {name}\n");
+            return Ok(Outcome {
+                is_complete: true,
+                json: count.into(),
+                text,
+            });
+        }
+        ctl.send("POST", &format!("/api/v1/import/{name}"), &batch)?;
+        count += batch.len();
+        progress.update(|| format!("restoring {name}: {count}"));
+    }
+}
+
+/// Ends anonymous access if it had ended, although no user with a password is left. Only a password
+/// does that, so a user with a random hash exists for a moment.
+pub(super) fn restore_login(ctl: &Ctl<'_>, lines: &mut BackupLines) -> anyhow::Result<Outcome> {
+    let saved: SavedLogin = lines
+        .next_line()?
+        .context("the state of anonymous access is missing")?
+        .parse()?;
+    if saved.login_required && !is_login_required(ctl)? {
+        let mut random = [0; 32];
+        aws_lc_rs::rand::fill(&mut random)
+            .ok()
+            .context("the system provides no random numbers")?;
+        let name = format!("flotilla-restore-{}", std::process::id());
+        let hash = format!("$sha256$${}", hex::encode(random));
+        ctl.send(
+            "POST",
+            "/api/v1/users",
+            &json!({"name": name, "password_hash": hash}),
+        )?;
+        ctl.ask("DELETE", &format!("/api/v1/users/{name}"))?;
+    }
+    let text = if saved.login_required {
+        "restored: the end of anonymous access\n"
+    } else {
+        ""
+    };
+    Ok(Outcome {
+        is_complete: true,
+        json: json!({"required": saved.login_required}),
+        text: text.to_owned(),
+    })
+}

@@ -1,0 +1,113 @@
+//! `flotilla ctl backup` and `restore`, from one cluster into an empty one.
+
+use std::os::unix::fs::PermissionsExt;
+
+use anyhow::{Result, ensure};
+use harness::{ConnectOptions, Message};
+use mqtt_codec::ReasonCode;
+
+use crate::common::*;
+
+fn ctl(world: &World, line: &str, input: &str) -> Result<String> {
+    harness::ctl(world.broker.admin_addr(), line, input)
+}
+
+fn empty() -> Result<World> {
+    world(&[], "[storage]\nshards = 2\n")
+}
+
+/// A node with something of all that a cluster stores.
+async fn filled() -> Result<World> {
+    let old = empty()?;
+    ctl(&old, "users import", MADE_BY_MOSQUITTO)?;
+    for line in [
+        "users add device --no-password --group fleet",
+        "rules add 'allow all house/#'",
+        "bans add --user carl --for 1d --reason stolen",
+        "streams declare history house/#",
+    ] {
+        ctl(&old, line, "")?;
+    }
+    let mut anna = old
+        .client(ANNA, ConnectOptions::v5("sleeper").persistent())
+        .await?;
+    anna.subscribe("house/door", 1).await?;
+    anna.disconnect().await?;
+    for line in [
+        "publish house/door open --qos 1",
+        "publish house/lamp on --retain",
+        "publish '$things/lamp' shadow --retain",
+    ] {
+        ctl(&old, line, "")?;
+    }
+    Ok(old)
+}
+
+#[tokio::test]
+async fn one_file_restores_access_and_data_and_can_be_restored_twice() -> Result<()> {
+    let (old, new) = (filled().await?, empty()?);
+    let folder = old.files.path().display();
+    let file = old.files.path().join("backup.jsonl");
+    std::fs::write(&file, "readable by all")?;
+    std::fs::set_permissions(&file, PermissionsExt::from_mode(0o644))?;
+    ctl(&old, &format!("backup {}", file.display()), "")?;
+    ensure!(file.metadata()?.permissions().mode() & 0o007 == 0);
+    ctl(&old, &format!("backup {folder} --keep 1"), "")?;
+
+    let whole = std::fs::read_to_string(&file)?;
+    let error = ctl(&new, "restore", &whole[..whole.len() - 10]).unwrap_err();
+    ensure!(error.to_string().contains("is incomplete"), "{error}");
+    ctl(&new, "restore --dry-run", &whole)?;
+    ensure!(
+        !ctl(&new, "users", "")?.contains("anna"),
+        "nothing is restored yet"
+    );
+
+    for _ in 0..2 {
+        ctl(&new, &format!("restore {folder}"), "")?;
+    }
+    for line in [
+        "users export",
+        "rules export",
+        "bans export",
+        "retained show '$things/lamp'",
+    ] {
+        ensure!(ctl(&new, line, "")? == ctl(&old, line, "")?, "{line}");
+    }
+    let again = ctl(&new, "backup", "")?;
+    for kind in [
+        r#"{"stream":"#,
+        r#"{"stream_message":"#,
+        r#"{"message":"#,
+        "house/lamp",
+    ] {
+        let count = whole.matches(kind).count();
+        ensure!(
+            count > 0 && again.matches(kind).count() == count,
+            "{kind}: {again}"
+        );
+    }
+    ensure!(new.refusal(ConnectOptions::v5("anonymous")).await? == ReasonCode::NotAuthorized);
+    let mut anna = new
+        .client(ANNA, ConnectOptions::v5("sleeper").persistent())
+        .await?;
+    ensure!(anna.receive().await?.publication.payload() == "open".as_bytes());
+    ensure!(anna.publish(Message::new("garden", "x").qos(1)).await? == ReasonCode::NotAuthorized);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_restore_opens_nothing_that_was_closed() -> Result<()> {
+    let (old, new) = (empty()?, empty()?);
+    ctl(&old, "users add last", "correct horse")?;
+    ctl(&old, "users remove last", "")?;
+    ctl(&new, "rules add 'allow all house/#'", "")?;
+    let said = ctl(&new, "restore", &ctl(&old, "backup", "")?)?;
+    ensure!(
+        said.contains("those of the cluster stay") && ctl(&new, "rules", "")?.contains("house/#"),
+        "{said}"
+    );
+    ensure!(new.refusal(ConnectOptions::v5("anonymous")).await? == ReasonCode::NotAuthorized);
+    ensure!(ctl(&new, "users export", "")? == ctl(&old, "users export", "")?);
+    Ok(())
+}
