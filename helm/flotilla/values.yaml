@@ -165,6 +165,31 @@ persistence:
   ## @param persistence.whenDeleted What happens to the claims when the StatefulSet is deleted
   whenDeleted: Retain
 
+## @section Backup
+## `flotilla ctl backup` writes all that the cluster stores to a volume of its own. This needs `admin.tokens`.
+
+backup:
+  ## @param backup.enabled Creates a CronJob for backups
+  enabled: false
+  ## @param backup.schedule Schedule in cron syntax
+  schedule: "0 2 * * *"
+  ## @param backup.timeZone Time zone of the schedule
+  timeZone: Etc/UTC
+  ## @param backup.keep Number of backups to keep. The volume needs room for one more
+  keep: 7
+  ## @param backup.timeoutSeconds Time after which a backup is stopped, so that the next one can start
+  timeoutSeconds: 21600
+  ## @param backup.existingClaim Claim for the backups; empty: the chart creates one, which `helm uninstall` leaves in place
+  existingClaim: ""
+  ## @param backup.size Size of the created claim
+  size: 20Gi
+  ## @param backup.storageClass Storage class of the created claim; empty: the default of the Kubernetes cluster
+  storageClass: ""
+  ## @param backup.resources Resources of the backup and restore jobs; empty: 100m of CPU and 128Mi of memory, with a limit of 1Gi
+  resources: {}
+  ## @param backup.restore File on the volume to restore, or `latest`. While it is set, services lead no clients to the nodes and backups pause (docs/kubernetes.md)
+  restore: ""
+
 ## @section Image
 
 image:
@@ -302,6 +327,13 @@ admin:
     readKey: ""
     ## @param admin.tokens.publishKey Key in that secret with tokens that may only publish, as lines `TOKEN FILTER...`. Default: none
     publishKey: ""
+  tls:
+    ## @param admin.tls.existingSecret Secret with `tls.crt` and `tls.key`. With it, API, dashboard and metrics use HTTPS
+    existingSecret: ""
+    ## @param admin.tls.serverName Host in that certificate, which Prometheus and `flotilla ctl` in the pods expect
+    serverName: ""
+    ## @param admin.tls.caKey Key in that secret with the certificate's CA. Empty: a public CA
+    caKey: ca.crt
   ## @param admin.annotations Annotations of the admin service
   annotations: {}
 metrics:

@@ -120,14 +120,23 @@ groups:
           description: The previous users, rules, tokens, certificates and limits stay in use. The node would not start with the new files.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaConfigReloadFailed.md'
       - alert: FlotillaCertificateExpiresSoon
-        expr: flotilla_certificate_not_after_timestamp_seconds{job="flotilla"} - time() < 14 * 86400
-        for: 1h
+        expr: flotilla_certificate_status{job="flotilla"} == 1
+        for: 15m
         labels:
           severity: warning
         annotations:
-          summary: Certificate of {{ $labels.listener }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
-          description: The node uses this certificate, even if its files already have a newer one.
+          summary: The {{ $labels.kind }} of {{ $labels.listener }} on {{ $labels.instance }} expires soon
+          description: The node uses it, even if its files already have a newer one. `flotilla ctl certificates` shows the time.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaCertificateExpiresSoon.md'
+      - alert: FlotillaCertificateUnusable
+        expr: flotilla_certificate_status{job="flotilla"} == 2
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The {{ $labels.kind }} of {{ $labels.listener }} on {{ $labels.instance }} has expired or is not usable
+          description: New connections fail. `flotilla ctl overview` names the cause.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaCertificateUnusable.md'
       - alert: FlotillaDrainStuck
         expr: flotilla_draining{job="flotilla"} == 1
         for: 30m

@@ -29,8 +29,18 @@
 {{- if and .Values.auth.serviceCa.existingSecret (not (or $auth.jwt_keys_url (and $auth.http $auth.http.url))) -}}
 {{- fail "auth.serviceCa.existingSecret: has no effect without config.auth.jwt_keys_url or config.auth.http.url" -}}
 {{- end -}}
+{{- if ne (empty (dig "tls" "existingSecret" "" .Values.admin)) (empty (dig "tls" "serverName" "" .Values.admin)) -}}
+{{- fail "admin.tls: set both existingSecret and serverName, a host that the certificate names" -}}
+{{- end -}}
 {{- if and (dig "publishKey" "" .Values.admin.tokens) (not .Values.admin.tokens.existingSecret) -}}
 {{- fail "admin.tokens.publishKey: has no effect without admin.tokens.existingSecret" -}}
+{{- end -}}
+{{- $backup := include "flotilla.backup" . | fromJson -}}
+{{- if and (or $backup.enabled $backup.restore) (not .Values.admin.tokens.existingSecret) -}}
+{{- fail "backup: its jobs need a write token; set admin.tokens.existingSecret" -}}
+{{- end -}}
+{{- if and $backup.restore (not (or $backup.enabled $backup.existingClaim)) -}}
+{{- fail "backup.restore: there is no volume with backups; set backup.existingClaim or backup.enabled" -}}
 {{- end -}}
 {{- $access := default dict .Values.config.access -}}
 {{- if gt (len (compact (list .Values.access.rules .Values.access.existingSecret $access.rules $access.mosquitto_acl))) 1 -}}

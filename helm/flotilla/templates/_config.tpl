@@ -79,6 +79,7 @@
 {{- define "flotilla.secretVolumes" -}}
 {{- $volumes := dict "auth-passwords" .Values.auth.passwords.existingSecret "auth-jwt" .Values.auth.jwt.existingSecret
       "auth-service-ca" .Values.auth.serviceCa.existingSecret "access-rules" .Values.access.existingSecret
+      "admin-tls" (dig "tls" "existingSecret" "" .Values.admin)
       "admin-tokens" .Values.admin.tokens.existingSecret "cluster-ca" (include "flotilla.authoritiesSecret" .) -}}
 {{- range $volume, $secret := $volumes -}}{{- if not $secret -}}{{- $_ := unset $volumes $volume -}}{{- end -}}{{- end -}}
 {{- toJson $volumes -}}
@@ -102,6 +103,9 @@ yes
 {{- $cluster := mergeOverwrite (default dict $config.cluster) (dict "listen" (printf "%s:%d" .Values.bindAddress (int .Values.cluster.port)) "seeds" (list $seed) "expect" .Values.replicaCount) -}}
 {{- if eq .Values.cluster.tls.mode "none" -}}{{- $_ := set $cluster "insecure" true -}}{{- end -}}
 {{- $admin := dict "bind" (printf "%s:%d" .Values.bindAddress (int .Values.admin.port)) -}}
+{{- if dig "tls" "existingSecret" "" .Values.admin -}}
+{{- $_ := merge $admin (dict "cert" "/etc/flotilla/admin-tls/tls.crt" "key" "/etc/flotilla/admin-tls/tls.key") -}}
+{{- end -}}
 {{- if .Values.admin.tokens.existingSecret -}}
 {{- $_ := set $admin "write_token_file" (printf "/etc/flotilla/admin-tokens/%s" .Values.admin.tokens.writeKey) -}}
 {{- with dig "publishKey" "" .Values.admin.tokens -}}{{- $_ := set $admin "publish_token_file" (printf "/etc/flotilla/admin-tokens/%s" .) -}}{{- end -}}

@@ -172,3 +172,30 @@ resources:
 securityContext:
   {{- toYaml .Values.containerSecurityContext | nindent 2 }}
 {{- end -}}
+
+{{/* Variables with which `flotilla ctl` reaches an admin listener with HTTPS. Otherwise empty. */}}
+{{- define "flotilla.adminTlsEnv" -}}
+{{- if dig "tls" "existingSecret" "" .Values.admin -}}
+- name: FLOTILLA_TLS_SERVER_NAME
+  value: {{ .Values.admin.tls.serverName | quote }}
+{{- with dig "caKey" "ca.crt" .Values.admin.tls }}
+- name: FLOTILLA_CA_FILE
+  value: /etc/flotilla/admin-tls/{{ . }}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Fields of a monitor's endpoint for an admin listener with HTTPS. Otherwise empty. */}}
+{{- define "flotilla.adminTlsScrape" -}}
+{{- with dig "tls" "existingSecret" "" .Values.admin -}}
+scheme: https
+tlsConfig:
+  serverName: {{ $.Values.admin.tls.serverName | quote }}
+  {{- if dig "caKey" "ca.crt" $.Values.admin.tls }}
+  ca:
+    secret:
+      name: {{ . }}
+      key: {{ dig "caKey" "ca.crt" $.Values.admin.tls }}
+  {{- end -}}
+{{- end -}}
+{{- end -}}

@@ -21,6 +21,9 @@ spec:
   endpoints:
     - port: admin
       path: /metrics
+      {{- with include "flotilla.adminTlsScrape" $ }}
+      {{- . | nindent 6 }}
+      {{- end }}
       interval: {{ .interval }}
       scrapeTimeout: {{ .scrapeTimeout }}
       relabelings:
@@ -64,6 +67,9 @@ spec:
   podMetricsEndpoints:
     - port: admin
       path: /metrics
+      {{- with include "flotilla.adminTlsScrape" $ }}
+      {{- . | nindent 6 }}
+      {{- end }}
       interval: {{ .interval }}
       scrapeTimeout: {{ .scrapeTimeout }}
       relabelings:

@@ -24,6 +24,12 @@ spec:
     - from:
         {{- if .Values.networkPolicy.adminFrom }}
         {{- toYaml .Values.networkPolicy.adminFrom | nindent 8 }}
+        {{- $backup := include "flotilla.backup" . | fromJson }}
+        {{- if or $backup.enabled $backup.restore }}
+        - podSelector:
+            matchLabels:
+              {{- include "flotilla.backupLabels" . | nindent 14 }}
+        {{- end }}
         {{- else }}
         - namespaceSelector: {}
         {{- end }}

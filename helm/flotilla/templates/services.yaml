@@ -81,6 +81,10 @@ spec:
   {{- end }}
   selector:
     {{- include "flotilla.selectorLabels" $root | nindent 4 }}
+    {{- if (include "flotilla.backup" $root | fromJson).restore }}
+    # No pod has this label: clients stay out until backup.restore is removed.
+    app.kubernetes.io/component: closed-for-restore
+    {{- end }}
   ports:
     - name: {{ .name }}
       port: {{ int (default .port $service.port) }}

@@ -137,6 +137,9 @@ spec:
             - name: FLOTILLA_TOKEN_FILE
               value: {{ printf "/etc/flotilla/admin-tokens/%s" .Values.admin.tokens.writeKey }}
             {{- end }}
+            {{- with include "flotilla.adminTlsEnv" . }}
+            {{- . | nindent 12 }}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

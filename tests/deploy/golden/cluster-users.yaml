@@ -142,8 +142,12 @@ data:
     # Generated from the values of the chart. All keys: docs/configuration.md.
     [admin]
     bind = "0.0.0.0:9100"
+    cert = "/etc/flotilla/admin-tls/tls.crt"
+    key = "/etc/flotilla/admin-tls/tls.key"
     publish_token_file = "/etc/flotilla/admin-tokens/publish"
     write_token_file = "/etc/flotilla/admin-tokens/write"
+    [auth]
+    client_ids = "first-user"
     [cluster]
     expect = 3
     listen = "0.0.0.0:7883"
@@ -176,6 +180,23 @@ data:
     insecure = true
     name = "ws"
     protocol = "ws"
+---
+# Source: flotilla/templates/backup.yaml
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: flotilla-backup
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla-backup
+    app.kubernetes.io/instance: flotilla
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests:
+      storage: 20Gi
 ---
 # Source: flotilla/templates/services.yaml
 # DNS names for connections between nodes. Also published for pods that are not ready, since a node
@@ -245,6 +266,8 @@ spec:
   selector:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
+    # No pod has this label: clients stay out until backup.restore is removed.
+    app.kubernetes.io/component: closed-for-restore
   ports:
     - name: mqtt
       port: 1883
@@ -268,6 +291,8 @@ spec:
   selector:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
+    # No pod has this label: clients stay out until backup.restore is removed.
+    app.kubernetes.io/component: closed-for-restore
   ports:
     - name: mqtts
       port: 8883
@@ -291,6 +316,8 @@ spec:
   selector:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
+    # No pod has this label: clients stay out until backup.restore is removed.
+    app.kubernetes.io/component: closed-for-restore
   ports:
     - name: ws
       port: 8083
@@ -309,7 +336,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.2.0
   annotations:
-    checksum/pods: 0f4d746491374f3a598722a5068abf350ae2d120231ca07ce02f647a51d4167d
+    checksum/pods: 78920b6c66e66fcadaf82135d2be13698e8f8f998f4bcffa455e145599e797a5
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -334,7 +361,7 @@ spec:
         app.kubernetes.io/instance: flotilla
       annotations:
         kubectl.kubernetes.io/default-container: flotilla
-        checksum/config: 8e6532900510f46c0c2b4d906aa95676e27279d2b06e898ecd2b8c91ec9fca3f
+        checksum/config: f1481b14c86428c49069b93bbab58fee29ace64a37fa59c485b85fc00c78a8cc
     spec:
       serviceAccountName: flotilla
       automountServiceAccountToken: false
@@ -389,6 +416,10 @@ spec:
               value: "127.0.0.1:9100"
             - name: FLOTILLA_TOKEN_FILE
               value: /etc/flotilla/admin-tokens/write
+            - name: FLOTILLA_TLS_SERVER_NAME
+              value: "flotilla.example"
+            - name: FLOTILLA_CA_FILE
+              value: /etc/flotilla/admin-tls/ca.crt
           ports:
             - name: mqtt
               containerPort: 1883
@@ -457,6 +488,9 @@ spec:
             - name: tls-mqtts
               mountPath: /etc/flotilla/tls/mqtts
               readOnly: true
+            - name: admin-tls
+              mountPath: /etc/flotilla/admin-tls
+              readOnly: true
             - name: admin-tokens
               mountPath: /etc/flotilla/admin-tokens
               readOnly: true
@@ -471,6 +505,10 @@ spec:
         - name: tls-mqtts
           secret:
             secretName: server
+            defaultMode: 0440
+        - name: admin-tls
+          secret:
+            secretName: admin
             defaultMode: 0440
         - name: admin-tokens
           secret:
@@ -490,6 +528,228 @@ spec:
         resources:
           requests:
             storage: 10Gi
+---
+# Source: flotilla/templates/backup.yaml
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: flotilla-restore-1bb39644
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.2.0
+    app.kubernetes.io/component: restore
+spec:
+  # The first attempts fail while the new cluster forms. A restore can be repeated.
+  backoffLimit: 8
+  podFailurePolicy:
+    rules:
+      # The restore has ended without some data, and would do so again.
+      - action: FailJob
+        onExitCodes: {operator: In, values: [3]}
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: flotilla-backup
+        app.kubernetes.io/instance: flotilla
+    spec:
+      restartPolicy: Never
+      serviceAccountName: flotilla
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: restore
+          image: flotilla:0.2.0
+          imagePullPolicy: IfNotPresent
+          args: ["ctl","restore","/backup"]
+          env:
+            - name: FLOTILLA_ADMIN
+              value: flotilla-admin:9100
+            - name: FLOTILLA_TOKEN_FILE
+              value: /etc/flotilla/admin-tokens/write
+            - name: FLOTILLA_TLS_SERVER_NAME
+              value: "flotilla.example"
+            - name: FLOTILLA_CA_FILE
+              value: /etc/flotilla/admin-tls/ca.crt
+            # The root file system is read-only.
+            - name: TMPDIR
+              value: /backup
+          resources:
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 100m
+              memory: 128Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+          volumeMounts:
+            - name: backup
+              mountPath: /backup
+            - name: admin-tokens
+              mountPath: /etc/flotilla/admin-tokens
+              readOnly: true
+            - name: admin-tls
+              mountPath: /etc/flotilla/admin-tls
+              readOnly: true
+      volumes:
+        - name: backup
+          persistentVolumeClaim:
+            claimName: flotilla-backup
+        - name: admin-tokens
+          secret:
+            secretName: operators
+            defaultMode: 0440
+        - name: admin-tls
+          secret:
+            secretName: admin
+            defaultMode: 0440
+---
+# Source: flotilla/templates/backup.yaml
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: flotilla-backup
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.2.0
+spec:
+  schedule: "0 2 * * *"
+  timeZone: "Etc/UTC"
+  suspend: true
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 3
+      activeDeadlineSeconds: 21600
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/name: flotilla-backup
+            app.kubernetes.io/instance: flotilla
+        spec:
+          restartPolicy: Never
+          serviceAccountName: flotilla
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          securityContext:
+            fsGroup: 65532
+            fsGroupChangePolicy: OnRootMismatch
+            runAsGroup: 65532
+            runAsNonRoot: true
+            runAsUser: 65532
+            seccompProfile:
+              type: RuntimeDefault
+          containers:
+            - name: backup
+              image: flotilla:0.2.0
+              imagePullPolicy: IfNotPresent
+              args: ["ctl","backup","/backup","--keep=3"]
+              env:
+                - name: FLOTILLA_ADMIN
+                  value: flotilla-admin:9100
+                - name: FLOTILLA_TOKEN_FILE
+                  value: /etc/flotilla/admin-tokens/write
+                - name: FLOTILLA_TLS_SERVER_NAME
+                  value: "flotilla.example"
+                - name: FLOTILLA_CA_FILE
+                  value: /etc/flotilla/admin-tls/ca.crt
+                # The root file system is read-only.
+                - name: TMPDIR
+                  value: /backup
+              resources:
+                limits:
+                  memory: 1Gi
+                requests:
+                  cpu: 100m
+                  memory: 128Mi
+              securityContext:
+                allowPrivilegeEscalation: false
+                capabilities:
+                  drop:
+                  - ALL
+                readOnlyRootFilesystem: true
+              volumeMounts:
+                - name: backup
+                  mountPath: /backup
+                - name: admin-tokens
+                  mountPath: /etc/flotilla/admin-tokens
+                  readOnly: true
+                - name: admin-tls
+                  mountPath: /etc/flotilla/admin-tls
+                  readOnly: true
+          volumes:
+            - name: backup
+              persistentVolumeClaim:
+                claimName: flotilla-backup
+            - name: admin-tokens
+              secret:
+                secretName: operators
+                defaultMode: 0440
+            - name: admin-tls
+              secret:
+                secretName: admin
+                defaultMode: 0440
+---
+# Source: flotilla/templates/monitors.yaml
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: flotilla
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.2.0
+spec:
+  namespaceSelector:
+    matchNames: [mqtt]
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: flotilla
+      app.kubernetes.io/instance: flotilla
+      app.kubernetes.io/component: admin
+  endpoints:
+    - port: admin
+      path: /metrics
+      scheme: https
+      tlsConfig:
+        serverName: "flotilla.example"
+        ca:
+          secret:
+            name: admin
+            key: ca.crt
+      interval: 15s
+      scrapeTimeout: 10s
+      relabelings:
+        # Labels used by the alert rules and the dashboard. The pod name stays the same when its
+        # address changes.
+        - targetLabel: job
+          replacement: flotilla
+        - targetLabel: release
+          replacement: flotilla
+        - sourceLabels: [__meta_kubernetes_pod_name]
+          targetLabel: instance
 ---
 # Source: flotilla/templates/tests/cluster.yaml
 # A single container that is kept until the next test: older versions of `helm test --logs` only
@@ -527,10 +787,17 @@ spec:
         - --mqtt=flotilla-mqtt:1883
         - "--topic=flotilla-smoke-test"
       env:
+        - name: FLOTILLA_TLS_SERVER_NAME
+          value: "flotilla.example"
+        - name: FLOTILLA_CA_FILE
+          value: /etc/flotilla/admin-tls/ca.crt
         # Requests from other pods need an API token. Without one, the test skips the members.
         - name: FLOTILLA_TOKEN_FILE
           value: /etc/flotilla/admin-tokens/write
       volumeMounts:
+        - name: admin-tls
+          mountPath: /etc/flotilla/admin-tls
+          readOnly: true
         - name: admin-tokens
           mountPath: /etc/flotilla/admin-tokens
           readOnly: true
@@ -547,6 +814,10 @@ spec:
           - ALL
         readOnlyRootFilesystem: true
   volumes:
+    - name: admin-tls
+      secret:
+        secretName: admin
+        defaultMode: 0440
     - name: admin-tokens
       secret:
         secretName: operators

@@ -145,8 +145,10 @@ data:
     write_token_file = "/etc/flotilla/admin-tokens/write"
     [auth]
     certificate_client_id = "common-name"
+    client_ids = "first-user"
     http = { ca = "/etc/flotilla/auth-service-ca/ca.crt", timeout = "2s", url = "https://auth.example/mqtt" }
     jwt_algorithms = ["ES256", "HS256"]
+    jwt_audience = "mqtt"
     jwt_keys = ["/etc/flotilla/auth-jwt/old", "/etc/flotilla/auth-jwt/new"]
     jwt_keys_ca = "/etc/flotilla/auth-service-ca/ca.crt"
     jwt_keys_url = "https://id.example/keys"
@@ -294,7 +296,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.2.0
   annotations:
-    checksum/pods: 68a17cc39c89c5377a4d0b02b8cf9d6508428035e77bd645d66c86de2daad186
+    checksum/pods: 63e08f897308d689406a9820932136712cf879e32094b29d449e9e052d38e257
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -319,7 +321,7 @@ spec:
         app.kubernetes.io/instance: flotilla
       annotations:
         kubectl.kubernetes.io/default-container: flotilla
-        checksum/config: 3e4cb60a9e5c650385202096cb2957e7bfc3add420739140ba7deebea43a7787
+        checksum/config: 4d899c8d5569b5976e0a27d869dbda20dc39c4f221a3fb0736d8f6318383ace5
     spec:
       serviceAccountName: flotilla
       automountServiceAccountToken: false

@@ -1,6 +1,7 @@
 //! Deployment files, checked by their own tools or by running them. One module for each subject.
 
 mod around;
+mod backup;
 mod changes;
 mod chart;
 mod image;

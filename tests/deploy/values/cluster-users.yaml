@@ -1,4 +1,5 @@
-# Users that are kept in the cluster, and API tokens that may only publish.
+# Users that are kept in the cluster, API tokens that may only publish, HTTPS for the API, backups
+# and a restore.
 listeners:
   ws: {allowAnonymous: true}
   mqtts:
@@ -8,3 +9,9 @@ auth:
   clusterUsers: true
 admin:
   tokens: {existingSecret: operators, publishKey: publish}
+  tls: {existingSecret: admin, serverName: flotilla.example}
+metrics:
+  serviceMonitor: {enabled: true}
+config:
+  auth: {client_ids: first-user}
+backup: {enabled: true, keep: 3, restore: latest}

@@ -17,6 +17,8 @@ auth:
 config:
   auth:
     certificate_client_id: common-name
+    client_ids: first-user
+    jwt_audience: mqtt
     jwt_algorithms: [ES256, HS256]
     jwt_keys_url: https://id.example/keys
     http: {url: "https://auth.example/mqtt", timeout: 2s}

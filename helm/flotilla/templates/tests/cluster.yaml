@@ -6,6 +6,7 @@
 {{- end -}}
 {{- $user := dig "user" "existingSecret" "" .Values.test -}}
 {{- $tokens := .Values.admin.tokens.existingSecret -}}
+{{- $tls := dig "tls" "existingSecret" "" .Values.admin -}}
 # A single container that is kept until the next test: older versions of `helm test --logs` only
 # show one container, and read its log after the test.
 apiVersion: v1
@@ -45,14 +46,24 @@ spec:
         - --user-dir=/etc/flotilla/test-user
         {{- end }}
         {{- end }}
-      {{- if $tokens }}
+      {{- if or $tokens $tls }}
       env:
+        {{- with include "flotilla.adminTlsEnv" . }}
+        {{- . | nindent 8 }}
+        {{- end }}
+        {{- if $tokens }}
         # Requests from other pods need an API token. Without one, the test skips the members.
         - name: FLOTILLA_TOKEN_FILE
           value: {{ printf "/etc/flotilla/admin-tokens/%s" .Values.admin.tokens.writeKey }}
+        {{- end }}
       {{- end }}
-      {{- if or $tokens $user }}
+      {{- if or $tokens $user $tls }}
       volumeMounts:
+        {{- if $tls }}
+        - name: admin-tls
+          mountPath: /etc/flotilla/admin-tls
+          readOnly: true
+        {{- end }}
         {{- if $tokens }}
         - name: admin-tokens
           mountPath: /etc/flotilla/admin-tokens
@@ -65,9 +76,9 @@ spec:
         {{- end }}
       {{- end }}
       {{- include "flotilla.testLimits" . | nindent 6 }}
-  {{- if or $tokens $user }}
+  {{- if or $tokens $user $tls }}
   volumes:
-    {{- range $volume, $secret := dict "admin-tokens" $tokens "test-user" $user }}
+    {{- range $volume, $secret := dict "admin-tls" $tls "admin-tokens" $tokens "test-user" $user }}
     {{- if $secret }}
     - name: {{ $volume }}
       secret:

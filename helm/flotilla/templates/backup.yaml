@@ -1,0 +1,71 @@
+{{- $backup := include "flotilla.backup" . | fromJson -}}
+{{- $name := printf "%s-backup" (include "flotilla.fullname" .) -}}
+{{- if $backup.enabled }}
+{{- if not $backup.existingClaim }}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- /* Not the labels of the nodes' claims, which operators delete by selector. */}}
+    {{- include "flotilla.backupLabels" . | nindent 4 }}
+    {{- with .Values.commonLabels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+  {{- include "flotilla.annotations" (list . (dict "helm.sh/resource-policy" "keep")) }}
+spec:
+  accessModes: [ReadWriteOnce]
+  {{- with $backup.storageClass }}
+  storageClassName: {{ . }}
+  {{- end }}
+  resources:
+    requests:
+      storage: {{ $backup.size }}
+---
+{{- end }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "flotilla.labels" . | nindent 4 }}
+  {{- include "flotilla.annotations" (list . dict) }}
+spec:
+  schedule: {{ $backup.schedule | quote }}
+  timeZone: {{ $backup.timeZone | quote }}
+  suspend: {{ not (empty $backup.restore) }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 3
+      activeDeadlineSeconds: {{ int $backup.timeoutSeconds }}
+      template:
+        {{- include "flotilla.backupPod" (list . (list "backup" "/backup" (printf "--keep=%d" (int $backup.keep)))) | nindent 8 }}
+{{- end }}
+{{- if $backup.restore }}
+{{- $path := ternary "/backup" (printf "/backup/%s" $backup.restore) (eq $backup.restore "latest") }}
+{{- $pod := include "flotilla.backupPod" (list . (list "restore" $path)) }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- /* Kubernetes refuses changes of a job's pod, so another pod gets another job. */}}
+  name: {{ include "flotilla.fullname" . }}-restore-{{ sha256sum $pod | trunc 8 }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "flotilla.labels" . | nindent 4 }}
+    app.kubernetes.io/component: restore
+  {{- include "flotilla.annotations" (list . dict) }}
+spec:
+  # The first attempts fail while the new cluster forms. A restore can be repeated.
+  backoffLimit: 8
+  podFailurePolicy:
+    rules:
+      # The restore has ended without some data, and would do so again.
+      - action: FailJob
+        onExitCodes: {operator: In, values: [3]}
+  template:
+    {{- $pod | nindent 4 }}
+{{- end }}

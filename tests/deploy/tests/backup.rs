@@ -1,0 +1,92 @@
+//! The chart's jobs for backup and restore.
+
+use anyhow::{Context, Result, ensure};
+use deploy::{object, render, run_with, tool};
+use harness::{Broker, BrokerOptions, ctl, program};
+
+const ENABLED: &str = "backup.enabled=true,admin.tokens.existingSecret=operators";
+
+/// Runs the command of a job against a broker, with this directory as its volume.
+fn run_job(job: &str, broker: &Broker, volume: &str) -> Result<()> {
+    let arguments = job.lines().find_map(|line| line.trim().strip_prefix("args: "));
+    let arguments: Vec<String> =
+        serde_json::from_str(&arguments.context("args")?.replace("/backup", volume))?;
+    let admin = broker.admin_addr().to_string();
+    let said = run_with(
+        &program()?,
+        arguments,
+        &[("FLOTILLA_ADMIN", &admin), ("TMPDIR", volume)],
+    )?;
+    ensure!(said.success, "{}", said.err);
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn the_restore_job_brings_back_what_the_cron_job_has_saved() -> Result<()> {
+    let rendered = render(
+        &tool("helm"),
+        &["--set", ENABLED, "--set", "backup.restore=latest"],
+    )?;
+    let (old, new) = (
+        Broker::start(BrokerOptions::default())?,
+        Broker::start(BrokerOptions::default())?,
+    );
+    let volume = tempfile::tempdir()?;
+    let volume = volume.path().to_str().context("a path in UTF-8")?;
+    ctl(old.admin_addr(), "publish lamp on --retain", "")?;
+    run_job(object(&rendered, "CronJob", "flotilla-backup")?, &old, volume)?;
+    run_job(
+        rendered.split_once("\nkind: Job\n").context("no Job")?.1,
+        &new,
+        volume,
+    )?;
+    ensure!(ctl(new.admin_addr(), "retained show lamp", "")? == "on\n");
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn a_restore_keeps_clients_out_and_pauses_backups_without_restarting_pods() -> Result<()> {
+    let helm = tool("helm");
+    let restricted = "networkPolicy.adminFrom[0].podSelector.matchLabels.app=prometheus";
+    let [usual, restoring] = ["backup.keep=2", "backup.restore=old.jsonl"]
+        .map(|value| render(&helm, &["--set", ENABLED, "--set", restricted, "--set", value]));
+    let (usual, restoring) = (usual?, restoring?);
+    for (kind, name, mark) in [
+        ("Service", "flotilla-mqtt", "closed-for-restore"),
+        ("CronJob", "flotilla-backup", "suspend: true"),
+    ] {
+        ensure!(
+            object(&restoring, kind, name)?.contains(mark) && !usual.contains(mark),
+            "{mark}"
+        );
+    }
+    ensure!(restoring.contains("\"/backup/old.jsonl\"") && usual.contains("--keep=2"));
+    for (kind, name) in [("Service", "flotilla-admin"), ("StatefulSet", "flotilla")] {
+        ensure!(
+            object(&usual, kind, name)? == object(&restoring, kind, name)?,
+            "{name}"
+        );
+    }
+    ensure!(object(&usual, "NetworkPolicy", "flotilla")?.contains("name: flotilla-backup"));
+    ensure!(object(&usual, "PersistentVolumeClaim", "flotilla-backup")?.contains("resource-policy: keep"));
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn jobs_that_could_not_work_are_refused() {
+    for (values, expected) in [
+        ("backup.enabled=true", "admin.tokens.existingSecret"),
+        (
+            "backup.restore=latest,admin.tokens.existingSecret=t",
+            "backup.existingClaim",
+        ),
+        ("backup.keep=0", "/backup/keep"),
+        ("backup.schedule=daily", "/backup/schedule"),
+    ] {
+        let error = render(&tool("helm"), &["--set", values]).unwrap_err().to_string();
+        assert!(error.contains(expected), "{values}: {error}");
+    }
+}
