@@ -25,6 +25,12 @@ pub(crate) fn decode_url(text: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(text).ok()
 }
 
+/// Decodes either alphabet, with or without padding and line breaks, as issuers write their keys.
+pub(crate) fn decode_any(text: &str) -> Option<Vec<u8>> {
+    let text: String = text.split_whitespace().collect();
+    decode_url(&text.trim_end_matches('=').replace('+', "-").replace('/', "_"))
+}
+
 #[cfg(test)]
 pub(crate) fn encode_url(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)

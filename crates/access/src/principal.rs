@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::Certificate;
+use crate::rules::Permissions;
 
 /// An authenticated or anonymous client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +26,8 @@ pub struct Principal {
     pub claims: BTreeMap<String, Vec<String>>,
     /// The client's certificate.
     pub certificate: Option<Arc<Certificate>>,
+    /// The `acl` of the client's token or of the authentication service. It precedes all rules.
+    pub acl: Option<Arc<Permissions>>,
 }
 
 impl Principal {
@@ -39,6 +42,7 @@ impl Principal {
             groups: Vec::new(),
             claims: BTreeMap::new(),
             certificate: None,
+            acl: None,
         }
     }
 

@@ -36,7 +36,9 @@ section! {
         allow_for: TimeSpan = TimeSpan::from_secs(60), TimeSpan::ZERO => TimeSpan::from_days(1);
         /// Time that a `deny` or an `ignore` is cached. 0s: not at all.
         deny_for: TimeSpan = TimeSpan::from_secs(5), TimeSpan::ZERO => TimeSpan::from_days(1);
-        /// Failed requests in a row after which the service is not called for `pause`.
+        /// Failed requests in a row after which the service is not called for `pause`. Refusals,
+        /// such as status 401, are not failures. Status 500 and invalid answers count once for each
+        /// user name.
         failures_max: u32 = 5, 1 => 1_000_000;
         /// Time without requests after `failures_max` failures; clients are refused at once. Then
         /// one request is tried.

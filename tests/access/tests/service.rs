@@ -57,12 +57,10 @@ async fn serve(acceptor: TlsAcceptor, stream: TcpStream, answer: fn(&str) -> Str
         ensure!(stream.read_buf(&mut input).await? > 0, "the request ended early");
     }
     let answer = answer(&String::from_utf8(input)?);
-    let head = format!(
-        "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{answer}",
-        answer.len()
-    );
-    stream.write_all(head.as_bytes()).await?;
-    stream.shutdown().await?;
+    // As with simple servers, the body ends with the connection, which ends without close_notify.
+    let response = format!("HTTP/1.0 200 OK\r\n\r\n{answer}");
+    stream.write_all(response.as_bytes()).await?;
+    stream.flush().await?;
     Ok(())
 }
 

@@ -108,3 +108,60 @@ async fn a_connection_ends_when_its_token_expires() -> Result<()> {
     ensure!(world.counter("flotilla_connections_closed_total{reason=\"credentials_expired\"}")? == 1);
     Ok(())
 }
+
+#[tokio::test]
+async fn the_reason_for_a_refused_token_reaches_operators_only() -> Result<()> {
+    let config = CONFIG.replace("[access]", "jwt_audience = 'mqtt'\n[access]");
+    let world = world(&[("key", SECRET), ("rules", RULES)], &config)?;
+    ensure!(!world.broker.log().contains("jwt_audience is not set"));
+    let expired = signed(r#"{"alg":"HS256"}"#, r#"{"sub":"anna","exp":1000}"#, SECRET);
+    let restricted = r#""sub":"anna","aud":"mqtt","acl":{"read":["a"]}"#;
+    for (token, reason) in [
+        (expired, "the token has expired"),
+        (token(r#""sub":"anna","aud":"web""#, 60), "another audience"),
+        (token(restricted, 60), "acl cannot be enforced"),
+    ] {
+        let options = ConnectOptions::v5("c").credentials("anna", token.as_bytes());
+        let told = world.connack(options).await?.properties.reason_string;
+        ensure!(
+            told.as_deref() == Some("user name or password is wrong"),
+            "{told:?}"
+        );
+        let refusals = world.broker.admin_get("/api/v1/refusals")?;
+        ensure!(
+            refusals.contains(reason) && !refusals.contains(&token),
+            "{refusals}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_acl_claim_precedes_the_rules_for_all_that_a_client_does() -> Result<()> {
+    let world = tokens()?;
+    ensure!(world.broker.log().contains("jwt_audience is not set"));
+    let with_acl = |entries: &str| token(&format!(r#""sub":"anna","acl":[{entries}]"#), 3600);
+    let reader = with_acl(r#"{"permission":"allow","action":"subscribe","topic":"own/#","qos":[0]}"#);
+    let writer = with_acl(
+        r#"{"permission":"deny","action":"publish","topic":"reports/+","retain":true},
+           {"permission":"allow","action":"publish","topic":"own/${clientid}"}"#,
+    );
+    let mut reader = world.client(("", &reader), ConnectOptions::v5("reader")).await?;
+    ensure!(reader.subscribe("own/#", 1).await? == ReasonCode::NotAuthorized);
+    ensure!(reader.subscribe("own/#", 0).await? == ReasonCode::Success);
+
+    let options = ConnectOptions::v5("w")
+        .persistent()
+        .will(Message::new("own/w", "gone"));
+    let mut writer = world.client(("", &writer), options).await?;
+    let report = || Message::new("reports/anna", "x").qos(1);
+    ensure!(writer.publish(report()).await? != ReasonCode::NotAuthorized);
+    ensure!(writer.publish(report().retain()).await? == ReasonCode::NotAuthorized);
+    // The shard publishes these two later, when only the rules are known.
+    writer.publish(Message::new("own/w", "once").qos(2)).await?;
+    drop(writer);
+    for payload in ["once", "gone"] {
+        ensure!(reader.receive().await?.publication.payload() == payload.as_bytes());
+    }
+    Ok(())
+}

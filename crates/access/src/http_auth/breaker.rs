@@ -1,12 +1,19 @@
 //! Circuit breaker for the authentication service. After repeated failures logins fail at once, and
 //! the service is not flooded when it is back.
 
+use foldhash::HashSet;
+
+/// Maximum number of remembered users with failed requests. Failures of further ones all count.
+const FAILED_USERS_MAX: usize = 10_000;
+
 /// State of the circuit breaker. Times are in milliseconds since 1970.
 #[derive(Debug, Clone)]
 pub struct CircuitBreaker {
     failures_max: u32,
     pause_ms: u64,
     failures: u32,
+    /// Hashes of the user names that `failed_for` has counted since the last success.
+    failed_users: HashSet<u64>,
     /// The time of the next trial request, if the circuit is open.
     next_try_ms: Option<u64>,
 }
@@ -19,6 +26,7 @@ impl CircuitBreaker {
             failures_max,
             pause_ms,
             failures: 0,
+            failed_users: HashSet::default(),
             next_try_ms: None,
         }
     }
@@ -44,7 +52,21 @@ impl CircuitBreaker {
     /// Records a response, which closes the circuit. Returns whether it was open.
     pub fn succeeded(&mut self) -> bool {
         self.failures = 0;
+        self.failed_users.clear();
         self.next_try_ms.take().is_some()
+    }
+
+    /// Like `failed`, for an error that the user's credentials may have caused. Each user counts
+    /// once, so that a single device can neither open the circuit nor use up all trial requests.
+    pub fn failed_for(&mut self, user: u64, now_ms: u64) -> bool {
+        if self.failed_users.contains(&user) {
+            self.next_try_ms = self.next_try_ms.map(|_| now_ms);
+            return false;
+        }
+        if self.failed_users.len() < FAILED_USERS_MAX {
+            self.failed_users.insert(user);
+        }
+        self.failed(now_ms)
     }
 
     /// Records a failed request. Returns whether it has opened the circuit.
@@ -77,6 +99,15 @@ mod tests {
         assert!(!breaker.may_ask(21_999) && breaker.may_ask(22_000));
         assert!(breaker.succeeded());
         assert!(breaker.may_ask(22_000) && breaker.may_ask(22_000));
+    }
+
+    #[test]
+    fn one_user_neither_opens_the_circuit_nor_keeps_it_open() {
+        let mut breaker = CircuitBreaker::new(2, 10_000);
+        assert!((0..10).all(|_| !breaker.failed_for(1, 0)) && breaker.may_ask(0));
+        assert!(breaker.failed_for(2, 0) && !breaker.may_ask(9_999));
+        assert!(breaker.may_ask(10_000) && !breaker.failed_for(1, 10_001));
+        assert!(breaker.may_ask(10_001), "the trial goes to the next client");
     }
 
     #[test]

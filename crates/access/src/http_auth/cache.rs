@@ -75,7 +75,7 @@ impl ResponseCache {
     pub fn put(&mut self, key: Key, answer: AuthResponse, now_ms: u64) {
         let (keep_ms, end_ms) = match &answer {
             AuthResponse::Allow(allowed) => (self.allow_ms, allowed.expires_at_ms.unwrap_or(u64::MAX)),
-            AuthResponse::Deny | AuthResponse::Ignore => (self.other_ms, u64::MAX),
+            AuthResponse::Deny | AuthResponse::Refuse(_) | AuthResponse::Ignore => (self.other_ms, u64::MAX),
         };
         let until_ms = now_ms.saturating_add(keep_ms).min(end_ms);
         if until_ms <= now_ms || self.half == 0 || key.epoch != self.epoch {

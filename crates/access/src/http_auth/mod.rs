@@ -10,13 +10,27 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::Certificate;
-use crate::jwt::claims::{all_texts, words};
+use crate::jwt::claims::{flatten, words};
 
 pub use breaker::CircuitBreaker;
 pub use cache::ResponseCache;
 
 /// Maximum length of a response in bytes.
 pub const RESPONSE_BYTES_MAX: usize = 64 << 10;
+
+/// Members with which other brokers restrict a client, and likely misspellings of supported ones.
+const UNSUPPORTED: [&str; 8] = [
+    "clientid_override",
+    "zone_override",
+    "mountpoint",
+    "publish_acl",
+    "subscribe_acl",
+    "acls",
+    "expires_at",
+    "expires_in",
+];
+/// A greater `expire_at` is in milliseconds: in seconds, this is the year 5138.
+const EXPIRE_AT_MAX: u64 = 100_000_000_000;
 
 /// The description of a client for the authentication service. Fields that the client has not sent
 /// are left out.
@@ -78,6 +92,9 @@ pub enum AuthResponse {
     Allow(Box<Allowed>),
     /// The client may not connect, and no other back end is asked.
     Deny,
+    /// Like `Deny`, with a reason for operators: the status, or a restriction that cannot be
+    /// enforced.
+    Refuse(String),
     /// The service does not know the client. The next back end is asked.
     Ignore,
 }
@@ -91,63 +108,137 @@ pub struct Allowed {
     pub groups: Vec<String>,
     /// Further facts as text, for `claim.NAME` in access rules.
     pub claims: BTreeMap<String, Vec<String>>,
-    /// Expiry in milliseconds since 1970.
+    /// The member `acl`, for `Permissions::from_acl`.
+    pub acl: Option<Value>,
+    /// Expiry in milliseconds since 1970, by the cluster's clock.
     pub expires_at_ms: Option<u64>,
 }
 
-/// The response is not valid.
+/// The response has no decision about the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the response is not {{\"result\": \"allow\"}}, {{\"result\": \"deny\"}} or {{\"result\": \"ignore\"}} in JSON"
-)]
-pub struct ResponseError;
+pub enum ResponseError {
+    /// The body has another format, or a member of the wrong type.
+    #[error(
+        "the response is not {{\"result\": \"allow\"}}, {{\"result\": \"deny\"}} or {{\"result\": \"ignore\"}} in JSON"
+    )]
+    Invalid,
+    /// The service limits the rate of requests, of this client or of all.
+    #[error("too many requests: HTTP status 429")]
+    Throttled,
+    /// A proxy reports that the service is down.
+    #[error("the service is not available: HTTP status {0}")]
+    Down(u16),
+    /// The status is neither a decision nor one of the above.
+    #[error("unexpected HTTP status {0}")]
+    Status(u16),
+}
+
+/// The time at which a response is received, in milliseconds since 1970.
+#[derive(Debug, Clone, Copy)]
+pub struct Received {
+    /// Time of the cluster's clock, which ends connections.
+    pub cluster_ms: u64,
+    /// Time of the wall clock, which the service's times refer to.
+    pub wall_ms: u64,
+}
 
 impl AuthResponse {
-    /// Parses a response that was received at `now_ms`, in milliseconds since 1970.
+    /// Interprets a response.
     ///
     /// # Errors
-    /// The response has another format, or a member of the wrong type.
-    pub fn parse(bytes: &[u8], now_ms: u64) -> Result<Self, ResponseError> {
-        let answer: Map<String, Value> = serde_json::from_slice(bytes).map_err(|_| ResponseError)?;
-        match answer.get("result").and_then(Value::as_str) {
-            Some("allow") => Allowed::read(&answer, now_ms).map(|allowed| Self::Allow(Box::new(allowed))),
-            Some("deny") => Ok(Self::Deny),
-            Some("ignore") => Ok(Self::Ignore),
-            _ => Err(ResponseError),
+    /// The response has no decision about the client.
+    pub fn parse(status: u16, body: &[u8], received: Received) -> Result<Self, ResponseError> {
+        match status {
+            200 => Self::of_body(body, received),
+            // Some services mean "accepted" by it, and others "no such user".
+            204 => Ok(Self::Refuse("status 204 has no result".to_owned())),
+            429 => Err(ResponseError::Throttled),
+            502..=504 => Err(ResponseError::Down(status)),
+            // These concern the connection or the form of all requests.
+            405..=408 | 411 | 415 | 421 | 426 => Err(ResponseError::Status(status)),
+            400..500 => Ok(Self::Refuse(format!("status {status}"))),
+            _ => Err(ResponseError::Status(status)),
         }
+    }
+
+    fn of_body(body: &[u8], received: Received) -> Result<Self, ResponseError> {
+        let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+        let mut answer: Map<String, Value> =
+            serde_json::from_slice(body).map_err(|_| ResponseError::Invalid)?;
+        answer.retain(|_, value| !value.is_null());
+        match answer.get("result").and_then(Value::as_str) {
+            Some("allow") => {}
+            Some("deny") => return Ok(Self::Deny),
+            Some("ignore") => return Ok(Self::Ignore),
+            _ => return Err(ResponseError::Invalid),
+        }
+        let mut allowed = Allowed::read(&answer).ok_or(ResponseError::Invalid)?;
+        if let Some(name) = UNSUPPORTED.iter().find(|name| answer.contains_key(**name)) {
+            return Ok(Self::Refuse(format!("`{name}` is not supported")));
+        }
+        Ok(match lifetime_ms(&answer, received.wall_ms) {
+            Ok(left_ms) => {
+                allowed.expires_at_ms = left_ms.map(|left_ms| received.cluster_ms.saturating_add(left_ms));
+                Self::Allow(Box::new(allowed))
+            }
+            Err(reason) => Self::Refuse(reason.to_owned()),
+        })
+    }
+}
+
+/// The time until the earlier of `expires_in_s` and `expire_at`.
+fn lifetime_ms(answer: &Map<String, Value>, wall_ms: u64) -> Result<Option<u64>, &'static str> {
+    let seconds = |name: &str, max: u64, problem: &'static str| {
+        let read = |value: &Value| value.as_u64().filter(|seconds| *seconds <= max).ok_or(problem);
+        answer.get(name).map(read).transpose()
+    };
+    let left_s = seconds(
+        "expires_in_s",
+        u64::MAX,
+        "`expires_in_s` is not a whole number of seconds",
+    )?;
+    let end_s = seconds(
+        "expire_at",
+        EXPIRE_AT_MAX,
+        "`expire_at` is not in whole seconds since 1970",
+    )?;
+    let left_ms = [
+        left_s.map(|seconds| seconds.saturating_mul(1000)),
+        end_s.map(|seconds| (seconds * 1000).saturating_sub(wall_ms)),
+    ];
+    match left_ms.into_iter().flatten().min() {
+        Some(0) => Err("the credentials have expired"),
+        left_ms => Ok(left_ms),
     }
 }
 
 impl Allowed {
-    fn read(answer: &Map<String, Value>, now_ms: u64) -> Result<Self, ResponseError> {
-        // Members that are `null` count as missing.
-        let member = |name: &str| answer.get(name).filter(|value| !value.is_null());
-        let user = match member("user") {
+    /// Reads all but the expiry. Returns `None` if a member has the wrong type.
+    fn read(answer: &Map<String, Value>) -> Option<Self> {
+        let user = match answer.get("user") {
             None => None,
             Some(Value::String(user)) if !user.is_empty() => Some(user.clone()),
-            Some(_) => return Err(ResponseError),
+            Some(_) => return None,
         };
-        let groups = match member("groups") {
-            Some(Value::String(_) | Value::Array(_)) | None => words(member("groups")),
-            Some(_) => return Err(ResponseError),
+        let groups = match answer.get("groups") {
+            groups @ (Some(Value::String(_) | Value::Array(_)) | None) => words(groups),
+            Some(_) => return None,
         };
-        let claims = match member("claims") {
-            None => BTreeMap::new(),
-            Some(Value::Object(claims)) => all_texts(claims),
-            Some(_) => return Err(ResponseError),
+        let mut claims = match answer.get("claims") {
+            None => Map::new(),
+            Some(claims) => claims.as_object()?.clone(),
         };
-        let expires_at_ms = match member("expires_in_s") {
-            None => None,
-            Some(seconds) => {
-                let seconds = seconds.as_u64().ok_or(ResponseError)?;
-                Some(now_ms.saturating_add(seconds.saturating_mul(1000)))
-            }
-        };
-        Ok(Self {
+        claims.extend(
+            answer
+                .get_key_value("client_attrs")
+                .map(|(name, value)| (name.clone(), value.clone())),
+        );
+        Some(Self {
             user,
             groups,
-            claims,
-            expires_at_ms,
+            claims: flatten(&claims)?,
+            acl: answer.get("acl").cloned(),
+            expires_at_ms: None,
         })
     }
 }
@@ -181,31 +272,88 @@ mod tests {
         assert_eq!(json["certificate"]["common_name"], "device-7");
     }
 
+    fn parse(status: u16, body: &str) -> Result<AuthResponse, ResponseError> {
+        let (cluster_ms, wall_ms) = (1_000, 1_800_000_000_000);
+        AuthResponse::parse(status, body.as_bytes(), Received { cluster_ms, wall_ms })
+    }
+
+    fn allow(members: &str) -> AuthResponse {
+        parse(200, &format!(r#"{{"result":"allow",{members}}}"#)).unwrap()
+    }
+
     #[test]
-    fn a_response_has_user_groups_claims_and_expiry() {
-        let text =
-            br#"{"result":"allow","user":"anna","groups":["a","b"],"claims":{"site":7},"expires_in_s":60}"#;
-        let Ok(AuthResponse::Allow(allowed)) = AuthResponse::parse(text, 1_000) else {
+    fn a_response_has_user_groups_claims_and_acl() {
+        let members = r#""user":"anna","groups":["a","b"],"claims":{"site":{"id":7}},"acl":[],"client_attrs":{"sn":"x"}"#;
+        let AuthResponse::Allow(allowed) = allow(members) else {
             panic!("it is allowed");
         };
         assert_eq!(allowed.user.as_deref(), Some("anna"));
         assert_eq!(allowed.groups, ["a", "b"]);
-        assert_eq!(allowed.claims["site"], ["7"]);
-        assert_eq!(allowed.expires_at_ms, Some(61_000));
-        let bare = AuthResponse::parse(br#"{"result":"allow","user":null}"#, 0);
-        assert_eq!(bare, Ok(AuthResponse::Allow(Box::default())));
+        assert_eq!(allowed.claims["site.id"], ["7"]);
+        assert_eq!(allowed.claims["client_attrs.sn"], ["x"]);
+        assert_eq!(allowed.acl, Some(Value::Array(Vec::new())));
+        let bare = allow(r#""user":null,"acl":null,"is_superuser":true,"message":"hello""#);
+        assert_eq!(bare, AuthResponse::Allow(Box::default()));
         assert_eq!(
-            AuthResponse::parse(br#"{"result":"deny"}"#, 0),
+            parse(200, "\u{feff}{\"result\":\"deny\"}"),
             Ok(AuthResponse::Deny)
         );
-        assert_eq!(
-            AuthResponse::parse(br#"{"result":"ignore"}"#, 0),
-            Ok(AuthResponse::Ignore)
-        );
+        assert_eq!(parse(200, r#"{"result":"ignore"}"#), Ok(AuthResponse::Ignore));
     }
 
     #[test]
-    fn partly_invalid_responses_are_refused() {
+    fn the_earlier_expiry_counts_by_the_cluster_clock() {
+        for (members, expected) in [
+            (r#""expires_in_s":60"#, 61_000),
+            (r#""expire_at":1800000030"#, 31_000),
+            (r#""expire_at":1800000030,"expires_in_s":60"#, 31_000),
+            (r#""expire_at":1800000090,"expires_in_s":60"#, 61_000),
+        ] {
+            let expected = Allowed {
+                expires_at_ms: Some(expected),
+                ..Allowed::default()
+            };
+            assert_eq!(
+                allow(members),
+                AuthResponse::Allow(Box::new(expected)),
+                "{members}"
+            );
+        }
+    }
+
+    #[test]
+    fn restrictions_that_cannot_be_enforced_refuse_the_client() {
+        for (members, expected) in [
+            (r#""expire_at":1800000000"#, "expired"),
+            (r#""expire_at":1800000030000"#, "`expire_at`"),
+            (r#""expire_at":"2030-01-01""#, "`expire_at`"),
+            (r#""expires_in_s":-1"#, "`expires_in_s`"),
+            (r#""expires_at":1800000030"#, "`expires_at` is not supported"),
+            (
+                r#""clientid_override":"c""#,
+                "`clientid_override` is not supported",
+            ),
+        ] {
+            let response = allow(members);
+            let is_refused = matches!(&response, AuthResponse::Refuse(reason) if reason.contains(expected));
+            assert!(is_refused, "{members}: {response:?}");
+        }
+    }
+
+    #[test]
+    fn only_status_200_admits_and_client_errors_refuse() {
+        let refusals = [204, 400, 401, 403, 404, 422];
+        for status in (100..600).filter(|status| *status != 200) {
+            match parse(status, r#"{"result":"allow"}"#) {
+                Ok(AuthResponse::Refuse(_)) => assert!(status == 204 || (400..500).contains(&status)),
+                Err(_) => assert!(!refusals.contains(&status), "{status}"),
+                other => panic!("{status}: {other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn partly_invalid_responses_are_errors() {
         for text in [
             "",
             "allow",
@@ -217,14 +365,8 @@ mod tests {
             r#"{"result":"allow","user":""}"#,
             r#"{"result":"allow","groups":{}}"#,
             r#"{"result":"allow","claims":[]}"#,
-            r#"{"result":"allow","expires_in_s":-1}"#,
-            r#"{"result":"allow","expires_in_s":"60"}"#,
         ] {
-            assert_eq!(
-                AuthResponse::parse(text.as_bytes(), 0),
-                Err(ResponseError),
-                "{text}"
-            );
+            assert_eq!(parse(200, text), Err(ResponseError::Invalid), "{text}");
         }
     }
 }

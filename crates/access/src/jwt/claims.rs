@@ -1,18 +1,26 @@
 //! Checks the claims of a token whose signature is valid.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::{Map, Value};
 
 use super::{TokenError, TokenPolicy, ValidToken};
 
+/// Maximum total size of the names and values of a client's claims. Nested claims repeat the names
+/// of their parents.
+const CLAIMS_BYTES_MAX: usize = 128 << 10;
+/// Claims whose text is a list of words. (RFC 8693 section 4.2; `scp` is the name in Entra ID)
+const WORD_LISTS: [&str; 2] = ["scope", "scp"];
+
 pub(super) fn check(
-    claims: &Map<String, Value>,
+    mut claims: Map<String, Value>,
     policy: &TokenPolicy,
     now: u64,
 ) -> Result<ValidToken, TokenError> {
+    let acl = claims.remove("acl").filter(|acl| !acl.is_null());
+    let claims = &claims;
     // A token without expiry could never be revoked.
-    let expiry = date(claims, "exp")?.ok_or(TokenError::Claim)?;
+    let expiry = date(claims, "exp")?.ok_or(TokenError::Times)?;
     let expires_at = expiry.saturating_add(policy.leeway_seconds);
     if now >= expires_at {
         return Err(TokenError::Expired);
@@ -24,17 +32,34 @@ pub(super) fn check(
         let is_named = |name: &String| texts(claims.get(claim)).contains(name);
         wanted.as_ref().is_none_or(is_named)
     };
-    if !names("iss", &policy.issuer) || !names("aud", &policy.audience) {
+    if !names("iss", &policy.issuer) {
+        return Err(TokenError::Issuer);
+    }
+    if !names("aud", &policy.audience) {
         return Err(TokenError::Audience);
     }
-    let user = claims.get(&policy.user_claim).and_then(Value::as_str);
-    let user = user.filter(|user| !user.is_empty()).ok_or(TokenError::Claim)?;
+    let user = find(claims, &policy.user_claim).and_then(Value::as_str);
+    let user = user.filter(|user| !user.is_empty()).ok_or(TokenError::User)?;
+    let flat = flatten(claims).ok_or(TokenError::TooLarge)?;
+    let groups = match find(claims, &policy.groups_claim) {
+        text @ Some(Value::String(_)) => words(text),
+        _ => flat.get(&policy.groups_claim).cloned().unwrap_or_default(),
+    };
     Ok(ValidToken {
         user: user.to_owned(),
-        groups: words(claims.get(&policy.groups_claim)),
-        claims: all_texts(claims),
+        groups,
+        claims: flat,
+        acl,
         expires_at,
     })
+}
+
+/// Finds a claim by its name, or by a path with dots. Names may contain dots, too.
+fn find<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
+    let below = |(at, _)| find(claims.get(&path[..at])?.as_object()?, &path[at + 1..]);
+    claims
+        .get(path)
+        .or_else(|| path.match_indices('.').find_map(below))
 }
 
 /// Returns the items of a list, or the words of a text.
@@ -45,11 +70,37 @@ pub(crate) fn words(value: Option<&Value>) -> Vec<String> {
     }
 }
 
-/// Converts all members but `null` to text, as far as possible.
-pub(crate) fn all_texts(members: &Map<String, Value>) -> BTreeMap<String, Vec<String>> {
-    let said = members.iter().filter(|(_, value)| !value.is_null());
-    said.map(|(name, value)| (name.clone(), texts(Some(value))))
-        .collect()
+/// Converts claims to text, by their paths: `realm_access.roles`. A list gives all its values, also
+/// those in its objects. Returns `None` if the result is too large.
+pub(crate) fn flatten(members: &Map<String, Value>) -> Option<BTreeMap<String, Vec<String>>> {
+    let (mut flat, mut bytes) = (BTreeMap::<String, Vec<String>>::new(), 0);
+    // No rule can name the empty claim, so the broker may use it.
+    let named = members.iter().filter(|(name, _)| !name.is_empty());
+    let mut waiting: VecDeque<_> = named.map(|(name, value)| (name.clone(), value)).collect();
+    while let Some((path, value)) = waiting.pop_front() {
+        if value.is_null() {
+            continue;
+        }
+        let mut values = texts(Some(value));
+        // The whole text stays a value, so that rules can also name it.
+        if WORD_LISTS.contains(&path.as_str()) && value.as_str().is_some_and(|text| text.contains(' ')) {
+            values.extend(words(Some(value)));
+        }
+        bytes += values.iter().map(String::len).sum::<usize>();
+        let members = value.as_object().into_iter().flatten();
+        let members = members.map(|(name, member)| (format!("{path}.{name}"), member));
+        let items = value.as_array().into_iter().flatten();
+        let items = items.filter(|item| item.is_object() || item.is_array());
+        for (path, inner) in members.chain(items.map(|item| (path.clone(), item))) {
+            bytes += path.len();
+            if bytes > CLAIMS_BYTES_MAX {
+                return None;
+            }
+            waiting.push_back((path, inner));
+        }
+        flat.entry(path).or_default().extend(values);
+    }
+    Some(flat)
 }
 
 /// Returns a time in whole seconds since 1970. Fractions are cut off, and earlier times become 0.
@@ -60,7 +111,7 @@ fn date(claims: &Map<String, Value>, name: &str) -> Result<Option<u64>, TokenErr
     let seconds = value
         .as_u64()
         .or_else(|| value.as_f64().map(|number| number as u64));
-    seconds.map(Some).ok_or(TokenError::Claim)
+    seconds.map(Some).ok_or(TokenError::Times)
 }
 
 /// Converts a claim to text. A list has one text per item.

@@ -12,7 +12,7 @@ use aws_lc_rs::signature::{
 use serde_json::{Map, Value};
 
 use super::{Algorithm, secret_file};
-use crate::base64::{decode, decode_url};
+use crate::base64::{decode, decode_any};
 
 /// Minimum length of a secret for HS256 in bytes, which is the length of the hash. (RFC 7518
 /// section 3.2)
@@ -123,46 +123,74 @@ impl Key {
         })
     }
 
-    /// Reads a key of a key set. Returns `None` if it is of another kind, which key sets may
-    /// contain.
-    fn of_set(key: &Map<String, Value>) -> Option<Self> {
-        let text = |name: &str| key.get(name).and_then(Value::as_str);
-        let bytes = |name: &str| text(name).and_then(decode_url);
-        if text("use").is_some_and(|purpose| purpose != "sig") {
+    /// Reads a key of a key set. Returns `None` if it is of another kind or for another purpose,
+    /// which key sets may contain.
+    fn of_set(fields: &Map<String, Value>) -> Option<Self> {
+        let text = |name: &str| fields.get(name)?.as_str().filter(|text| !text.is_empty());
+        let operations = fields.get("key_ops").and_then(Value::as_array);
+        let is_for_signatures = |operation: &Value| operation == "verify" || operation == "sign";
+        if text("use").is_some_and(|purpose| purpose != "sig")
+            || operations.is_some_and(|all| !all.is_empty() && !all.iter().any(is_for_signatures))
+        {
             return None;
         }
-        let (algorithm, material) = match (text("kty")?, text("crv")) {
-            ("oct", _) => (Algorithm::Hs256, Self::secret(&bytes("k")?).ok()?.material),
+        let key = match text("n").or(text("x")).or(text("k")) {
+            Some(_) => Self::of_parameters(text)?,
+            None => Self::of_certificate(fields.get("x5c")?.get(0)?.as_str()?)?,
+        };
+        // RFC 9864 names EdDSA after its curve.
+        let name = text("alg").map(|name| if name == "Ed25519" { "EdDSA" } else { name });
+        name.is_none_or(|name| name == key.algorithm.as_str())
+            .then(|| Self {
+                id: text("kid").map(str::to_owned),
+                ..key
+            })
+    }
+
+    /// Reads the parameters of a key (RFC 7518 section 6). Some issuers add a sign byte to numbers,
+    /// or drop leading zeros.
+    fn of_parameters<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Option<Self> {
+        let bytes = |name: &str| text(name).and_then(decode_any);
+        let number = |name: &str| -> Option<Vec<u8>> {
+            Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect())
+        };
+        let coordinate = |name: &str| {
+            let number = number(name)?;
+            Some([vec![0; 32_usize.checked_sub(number.len())?], number].concat())
+        };
+        let (algorithm, key) = match (text("kty")?, text("crv")) {
+            ("oct", _) => return Self::secret(&bytes("k")?).ok(),
             ("RSA", _) => {
-                let components = PublicKeyComponents {
-                    n: bytes("n")?,
-                    e: bytes("e")?,
-                };
-                let key = components
-                    .to_parsed_public_key(&RSA_PKCS1_2048_8192_SHA256)
-                    .ok()?;
-                (Algorithm::Rs256, Material::Public(key))
+                let (n, e) = (number("n")?, number("e")?);
+                let key = PublicKeyComponents { n, e }.to_parsed_public_key(&RSA_PKCS1_2048_8192_SHA256);
+                (Algorithm::Rs256, key.ok()?)
             }
             ("EC", Some("P-256")) => {
-                let (x, y) = (bytes("x")?, bytes("y")?);
-                let point = (x.len() == 32 && y.len() == 32).then(|| [&[4][..], &x, &y].concat())?;
-                let key = ParsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).ok()?;
-                (Algorithm::Es256, Material::Public(key))
+                let point = [vec![4], coordinate("x")?, coordinate("y")?].concat();
+                (
+                    Algorithm::Es256,
+                    ParsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).ok()?,
+                )
             }
-            ("OKP", Some("Ed25519")) => {
-                let key = ParsedPublicKey::new(&ED25519, bytes("x")?).ok()?;
-                (Algorithm::EdDsa, Material::Public(key))
-            }
+            ("OKP", Some("Ed25519")) => (
+                Algorithm::EdDsa,
+                ParsedPublicKey::new(&ED25519, bytes("x")?).ok()?,
+            ),
             _ => return None,
         };
-        if text("alg").is_some_and(|name| name != algorithm.as_str()) {
-            return None;
-        }
         Some(Self {
-            id: text("kid").map(str::to_owned),
+            id: None,
             algorithm,
-            material,
+            material: Material::Public(key),
         })
+    }
+
+    /// Reads the key in a certificate of `x5c`. The certificate is only a container: the key set is
+    /// trusted by its source.
+    fn of_certificate(base64: &str) -> Option<Self> {
+        let der = decode_any(base64)?;
+        let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
+        Self::public(certificate.public_key().raw)
     }
 }
 

@@ -63,9 +63,9 @@ pub struct TokenPolicy {
     pub issuer: Option<String>,
     /// Required value of `aud`, which may also be a list that contains it.
     pub audience: Option<String>,
-    /// Name of the claim with the user name.
+    /// Name or path of the claim with the user name.
     pub user_claim: String,
-    /// Name of the claim with the groups: a list, or words separated by spaces.
+    /// Name or path of the claim with the groups: a list, or words separated by spaces.
     pub groups_claim: String,
 }
 
@@ -76,26 +76,28 @@ pub struct ValidToken {
     pub user: String,
     /// The groups.
     pub groups: Vec<String>,
-    /// Claims as text: strings, numbers, booleans, and lists of these.
+    /// Claims as text. Nested ones are named by their path, such as `realm_access.roles`.
     pub claims: BTreeMap<String, Vec<String>>,
+    /// The claim `acl`, for `Permissions::from_acl`.
+    pub acl: Option<Value>,
     /// Expiry in seconds since 1970, including the tolerance for clocks.
     pub expires_at: u64,
 }
 
-/// The reason for refusing a token, for logs. Contains nothing of the token.
+/// The reason for refusing a token, for operators. Contains nothing of the token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// The token is too long, or does not consist of three parts with JSON objects in base64.
-    #[error("malformed token")]
+    #[error("the token is malformed or longer than 16 KiB")]
     Malformed,
     /// The header requires an algorithm that is not accepted, or an extension.
-    #[error("the algorithm is not accepted")]
+    #[error("the token's algorithm or a critical extension is not accepted")]
     Algorithm,
     /// There is no key for the token.
-    #[error("no key for this token")]
+    #[error("the token is signed with an unknown key")]
     NoKey,
     /// The signature is invalid.
-    #[error("invalid signature")]
+    #[error("the token's signature is invalid")]
     Signature,
     /// The time in `exp` has passed.
     #[error("the token has expired")]
@@ -103,12 +105,21 @@ pub enum TokenError {
     /// The time in `nbf` has not been reached.
     #[error("the token is not valid yet")]
     NotYet,
-    /// `exp`, the user name or another required claim is missing or has the wrong type.
-    #[error("a required claim is missing or invalid")]
-    Claim,
-    /// The issuer or the audience is not the required one.
-    #[error("wrong audience or issuer")]
+    /// `exp` is missing, or `exp` or `nbf` is not a number.
+    #[error("the token has no expiry, or its `exp` or `nbf` is not a number")]
+    Times,
+    /// The claim with the user name is missing or is not a text.
+    #[error("the token has no user name")]
+    User,
+    /// The issuer is not the required one.
+    #[error("the token has another issuer")]
+    Issuer,
+    /// The audience is not the required one.
+    #[error("the token is for another audience")]
     Audience,
+    /// The claims take too much memory.
+    #[error("the token's claims exceed 128 KiB with their paths")]
+    TooLarge,
 }
 
 /// Checks a token at `now`, in seconds since 1970.
@@ -124,7 +135,7 @@ pub fn verify(token: &str, policy: &TokenPolicy, keys: &KeySet, now: u64) -> Res
     let header = object(header)?;
     let signature = decode_url(signature).ok_or(TokenError::Malformed)?;
     verify_signature(&header, policy, keys, signed.as_bytes(), &signature)?;
-    claims::check(&object(claims)?, policy, now)
+    claims::check(object(claims)?, policy, now)
 }
 
 fn verify_signature(

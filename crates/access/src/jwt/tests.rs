@@ -85,6 +85,157 @@ fn claims_give_user_groups_and_expiry() {
 }
 
 #[test]
+fn nested_claims_lists_and_scopes_become_values() {
+    let claims = json!({
+        "exp": NOW + 60, "scope": "openid mqtt:read", "scp": "one", "name": "Anna Berg", "": "reserved",
+        "realm_access": {"roles": ["north", "viewer"]},
+        "https://id.example/app": {"user": {"id": "anna"}},
+        "grants": [{"site": 1, "verbs": ["read"]}, {"site": 2}, ["inner"]],
+        "acl": {"pub": ["a"]},
+    });
+    let policy = TokenPolicy {
+        user_claim: "https://id.example/app.user.id".to_owned(),
+        groups_claim: "realm_access.roles".to_owned(),
+        ..policy()
+    };
+    let accepted = verify(&hs256(&claims), &policy, &secret_keys(), NOW).unwrap();
+    assert_eq!(accepted.user, "anna");
+    assert_eq!(accepted.groups, ["north", "viewer"]);
+    assert_eq!(accepted.acl, Some(json!({"pub": ["a"]})));
+    for (path, values) in [
+        ("realm_access.roles", &["north", "viewer"][..]),
+        ("scope", &["openid mqtt:read", "openid", "mqtt:read"]),
+        ("scp", &["one"]),
+        ("name", &["Anna Berg"]),
+        ("grants.site", &["1", "2"]),
+        ("grants.verbs", &["read"]),
+        ("grants", &["inner"]),
+    ] {
+        assert_eq!(accepted.claims[path], values, "{path}");
+    }
+    assert!(!accepted.claims.contains_key(""));
+}
+
+#[test]
+fn claims_that_grow_too_much_are_refused() {
+    let members: Map<String, Value> = (0..200).map(|number| (number.to_string(), json!(1))).collect();
+    let claims = json!({"sub": "a", "exp": NOW + 9, "n".repeat(1000): members});
+    assert_eq!(check(&claims), Err(TokenError::TooLarge));
+}
+
+/// Whether a key set accepts a token, if this key follows keys that cannot verify it.
+fn is_accepted_by(key: &Value, token: &str) -> bool {
+    let other = Ed25519KeyPair::generate().unwrap();
+    let set = json!({"keys": [
+        {"kty": "RSA", "kid": "k", "use": "enc", "alg": "RSA-OAEP", "n": "AQAB", "e": "AQAB"},
+        {"kty": "AKP", "kid": "k", "alg": "ML-DSA-44", "pub": "AAAA"},
+        {"kty": "EC", "kid": "k", "crv": "P-256", "x": "damaged!", "y": 7},
+        {"kty": "OKP", "kid": "k", "crv": "Ed25519", "x": encode_url(other.public_key().as_ref())},
+        null,
+        key,
+    ], "issuer": "https://id.example"});
+    let mut keys = KeySet::default();
+    keys.add_jwks(&set.to_string()).unwrap();
+    verify(token, &policy(), &keys, NOW).is_ok()
+}
+
+/// A certificate with this public key. Its signature is not valid.
+fn certificate(public_key: &[u8]) -> Vec<u8> {
+    use crate::der::{INTEGER, SEQUENCE, element};
+    let algorithm = element(SEQUENCE, &[&[6, 3, 0x2B, 0x65, 0x70]]);
+    let (name, time) = (element(SEQUENCE, &[]), element(0x17, &[b"200101000000Z"]));
+    let (serial, validity) = (element(INTEGER, &[&[1]]), element(SEQUENCE, &[&time, &time]));
+    let body = element(
+        SEQUENCE,
+        &[&serial, &algorithm, &name, &validity, &name, public_key],
+    );
+    element(SEQUENCE, &[&body, &algorithm, &[3, 2, 0, 0]])
+}
+
+#[test]
+fn rsa_keys_are_read_as_providers_publish_them() {
+    let rsa = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
+    let header = json!({"alg": "RS256", "kid": "k", "x5t": "k", "typ": "at+jwt"});
+    let token = token(&header, &json!({"sub": "a", "exp": NOW + 9}), |message| {
+        let mut signature = vec![0; rsa.public_modulus_len()];
+        rsa.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), message, &mut signature)
+            .unwrap();
+        signature
+    });
+    let n = &rsa.public_key().as_ref()[9..265];
+    let der = AsDer::<aws_lc_rs::encoding::PublicKeyX509Der>::as_der(rsa.public_key()).unwrap();
+    let x5c = json!([encode(&certificate(der.as_ref()))]);
+    for (changes, is_accepted) in [
+        (json!({}), true),
+        (
+            json!({"use": "sig", "alg": "RS256", "x5c": x5c, "x5t": "k", "x5t#S256": "k"}),
+            true,
+        ),
+        (json!({"use": null, "alg": "", "x5c": [], "key_ops": []}), true),
+        (json!({"key_ops": ["verify"], "kid": ""}), true),
+        (json!({"n": encode(n)}), true),
+        (json!({"n": encode_url(n) + "=="}), true),
+        (
+            json!({"n": encode_url(&[&[0], n].concat()), "e": "AAEAAQ=="}),
+            true,
+        ),
+        (json!({"n": null, "e": null, "x5c": x5c}), true),
+        (json!({"n": null, "e": null, "x5c": x5c, "use": "enc"}), false),
+        (json!({"use": "enc"}), false),
+        (json!({"key_ops": ["wrapKey"]}), false),
+        (json!({"alg": "RSA-OAEP"}), false),
+        (json!({"kid": "other"}), false),
+    ] {
+        let mut key = json!({"kty": "RSA", "kid": "k", "n": encode_url(n), "e": "AQAB"});
+        key.as_object_mut()
+            .unwrap()
+            .extend(changes.as_object().unwrap().clone());
+        assert_eq!(is_accepted_by(&key, &token), is_accepted, "{changes}");
+    }
+}
+
+#[test]
+fn coordinates_may_lack_or_add_leading_zeros() {
+    let pairs = std::iter::repeat_with(|| EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap());
+    let pair = pairs
+        .take(100_000)
+        .find(|pair| pair.public_key().as_ref()[1] == 0)
+        .unwrap();
+    let point = pair.public_key().as_ref();
+    let (x, y) = (
+        encode_url(&point[2..33]),
+        encode_url(&[&[0], &point[33..]].concat()),
+    );
+    let token = token(
+        &json!({"alg": "ES256", "kid": "k"}),
+        &json!({"sub": "a", "exp": NOW + 9}),
+        |message| {
+            pair.sign(&SystemRandom::new(), message)
+                .unwrap()
+                .as_ref()
+                .to_vec()
+        },
+    );
+    assert!(is_accepted_by(
+        &json!({"kty": "EC", "crv": "P-256", "kid": "k", "x": x, "y": y}),
+        &token
+    ));
+}
+
+#[test]
+fn all_keys_with_the_same_id_are_tried() {
+    let pair = Ed25519KeyPair::generate().unwrap();
+    let token = token(
+        &json!({"alg": "EdDSA", "kid": "k"}),
+        &json!({"sub": "a", "exp": NOW + 9}),
+        |message| pair.sign(message).as_ref().to_vec(),
+    );
+    let x = encode_url(pair.public_key().as_ref());
+    let key = json!({"kty": "OKP", "crv": "Ed25519", "alg": "Ed25519", "kid": "k", "x": x});
+    assert!(is_accepted_by(&key, &token));
+}
+
+#[test]
 fn times_are_checked_with_leeway() {
     for (claims, expected) in [
         (json!({"sub": "a", "exp": NOW - 29}), None),
@@ -99,13 +250,13 @@ fn times_are_checked_with_leeway() {
         ),
         (
             json!({"sub": "a", "exp": NOW + 9, "nbf": "soon"}),
-            Some(TokenError::Claim),
+            Some(TokenError::Times),
         ),
-        (json!({"sub": "a", "exp": "later"}), Some(TokenError::Claim)),
-        (json!({"sub": "a"}), Some(TokenError::Claim)),
-        (json!({"sub": "", "exp": NOW + 9}), Some(TokenError::Claim)),
-        (json!({"sub": 7, "exp": NOW + 9}), Some(TokenError::Claim)),
-        (json!({"exp": NOW + 9}), Some(TokenError::Claim)),
+        (json!({"sub": "a", "exp": "later"}), Some(TokenError::Times)),
+        (json!({"sub": "a"}), Some(TokenError::Times)),
+        (json!({"sub": "", "exp": NOW + 9}), Some(TokenError::User)),
+        (json!({"sub": 7, "exp": NOW + 9}), Some(TokenError::User)),
+        (json!({"exp": NOW + 9}), Some(TokenError::User)),
     ] {
         assert_eq!(check(&claims).err(), expected, "{claims}");
     }
@@ -129,9 +280,9 @@ fn issuer_and_audience_are_checked_if_configured() {
         (
             json!("https://evil.example"),
             json!("mqtt"),
-            Some(TokenError::Audience),
+            Some(TokenError::Issuer),
         ),
-        (json!(null), json!("mqtt"), Some(TokenError::Audience)),
+        (json!(null), json!("mqtt"), Some(TokenError::Issuer)),
     ] {
         let claims = json!({"sub": "a", "exp": NOW + 9, "iss": issuer, "aud": audience});
         let result = verify(&hs256(&claims), &policy, &secret_keys(), NOW);

@@ -1,18 +1,32 @@
 //! The permissions of a single client.
 
+mod acl;
+
 use mqtt_topic::{TopicFilter, TopicName};
 
 use super::coverage::{Coverage, allows_part};
 use super::{Action, Effect, Rule};
 use crate::Principal;
 
+/// A set of combinations of QoS and retain flag, one bit for each.
+type Modes = u8;
+const ALL_MODES: Modes = 0b111_111;
+
+fn mode(qos: u8, retain: bool) -> Modes {
+    1 << (qos.min(2) + 3 * u8::from(retain))
+}
+
 /// A rule with the client's names filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Filled {
     pub(super) effect: Effect,
-    /// Line number in the rules file.
+    /// Line number in the rules file, or position in an `acl`.
     line: u32,
     in_cluster: bool,
+    in_acl: bool,
+    modes: Modes,
+    /// Whether the rule applies only to a subscription of this very filter.
+    is_literal: bool,
     pub(super) filter: TopicFilter,
 }
 
@@ -25,13 +39,28 @@ pub struct Verdict {
     pub line: Option<u32>,
     /// Whether the deciding rule is stored in the cluster, and not in a file.
     pub in_cluster: bool,
+    /// Whether the deciding rule is an entry of the client's `acl`. `line` is its position.
+    pub in_acl: bool,
+    /// Whether the deciding rule applies only to some QoS or retain values.
+    is_conditional: bool,
 }
 
-/// The rules that apply to a client. Checking them does not allocate.
+/// The decision if no rule matches.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Fallback {
+    #[default]
+    Deny,
+    Allow,
+    /// Only for an `acl`: the broker's rules decide.
+    BrokerRules,
+}
+
+/// The rules that apply to a client. Checking a topic does not allocate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Permissions {
-    publish: Vec<Filled>,
-    subscribe: Vec<Filled>,
+    pub(super) publish: Vec<Filled>,
+    pub(super) subscribe: Vec<Filled>,
+    fallback: Fallback,
 }
 
 impl Permissions {
@@ -45,9 +74,47 @@ impl Permissions {
         cluster
     }
 
-    /// Whether the client may publish to a topic.
+    /// The permissions by this `acl`, followed by those of the broker's rules. Without rules,
+    /// everything else is allowed.
+    pub fn followed_by(&self, by_rules: Option<Self>) -> Self {
+        let mut all = self.clone();
+        match (all.fallback, by_rules) {
+            (Fallback::BrokerRules, None) => all.fallback = Fallback::Allow,
+            (Fallback::BrokerRules, Some(rules)) => {
+                all.publish.extend(rules.publish);
+                all.subscribe.extend(rules.subscribe);
+                all.fallback = rules.fallback;
+            }
+            (Fallback::Allow | Fallback::Deny, _) => {}
+        }
+        all
+    }
+
+    /// Whether the client may publish to a topic with at least one QoS and retain value.
     pub fn may_publish(&self, topic: &TopicName) -> bool {
-        self.publish(topic).is_allowed
+        self.publish_in(ALL_MODES, Effect::Allow, topic).is_allowed
+    }
+
+    /// Whether the client may publish this message, with the deciding rule.
+    pub fn publish_as(&self, topic: &TopicName, qos: u8, retain: bool) -> Verdict {
+        self.publish_in(mode(qos, retain), Effect::Allow, topic)
+    }
+
+    /// Whether the client may publish to a topic with every QoS and retain value, with the deciding
+    /// rule.
+    pub fn publish(&self, topic: &TopicName) -> Verdict {
+        self.publish_in(ALL_MODES, Effect::Deny, topic)
+    }
+
+    /// The state topic of mosquitto bridges is allowed without a rule, because bridges use it for
+    /// their will by default. A rule can deny it.
+    fn publish_in(&self, modes: Modes, preferred: Effect, topic: &TopicName) -> Verdict {
+        let rules = self.publish.iter().filter(|rule| rule.filter.matches(topic));
+        let verdict = self.decide(rules, modes, preferred);
+        Verdict {
+            is_allowed: verdict.is_allowed || (verdict.line.is_none() && topic.is_bridge_state()),
+            ..verdict
+        }
     }
 
     /// Whether the client may receive messages of a topic.
@@ -57,95 +124,140 @@ impl Permissions {
 
     /// Whether the client may receive messages of a topic, with the deciding rule.
     pub fn receive(&self, topic: &TopicName) -> Verdict {
-        first(&self.subscribe, topic)
+        // Denying the very filter `#` leaves its topics to other subscriptions.
+        let applies =
+            |rule: &&Filled| rule.filter.matches(topic) && !(rule.is_literal && rule.effect == Effect::Deny);
+        self.decide(self.subscribe.iter().filter(applies), ALL_MODES, Effect::Allow)
     }
 
-    /// Whether the client may publish to a topic, with the deciding rule.
-    ///
-    /// The state topic of mosquitto bridges is allowed without a rule, because bridges use it for
-    /// their will by default. A rule can deny it.
-    pub fn publish(&self, topic: &TopicName) -> Verdict {
-        let verdict = first(&self.publish, topic);
-        Verdict {
-            is_allowed: verdict.is_allowed || (verdict.line.is_none() && topic.is_bridge_state()),
-            ..verdict
-        }
-    }
-
-    /// Whether the client may subscribe to a filter. For a shared subscription, check the filter
-    /// behind the share name.
+    /// Whether the client may subscribe to a filter with at least one QoS. For a shared
+    /// subscription, check the filter behind the share name.
     ///
     /// The filter must be covered by one allow rule, and no deny rule before it may overlap. Two
     /// allow rules that only cover the filter together are not enough.
     pub fn may_subscribe(&self, filter: &TopicFilter) -> bool {
-        self.subscribe(filter).is_allowed
+        self.subscribe_in(ALL_MODES, Effect::Allow, filter).is_allowed
     }
 
-    /// Like `may_subscribe`, with the deciding rule.
+    /// Whether the client may subscribe to a filter with every QoS, with the deciding rule.
     pub fn subscribe(&self, filter: &TopicFilter) -> Verdict {
-        let decides = |rule: &&Filled| match rule.effect {
+        self.subscribe_in(ALL_MODES, Effect::Deny, filter)
+    }
+
+    fn subscribe_in(&self, modes: Modes, preferred: Effect, filter: &TopicFilter) -> Verdict {
+        let applies = |rule: &&Filled| match rule.effect {
+            _ if rule.is_literal => rule.filter == *filter,
             Effect::Deny => overlaps(rule.filter.as_str(), filter.as_str()),
             Effect::Allow => rule.filter.covers(filter),
         };
-        Verdict::of(self.subscribe.iter().find(decides))
+        self.decide(self.subscribe.iter().filter(applies), modes, preferred)
+    }
+
+    /// Whether the client may subscribe to a filter with this QoS.
+    pub fn may_subscribe_at(&self, filter: &TopicFilter, qos: u8) -> bool {
+        self.subscribe_in(mode(qos, false), Effect::Allow, filter)
+            .is_allowed
     }
 
     /// The part of a filter that the client may receive. It is the whole filter if `may_subscribe`
     /// is true.
     pub fn coverage(&self, filter: &TopicFilter) -> Coverage {
-        match self.may_subscribe(filter) {
-            true => Coverage::Whole,
-            false if allows_part(&self.subscribe, filter) => Coverage::Part,
-            false => Coverage::Nothing,
+        if self.may_subscribe(filter) {
+            return Coverage::Whole;
+        }
+        // The check of a single message knows neither the filter nor the QoS of its subscription.
+        let is_conditional = |rule: &Filled| rule.is_literal || rule.modes != ALL_MODES;
+        let has_part = match self.fallback {
+            _ if self.subscribe.iter().any(is_conditional) => false,
+            Fallback::Allow => {
+                let rest = Filled::new(Effect::Allow, 0, filter.clone());
+                allows_part(&[&self.subscribe[..], &[rest]].concat(), filter)
+            }
+            Fallback::Deny | Fallback::BrokerRules => allows_part(&self.subscribe, filter),
+        };
+        if has_part {
+            Coverage::Part
+        } else {
+            Coverage::Nothing
+        }
+    }
+
+    /// Each mode is decided by the first rule that applies to it. If the decisions differ, the one
+    /// with the preferred effect is returned.
+    fn decide<'a>(
+        &self,
+        rules: impl Iterator<Item = &'a Filled>,
+        mut undecided: Modes,
+        preferred: Effect,
+    ) -> Verdict {
+        for rule in rules {
+            let decided = rule.modes & undecided;
+            undecided &= !decided;
+            if decided != 0 && (undecided == 0 || rule.effect == preferred) {
+                return Verdict::of(rule);
+            }
+        }
+        Verdict {
+            is_allowed: self.fallback == Fallback::Allow,
+            ..Verdict::default()
         }
     }
 
     pub(super) fn add(&mut self, rule: &Rule, principal: &Principal) {
-        let Some(filter) = rule.topics.fill(principal, rule.effect) else {
-            return;
-        };
-        let filled = Filled {
-            effect: rule.effect,
-            line: rule.line,
-            in_cluster: false,
-            filter,
-        };
-        if rule.action != Action::Subscribe {
-            self.publish.push(filled.clone());
+        for filter in rule.topics.fill_each(principal, rule.effect) {
+            let filled = Filled::new(rule.effect, rule.line, filter);
+            if rule.action != Action::Subscribe {
+                self.publish.push(filled.clone());
+            }
+            if rule.action != Action::Publish {
+                self.subscribe.push(filled);
+            }
         }
-        if rule.action != Action::Publish {
-            self.subscribe.push(filled);
+    }
+}
+
+impl Filled {
+    fn new(effect: Effect, line: u32, filter: TopicFilter) -> Self {
+        Self {
+            effect,
+            line,
+            in_cluster: false,
+            in_acl: false,
+            modes: ALL_MODES,
+            is_literal: false,
+            filter,
         }
     }
 }
 
 impl Verdict {
-    fn of(rule: Option<&Filled>) -> Self {
+    fn of(rule: &Filled) -> Self {
         Self {
-            is_allowed: rule.is_some_and(|rule| rule.effect == Effect::Allow),
-            line: rule.map(|rule| rule.line),
-            in_cluster: rule.is_some_and(|rule| rule.in_cluster),
+            is_allowed: rule.effect == Effect::Allow,
+            line: Some(rule.line),
+            in_cluster: rule.in_cluster,
+            in_acl: rule.in_acl,
+            is_conditional: rule.modes != ALL_MODES,
         }
     }
 
     /// The decision in words, with the rule that made it.
     pub fn reason(&self) -> String {
-        let rules = if self.in_cluster {
-            "cluster's rules"
-        } else {
-            "access rules"
+        let (line, effect) = match (self.line, self.is_allowed) {
+            (Some(line), true) => (line, "allowed"),
+            (Some(line), false) => (line, "denied"),
+            (None, true) => return "the access rules allow it".to_owned(),
+            (None, false) => return "no access rule allows it".to_owned(),
         };
-        match (self.line, self.is_allowed) {
-            (Some(line), true) => format!("allowed by line {line} of the {rules}"),
-            (Some(line), false) => format!("denied by line {line} of the {rules}"),
-            (None, true) => "the access rules allow it".to_owned(),
-            (None, false) => "no access rule allows it".to_owned(),
+        match (self.in_acl, self.in_cluster) {
+            (true, _) if self.is_conditional => {
+                format!("{effect} for some QoS or retain values by entry {line} of the client's acl")
+            }
+            (true, _) => format!("{effect} by entry {line} of the client's acl"),
+            (false, true) => format!("{effect} by line {line} of the cluster's rules"),
+            (false, false) => format!("{effect} by line {line} of the access rules"),
         }
     }
-}
-
-fn first(rules: &[Filled], topic: &TopicName) -> Verdict {
-    Verdict::of(rules.iter().find(|rule| rule.filter.matches(topic)))
 }
 
 /// Whether any topic matches both filters.

@@ -9,6 +9,12 @@ use mqtt_topic::TopicFilter;
 use super::Effect;
 use crate::Principal;
 
+/// Maximum number of filters that one template gives for claims with several values.
+const FILTERS_MAX: usize = 256;
+
+/// One value for each claim that has several, by name.
+type Choice<'a> = Vec<(&'a str, &'a str)>;
+
 /// A topic filter with or without placeholders.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Template {
@@ -29,8 +35,8 @@ pub(super) enum Part {
 /// The syntax of placeholders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Style {
-    /// `${user}`, `${client}`, `${cn}`, `${claim.NAME}`, `%u` and `%c`, and EMQX's `${username}`
-    /// and `${clientid}`.
+    /// `${user}`, `${client}`, `${cn}`, `${claim.NAME}`, `%u` and `%c`, and EMQX's `${username}`,
+    /// `${clientid}` and `${client_attrs.NAME}`.
     Own,
     /// Only `%u` and `%c`, as in `pattern` lines of mosquitto.
     Mosquitto,
@@ -43,7 +49,7 @@ enum Filled {
     Text(String),
     /// The client does not have the name.
     Missing,
-    /// The name contains a character that a topic level cannot have, or there are several names.
+    /// The name contains a character that a topic level cannot have, or there are too many names.
     Unfit,
 }
 
@@ -83,8 +89,38 @@ impl Template {
         })
     }
 
-    /// The filter for a client. Returns `None` if the rule does not apply to it.
-    pub(super) fn fill(&self, principal: &Principal, effect: Effect) -> Option<TopicFilter> {
+    /// The filters for a client: one for each value of a claim that has several. There are none if
+    /// the rule does not apply to the client.
+    pub(super) fn fill_each(&self, principal: &Principal, effect: Effect) -> Vec<TopicFilter> {
+        let choices = self.choices(principal);
+        let fill = |choice: &Choice<'_>| self.fill(principal, effect, choice);
+        choices.iter().filter_map(fill).collect()
+    }
+
+    /// All combinations of the values of claims. A claim that would give too many is left out,
+    /// which makes it unfit.
+    fn choices<'a>(&'a self, principal: &'a Principal) -> Vec<Choice<'a>> {
+        let mut choices = vec![Choice::new()];
+        let Self::Places(levels) = self else {
+            return choices;
+        };
+        for part in levels.iter().flatten() {
+            let Part::Claim(name) = part else { continue };
+            let values = principal.claims.get(name).map_or(&[][..], Vec::as_slice);
+            let is_chosen = choices[0].iter().any(|(chosen, _)| chosen == name);
+            if is_chosen || values.len() < 2 || choices.len() * values.len() > FILTERS_MAX {
+                continue;
+            }
+            let with_each = |choice: Choice<'a>| {
+                let with = move |value: &'a String| [&choice[..], &[(&**name, &**value)]].concat();
+                values.iter().map(with)
+            };
+            choices = choices.into_iter().flat_map(with_each).collect();
+        }
+        choices
+    }
+
+    fn fill(&self, principal: &Principal, effect: Effect, choice: &[(&str, &str)]) -> Option<TopicFilter> {
         let levels = match self {
             Self::Fixed(filter) => return Some(filter.clone()),
             Self::Places(levels) => levels,
@@ -94,7 +130,7 @@ impl Template {
             if index > 0 {
                 text.push('/');
             }
-            match fill_level(level, index == 0, principal) {
+            match fill_level(level, index == 0, principal, choice) {
                 Filled::Text(level) => text.push_str(&level),
                 Filled::Missing => return None,
                 Filled::Unfit if effect == Effect::Allow => return None,
@@ -108,20 +144,20 @@ impl Template {
         TopicFilter::parse(text.into()).ok()
     }
 
-    /// Like `fill`, for a client that has disconnected: unknown names become wildcards. Also
+    /// Like `fill_each`, for a client that has disconnected: unknown names become wildcards. Also
     /// returns whether the filter is exact.
     pub(super) fn fill_unknown(&self, principal: &Principal, effect: Effect) -> Option<(TopicFilter, bool)> {
         let is_known = |part: &Part| !matches!(part, Part::CommonName | Part::Claim(_));
         let levels = match self {
             Self::Places(levels) if !levels.iter().flatten().all(is_known) => levels,
-            _ => return Some((self.fill(principal, effect)?, true)),
+            _ => return Some((self.fill(principal, effect, &[])?, true)),
         };
         let any = |level: &Vec<Part>| match level.iter().all(is_known) {
             true => level.clone(),
             false => vec![Part::Text("+".to_owned())],
         };
         let widened = Self::Places(levels.iter().map(any).collect());
-        Some((widened.fill(principal, effect)?, false))
+        Some((widened.fill(principal, effect, &[])?, false))
     }
 
     fn has_places(&self) -> bool {
@@ -153,7 +189,7 @@ fn text_part(text: &str) -> Part {
     Part::Text(text.to_owned())
 }
 
-fn fill_level(level: &[Part], is_first: bool, principal: &Principal) -> Filled {
+fn fill_level(level: &[Part], is_first: bool, principal: &Principal, choice: &[(&str, &str)]) -> Filled {
     let mut text = String::new();
     let mut is_filled = false;
     for part in level {
@@ -175,8 +211,10 @@ fn fill_level(level: &[Part], is_first: bool, principal: &Principal) -> Filled {
             },
             Part::Claim(name) => match principal.claims.get(name).map(Vec::as_slice) {
                 Some([value]) => Some(value.as_str()),
-                // It is unclear which value is meant.
-                Some([_, _, ..]) => return Filled::Unfit,
+                Some([_, _, ..]) => match choice.iter().find(|(chosen, _)| chosen == name) {
+                    Some((_, value)) => Some(*value),
+                    None => return Filled::Unfit,
+                },
                 Some([]) | None => None,
             },
         };
@@ -250,6 +288,7 @@ fn braced(text: &str) -> Result<Option<(Part, usize)>, String> {
         ("client" | "clientid", _) => Part::Client,
         ("cn" | "cert_common_name", _) => Part::CommonName,
         (_, Some(claim)) if !claim.is_empty() => Part::Claim(claim.to_owned()),
+        _ if name.starts_with("client_attrs.") => Part::Claim(name.to_owned()),
         _ => {
             return Err(format!(
                 "`${{{name}}}` is unknown: use ${{user}}, ${{client}}, ${{cn}} or ${{claim.NAME}}"
@@ -270,7 +309,9 @@ mod tests {
 
     fn filled(text: &str, principal: &Principal, effect: Effect) -> Option<String> {
         let template = Template::parse(text, Style::Own).unwrap();
-        template.fill(principal, effect).map(|filter| filter.to_string())
+        let filters = template.fill_each(principal, effect);
+        let filters: Vec<&str> = filters.iter().map(TopicFilter::as_str).collect();
+        Some(filters.join(" ")).filter(|all| !all.is_empty())
     }
 
     #[test]
@@ -335,15 +376,21 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_with_several_values_allows_nothing_and_denies_all_it_could_match() {
+    fn a_claim_with_several_values_gives_a_filter_for_each() {
         let mut many = Principal::named("u", "c", HOME);
+        let numbers = |count: usize| (1..=count).map(|number| number.to_string()).collect();
+        many.claims.insert("a".to_owned(), numbers(2));
         many.claims
-            .insert("site".to_owned(), vec!["1".to_owned(), "2".to_owned()]);
-        assert_eq!(filled("a/${claim.site}/b", &many, Effect::Allow), None);
-        assert_eq!(
-            filled("a/${claim.site}/b", &many, Effect::Deny).as_deref(),
-            Some("a/#")
-        );
+            .insert("b".to_owned(), vec!["x".to_owned(), "+".to_owned()]);
+        many.claims.insert("long".to_owned(), numbers(FILTERS_MAX + 1));
+        for (text, allowed, denied) in [
+            ("t/${claim.a}/${claim.a}", Some("t/1/1 t/2/2"), "t/1/1 t/2/2"),
+            ("${claim.a}/${claim.b}", Some("1/x 2/x"), "1/x 1/# 2/x 2/#"),
+            ("t/${claim.long}/u", None, "t/#"),
+        ] {
+            assert_eq!(filled(text, &many, Effect::Allow).as_deref(), allowed);
+            assert_eq!(filled(text, &many, Effect::Deny).as_deref(), Some(denied));
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use access::rules::{Coverage, Permissions, Verdict};
 use config::{Limits, WideSubscriptions};
+use mqtt_codec::QoS;
 use mqtt_topic::{SubscriptionFilter, TopicFilter, TopicName};
 
 use crate::auth::receive_filter::{ReadableTopics, ReceiveFilter};
@@ -91,6 +92,13 @@ impl ClientAccess {
         self.admission.expires_at_ms.is_some_and(|end| end <= now_ms)
     }
 
+    /// Whether the client may publish this message. An `acl` can depend on QoS and retain flag.
+    pub(crate) fn may_publish_as(&self, topic: &TopicName, qos: QoS, retain: bool) -> bool {
+        let rules = self.permissions.as_ref();
+        rules.is_none_or(|rules| rules.publish_as(topic, qos as u8, retain).is_allowed)
+    }
+
+    /// Whether the client may publish to a topic with at least one QoS and retain value.
     pub(crate) fn may_publish(&self, topic: &TopicName) -> bool {
         self.permissions
             .as_ref()
@@ -104,22 +112,22 @@ impl ClientAccess {
     }
 
     /// The part of a subscription that is accepted.
-    pub(crate) fn coverage(&self, filter: &TopicFilter) -> Coverage {
+    pub(crate) fn coverage(&self, filter: &TopicFilter, qos: u8) -> Coverage {
         match &self.permissions {
             None => Coverage::Whole,
-            Some(rules) if self.accepts_wide => rules.coverage(filter),
-            Some(rules) if rules.may_subscribe(filter) => Coverage::Whole,
+            Some(rules) if rules.may_subscribe_at(filter, qos) => Coverage::Whole,
+            Some(rules) if self.accepts_wide && rules.coverage(filter) == Coverage::Part => Coverage::Part,
             Some(_) => Coverage::Nothing,
         }
     }
 
     /// The same for a filter in the cluster's view.
-    pub(crate) fn coverage_of_entered(&self, filter: &TopicFilter) -> Coverage {
+    pub(crate) fn coverage_of_entered(&self, filter: &TopicFilter, qos: u8) -> Coverage {
         match &self.tenant {
-            None => self.coverage(filter),
+            None => self.coverage(filter, qos),
             Some(tenant) => {
                 let seen = tenant.space.to_local_filter(filter);
-                seen.map_or(Coverage::Nothing, |filter| self.coverage(&filter))
+                seen.map_or(Coverage::Nothing, |filter| self.coverage(&filter, qos))
             }
         }
     }

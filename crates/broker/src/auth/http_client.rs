@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
-use hyper::{Method, Request, StatusCode, Uri};
+use hyper::body::Incoming;
+use hyper::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT};
+use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tower_service::Service;
 
 use crate::net::Stream;
 use crate::net::tls;
@@ -25,13 +26,19 @@ use crate::net::tls;
 /// Time after which an idle connection is closed.
 const IDLE: Duration = Duration::from_secs(30);
 /// Maximum number of idle connections.
-const IDLE_MAX: usize = 16;
+const IDLE_MAX: usize = 100;
+/// Time limit for reading a body that is not needed.
+const DISCARD_TIMEOUT: Duration = Duration::from_millis(100);
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
+/// Web application firewalls refuse requests without a user agent.
+const AGENT: HeaderValue = HeaderValue::from_static(concat!("flotilla/", env!("CARGO_PKG_VERSION")));
 
 /// Client for one URL. Clones share their connections.
 #[derive(Clone)]
 pub(crate) struct HttpClient {
-    client: Client<Connector, Full<Bytes>>,
+    pooled: Client<Connector, Full<Bytes>>,
+    /// Opens a new connection for each request.
+    fresh: Client<Connector, Full<Bytes>>,
     uri: Uri,
     response_bytes_max: usize,
 }
@@ -42,9 +49,9 @@ pub(crate) enum HttpError {
     /// The connection failed.
     #[error("{0}")]
     Failed(String),
-    /// The response has a status other than 200.
-    #[error("unexpected HTTP status {0}")]
-    Status(StatusCode),
+    /// Redirects are not followed, so that a response always comes from the configured URL.
+    #[error("redirect to {0:?}, which is not followed: configure the final URL")]
+    Redirect(String),
     /// The response body was cut off or exceeds the maximum size.
     #[error("response is incomplete or too large")]
     Body,
@@ -62,46 +69,78 @@ impl HttpClient {
         let connector = Connector {
             tls: tls.map(TlsConnector::from),
         };
-        let client = Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE)
-            .pool_max_idle_per_host(IDLE_MAX)
-            .build(connector);
+        let client = |idle_max| {
+            Client::builder(TokioExecutor::new())
+                .pool_timer(TokioTimer::new())
+                .pool_idle_timeout(IDLE)
+                .pool_max_idle_per_host(idle_max)
+                .build(connector.clone())
+        };
         Ok(Self {
-            client,
+            pooled: client(IDLE_MAX),
+            fresh: client(0),
             uri,
             response_bytes_max,
         })
     }
 
-    /// Sends a GET request and returns the response body.
-    pub(crate) async fn get(&self) -> Result<Bytes, HttpError> {
-        self.request(Method::GET, Bytes::new()).await
+    /// Sends a GET request. Returns the status, and the body if the status is 200.
+    pub(crate) async fn get(&self) -> Result<(StatusCode, Bytes), HttpError> {
+        self.exchange(&Method::GET, &Bytes::new()).await
     }
 
-    /// Sends a POST request with a JSON body and returns the response body.
-    pub(crate) async fn post(&self, json: Bytes) -> Result<Bytes, HttpError> {
-        self.request(Method::POST, json).await
+    /// Like `get`, for a POST request with a JSON body. The request may be sent twice.
+    pub(crate) async fn post(&self, json: &Bytes) -> Result<(StatusCode, Bytes), HttpError> {
+        self.exchange(&Method::POST, json).await
     }
 
-    /// Redirects are not followed, so that a response always comes from the configured URL.
-    async fn request(&self, method: Method, body: Bytes) -> Result<Bytes, HttpError> {
-        let mut request = Request::new(Full::new(body));
-        if method == Method::POST {
-            request.headers_mut().insert(CONTENT_TYPE, JSON);
+    async fn exchange(&self, method: &Method, body: &Bytes) -> Result<(StatusCode, Bytes), HttpError> {
+        let mut response = self.pooled.request(self.request(method, body)).await;
+        // Servers close idle connections at any moment, some of them with status 408. Other pooled
+        // connections are just as old, so the second attempt opens a new one.
+        let may_be_stale = match &response {
+            Ok(response) => response.status() == StatusCode::REQUEST_TIMEOUT,
+            Err(error) => !error.is_connect(),
+        };
+        if may_be_stale {
+            response = self.fresh.request(self.request(method, body)).await;
         }
-        request.headers_mut().insert(ACCEPT, JSON);
-        *request.method_mut() = method;
+        self.read(response.map_err(|error| HttpError::Failed(with_sources(&error)))?)
+            .await
+    }
+
+    fn request(&self, method: &Method, body: &Bytes) -> Request<Full<Bytes>> {
+        let mut request = Request::new(Full::new(body.clone()));
+        let headers = request.headers_mut();
+        if method == Method::POST {
+            headers.insert(CONTENT_TYPE, JSON);
+        }
+        headers.insert(ACCEPT, JSON);
+        headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        headers.insert(USER_AGENT, AGENT);
+        *request.method_mut() = method.clone();
         *request.uri_mut() = self.uri.clone();
-        let response = self.client.request(request).await;
-        let response = response.map_err(|error| HttpError::Failed(with_sources(&error)))?;
-        if response.status() != StatusCode::OK {
-            return Err(HttpError::Status(response.status()));
+        request
+    }
+
+    async fn read(&self, response: Response<Incoming>) -> Result<(StatusCode, Bytes), HttpError> {
+        let status = response.status();
+        if let Some(location) = response
+            .headers()
+            .get(LOCATION)
+            .filter(|_| status.is_redirection())
+        {
+            // The query may contain secrets.
+            let location = location.to_str().unwrap_or_default().split('?').next();
+            return Err(HttpError::Redirect(location.unwrap_or_default().to_owned()));
         }
         let body = Limited::new(response.into_body(), self.response_bytes_max).collect();
-        body.await
-            .map(http_body_util::Collected::to_bytes)
-            .map_err(|_| HttpError::Body)
+        if status != StatusCode::OK {
+            // The connection can be reused only after the body is read. The status counts anyway.
+            let _ = tokio::time::timeout(DISCARD_TIMEOUT, body).await;
+            return Ok((status, Bytes::new()));
+        }
+        Ok((status, body.await.map_err(|_| HttpError::Body)?.to_bytes()))
     }
 }
 
@@ -126,13 +165,15 @@ impl Connector {
     async fn connect(self, uri: Uri) -> io::Result<TokioIo<ServiceConnection>> {
         let host = uri.host().unwrap_or_default();
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let port = match (uri.port_u16(), &self.tls) {
-            (Some(port), _) => port,
-            (None, Some(_)) => 443,
-            (None, None) => 80,
-        };
-        let stream = TcpStream::connect((host.as_str(), port)).await?;
-        stream.set_nodelay(true)?;
+        // It also tries IPv4 while an IPv6 address does not answer. (RFC 8305)
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        let stream = tcp
+            .call(uri)
+            .await
+            .map_err(|error| io::Error::other(with_sources(&error)))?
+            .into_inner();
         let stream: Box<dyn Stream> = match self.tls {
             None => Box::new(stream),
             Some(tls) => {
@@ -144,7 +185,7 @@ impl Connector {
     }
 }
 
-impl tower_service::Service<Uri> for Connector {
+impl Service<Uri> for Connector {
     type Response = TokioIo<ServiceConnection>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<ServiceConnection>>> + Send>>;
@@ -173,7 +214,11 @@ impl AsyncRead for ServiceConnection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
+        match Pin::new(&mut self.0).poll_read(context, buffer) {
+            // Many servers end TLS without close_notify. A truncated body is not valid JSON.
+            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
+            read => read,
+        }
     }
 }
 

@@ -15,7 +15,8 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use access::rules::Permissions;
+use access::password::PasswordFile;
+use access::rules::{Permissions, Rules};
 use access::{Certificate, Principal};
 use bytes::Bytes;
 use cluster::Cluster;
@@ -104,8 +105,26 @@ impl Admission {
     }
 }
 
-/// Result of a login: the admission, or the reason code for CONNACK.
-pub type Judgement = Result<Admission, ReasonCode>;
+/// A refused login.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Denial {
+    /// Reason code for CONNACK.
+    pub reason_code: ReasonCode,
+    /// Details for operators, if there are any. The client must not get them.
+    pub cause: Option<DenialCause>,
+}
+
+/// The explanation of a refused login.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DenialCause {
+    /// A description of the failure.
+    pub reason: String,
+    /// The remedy.
+    pub advice: &'static str,
+}
+
+/// Result of a login.
+pub type Judgement = Result<Admission, Denial>;
 
 /// Authenticates clients and provides their permissions.
 pub trait Authenticator: Send + Sync + 'static {
@@ -122,6 +141,16 @@ pub trait Authenticator: Send + Sync + 'static {
     /// Permissions of a client; `None` means that everything is allowed.
     fn permissions(&self, _principal: &Principal) -> Option<Permissions> {
         None
+    }
+
+    /// Like `permissions`, if the cluster had these rules.
+    fn permissions_with(&self, _stored: Option<&Rules>, _principal: &Principal) -> Option<Permissions> {
+        None
+    }
+
+    /// The password file and the rules file of a listener, as they were loaded.
+    fn files(&self, _listener: &str) -> (Option<Arc<PasswordFile>>, Option<Arc<Rules>>) {
+        (None, None)
     }
 
     /// Whether access rules are configured.
@@ -187,7 +216,10 @@ impl Authenticator for Anonymous {
     fn login(&self, login: Login) -> Pin<Box<dyn Future<Output = Judgement> + Send + '_>> {
         let judgement = match login.username.is_some() || login.permits_anonymous {
             true => Ok(Admission::new(login.principal(None), "anonymous")),
-            false => Err(ReasonCode::NotAuthorized),
+            false => Err(Denial {
+                reason_code: ReasonCode::NotAuthorized,
+                cause: None,
+            }),
         };
         Box::pin(std::future::ready(judgement))
     }

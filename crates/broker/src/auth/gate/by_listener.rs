@@ -7,7 +7,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use access::Principal;
-use access::rules::Permissions;
+use access::password::PasswordFile;
+use access::rules::{Permissions, Rules};
 use cluster::{Clock, Cluster};
 use config::{Config, Listener, Problem};
 use futures_util::future::join_all;
@@ -118,6 +119,15 @@ impl Authenticator for Gates {
     fn permissions(&self, principal: &Principal) -> Option<Permissions> {
         self.of(principal.listener.as_deref().unwrap_or_default())
             .permissions(principal)
+    }
+
+    fn permissions_with(&self, stored: Option<&Rules>, principal: &Principal) -> Option<Permissions> {
+        self.of(principal.listener.as_deref().unwrap_or_default())
+            .permissions_with(stored, principal)
+    }
+
+    fn files(&self, listener: &str) -> (Option<Arc<PasswordFile>>, Option<Arc<Rules>>) {
+        self.of(listener).files(listener)
     }
 
     fn has_rules(&self) -> bool {

@@ -36,10 +36,7 @@ impl ScramExchange {
 
     fn process(&mut self, message: &[u8]) -> Result<Step, Refusal> {
         // This reason code is valid in both CONNACK and DISCONNECT, unlike 0x86.
-        let refusal = || Refusal {
-            reason_code: ReasonCode::NotAuthorized,
-            result: LoginResult::Refused,
-        };
+        let refusal = || Refusal::new(ReasonCode::NotAuthorized, LoginResult::Refused);
         let address = self.login.address.ip();
         // Keep the lock until the message is processed: of many proofs that arrive at once, each is
         // checked after the failures of those before it are counted.

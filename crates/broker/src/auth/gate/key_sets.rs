@@ -1,5 +1,5 @@
 //! JSON Web Key Sets fetched from `auth.jwt_keys_url`: at start, at regular intervals, and when a
-//! token has an unknown key id.
+//! token fits none of the keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,7 +92,7 @@ impl KeySets {
         self.wanted.notify_one();
     }
 
-    /// Waits for a fetch, if one is possible or running, because a token has an unknown key id.
+    /// Waits for a fetch, if one is possible or running, because a token fits no key.
     pub(super) async fn fetch_unknown_key(&self) {
         let mut fetches = self.fetches.subscribe();
         if self.clock.now_ms() < fetches.borrow_and_update().not_before_ms {
@@ -120,7 +120,8 @@ impl KeySets {
 
     async fn fetch(&self, client: &HttpClient) -> bool {
         let problem = match tokio::time::timeout(FETCH_LIMIT, client.get()).await {
-            Ok(Ok(bytes)) => match read(&bytes) {
+            Ok(Ok((status, _))) if status != 200 => Some(format!("unexpected HTTP status {status}")),
+            Ok(Ok((_, bytes))) => match read(&bytes) {
                 Ok(keys) => {
                     self.keys.store(Arc::new(keys));
                     None

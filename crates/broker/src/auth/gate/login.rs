@@ -1,21 +1,22 @@
 //! Authentication by the credentials of a CONNECT packet, with the configured methods in order.
 
 use std::hash::BuildHasher;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use access::backoff::Key;
 use access::http_auth::AuthResponse as ServiceAnswer;
 use access::jwt;
+use access::rules::Permissions;
 use config::AuthMethod;
 use mqtt_codec::ReasonCode;
 use tokio::time::Instant;
 
 use super::login_queue::LoginKeys;
 use super::policy::{Policy, Tokens};
-use super::service::ServiceError;
 use super::sources::Passwords;
-use super::{BackendVerdict, GateState, LoginResult, Refusal};
-use crate::auth::{Admission, Judgement, Login, Secret};
+use super::{BackendVerdict, GateState, LoginResult, Refusal, causes};
+use crate::auth::{Admission, Denial, DenialCause, Judgement, Login, Secret};
 
 /// Decision of one authentication method.
 enum Decision {
@@ -23,14 +24,25 @@ enum Decision {
     /// The login has no credentials for this method.
     NotMine,
     /// The method does not know the client; another one may.
-    Unknown,
+    Unknown(Option<DenialCause>),
     /// The credentials are wrong, whatever other methods would say.
-    Wrong,
+    Wrong(Option<DenialCause>),
 }
 
 impl Decision {
     fn known(admission: Admission) -> Self {
         Self::Known(Box::new(admission))
+    }
+
+    /// Admits a client with the result of reading its `acl`, if it has one.
+    fn restricted(mut admission: Admission, acl: Option<Result<Permissions, String>>) -> Self {
+        match acl.transpose() {
+            Ok(acl) => {
+                admission.principal.acl = acl.map(Arc::new);
+                Self::known(admission)
+            }
+            Err(problem) => Self::Wrong(Some(causes::acl(&problem))),
+        }
     }
 }
 
@@ -44,7 +56,11 @@ impl GateState {
             result = Err(refusal);
         }
         self.note(&login, user.as_deref(), &result);
-        result.map_err(|refusal| refusal.reason_code)
+        result.map_err(
+            |Refusal {
+                 reason_code, cause, ..
+             }| Denial { reason_code, cause },
+        )
     }
 
     async fn authenticate(&self, login: &Login) -> Result<Admission, Refusal> {
@@ -56,7 +72,7 @@ impl GateState {
             false => Vec::new(),
         };
         let policy = self.policy.load_full();
-        let (mut was_checked, mut is_denied) = (false, false);
+        let (mut was_checked, mut is_denied, mut cause) = (false, false, None);
         for method in &self.auth.order {
             let started = Instant::now();
             let decision = match method {
@@ -76,9 +92,9 @@ impl GateState {
                     return Ok(*admission);
                 }
                 Decision::NotMine => {}
-                Decision::Unknown => was_checked = true,
-                Decision::Wrong => {
-                    (was_checked, is_denied) = (true, true);
+                Decision::Unknown(why) => (was_checked, cause) = (true, cause.or(why)),
+                Decision::Wrong(why) => {
+                    (was_checked, is_denied, cause) = (true, true, cause.or(why));
                     break;
                 }
             }
@@ -97,6 +113,7 @@ impl GateState {
                 false => ReasonCode::NotAuthorized,
             },
             result: LoginResult::Refused,
+            cause,
         })
     }
 
@@ -148,7 +165,7 @@ impl GateState {
         }
         let Passwords { file, is_stored } = self.passwords(user);
         let verified = self.hashing.run(file.check(user), password.clone()).await;
-        let is_correct = verified.map_err(|_| busy())?;
+        let is_correct = verified.map_err(|_| Refusal::busy())?;
         if let (true, Some(renewals)) = (is_correct && !is_stored, &self.renewals) {
             renewals.note(&file, user, password);
         }
@@ -157,8 +174,8 @@ impl GateState {
                 mark: file.revision(user),
                 ..Admission::new(login.principal(Some(user.clone())), "password")
             }),
-            (false, true) => Decision::Wrong,
-            (false, false) => Decision::Unknown,
+            (false, true) => Decision::Wrong(None),
+            (false, false) => Decision::Unknown(None),
         })
     }
 
@@ -168,24 +185,28 @@ impl GateState {
             return Ok(Decision::NotMine);
         };
         let Ok(token) = std::str::from_utf8(&password.0) else {
-            return Ok(Decision::Unknown);
+            return Ok(Decision::Unknown(None));
         };
         Ok(match self.verify(tokens, token).await? {
             Ok(accepted) => {
                 let mut principal = login.principal(Some(accepted.user));
                 principal.groups = accepted.groups;
                 principal.claims = accepted.claims;
-                Decision::known(Admission {
+                let acl = accepted.acl.map(|acl| Permissions::from_acl(&acl, &principal));
+                let admission = Admission {
                     expires_at_ms: Some(self.to_cluster_time(accepted.expires_at)),
                     ..Admission::new(principal, "jwt")
-                })
+                };
+                Decision::restricted(admission, acl)
             }
-            Err(_) => Decision::Unknown,
+            // An ordinary password is not a malformed token.
+            Err(jwt::TokenError::Malformed) if !looks_like_token(password) => Decision::Unknown(None),
+            Err(error) => Decision::Unknown(Some(causes::token(error))),
         })
     }
 
-    /// Verifies a token with the keys from files, then with fetched keys, and fetches again if its
-    /// key is unknown.
+    /// Verifies a token with the keys from files, then with fetched keys, and fetches again if none
+    /// fits. Some issuers replace a key without a new key id.
     async fn verify(
         &self,
         tokens: &Tokens,
@@ -202,13 +223,16 @@ impl GateState {
             return Ok(verified);
         };
         let verified = by(&fetched.keys());
-        if !matches!(verified, Err(jwt::TokenError::NoKey)) {
+        if !matches!(verified, Err(jwt::TokenError::NoKey | jwt::TokenError::Signature)) {
             return Ok(verified);
         }
         fetched.fetch_unknown_key().await;
         match fetched.are_known() {
             true => Ok(by(&fetched.keys())),
-            false => Err(unavailable()),
+            false => Err(Refusal::new(
+                ReasonCode::ServerUnavailable,
+                LoginResult::Unavailable,
+            )),
         }
     }
 
@@ -221,18 +245,21 @@ impl GateState {
         if !has_credentials && login.certificate.is_none() {
             return Ok(Decision::NotMine);
         }
-        Ok(match service.ask(client, login).await.map_err(service_refusal)? {
+        Ok(match service.ask(client, login).await? {
             ServiceAnswer::Allow(allowed) => {
                 let mut principal = login.principal(allowed.user.or_else(|| login.username.clone()));
                 principal.groups = allowed.groups;
                 principal.claims = allowed.claims;
-                Decision::known(Admission {
+                let acl = allowed.acl.map(|acl| Permissions::from_acl(&acl, &principal));
+                let admission = Admission {
                     expires_at_ms: allowed.expires_at_ms,
                     ..Admission::new(principal, "http")
-                })
+                };
+                Decision::restricted(admission, acl)
             }
-            ServiceAnswer::Deny => Decision::Wrong,
-            ServiceAnswer::Ignore if has_credentials => Decision::Unknown,
+            ServiceAnswer::Deny => Decision::Wrong(None),
+            ServiceAnswer::Refuse(reason) => Decision::Wrong(Some(causes::service_refusal(&reason))),
+            ServiceAnswer::Ignore if has_credentials => Decision::Unknown(None),
             ServiceAnswer::Ignore => Decision::NotMine,
         })
     }
@@ -241,35 +268,12 @@ impl GateState {
         let verdict = match decision {
             Ok(Decision::NotMine) => return,
             Ok(Decision::Known(_)) => BackendVerdict::Allow,
-            Ok(Decision::Wrong) => BackendVerdict::Deny,
-            Ok(Decision::Unknown) => BackendVerdict::Ignore,
+            Ok(Decision::Wrong(_)) => BackendVerdict::Deny,
+            Ok(Decision::Unknown(_)) => BackendVerdict::Ignore,
             Err(_) => BackendVerdict::Unavailable,
         };
         self.metrics.verdicts[method as usize][verdict as usize].increment(1);
         self.metrics.durations[method as usize].record(started.elapsed());
-    }
-}
-
-/// The method cannot decide; the client may try again.
-fn unavailable() -> Refusal {
-    Refusal {
-        reason_code: ReasonCode::ServerUnavailable,
-        result: LoginResult::Unavailable,
-    }
-}
-
-/// Too many logins are waiting; the client may try again.
-fn busy() -> Refusal {
-    Refusal {
-        reason_code: ReasonCode::ServerBusy,
-        result: LoginResult::Busy,
-    }
-}
-
-fn service_refusal(why: ServiceError) -> Refusal {
-    match why {
-        ServiceError::Busy => busy(),
-        ServiceError::Unavailable => unavailable(),
     }
 }
 

@@ -2,6 +2,7 @@
 //! method cannot reach a decision, the client is refused.
 
 mod by_listener;
+mod causes;
 mod exchange;
 mod hashing;
 mod key_sets;
@@ -21,7 +22,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use access::backoff::BackoffPolicy;
-use access::rules::Permissions;
+use access::password::PasswordFile;
+use access::rules::{Permissions, Rules};
 use access::{ClientIdRule, Principal, scram};
 use arc_swap::ArcSwap;
 use cluster::{Clock, Cluster};
@@ -31,7 +33,7 @@ use mqtt_codec::ReasonCode;
 use mqtt_topic::TopicName;
 use tracing::info;
 
-use crate::auth::{Admission, Authenticator, Exchange, Judgement, Login};
+use crate::auth::{Admission, Authenticator, DenialCause, Exchange, Judgement, Login};
 use crate::limits::log_limit::LogLimit;
 use exchange::ScramExchange;
 use hashing::Hashing;
@@ -86,6 +88,23 @@ struct GateState {
 struct Refusal {
     reason_code: ReasonCode,
     result: LoginResult,
+    /// Details for operators.
+    cause: Option<DenialCause>,
+}
+
+impl Refusal {
+    fn new(reason_code: ReasonCode, result: LoginResult) -> Self {
+        Self {
+            reason_code,
+            result,
+            cause: None,
+        }
+    }
+
+    /// Too many logins are waiting; the client may try again.
+    fn busy() -> Self {
+        Self::new(ReasonCode::ServerBusy, LoginResult::Busy)
+    }
 }
 
 /// Result of a login, as in the metric's label `result`.
@@ -245,16 +264,29 @@ impl Authenticator for Gate {
         self.inner.stored.attach(cluster);
     }
 
+    fn files(&self, _listener: &str) -> (Option<Arc<PasswordFile>>, Option<Arc<Rules>>) {
+        let policy = self.inner.policy.load();
+        (policy.passwords.clone(), policy.rules.clone())
+    }
+
     fn permissions(&self, principal: &Principal) -> Option<Permissions> {
+        self.permissions_with(self.inner.stored_rules().as_deref(), principal)
+    }
+
+    fn permissions_with(&self, stored: Option<&Rules>, principal: &Principal) -> Option<Permissions> {
         let (policy, principal) = (self.inner.policy.load(), self.inner.with_stored_groups(principal));
         let by_file = policy.rules.as_ref().map(|rules| rules.permissions(&principal));
-        let Some(stored) = self.inner.stored_rules() else {
-            return by_file;
+        let by_rules = match stored.filter(|_| self.inner.scope.rules) {
+            Some(stored) => Some(Permissions::joined(
+                stored.permissions(&principal),
+                by_file.unwrap_or_default(),
+            )),
+            None => by_file,
         };
-        Some(Permissions::joined(
-            stored.permissions(&principal),
-            by_file.unwrap_or_default(),
-        ))
+        match &principal.acl {
+            Some(acl) => Some(acl.followed_by(by_rules)),
+            None => by_rules,
+        }
     }
 
     fn has_rules(&self) -> bool {
@@ -263,7 +295,7 @@ impl Authenticator for Gate {
 
     fn might_publish(&self, principal: &Principal, topic: &TopicName) -> bool {
         let (policy, principal) = (self.inner.policy.load(), self.inner.with_stored_groups(principal));
-        match (self.inner.stored_rules().as_deref(), policy.rules.as_ref()) {
+        match (self.inner.stored_rules().as_deref(), policy.rules.as_deref()) {
             (Some(stored), Some(file)) => stored
                 .might_allow(&principal, topic)
                 .unwrap_or_else(|| file.might_publish(&principal, topic)),
@@ -337,10 +369,10 @@ impl GateState {
         };
         match is_permitted {
             true => Ok(()),
-            false => Err(Refusal {
-                reason_code: ReasonCode::ClientIdentifierNotValid,
-                result: LoginResult::Refused,
-            }),
+            false => Err(Refusal::new(
+                ReasonCode::ClientIdentifierNotValid,
+                LoginResult::Refused,
+            )),
         }
     }
 
@@ -358,18 +390,16 @@ impl GateState {
                 listener,
                 ..
             } = login;
+            let reason = refusal.cause.as_ref().map(|cause| &*cause.reason);
             info!(target: "audit", event = "login refused", result = outcome.as_str(), reason_code = ?refusal.reason_code,
-                ?client_id, user = ?user.unwrap_or_default(), %address, %listener, left_out);
+                ?client_id, user = ?user.unwrap_or_default(), %address, %listener, reason, left_out);
         }
     }
 }
 
 impl From<TooSoon> for Refusal {
     fn from(_: TooSoon) -> Self {
-        Self {
-            reason_code: ReasonCode::ConnectionRateExceeded,
-            result: LoginResult::BackedOff,
-        }
+        Self::new(ReasonCode::ConnectionRateExceeded, LoginResult::BackedOff)
     }
 }
 

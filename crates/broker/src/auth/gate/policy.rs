@@ -14,7 +14,7 @@ use crate::auth::http_client::HttpClient;
 pub(super) struct Policy {
     pub(super) passwords: Option<Arc<PasswordFile>>,
     pub(super) tokens: Option<Tokens>,
-    pub(super) rules: Option<Rules>,
+    pub(super) rules: Option<Arc<Rules>>,
     /// HTTP clients for `auth.http.url` and `auth.jwt_keys_url`.
     pub(super) service: Option<HttpClient>,
     pub(super) key_sets: Option<HttpClient>,
@@ -61,7 +61,7 @@ impl Policy {
         Ok(Self {
             passwords: passwords.map(Arc::new),
             tokens,
-            rules,
+            rules: rules.map(Arc::new),
             service,
             key_sets,
         })

@@ -2,10 +2,12 @@
 //! breaker.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use access::http_auth::{
-    AuthRequest, AuthResponse, CertificateNames, CircuitBreaker, RESPONSE_BYTES_MAX, ResponseCache,
+    AuthRequest, AuthResponse, CertificateNames, CircuitBreaker, RESPONSE_BYTES_MAX, Received, ResponseCache,
+    ResponseError,
 };
 use bytes::Bytes;
 use cluster::Clock;
@@ -17,16 +19,23 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::auth::Login;
-use crate::auth::http_client::HttpClient;
+use crate::auth::http_client::{HttpClient, HttpError};
 
 /// Reason why the service gave no answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum ServiceError {
     /// All request slots were in use until the timeout. No request was sent, so this says nothing
     /// about the service.
+    #[error("all of auth.http.requests_max are in use")]
     Busy,
-    /// The request failed, or the circuit breaker is open.
-    Unavailable,
+    #[error("no requests are sent during auth.http.pause, after repeated failures")]
+    Paused,
+    #[error("no response within auth.http.timeout")]
+    Timeout,
+    #[error(transparent)]
+    Request(#[from] HttpError),
+    #[error(transparent)]
+    Response(#[from] ResponseError),
 }
 
 /// State of the service. The HTTP client is in `Policy`, since a reload replaces it.
@@ -35,6 +44,8 @@ pub(super) struct Service {
     protocols: HashMap<String, Protocol>,
     cache: Mutex<ResponseCache>,
     breaker: Mutex<CircuitBreaker>,
+    /// Hashes user names for the circuit breaker.
+    hasher: RandomState,
     request_slots: Arc<Semaphore>,
     clock: Arc<dyn Clock>,
     from_cache: Counter,
@@ -62,6 +73,7 @@ impl Service {
                 .collect(),
             cache: Mutex::new(cache),
             breaker: Mutex::new(breaker),
+            hasher: RandomState::new(),
             request_slots: Arc::new(Semaphore::new(settings.requests_max as usize)),
             clock,
             from_cache: from_cache.clone(),
@@ -104,7 +116,7 @@ impl Service {
             (key, now_ms)
         };
         if self.breaker.lock().is_open(now_ms) {
-            return Err(ServiceError::Unavailable);
+            return Err(ServiceError::Paused);
         }
         let slot = timeout(
             self.settings.timeout.get(),
@@ -114,17 +126,22 @@ impl Service {
             return Err(ServiceError::Busy);
         };
         if !self.breaker.lock().may_ask(self.clock.now_ms()) {
-            return Err(ServiceError::Unavailable);
+            return Err(ServiceError::Paused);
         }
         let (service, client) = (Arc::clone(self), client.clone());
+        let user = self.hasher.hash_one(&login.username);
         let response = tokio::spawn(async move {
-            let answer = service.fetch(&client, request_body.into()).await?;
+            let answer = service.fetch(&client, &request_body.into()).await;
+            service.record(answer.as_ref().err(), user);
+            let answer = answer?;
             drop(slot);
             let now_ms = service.clock.now_ms();
             service.cache.lock().put(key, answer.clone(), now_ms);
             Ok(answer)
         });
-        response.await.unwrap_or(Err(ServiceError::Unavailable))
+        response
+            .await
+            .unwrap_or_else(|error| Err(HttpError::Failed(error.to_string()).into()))
     }
 
     /// The request body; `None` if the password is not valid UTF-8, which JSON cannot represent.
@@ -147,29 +164,40 @@ impl Service {
 
     /// Sends a request with the full timeout, however long it waited for a slot. A shorter time
     /// would count against the service.
-    async fn fetch(&self, client: &HttpClient, request_body: Bytes) -> Result<AuthResponse, ServiceError> {
-        let response = timeout(self.settings.timeout.get(), async {
-            let answer = client
-                .post(request_body)
-                .await
-                .map_err(|error| error.to_string())?;
-            AuthResponse::parse(&answer, self.clock.now_ms()).map_err(|error| error.to_string())
-        });
-        let problem = match response.await {
-            Ok(Ok(answer)) => {
-                if self.breaker.lock().succeeded() {
+    async fn fetch(&self, client: &HttpClient, request_body: &Bytes) -> Result<AuthResponse, ServiceError> {
+        let response = timeout(self.settings.timeout.get(), client.post(request_body)).await;
+        let (status, body) = response.map_err(|_| ServiceError::Timeout)??;
+        let received = Received {
+            cluster_ms: self.clock.now_ms(),
+            wall_ms: self.clock.wall_ms(),
+        };
+        Ok(AuthResponse::parse(status.as_u16(), &body, received)?)
+    }
+
+    /// Tells the circuit breaker how a request for a user has ended.
+    fn record(&self, error: Option<&ServiceError>, user: u64) {
+        let (mut breaker, now_ms) = (self.breaker.lock(), self.clock.now_ms());
+        let problem = match error {
+            // A rate limit may concern a single user, and shows that the service runs.
+            None | Some(ServiceError::Response(ResponseError::Throttled)) => {
+                if breaker.succeeded() {
                     info!("the auth.http service is available again");
                 }
-                return Ok(answer);
+                return;
             }
-            Ok(Err(problem)) => problem,
-            Err(_) => "no response within auth.http.timeout".to_owned(),
+            Some(problem) => problem,
         };
-        if self.breaker.lock().failed(self.clock.now_ms()) {
-            warn!(problem, pause = %self.settings.pause,
+        let has_opened = match problem {
+            ServiceError::Response(ResponseError::Invalid | ResponseError::Status(_))
+            | ServiceError::Request(HttpError::Redirect(_) | HttpError::Body) => {
+                breaker.failed_for(user, now_ms)
+            }
+            _ => breaker.failed(now_ms),
+        };
+        if has_opened {
+            warn!(%problem, pause = %self.settings.pause,
                 "the auth.http service is failing: sending no requests during the pause, and refusing \
                  clients that depend on it");
         }
-        Err(ServiceError::Unavailable)
     }
 }

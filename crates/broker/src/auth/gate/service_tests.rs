@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 
-use super::tests::{World, from, login};
+use super::tests::{Judge, World, from, login};
 use super::*;
 use crate::auth::Secret;
 
@@ -21,6 +21,13 @@ use crate::auth::Secret;
 enum Reply {
     Answer(&'static str),
     Status(u16),
+    /// These bytes. The connection stays open.
+    Raw(&'static str),
+    /// These bytes, and the end of the connection.
+    Last(&'static str),
+    /// Allows the first request of a connection. The second one gets these bytes and the end of the
+    /// connection, as if it had crossed the server's idle timeout.
+    Stale(&'static str),
     /// No response at all.
     Silence,
     /// This body, once notified.
@@ -87,7 +94,7 @@ impl Server {
 
 async fn serve(mut stream: TcpStream, reply: Arc<Mutex<Reply>>, requests: Arc<Mutex<Vec<String>>>) {
     let mut input = Vec::new();
-    loop {
+    for number in 1.. {
         let Some(body) = request(&mut stream, &mut input).await else {
             return;
         };
@@ -96,6 +103,14 @@ async fn serve(mut stream: TcpStream, reply: Arc<Mutex<Reply>>, requests: Arc<Mu
         let (status, body) = match reply {
             Reply::Answer(body) => (200, body),
             Reply::Status(status) => (status, ""),
+            Reply::Stale(_) if number == 1 => (200, r#"{"result":"allow"}"#),
+            Reply::Last(bytes) | Reply::Stale(bytes) => {
+                return stream.write_all(bytes.as_bytes()).await.unwrap();
+            }
+            Reply::Raw(bytes) => {
+                stream.write_all(bytes.as_bytes()).await.unwrap();
+                continue;
+            }
             Reply::Silence => std::future::pending().await,
             Reply::Later(body, time) => {
                 time.notified().await;
@@ -160,7 +175,7 @@ async fn service_is_asked_about_users_not_in_the_password_file() {
     );
     assert_eq!(server.count(), 0);
     let admission = gate
-        .login(from("10.0.0.1", Some(("carl", "pass \"word\""))))
+        .judge(from("10.0.0.1", Some(("carl", "pass \"word\""))))
         .await
         .unwrap();
     assert_eq!(
@@ -174,7 +189,7 @@ async fn service_is_asked_about_users_not_in_the_password_file() {
         r#"{"client_id":"c-1","user":"carl","password":"pass \"word\"","address":"10.0.0.1","listener":"mqtt","protocol":"tcp"}"#
     );
     server.set_reply(Reply::Answer(r#"{"result":"allow","expires_in_s":60}"#));
-    let admission = gate.login(from("10.0.0.1", Some(("dora", "x")))).await.unwrap();
+    let admission = gate.judge(from("10.0.0.1", Some(("dora", "x")))).await.unwrap();
     assert_eq!(
         admission.principal.user.as_deref(),
         Some("dora"),
@@ -186,7 +201,7 @@ async fn service_is_asked_about_users_not_in_the_password_file() {
     // The service is not asked about clients without credentials.
     let requests = server.count();
     assert_eq!(
-        gate.login(from("10.0.0.1", None)).await,
+        gate.judge(from("10.0.0.1", None)).await,
         Err(ReasonCode::NotAuthorized)
     );
     assert_eq!(server.count(), requests);
@@ -244,7 +259,7 @@ async fn failing_service_is_paused_and_clients_are_refused() {
     let gate = world.gate();
     assert_eq!(login(&gate, "anna", "secret").await, UNAVAILABLE);
     server.set_reply(Reply::Answer("it is fine"));
-    assert_eq!(login(&gate, "anna", "secret").await, UNAVAILABLE);
+    assert_eq!(login(&gate, "bob", "pencil").await, UNAVAILABLE);
     assert_eq!(server.count(), 2);
     server.set_reply(Reply::Answer(r#"{"result":"allow"}"#));
     assert_eq!(login(&gate, "anna", "secret").await, UNAVAILABLE);
@@ -253,6 +268,104 @@ async fn failing_service_is_paused_and_clients_are_refused() {
     assert_eq!(login(&gate, "anna", "secret").await, accepted("anna"));
     assert_eq!(login(&gate, "carl", "x").await, accepted("carl"));
     assert_eq!(server.count(), 4);
+}
+
+#[tokio::test]
+async fn answers_about_one_user_do_not_lock_out_others() {
+    let redirect = "HTTP/1.1 302 Found\r\nLocation: /login?secret\r\nContent-Length: 0\r\n\r\n";
+    let cut_off = "HTTP/1.1 401 Unauthorized\r\nContent-Length: 99\r\n\r\n<html>";
+    let invalid_acl = r#"{"result":"allow","acl":[{"ipaddr":"10.0.0.0/8"}]}"#;
+    let (wrong, unavailable) = (ReasonCode::BadUserNameOrPassword, ReasonCode::ServerUnavailable);
+    for (reply, reason_code, reason) in [
+        (Reply::Status(401), wrong, "status 401"),
+        (Reply::Status(403), wrong, "status 403"),
+        (Reply::Status(404), wrong, "status 404"),
+        (Reply::Raw("HTTP/1.1 204 No Content\r\n\r\n"), wrong, "status 204"),
+        (Reply::Last(cut_off), wrong, "status 401"),
+        (Reply::Answer(invalid_acl), wrong, "\"ipaddr\" is not supported"),
+        (Reply::Status(429), ReasonCode::ServerBusy, "status 429"),
+        (Reply::Status(500), unavailable, "status 500"),
+        (Reply::Answer("no"), unavailable, "in JSON"),
+        (Reply::Raw(redirect), unavailable, "redirect to \"/login\""),
+    ] {
+        let server = Server::start(reply).await;
+        let gate = server.world().gate();
+        for attempt in 0..6 {
+            let password = attempt.to_string();
+            let denial = gate
+                .login(from("10.0.0.1", Some(("eve", &password))))
+                .await
+                .unwrap_err();
+            let cause = denial.cause.unwrap();
+            assert!(
+                denial.reason_code == reason_code && cause.reason.contains(reason),
+                "{cause:?}"
+            );
+        }
+        server.set_reply(Reply::Answer(r#"{"result":"allow"}"#));
+        assert_eq!(login(&gate, "carl", "x").await, accepted("carl"), "{reason}");
+    }
+}
+
+#[tokio::test]
+async fn refusals_of_many_users_do_not_open_the_circuit_but_an_outage_does() {
+    for (status, expected) in [
+        (401, accepted("carl")),
+        (429, accepted("carl")),
+        (503, UNAVAILABLE),
+    ] {
+        let server = Server::start(Reply::Status(status)).await;
+        let gate = server.world().gate();
+        for number in 0..5 {
+            assert!(login(&gate, &format!("user-{number}"), "x").await.is_err());
+        }
+        server.set_reply(Reply::Answer(r#"{"result":"allow"}"#));
+        assert_eq!(login(&gate, "carl", "x").await, expected, "{status}");
+    }
+}
+
+#[tokio::test]
+async fn every_framing_and_end_of_a_connection_is_understood() {
+    for reply in [
+        Reply::Raw(
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\na\r\n{\"result\":\r\n8;x=y\r\n\"allow\"}\r\n0\r\nA: b\r\n\r\n",
+        ),
+        Reply::Raw(
+            "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 200\r\ncontent-length: 18\r\n\r\n{\"result\":\"allow\"}",
+        ),
+        Reply::Last("HTTP/1.0 200 OK\r\n\r\n{\"result\":\"allow\"}"),
+        Reply::Last(
+            "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 18\r\n\r\n{\"result\":\"allow\"}",
+        ),
+        Reply::Last("HTTP/1.1 200 OK\r\nContent-Length: 18\r\n\r\n{\"result\":\"allow\"}"),
+        Reply::Stale(""),
+        Reply::Stale("HTTP/1.1 408 Request Time-out\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"),
+    ] {
+        let is_stale = matches!(reply, Reply::Stale(_));
+        let server = Server::start(reply).await;
+        let gate = server.world().gate();
+        for user in ["carl", "dora", "emil", "fritz"] {
+            assert_eq!(login(&gate, user, "x").await, accepted(user));
+        }
+        assert!(!is_stale || server.count() > 4, "a request was repeated");
+    }
+}
+
+#[tokio::test]
+async fn cached_answers_keep_their_acl_and_end_with_their_expiry() {
+    let answer = r#"{"result":"allow","expire_at":1030,"acl":{"pub":["own/${username}"]}}"#;
+    let server = Server::start(Reply::Answer(answer)).await;
+    let world = server.world();
+    let gate = world.gate();
+    for _ in 0..2 {
+        let admission = gate.judge(from("10.0.0.1", Some(("carl", "x")))).await.unwrap();
+        assert_eq!((admission.expires_at_ms, server.count()), (Some(1_030_000), 1));
+        let permissions = gate.permissions(&admission.principal).unwrap();
+        let may = |topic: &str| permissions.may_publish(&TopicName::parse(topic.into()).unwrap());
+        assert!(may("own/carl") && !may("own/dora"));
+        world.pass_ms(15_000);
+    }
+    assert_eq!((login(&gate, "carl", "x").await, server.count()), (WRONG, 2));
 }
 
 #[tokio::test]
@@ -294,7 +407,7 @@ async fn one_address_cannot_occupy_all_request_slots() {
     let strangers: Vec<_> = (0..20)
         .map(|number| {
             let (gate, user) = (gate.clone(), format!("user-{number}"));
-            tokio::spawn(async move { gate.login(from("10.0.0.9", Some((&user, "x")))).await })
+            tokio::spawn(async move { gate.judge(from("10.0.0.9", Some((&user, "x")))).await })
         })
         .collect();
     server.requests(2).await;
@@ -318,10 +431,10 @@ async fn denied_client_is_not_accepted_as_anonymous() {
         login.certificate = Some(Arc::new(access::Certificate::from_proxy("device-7")));
         login
     };
-    assert_eq!(gate.login(shown()).await, Err(ReasonCode::BadUserNameOrPassword));
+    assert_eq!(gate.judge(shown()).await, Err(ReasonCode::BadUserNameOrPassword));
     gate.reload().unwrap();
     server.set_reply(Reply::Answer(r#"{"result":"ignore"}"#));
-    assert_eq!(gate.login(shown()).await.unwrap().by, "anonymous");
+    assert_eq!(gate.judge(shown()).await.unwrap().by, "anonymous");
 }
 
 #[tokio::test]
@@ -384,12 +497,12 @@ async fn keys_are_fetched_at_start_and_for_unknown_key_ids_at_a_limited_rate() {
     };
     // Without keys, a token cannot be verified.
     assert_eq!(
-        gate.login(with_token(KID_ONE)).await,
+        gate.judge(with_token(KID_ONE)).await,
         Err(ReasonCode::ServerUnavailable)
     );
     assert_eq!(server.count(), 1, "the login waits for the first fetch");
     assert_eq!(
-        gate.login(with_token(KID_ONE)).await,
+        gate.judge(with_token(KID_ONE)).await,
         Err(ReasonCode::ServerUnavailable)
     );
     assert_eq!(server.count(), 1, "no second fetch within ten seconds");
@@ -430,14 +543,12 @@ async fn tokens_are_verified_with_fetched_keys() {
     world.config.auth.jwt_algorithms = vec![JwtAlgorithm::Es256];
     let gate = world.gate();
     let upkeep = tokio::spawn(gate.upkeep());
-    // A wrong signature is refused at once. For an unknown key id, the keys are fetched again
-    // first.
     assert_eq!(
-        gate.login(with_token(KID_TWO)).await,
+        gate.judge(with_token(KID_TWO)).await,
         Err(ReasonCode::BadUserNameOrPassword)
     );
     assert_eq!(
-        gate.login(with_token(KID_ONE)).await,
+        gate.judge(with_token(KID_ONE)).await,
         Err(ReasonCode::BadUserNameOrPassword)
     );
     assert_eq!(login(&gate, "anna", "secret").await, accepted("anna"));

@@ -16,7 +16,7 @@ use super::GateState;
 pub(super) struct StoredScope {
     users: bool,
     passwords: bool,
-    rules: bool,
+    pub(super) rules: bool,
     /// Listeners with `allow_anonymous = true`.
     open_listeners: Vec<String>,
 }

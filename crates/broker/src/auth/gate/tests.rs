@@ -80,6 +80,17 @@ impl World {
     }
 }
 
+/// Logins whose refusals are reduced to what the client learns.
+pub(super) trait Judge {
+    fn judge(&self, login: Login) -> impl Future<Output = Result<Admission, ReasonCode>> + Send;
+}
+
+impl<A: Authenticator> Judge for A {
+    async fn judge(&self, login: Login) -> Result<Admission, ReasonCode> {
+        self.login(login).await.map_err(|denial| denial.reason_code)
+    }
+}
+
 pub(super) fn from(address: &str, credentials: Option<(&str, &str)>) -> Login {
     Login {
         address: SocketAddr::new(address.parse().unwrap(), 1),
@@ -93,7 +104,7 @@ pub(super) fn from(address: &str, credentials: Option<(&str, &str)>) -> Login {
 }
 
 pub(super) async fn login(gate: &Gate, user: &str, password: &str) -> Result<Option<String>, ReasonCode> {
-    let judged = gate.login(from("10.0.0.1", Some((user, password)))).await;
+    let judged = gate.judge(from("10.0.0.1", Some((user, password)))).await;
     judged.map(|admission| admission.principal.user)
 }
 
@@ -113,9 +124,9 @@ async fn only_correct_passwords_are_accepted() {
         assert_eq!(refused, Err(ReasonCode::BadUserNameOrPassword), "{user}");
     }
     let mut nameless = from("10.0.0.1", None);
-    assert_eq!(gate.login(nameless.clone()).await, Err(ReasonCode::NotAuthorized));
+    assert_eq!(gate.judge(nameless.clone()).await, Err(ReasonCode::NotAuthorized));
     nameless.permits_anonymous = true;
-    assert_eq!(gate.login(nameless).await.unwrap().by, "anonymous");
+    assert_eq!(gate.judge(nameless).await.unwrap().by, "anonymous");
 }
 
 #[tokio::test]
@@ -124,13 +135,13 @@ async fn user_names_are_checked_even_if_anonymous_clients_are_allowed() {
     let mut wrong = from("10.0.0.1", Some(("anna", "wrong")));
     wrong.permits_anonymous = true;
     assert_eq!(
-        world.gate().login(wrong).await,
+        world.gate().judge(wrong).await,
         Err(ReasonCode::BadUserNameOrPassword)
     );
     let mut without_password = from("10.0.0.1", Some(("anna", "")));
     without_password.permits_anonymous = true;
     without_password.password = None;
-    let refused = world.gate().login(without_password).await;
+    let refused = world.gate().judge(without_password).await;
     assert_eq!(refused, Err(ReasonCode::BadUserNameOrPassword));
 }
 
@@ -140,11 +151,11 @@ async fn unverifiable_user_name_is_ignored() {
     world.config.auth.password_file = None;
     let mut claimed = from("10.0.0.1", Some(("admin", "x")));
     assert_eq!(
-        world.gate().login(claimed.clone()).await,
+        world.gate().judge(claimed.clone()).await,
         Err(ReasonCode::NotAuthorized)
     );
     claimed.permits_anonymous = true;
-    let admission = world.gate().login(claimed).await.unwrap();
+    let admission = world.gate().judge(claimed).await.unwrap();
     assert_eq!(admission.principal.user, None);
 }
 
@@ -167,7 +178,7 @@ async fn failures_delay_a_user_at_an_address_until_a_success() {
         login(&gate, "bob", "pencil").await.is_ok(),
         "another user at the same address"
     );
-    let elsewhere = gate.login(from("10.0.0.2", Some(("anna", "secret"))));
+    let elsewhere = gate.judge(from("10.0.0.2", Some(("anna", "secret"))));
     assert!(elsewhere.await.is_ok(), "the same user at another address");
     world.pass_ms(1_000);
     assert!(login(&gate, "anna", "secret").await.is_ok());
@@ -238,7 +249,7 @@ async fn guessing_from_many_addresses_does_not_lock_out_the_user() {
 
 /// Runs many logins at once, and counts those accepted, refused, and delayed by the back-off.
 async fn burst(gate: &Gate, logins: impl Iterator<Item = Login>) -> [usize; 3] {
-    let judged = futures_util::future::join_all(logins.map(|login| gate.login(login))).await;
+    let judged = futures_util::future::join_all(logins.map(|login| gate.judge(login))).await;
     let mut counts = [0; 3];
     for result in judged {
         let place = match result {
@@ -353,13 +364,13 @@ async fn certificate_login_does_not_reset_failures_of_a_user() {
     assert!(login(&gate, "anna", "wrong").await.is_err());
     let mut shown = from("10.0.0.1", Some(("bob", "whatever")));
     shown.certificate = Some(Arc::new(Certificate::from_proxy("device-7")));
-    let admission = gate.login(shown.clone()).await.unwrap();
+    let admission = gate.judge(shown.clone()).await.unwrap();
     assert_eq!(
         (admission.principal.user.as_deref(), admission.by),
         (Some("device-7"), "certificate")
     );
     shown.username = Some("anna".to_owned());
-    assert_eq!(gate.login(shown).await, Err(ReasonCode::ConnectionRateExceeded));
+    assert_eq!(gate.judge(shown).await, Err(ReasonCode::ConnectionRateExceeded));
     assert_eq!(
         login(&gate, "anna", "secret").await,
         Err(ReasonCode::ConnectionRateExceeded)
@@ -377,7 +388,7 @@ async fn client_ids_can_be_bound_to_users() {
     );
     let mut own = from("10.0.0.1", Some(("anna", "secret")));
     own.client_id = "anna-1".to_owned();
-    assert!(gate.login(own).await.is_ok());
+    assert!(gate.judge(own).await.is_ok());
 }
 
 #[tokio::test]
@@ -396,7 +407,7 @@ async fn client_id_prefix_is_reserved_for_the_longest_matching_user() {
     ] {
         let mut login = from("10.0.0.1", Some((user, password)));
         login.client_id = client_id.to_owned();
-        assert_eq!(gate.login(login).await.err(), expected, "{user} {client_id}");
+        assert_eq!(gate.judge(login).await.err(), expected, "{user} {client_id}");
     }
 }
 
@@ -422,7 +433,7 @@ async fn certificate_binds_the_client_id_for_every_method() {
         login.permits_anonymous = true;
         login.certificate = certificate;
         login.client_id = client_id.to_owned();
-        let said = gate.login(login).await.err();
+        let said = gate.judge(login).await.err();
         assert_eq!(said, expected, "{user:?} {client_id}");
     }
 }
@@ -465,7 +476,7 @@ async fn invalid_token_delays_neither_the_user_nor_the_address() {
         "another login from the same address"
     );
     assert!(
-        gate.login(from("10.0.0.2", Some(("anna", "secret"))))
+        gate.judge(from("10.0.0.2", Some(("anna", "secret"))))
             .await
             .is_ok()
     );
@@ -501,7 +512,7 @@ async fn reload_applies_all_files_or_none() {
     world.config.access.rules = Some(world.write("rules", "allow all a/#"));
     let gate = world.gate();
     let admission = gate
-        .login(from("10.0.0.1", Some(("anna", "secret"))))
+        .judge(from("10.0.0.1", Some(("anna", "secret"))))
         .await
         .unwrap();
     let generation = gate.generation();
@@ -586,10 +597,10 @@ fn at(listener: &str, user: &str, password: &str) -> Login {
 async fn listener_with_own_users_accepts_only_those() {
     let mut world = World::new();
     let gates = with_own_listener(&mut world);
-    let anna = gates.login(at("mqtt", "anna", "secret")).await.unwrap();
-    let dora = gates.login(at("guests", "dora", "door")).await.unwrap();
+    let anna = gates.judge(at("mqtt", "anna", "secret")).await.unwrap();
+    let dora = gates.judge(at("guests", "dora", "door")).await.unwrap();
     for (listener, user, password) in [("guests", "anna", "secret"), ("mqtt", "dora", "door")] {
-        let refused = gates.login(at(listener, user, password)).await;
+        let refused = gates.judge(at(listener, user, password)).await;
         assert_eq!(refused, Err(ReasonCode::BadUserNameOrPassword), "{user}");
     }
     assert!(gates.permissions(&anna.principal).is_none());
@@ -606,10 +617,10 @@ async fn mistake_in_one_listeners_file_blocks_the_whole_reload() {
     world.write("users", "");
     world.write("guest-rules", "allow everything\n");
     assert!(gates.reload().is_err());
-    assert!(gates.login(at("mqtt", "anna", "secret")).await.is_ok());
+    assert!(gates.judge(at("mqtt", "anna", "secret")).await.is_ok());
     world.write("guest-rules", "allow all #\n");
     gates.reload().unwrap();
-    assert!(gates.login(at("mqtt", "anna", "secret")).await.is_err());
+    assert!(gates.judge(at("mqtt", "anna", "secret")).await.is_err());
     let problems = file_problems(&Config {
         listeners: vec![Listener {
             rules: Some("nowhere".into()),

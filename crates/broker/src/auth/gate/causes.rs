@@ -1,0 +1,67 @@
+//! Explains refused tokens and answers of the authentication service to operators. Clients get only
+//! the reason code.
+
+use access::http_auth::ResponseError;
+use access::jwt::TokenError;
+use mqtt_codec::ReasonCode;
+
+use super::service::ServiceError;
+use super::{LoginResult, Refusal};
+use crate::auth::DenialCause;
+
+/// Maximum length of a reason that quotes a part of a token or of a response.
+const REASON_CHARS_MAX: usize = 300;
+
+fn login(reason: &str, advice: &'static str) -> DenialCause {
+    let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
+    DenialCause { reason, advice }
+}
+
+pub(super) fn token(error: TokenError) -> DenialCause {
+    let advice = match error {
+        TokenError::Malformed => "send the signed token alone as the password",
+        TokenError::Algorithm => "compare the token's `alg` with auth.jwt_algorithms",
+        TokenError::NoKey | TokenError::Signature => {
+            "check that auth.jwt_keys or auth.jwt_keys_url has the issuer's current key for the token's `kid` and `alg`"
+        }
+        TokenError::Expired => "let the client get a new token before it reconnects, and check the clocks",
+        TokenError::NotYet => "check the clocks of issuer and node, or raise auth.jwt_leeway",
+        TokenError::Times => "let the issuer set `exp` in seconds since 1970",
+        TokenError::User => "set auth.jwt_user_claim to a claim that has the user name as a string",
+        TokenError::Issuer => "compare the token's `iss` with auth.jwt_issuer, including a final slash",
+        TokenError::Audience => "compare the token's `aud` with auth.jwt_audience",
+        TokenError::TooLarge => "let the issuer leave out claims",
+    };
+    login(&error.to_string(), advice)
+}
+
+pub(super) fn acl(problem: &str) -> DenialCause {
+    let advice = "correct the `acl` in the token or in the answer of the authentication service";
+    login(&format!("the client's acl cannot be enforced: {problem}"), advice)
+}
+
+pub(super) fn service_refusal(reason: &str) -> DenialCause {
+    let advice = "check the client's credentials, auth.http.url, and the service's answer for this client";
+    login(
+        &format!("refused by the answer of the authentication service: {reason}"),
+        advice,
+    )
+}
+
+impl From<ServiceError> for Refusal {
+    fn from(error: ServiceError) -> Self {
+        let refusal = match error {
+            ServiceError::Busy => return Self::busy(),
+            ServiceError::Response(ResponseError::Throttled) => Self::busy(),
+            _ => Self::new(ReasonCode::ServerUnavailable, LoginResult::Unavailable),
+        };
+        let advice = "check the authentication service and the section [auth.http]";
+        Self {
+            cause: Some(login(
+                &format!("the authentication service has not decided: {error}"),
+                advice,
+            )),
+            ..refusal
+        }
+    }
+}
