@@ -15,12 +15,18 @@ pub struct ChangeAccess {
     pub removed_users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "5")]
     pub rules: ::core::option::Option<RulesChange>,
-    /// A ban replaces an earlier one of the same target.
+    /// A ban replaces an earlier one of the same target, but see `keeps_longer_bans`.
     #[prost(message, repeated, tag = "6")]
     pub bans: ::prost::alloc::vec::Vec<Ban>,
     /// Only `kind` and `value` count. Refused if one of them does not exist.
     #[prost(message, repeated, tag = "7")]
     pub lifted_bans: ::prost::alloc::vec::Vec<Ban>,
+    /// A ban is ignored if its target has one that ends later. Since protocol 4.
+    #[prost(bool, tag = "8")]
+    pub keeps_longer_bans: bool,
+    /// Rules that `rules` replaces by other ones become an `EarlierRules`. Since protocol 4.
+    #[prost(bool, tag = "9")]
+    pub keeps_earlier_rules: bool,
 }
 /// Adds a user, or changes the given parts of one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -84,6 +90,18 @@ pub struct RulesRecord {
     /// Number of changes.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
+}
+/// Key `h`, revision. Since protocol 4.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EarlierRules {
+    /// Absent: the cluster had no rules.
+    #[prost(string, optional, tag = "1")]
+    pub text: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// The cluster's time at which these rules were replaced.
+    #[prost(uint64, tag = "3")]
+    pub replaced_ms: u64,
 }
 /// Key `s`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -756,6 +774,9 @@ pub struct NodeDown {
     /// may have been sent.
     #[prost(string, repeated, tag = "3")]
     pub hand_over: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Used in shard groups only: the sessions get a `LastDisconnect`. Since protocol 4.
+    #[prost(bool, tag = "4")]
+    pub is_recorded: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MetaResponse {
@@ -851,7 +872,7 @@ pub struct Origin {
 pub struct ShardCommand {
     #[prost(
         oneof = "shard_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27"
     )]
     pub command: ::core::option::Option<shard_command::Command>,
 }
@@ -911,6 +932,8 @@ pub mod shard_command {
         SyncPartitions(super::SyncPartitions),
         #[prost(message, tag = "26")]
         TrackStream(super::TrackStream),
+        #[prost(message, tag = "27")]
+        DiscardWill(super::DiscardWill),
     }
 }
 /// Forgets the messages of another shard's outbox after this `source_number`. That shard has lost
@@ -1053,6 +1076,13 @@ pub struct Connect {
     /// The most deliveries that the connection has in flight. 0: unknown. Since protocol 4.
     #[prost(uint32, tag = "14")]
     pub window: u32,
+    /// Rejected as OTHER_USER, without a change, if a live session belongs to another user. The
+    /// session of an anonymous client belongs to nobody. Since protocol 4.
+    #[prost(bool, tag = "15")]
+    pub is_bound_to_user: bool,
+    /// A session that is taken over gets a `LastDisconnect`. Since protocol 4.
+    #[prost(bool, tag = "16")]
+    pub records_takeover: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Disconnect {
@@ -1073,6 +1103,28 @@ pub struct Disconnect {
     /// messages of the session, except QoS 2 messages that may have been sent.
     #[prost(string, repeated, tag = "6")]
     pub hand_over: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If known, the session gets a `LastDisconnect`. Since protocol 4.
+    #[prost(enumeration = "DisconnectReason", tag = "7")]
+    pub reason: i32,
+    #[prost(uint32, optional, tag = "8")]
+    pub reason_code: ::core::option::Option<u32>,
+}
+/// The end of a session's last connection, for operators.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LastDisconnect {
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+    #[prost(enumeration = "DisconnectReason", tag = "2")]
+    pub reason: i32,
+    /// The MQTT 5.0 reason code of the side that ended the connection.
+    #[prost(uint32, optional, tag = "3")]
+    pub reason_code: ::core::option::Option<u32>,
+}
+/// Deletes a session's will, also one that waits for its delay. Since protocol 4.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiscardWill {
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Subscription {
@@ -1109,7 +1161,7 @@ pub struct Unsubscribe {
     #[prost(string, repeated, tag = "3")]
     pub filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Shared subscriptions among `filters` that have other members. These members take over the
-    /// session's unsent messages.
+    /// session's unsent messages. Without `filters`, the subscriptions stay (since protocol 4).
     #[prost(string, repeated, tag = "4")]
     pub hand_over: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Deliveries from this number on were not sent by this connection, and are not sent before the
@@ -1524,6 +1576,7 @@ pub mod rejected {
         NoBody = 6,
         QueueFull = 7,
         NoStream = 8,
+        OtherUser = 9,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1541,6 +1594,7 @@ pub mod rejected {
                 Self::NoBody => "NO_BODY",
                 Self::QueueFull => "QUEUE_FULL",
                 Self::NoStream => "NO_STREAM",
+                Self::OtherUser => "OTHER_USER",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1555,8 +1609,77 @@ pub mod rejected {
                 "NO_BODY" => Some(Self::NoBody),
                 "QUEUE_FULL" => Some(Self::QueueFull),
                 "NO_STREAM" => Some(Self::NoStream),
+                "OTHER_USER" => Some(Self::OtherUser),
                 _ => None,
             }
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DisconnectReason {
+    Unknown = 0,
+    ClientDisconnect = 1,
+    KeepaliveTimeout = 2,
+    IoError = 3,
+    LimitExceeded = 4,
+    ProtocolError = 5,
+    Takeover = 6,
+    Administrative = 7,
+    ServerShutdown = 8,
+    Moved = 9,
+    Fenced = 10,
+    Unavailable = 11,
+    AccessRevoked = 12,
+    CredentialsExpired = 13,
+    Banned = 14,
+    NodeDown = 15,
+}
+impl DisconnectReason {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "DISCONNECT_REASON_UNKNOWN",
+            Self::ClientDisconnect => "DISCONNECT_REASON_CLIENT_DISCONNECT",
+            Self::KeepaliveTimeout => "DISCONNECT_REASON_KEEPALIVE_TIMEOUT",
+            Self::IoError => "DISCONNECT_REASON_IO_ERROR",
+            Self::LimitExceeded => "DISCONNECT_REASON_LIMIT_EXCEEDED",
+            Self::ProtocolError => "DISCONNECT_REASON_PROTOCOL_ERROR",
+            Self::Takeover => "DISCONNECT_REASON_TAKEOVER",
+            Self::Administrative => "DISCONNECT_REASON_ADMINISTRATIVE",
+            Self::ServerShutdown => "DISCONNECT_REASON_SERVER_SHUTDOWN",
+            Self::Moved => "DISCONNECT_REASON_MOVED",
+            Self::Fenced => "DISCONNECT_REASON_FENCED",
+            Self::Unavailable => "DISCONNECT_REASON_UNAVAILABLE",
+            Self::AccessRevoked => "DISCONNECT_REASON_ACCESS_REVOKED",
+            Self::CredentialsExpired => "DISCONNECT_REASON_CREDENTIALS_EXPIRED",
+            Self::Banned => "DISCONNECT_REASON_BANNED",
+            Self::NodeDown => "DISCONNECT_REASON_NODE_DOWN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DISCONNECT_REASON_UNKNOWN" => Some(Self::Unknown),
+            "DISCONNECT_REASON_CLIENT_DISCONNECT" => Some(Self::ClientDisconnect),
+            "DISCONNECT_REASON_KEEPALIVE_TIMEOUT" => Some(Self::KeepaliveTimeout),
+            "DISCONNECT_REASON_IO_ERROR" => Some(Self::IoError),
+            "DISCONNECT_REASON_LIMIT_EXCEEDED" => Some(Self::LimitExceeded),
+            "DISCONNECT_REASON_PROTOCOL_ERROR" => Some(Self::ProtocolError),
+            "DISCONNECT_REASON_TAKEOVER" => Some(Self::Takeover),
+            "DISCONNECT_REASON_ADMINISTRATIVE" => Some(Self::Administrative),
+            "DISCONNECT_REASON_SERVER_SHUTDOWN" => Some(Self::ServerShutdown),
+            "DISCONNECT_REASON_MOVED" => Some(Self::Moved),
+            "DISCONNECT_REASON_FENCED" => Some(Self::Fenced),
+            "DISCONNECT_REASON_UNAVAILABLE" => Some(Self::Unavailable),
+            "DISCONNECT_REASON_ACCESS_REVOKED" => Some(Self::AccessRevoked),
+            "DISCONNECT_REASON_CREDENTIALS_EXPIRED" => Some(Self::CredentialsExpired),
+            "DISCONNECT_REASON_BANNED" => Some(Self::Banned),
+            "DISCONNECT_REASON_NODE_DOWN" => Some(Self::NodeDown),
+            _ => None,
         }
     }
 }
@@ -1564,7 +1687,7 @@ pub mod rejected {
 pub struct Inspect {
     #[prost(uint32, tag = "1")]
     pub shard: u32,
-    #[prost(oneof = "inspect::Question", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "inspect::Question", tags = "2, 3, 4, 5, 6, 7, 8, 9, 15, 10, 11")]
     pub question: ::core::option::Option<inspect::Question>,
 }
 /// Nested message and enum types in `Inspect`.
@@ -1590,6 +1713,15 @@ pub mod inspect {
         /// Recent refusals of the node. Ignores `shard`.
         #[prost(message, tag = "9")]
         Refusals(super::RefusalQuery),
+        /// The identities of these clients, if they are connected to the node. Ignores `shard`.
+        #[prost(message, tag = "15")]
+        Authors(super::AddressesOf),
+        /// The sessions with the most queued messages, the longest queue first.
+        #[prost(message, tag = "10")]
+        LongestQueues(super::Ranking),
+        /// The connections for which the most bytes wait in the node's memory. Ignores `shard`.
+        #[prost(message, tag = "11")]
+        Slowest(super::Ranking),
     }
 }
 /// Lists sessions after a client id, ordered by client id.
@@ -1642,6 +1774,11 @@ pub struct KeepersOf {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TotalsOf {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Ranking {
+    #[prost(uint64, tag = "1")]
+    pub limit: u64,
+}
 /// Lists the newest refusals that match all fields that are set.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RefusalQuery {
@@ -1696,6 +1833,47 @@ pub struct Inspected {
     /// lists of counts and the kinds of refusals, and ignore `kind` and `part` of a `RefusalQuery`.
     #[prost(bool, tag = "11")]
     pub detailed: bool,
+    /// One for each client in the query. Empty if the client is not connected, or has a large identity.
+    #[prost(message, repeated, tag = "15")]
+    pub authors: ::prost::alloc::vec::Vec<Author>,
+    #[prost(message, repeated, tag = "12")]
+    pub slowest: ::prost::alloc::vec::Vec<SlowSubscriber>,
+}
+/// A connection whose client takes messages more slowly than they arrive.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SlowSubscriber {
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// Bytes of the messages that wait for it in the node's memory.
+    #[prost(uint64, tag = "3")]
+    pub waiting_bytes: u64,
+    /// Unacknowledged deliveries.
+    #[prost(uint32, tag = "4")]
+    pub in_flight: u32,
+}
+/// The program of a node, and its use of the machine. 0: unknown.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeResources {
+    #[prost(string, tag = "1")]
+    pub version: ::prost::alloc::string::String,
+    /// CPU time since the start.
+    #[prost(uint64, tag = "2")]
+    pub cpu_ms: u64,
+    /// The cores that the process may use.
+    #[prost(uint32, tag = "3")]
+    pub cores: u32,
+    /// The memory that counts for overload protection, and its limit.
+    #[prost(uint64, tag = "4")]
+    pub memory_used_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub memory_budget_bytes: u64,
+    /// The volume of the data directory.
+    #[prost(uint64, tag = "6")]
+    pub disk_free_bytes: u64,
+    #[prost(uint64, tag = "7")]
+    pub disk_total_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RefusalCount {
@@ -1761,6 +1939,8 @@ pub struct SessionFacts {
     pub expiry_s: u32,
     #[prost(uint64, tag = "10")]
     pub sent_before: u64,
+    #[prost(message, optional, tag = "11")]
+    pub last_disconnect: ::core::option::Option<LastDisconnect>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClientSubscription {
@@ -2094,7 +2274,7 @@ pub struct CallRequest {
     pub id: u64,
     #[prost(
         oneof = "call_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29"
     )]
     pub body: ::core::option::Option<call_request::Body>,
 }
@@ -2156,6 +2336,8 @@ pub mod call_request {
         FlushProposals(super::FlushProposals),
         #[prost(message, tag = "28")]
         AskQueueEnd(super::AskQueueEnd),
+        #[prost(message, tag = "29")]
+        ShareTicketKeys(super::ShareTicketKeys),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2271,7 +2453,7 @@ pub struct Empty {}
 /// Asks for a node's counters since its start, for operators.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AskNumbers {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeNumbers {
     #[prost(uint64, tag = "1")]
     pub connections: u64,
@@ -2298,6 +2480,26 @@ pub struct NodeNumbers {
     /// The node has not caught up, or holds no lease. Older versions do not report it.
     #[prost(bool, tag = "11")]
     pub unready: bool,
+    /// Older versions do not report them.
+    #[prost(message, optional, tag = "12")]
+    pub resources: ::core::option::Option<NodeResources>,
+    /// The admin listener serves HTTPS.
+    #[prost(bool, tag = "13")]
+    pub is_admin_encrypted: bool,
+    /// The most urgent ones. Older versions do not report them.
+    #[prost(message, repeated, tag = "14")]
+    pub certificate_notices: ::prost::alloc::vec::Vec<CertificateNotice>,
+}
+/// A certificate, authority or revocation list of a node that needs attention.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateNotice {
+    #[prost(string, tag = "1")]
+    pub title: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+    /// New connections fail. Otherwise it expires soon.
+    #[prost(bool, tag = "3")]
+    pub is_unusable: bool,
 }
 /// Asks a node to move this many of its clients to other nodes, because it has more than its share
 /// of the connections. For operators.
@@ -2998,6 +3200,29 @@ pub struct AskQueueEnd {
     #[prost(string, tag = "1")]
     pub client: ::prost::alloc::string::String,
 }
+/// The keys for TLS session tickets that the caller holds. They are never stored. Answered with
+/// `done`. Since protocol 4.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShareTicketKeys {
+    /// The number of nodes that were ever retired, as known to the caller. A receiver that counts
+    /// another number refuses the keys, since a retired node may know them.
+    #[prost(uint64, tag = "1")]
+    pub retired_nodes: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<TicketKey>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TicketKey {
+    /// A random number, with which each ticket names its key.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    /// The cluster's time, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub created_ms: u64,
+    /// A key for AES-256-GCM.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub secret: ::prost::bytes::Bytes,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForwardResponse {
     /// All messages below this number were received. The first response of a stream tells the sender
@@ -3198,6 +3423,8 @@ pub struct SessionRecord {
     /// The largest `Connect.window` since no delivery was in flight. 0: unknown.
     #[prost(uint32, tag = "11")]
     pub window: u32,
+    #[prost(message, optional, tag = "12")]
+    pub last_disconnect: ::core::option::Option<LastDisconnect>,
 }
 /// Key `k`, client: the sequence numbers of a session's queue, and the QoS 2 messages received from
 /// the client.

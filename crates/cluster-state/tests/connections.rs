@@ -6,8 +6,8 @@ use crate::common::{
 use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{
-    Acknowledge, Connect, Disconnect, EndSession, Inbound, NodeDown, Receive, Release, Subscribe,
-    Unsubscribe, rejected::Reason,
+    Acknowledge, Connect, DiscardWill, Disconnect, DisconnectReason, EndSession, Inbound, NodeDown, Receive,
+    Release, Subscribe, Unsubscribe, rejected::Reason,
 };
 use cluster_state::{Effect, EndReason};
 
@@ -426,6 +426,7 @@ fn node_down_ends_only_connections_of_that_incarnation() {
         hand_over: Vec::new(),
         node: 1,
         incarnation: 1,
+        is_recorded: false,
     }));
     assert_eq!(shard.outbox(), ["a", "d"]);
     assert!(shard.state.session("e").is_none());
@@ -540,4 +541,93 @@ fn existing_only_rejects_clients_without_a_live_session() {
     assert_eq!(shard.state.sessions_in("t"), 1);
     shard.connect_with(kept);
     assert_eq!(shard.state.sessions_in("t"), 2);
+}
+
+#[test]
+fn bound_session_is_closed_to_other_users_until_it_ends() {
+    let mut shard = Shard::new();
+    let of = |user: &str, connect: Connect| Connect {
+        user: user.to_owned(),
+        is_bound_to_user: true,
+        session_expiry_s: 10,
+        ..connect
+    };
+    shard.connect_with(of("", persistent("c")));
+    let first = shard.connect_with(of("ida", persistent("c")));
+    assert!(first.session_present, "an anonymous session belongs to nobody");
+    for is_connected in [true, false] {
+        let remote = Connect {
+            node: 2,
+            closed_epoch: Some(0),
+            ..persistent("c")
+        };
+        for other in [of("max", remote), of("max", clean("c")), of("", persistent("c"))] {
+            let before = shard.state.session("c");
+            assert_eq!(
+                reason(&shard.apply(Command::Connect(other))),
+                Some(Reason::OtherUser)
+            );
+            assert_eq!(shard.state.session("c"), before);
+        }
+        if is_connected {
+            shard.disconnect("c", first.epoch);
+            shard.restart();
+        }
+    }
+    shard.tick_after_s(10);
+    assert!(!shard.connect_with(of("max", persistent("c"))).session_present);
+}
+
+#[test]
+fn session_remembers_the_end_of_its_last_connection() {
+    let mut shard = Shard::new();
+    let last = |shard: &Shard| shard.state.session("c").unwrap().last_disconnect;
+    let why = |shard: &Shard| last(shard).map(|last| (last.reason(), last.reason_code));
+    shard.connect("c");
+    assert_eq!(why(&shard), None);
+    let taking_over = || Connect {
+        records_takeover: true,
+        ..persistent("c")
+    };
+    let second = shard.connect_with(taking_over());
+    assert_eq!(why(&shard), Some((DisconnectReason::Takeover, None)));
+    shard.apply(Command::Disconnect(Disconnect {
+        reason: DisconnectReason::ProtocolError.into(),
+        reason_code: Some(0x81),
+        ..disconnect("c", second.epoch)
+    }));
+    let before = last(&shard);
+    assert_eq!(why(&shard), Some((DisconnectReason::ProtocolError, Some(0x81))));
+    shard.tick_after_s(5);
+    shard.restart();
+    shard.connect_with(taking_over());
+    assert_eq!(last(&shard), before);
+    shard.apply(Command::NodeDown(NodeDown {
+        is_recorded: true,
+        hand_over: Vec::new(),
+        node: 1,
+        incarnation: 1,
+    }));
+    assert_eq!(why(&shard), Some((DisconnectReason::NodeDown, None)));
+    assert!(last(&shard).unwrap().at_ms >= before.unwrap().at_ms + 5000);
+}
+
+#[test]
+fn discarded_will_is_never_published() {
+    for is_waiting in [false, true] {
+        let mut shard = Shard::new();
+        let connected = shard.connect_with(Connect {
+            will: Some(will("gone", 5)),
+            ..persistent("c")
+        });
+        if is_waiting {
+            shard.lose_connection("c", connected.epoch);
+        }
+        let client = "c".to_owned();
+        shard.apply(Command::DiscardWill(DiscardWill { client }));
+        shard.restart();
+        shard.lose_connection("c", connected.epoch);
+        shard.tick_after_s(10);
+        assert!(shard.outbox().is_empty());
+    }
 }

@@ -76,6 +76,22 @@ fn the_first_assignment_of_a_message_stays_until_it_is_delivered() {
 }
 
 #[test]
+fn suspended_member_hands_over_and_stays_subscribed() {
+    let mut shard = Shard::new();
+    let epoch = member_of_two_shares(&mut shard);
+    let before = shard.state.subscriptions("c");
+    shard.apply(Command::Unsubscribe(Unsubscribe {
+        client: "c".into(),
+        epoch,
+        filters: Vec::new(),
+        hand_over: vec!["$share/g/a".into()],
+        sent_before: 1,
+    }));
+    assert_eq!(handed_over(&shard), of_g(&["exactly", "1", "2"]));
+    assert_eq!(shard.state.subscriptions("c"), before);
+}
+
+#[test]
 fn unsubscribing_hands_over_unsent_messages() {
     let mut shard = Shard::new();
     let epoch = member_of_two_shares(&mut shard);
@@ -142,6 +158,7 @@ fn node_down_hands_over_messages_of_its_members() {
             node: 1,
             incarnation: 1,
             hand_over: hand_over.iter().map(ToString::to_string).collect(),
+            is_recorded: false,
         })
     };
     shard.apply(down(&["$share/g/a"]));

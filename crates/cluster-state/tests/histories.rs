@@ -103,7 +103,9 @@ fn connect() -> impl Strategy<Value = Command> {
                     clean_start,
                     session_expiry_s,
                     will,
-                    user: "user".into(),
+                    user: format!("user-{node}"),
+                    is_bound_to_user: release_max == 1,
+                    records_takeover: drop_oldest,
                     queue_messages_max: messages,
                     queue_bytes_max: bytes,
                     drop_oldest,
@@ -294,6 +296,7 @@ fn command() -> impl Strategy<Value = Command> {
             |((client, epoch), publish_will, session_expiry_s, sent_before)| Command::Disconnect(Disconnect {
                 client, epoch, publish_will, session_expiry_s, sent_before,
                 hand_over: if publish_will { vec!["$share/g/t".into()] } else { Vec::new() },
+                reason: 3, reason_code: session_expiry_s,
             })
         ),
         4 => (owner(), prop::collection::vec(subscription(), 0..3)).prop_map(
@@ -334,8 +337,9 @@ fn command() -> impl Strategy<Value = Command> {
         2 => (0..3u32).prop_map(|release_max| Command::Tick(Tick { release_max })),
         1 => (client(), 0..3u32)
             .prop_map(|(client, release_max)| Command::EndSession(EndSession { client, release_max })),
+        1 => client().prop_map(|client| Command::DiscardWill(cluster_proto::DiscardWill { client })),
         1 => (1..3u64, 0..3u64, prop::collection::vec(filter(), 0..2))
-            .prop_map(|(node, incarnation, hand_over)| Command::NodeDown(NodeDown { node, incarnation, hand_over })),
+            .prop_map(|(node, incarnation, hand_over)| Command::NodeDown(NodeDown { node, incarnation, hand_over, is_recorded: node == 1 })),
         2 => (prop::collection::vec(filter(), 0..3), 0..120u64)
             .prop_map(|(filters, version)| Command::Announce(Announce { filters, version })),
         5 => restore(),

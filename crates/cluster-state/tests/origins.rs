@@ -240,6 +240,7 @@ fn other_repeated_commands_change_nothing() {
         hand_over: Vec::new(),
         node: 1,
         incarnation: 1,
+        is_recorded: false,
     });
     let unannounce = Command::Unannounce(Unannounce {
         filters: vec!["t".into()],

@@ -18,6 +18,7 @@ mod routes;
 mod sessions;
 mod shard;
 mod streams;
+mod ticket_keys;
 mod time;
 
 /// Users, rules and bans.
@@ -38,7 +39,9 @@ pub use cluster_proto as proto;
 pub use cluster_proto::{Epoch, Incarnation, LogIndex, NodeId, RefusalKind, ShardId, Totals};
 pub use cluster_state::meta::{STREAMS_MAX, check_declaration};
 pub use cluster_state::placement::{key_of, rank};
-pub use cluster_state::{Offsets, REFERENCE_BYTES, SettingDifference, shard_of, source_number};
+pub use cluster_state::{
+    Offsets, REFERENCE_BYTES, SettingDifference, is_other_user, shard_of, source_number,
+};
 pub use health::symptom_name;
 pub use membership::Hold;
 pub use node::Cluster;
@@ -55,4 +58,5 @@ pub use shard::{
 };
 pub use storage::LAYOUT;
 pub use streams::{StreamError, StreamStatus, Streams, add_record, publication_of, record_body, record_of};
+pub use ticket_keys::TicketKeys;
 pub use time::{Clock, ClusterClock, SinceBoot, SystemClock};

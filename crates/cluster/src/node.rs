@@ -18,6 +18,7 @@ use crate::routes::Routes;
 use crate::sessions::Sessions;
 use crate::shard::Shards;
 use crate::streams::Streams;
+use crate::ticket_keys::TicketKeys;
 
 pub use cluster::Cluster;
 
@@ -32,6 +33,7 @@ struct Node {
     membership: Arc<Membership>,
     sessions: Sessions,
     leadership: Arc<Leadership>,
+    ticket_keys: Arc<TicketKeys>,
     ops: Ops,
 }
 
@@ -60,6 +62,7 @@ impl Node {
         Self {
             streams: Arc::new(Streams::new(&local, &meta, &shards, &routes)),
             sessions: Sessions::new(&local, &meta, &shards, &membership),
+            ticket_keys: Arc::default(),
             ops: Ops::new(&local, &meta, &shards, &routes, &health, &membership, &leadership),
             local,
             meta,

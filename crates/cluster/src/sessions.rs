@@ -58,6 +58,11 @@ impl Sessions {
         (owner.node_id() != self.local.id).then_some(owner)
     }
 
+    /// The injected fault of this name. Always false outside of simulations.
+    pub fn deletes_denied(&self) -> bool {
+        self.local.config.faults.deletes_denied()
+    }
+
     /// State of a client's session, according to this node's replica of its shard.
     pub fn session_info(&self, client: &str) -> Option<SessionInfo> {
         self.shards

@@ -59,18 +59,21 @@ section! {
         jwt_leeway: TimeSpan = TimeSpan::from_secs(30), TimeSpan::ZERO => TimeSpan::from_secs(600);
         /// Issuer (`iss`) that tokens must have, if set.
         jwt_issuer: Option<String> = None;
-        /// Audience (`aud`) that tokens must have, if set.
+        /// Audience (`aud`) that tokens must have. Not set: tokens for other applications of the
+        /// same issuer are accepted, and each start logs a warning.
         jwt_audience: Option<String> = None;
         /// Claim with the user name. Tokens without this claim, or without an expiry (`exp`), are
         /// refused. When a token expires, its connection is closed with 0xA0 (maximum connect
         /// time).
         jwt_user_claim: String = String::from("sub");
-        /// Claim with the groups: a list, or words separated by spaces.
+        /// Claim with the groups: a list, or words separated by spaces. Dots reach nested claims,
+        /// as in `realm_access.roles`.
         jwt_groups_claim: String = String::from("groups");
         /// Client ids that a user may use, so that nobody can take over another user's session.
-        /// Others are refused with 0x85 (client identifier not valid). `user` allows the user name
-        /// only. `user-prefix` also allows the user name followed by `-`, `:` or `.` and any text;
-        /// ids that belong to a longer user name in `password_file` are reserved for that user.
+        /// Others are refused with 0x85 (client identifier not valid). `first-user` allows any id,
+        /// and binds its session to the user who created it. `user` allows the user name only.
+        /// `user-prefix` also allows the user name followed by `-`, `:` or `.` and any text; ids
+        /// that belong to a longer user name in `password_file` are reserved for that user.
         client_ids: ClientIds = ClientIds::Any;
         /// Handling of a SUBSCRIBE that asks for more than the access rules allow, such as `#` by a
         /// client that may read some topics. `deny` refuses it. `filter` accepts it if the rules
@@ -136,6 +139,11 @@ impl Auth {
         !self.jwt_keys.is_empty() || self.jwt_keys_url.is_some()
     }
 
+    /// Whether tokens for other applications are accepted.
+    pub fn accepts_any_audience(&self) -> bool {
+        self.has_tokens() && self.jwt_audience.is_none()
+    }
+
     /// Warnings about authentication, logged at each start.
     pub fn risks(&self) -> Vec<&'static str> {
         let is_risky = self.http.is_risky();
@@ -143,7 +151,11 @@ impl Auth {
             "auth.http.url: the connection is not encrypted, so that others on the network can read \
              passwords and forge the answers that admit clients",
         );
-        risk.into_iter().collect()
+        let audience = self.accepts_any_audience().then_some(
+            "auth.jwt_audience is not set: tokens that the issuer made for other applications are \
+             accepted, too. Set it to the `aud` of the tokens for this broker",
+        );
+        risk.into_iter().chain(audience).collect()
     }
 
     pub(super) fn check(&self, path: &str, problems: &mut Vec<Problem>) {
@@ -219,7 +231,8 @@ impl From<CertificateName> for NameSource {
 impl From<ClientIds> for ClientIdRule {
     fn from(ids: ClientIds) -> Self {
         match ids {
-            ClientIds::Any => Self::Any,
+            // The session's shard checks the user.
+            ClientIds::Any | ClientIds::FirstUser => Self::Any,
             ClientIds::User => Self::User,
             ClientIds::UserPrefix => Self::UserPrefix,
         }

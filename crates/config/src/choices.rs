@@ -173,6 +173,9 @@ choice! {
         /// A client without a certificate can authenticate in another way; an invalid one is still
         /// refused.
         Optional = "optional",
+        /// The TLS handshake fails without a certificate. It belongs to a load balancer, and never
+        /// identifies a client.
+        Proxy = "proxy",
     }
 }
 
@@ -181,6 +184,8 @@ choice! {
     pub enum ClientIds {
         /// Any client id.
         Any = "any",
+        /// Any client id that has no session of another user.
+        FirstUser = "first-user",
         /// Only the user name.
         User = "user",
         /// The user name, optionally followed by `-`, `:` or `.` and more text. If the client id

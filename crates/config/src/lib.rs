@@ -318,6 +318,11 @@ section! {
         /// Address and port. Port 0: any free port, printed at start. If this key is not set and
         /// the default port is in use, the node takes the next free one up to 9199.
         bind: SocketAddr = SocketAddr::from((Ipv4Addr::LOCALHOST, 9100));
+        /// Certificate chain in PEM. With it, the listener serves HTTPS, and answers only the health
+        /// checks in plain HTTP, too. The file is reloaded when it changes.
+        cert: Option<PathBuf> = None;
+        /// Private key of the certificate in PEM.
+        key: Option<PathBuf> = None;
         /// Tokens with read access, each of at least 32 characters, as `openssl rand -hex 32` makes
         /// them.
         read_tokens: Vec<Token> = Vec::new();
@@ -470,6 +475,8 @@ impl Config {
         self.log.level.clone_from(&new.log.level);
         self.admin = Admin {
             bind: self.admin.bind,
+            cert: self.admin.cert.take(),
+            key: self.admin.key.take(),
             ..new.admin.clone()
         };
     }

@@ -86,8 +86,8 @@ section! {
         /// or 2), before TLS. `optional` reads a header from trusted addresses and accepts
         /// connections without one; `required` closes connections without one.
         proxy_protocol: ProxyProtocol = ProxyProtocol::Off;
-        /// Address blocks of load balancers whose PROXY headers are trusted, and for `ws` and `wss`
-        /// also their `X-Forwarded-For`. Default: this machine.
+        /// Address blocks of load balancers whose PROXY headers are trusted. Default: this machine.
+        /// With any other value, `ws` and `wss` also trust their `X-Forwarded-For`.
         proxy_trusted: Vec<Cidr> = Cidr::loopback();
     }
 }
@@ -128,6 +128,12 @@ impl Listener {
     /// Whether a proxy at this address may report the addresses of clients.
     pub fn trusts_proxy(&self, address: IpAddr) -> bool {
         self.proxy_trusted.iter().any(|block| block.contains(address))
+    }
+
+    /// Whether `X-Forwarded-For` is read from this address. The default of `proxy_trusted` is not
+    /// enough: a TCP forwarder on this machine passes on any header that its clients send.
+    pub fn trusts_forwarded_for(&self, address: IpAddr) -> bool {
+        self.protocol.is_websocket() && self.trusts_proxy(address) && self.proxy_trusted != Cidr::loopback()
     }
 
     /// Whether the settings say that clients come through a proxy.

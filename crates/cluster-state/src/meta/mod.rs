@@ -255,6 +255,11 @@ impl MetaState {
         self.members.values().filter(move |member| member.name == name)
     }
 
+    /// The number of nodes that were ever retired.
+    pub fn retired_count(&self) -> usize {
+        self.retired.len()
+    }
+
     /// Whether the node was retired, so that its id is never used again.
     pub fn is_retired(&self, node: u64) -> bool {
         self.retired.contains(&node)

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use cluster_proto::{
-    Connect, Connected, Disconnect, EndSession, Ending, NodeDown, Owner, ShardResponse, Will,
-    rejected::Reason, shard_response::Response,
+    Connect, Connected, Disconnect, DisconnectReason, EndSession, Ending, LastDisconnect, NodeDown, Owner,
+    ShardResponse, Will, rejected::Reason, shard_response::Response,
 };
 
 use super::end::Unfinished;
@@ -24,10 +24,14 @@ impl ShardState {
         if command.client.is_empty() || command.client.len() > record::NAME_BYTES_MAX {
             return answer::malformed();
         }
+        let live = self.live_session(&command.client, context.now_ms);
+        if command.is_bound_to_user && live.is_some_and(|live| is_other_user(&live.user, &command.user)) {
+            return answer::rejected(Reason::OtherUser);
+        }
         if let Some(owner) = self.owner_to_wait_for(&command) {
             return answer::of(Response::Owned(owner));
         }
-        if command.existing_only && !self.has_live_session(&command.client, context.now_ms) {
+        if command.existing_only && live.is_none() {
             return answer::rejected(Reason::NoSession);
         }
         let previous = self.report_lost_owner(&command.client, effects);
@@ -72,9 +76,9 @@ impl ShardState {
         answer::of(Response::Connected(response))
     }
 
-    fn has_live_session(&self, client: &str, now_ms: u64) -> bool {
+    fn live_session(&self, client: &str, now_ms: u64) -> Option<&Session> {
         let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
-        session.is_some_and(|session| session.is_alive(now_ms))
+        session.filter(|session| session.is_alive(now_ms))
     }
 
     /// The owner on another node whose last acknowledgements may not be committed yet.
@@ -121,6 +125,9 @@ impl ShardState {
         if let Some(reason) = self.reason_to_end(context, command, id) {
             self.end_in_parts(context, id, reason, command.release_max, effects)?;
             return Ok(None);
+        }
+        if command.records_takeover {
+            self.note_disconnect(context, id, DisconnectReason::Takeover.into(), None);
         }
         Ok(self.resume(context, id, effects))
     }
@@ -198,9 +205,29 @@ impl ShardState {
         if !command.publish_will {
             self.sessions.replace_will(id, None);
         }
+        if command.reason != 0 {
+            self.note_disconnect(context, id, command.reason, command.reason_code);
+        }
         self.connection_lost(context, id, command.sent_before, effects);
         self.hand_over_named(&command.client, &command.hand_over, effects);
         answer::done()
+    }
+
+    /// Records why a session's connection ends, if it has one.
+    fn note_disconnect(
+        &mut self,
+        context: &ApplyContext,
+        id: SessionId,
+        reason: i32,
+        reason_code: Option<u32>,
+    ) {
+        if let Some((_, session)) = self.sessions.get_mut(id).filter(|(_, session)| session.connected) {
+            session.last_disconnect = Some(LastDisconnect {
+                at_ms: context.now_ms,
+                reason,
+                reason_code,
+            });
+        }
     }
 
     /// Handles a closed connection: ends the session, or sets the deadlines for its expiry and
@@ -252,6 +279,18 @@ impl ShardState {
         }
     }
 
+    pub(super) fn discard_will(&mut self, client: &str) -> ShardResponse {
+        let Some(id) = self.sessions.find(client) else {
+            return answer::rejected(Reason::NoSession);
+        };
+        if let Some((client, session)) = self.sessions.get_mut(id) {
+            self.timers.cancel(session.will_due_ms.take(), Due::Will, client);
+        }
+        self.sessions.replace_will(id, None);
+        self.sessions.session_changed(id);
+        answer::done()
+    }
+
     pub(super) fn node_down(
         &mut self,
         context: &ApplyContext,
@@ -267,6 +306,9 @@ impl ShardState {
         for client in clients {
             if let Some(id) = self.sessions.find(&client) {
                 self.report_lost_owner(&client, effects);
+                if command.is_recorded {
+                    self.note_disconnect(context, id, DisconnectReason::NodeDown.into(), None);
+                }
                 self.connection_lost(context, id, None, effects);
             }
             self.hand_over_named(&client, &command.hand_over, effects);
@@ -333,6 +375,12 @@ impl ShardState {
             self.sessions.queue_changed(id);
         }
     }
+}
+
+/// Whether a session of the user `owner` is closed to `user`. Both are empty for anonymous clients,
+/// whose sessions belong to nobody.
+pub fn is_other_user(owner: &str, user: &str) -> bool {
+    !owner.is_empty() && owner != user
 }
 
 pub(super) fn connected(session: &Session, session_present: bool, previous: Option<Owner>) -> Connected {

@@ -45,6 +45,7 @@ use mqtt_topic::FilterTree;
 
 pub use backlog::{REFERENCE_BYTES, Slice, Surplus};
 pub use backup::{MessageCopy, SessionCopy};
+pub use connect::is_other_user;
 pub use effect::{DropReason, Effect, EndReason};
 pub use messages::MessageId;
 pub use origins::EntryKind;
@@ -198,6 +199,7 @@ impl ShardState {
             Command::TrackStream(track) => self.track_stream(track),
             Command::Tick(tick) => self.tick(context, &tick, effects),
             Command::EndSession(end) => self.end_session(context, &end, effects),
+            Command::DiscardWill(discard) => self.discard_will(&discard.client),
             Command::NodeDown(down) => self.node_down(context, &down, effects),
             Command::Announce(announce) => self.announce(&announce),
             Command::Unannounce(unannounce) => self.unannounce(context, unannounce),

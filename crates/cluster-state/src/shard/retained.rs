@@ -286,6 +286,10 @@ fn deadline(publication: &Publication) -> Option<u64> {
 }
 
 impl ShardState {
+    /// In place of a filter: all topics that begin with `$`, which no single filter matches. It is
+    /// not a valid filter, so no client can ask for it.
+    pub const DOLLAR_TOPICS: &str = "$#";
+
     /// Visits the unexpired retained messages that match a filter, until `visit` breaks. Visits
     /// nothing if `filter` is not a plain topic filter.
     pub fn retained_matching(
@@ -308,7 +312,6 @@ impl ShardState {
         looks_max: usize,
         visit: &mut dyn FnMut(&Publication) -> ControlFlow<()>,
     ) -> Option<String> {
-        let filter = subscribe::parse_plain(filter)?;
         let mut search = Search {
             topics: &self.retained.topics,
             from,
@@ -317,7 +320,10 @@ impl ShardState {
             next: None,
             visit,
         };
-        search.run(&filter);
+        match filter {
+            Self::DOLLAR_TOPICS => _ = search.all_below("$"),
+            _ => search.run(&subscribe::parse_plain(filter)?),
+        }
         search.next
     }
 

@@ -5,7 +5,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use cluster_proto::{
-    InboundRecord, Owner, QueueRecord, RetainedPosition, SessionRecord, StreamPosition, Subscription, Will,
+    InboundRecord, LastDisconnect, Owner, QueueRecord, RetainedPosition, SessionRecord, StreamPosition,
+    Subscription, Will,
 };
 use prost::Message;
 
@@ -84,6 +85,7 @@ pub(crate) struct Session {
     pub(crate) will: Option<Will>,
     /// Set while disconnected if a will is to be published.
     pub(crate) will_due_ms: Option<u64>,
+    pub(crate) last_disconnect: Option<LastDisconnect>,
     pub(crate) limits: QueueLimits,
     /// The most deliveries that can be in flight, over all connections that have left some. 0:
     /// unknown.
@@ -155,6 +157,7 @@ impl Session {
             queue_bytes_max: self.limits.bytes_max,
             drop_oldest: self.limits.drop_oldest,
             window: self.window,
+            last_disconnect: self.last_disconnect,
         }
         .encode_to_vec()
     }

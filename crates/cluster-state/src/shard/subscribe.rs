@@ -154,7 +154,8 @@ impl ShardState {
             .collect();
         let wanted = |share: &str| {
             let is_it = |filter: &String| filter == share;
-            command.hand_over.iter().any(is_it) && command.filters.iter().any(is_it)
+            command.hand_over.iter().any(is_it)
+                && (command.filters.is_empty() || command.filters.iter().any(is_it))
         };
         if !command.hand_over.is_empty() {
             self.hand_over(id, command.sent_before..u64::MAX, wanted, effects);

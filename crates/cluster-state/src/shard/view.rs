@@ -3,7 +3,7 @@
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use cluster_proto::{Owner, ShareMember, Subscription, Totals};
+use cluster_proto::{LastDisconnect, Owner, ShareMember, Subscription, Totals};
 
 use super::session::Session;
 use super::{MessageId, ShardState, subscribe};
@@ -52,6 +52,8 @@ pub struct SessionView {
     pub expiry_s: u32,
     /// Deliveries below this number may have been sent before.
     pub sent_before: u64,
+    /// The end of the latest connection that has ended.
+    pub last_disconnect: Option<LastDisconnect>,
 }
 
 /// A session that a connection owns.
@@ -77,6 +79,7 @@ impl SessionView {
             expires_at_ms: session.expires_at_ms,
             expiry_s: session.expiry_s,
             sent_before: session.queue.sent_before(),
+            last_disconnect: session.last_disconnect,
         }
     }
 }

@@ -130,6 +130,8 @@ flags! {
     leaves_changes_joint,
     /// A restarted leader of a shard changes its voters by the placement in its last checkpoint.
     trusts_old_placement,
+    /// A resumed session loses the subscriptions that the access rules deny.
+    deletes_denied,
     /// A resumed session forgets which retained messages it still has to get.
     forgets_retained,
     /// A partition's leader takes the messages that a member has returned for finished.

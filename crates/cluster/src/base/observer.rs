@@ -2,8 +2,8 @@
 //! nodes.
 
 use cluster_proto::{
-    ClientSubscription, ConnectionFacts, Epoch, ForwardMessage, NodeId, NodeNumbers, RefusalQuery,
-    RetainedAnswer, RetainedMessage, ShardId, ShareMember, SubscriptionQuery,
+    Author, ClientSubscription, ConnectionFacts, Epoch, ForwardMessage, NodeId, NodeNumbers, RefusalQuery,
+    RetainedAnswer, RetainedMessage, ShardId, ShareMember, SlowSubscriber, SubscriptionQuery,
 };
 
 use super::ending::Ended;
@@ -128,8 +128,18 @@ pub trait Observer: Send + Sync + 'static {
         let _ = query;
         RefusalPage::default()
     }
+    /// The connections for which the most bytes wait, the slowest first.
+    fn slowest(&self, limit: usize) -> Vec<SlowSubscriber> {
+        let _ = limit;
+        Vec::new()
+    }
     /// Summary of a client's connection. `None`: it is not connected to this node.
     fn summary(&self, client: &str) -> Option<ConnectionSummary> {
+        let _ = client;
+        None
+    }
+    /// The identity of a client that is connected to this node.
+    fn author(&self, client: &str) -> Option<Author> {
         let _ = client;
         None
     }

@@ -17,6 +17,8 @@ pub(crate) mod since {
     pub(crate) const RELEASE_MAX: u32 = 2;
     /// `ChangeAccess`.
     pub(crate) const ACCESS: u32 = 3;
+    /// `keeps_longer_bans` and `keeps_earlier_rules` of `ChangeAccess`.
+    pub(crate) const ACCESS_SAFEGUARDS: u32 = 4;
     /// Committed assignments of an outbox's messages to members of shared subscriptions.
     pub(crate) const ASSIGNMENTS: u32 = 4;
     /// `KeepBody`, `QueueRetained` and `TrackRetained`.
@@ -25,16 +27,22 @@ pub(crate) mod since {
     pub(crate) const EXPIRED_LEASES: u32 = 4;
     /// Health reports and findings.
     pub(crate) const HEALTH: u32 = 4;
+    /// `LastDisconnect`.
+    pub(crate) const LAST_DISCONNECT: u32 = 4;
     /// `RewindSource`.
     pub(crate) const REWIND: u32 = 4;
     /// Segment files, and snapshots in chunks.
     pub(crate) const SEGMENTS: u32 = 4;
     /// `DeclareSettings`.
     pub(crate) const SETTINGS: u32 = 4;
+    /// `Connect.is_bound_to_user` and `DiscardWill`.
+    pub(crate) const SESSION_USERS: u32 = 4;
     /// `Append.source_floor`.
     pub(crate) const SOURCE_FLOOR: u32 = 4;
     /// Streams, the backlogs of groups, and `FlushProposals`.
     pub(crate) const STREAMS: u32 = 4;
+    /// `ShareTicketKeys`.
+    pub(crate) const TICKET_KEYS: u32 = 4;
     /// `RecordVoters`.
     pub(crate) const VOTERS: u32 = 4;
     /// `Connect.window`.

@@ -70,6 +70,7 @@ impl DiskWatch<'_> {
         let was_short = self.local.disk.is_short();
         let is_short = is_short(was_short, space, unwritten_bytes);
         self.local.disk.set_short(is_short);
+        *self.local.disk.space.lock() = Some(space);
         gauges.free.set(free_bytes as f64);
         gauges.is_short.set(f64::from(u8::from(is_short)));
         let data_dir = self.local.config.data_dir.display();

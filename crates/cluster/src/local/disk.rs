@@ -21,6 +21,8 @@ pub(crate) fn kept_free(space: DiskSpace) -> u64 {
 pub(crate) struct Disk {
     pub(crate) reserve: DiskReserve,
     is_short: AtomicBool,
+    /// The result of the last check.
+    pub(crate) space: parking_lot::Mutex<Option<DiskSpace>>,
     /// Held while a checkpoint is written or the reserve is extended.
     room: Mutex<()>,
 }
@@ -30,6 +32,7 @@ impl Disk {
         Self {
             reserve,
             is_short: AtomicBool::new(false),
+            space: parking_lot::Mutex::default(),
             room: Mutex::default(),
         }
     }

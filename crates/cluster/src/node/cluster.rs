@@ -13,6 +13,7 @@ use crate::routes::Routes;
 use crate::sessions::Sessions;
 use crate::shard::Shards;
 use crate::streams::Streams;
+use crate::ticket_keys::TicketKeys;
 use crate::time::ClusterClock;
 
 /// A running node's part in the cluster. Cheap to clone.
@@ -56,6 +57,11 @@ impl Cluster {
         &self.0.sessions
     }
 
+    /// The keys for TLS session tickets, which all nodes share.
+    pub fn ticket_keys(&self) -> &Arc<TicketKeys> {
+        &self.0.ticket_keys
+    }
+
     /// The requests of operators.
     pub fn ops(&self) -> &Ops {
         &self.0.ops
@@ -94,6 +100,12 @@ impl Cluster {
     /// node is alone.
     pub fn is_short_of_disk(&self) -> bool {
         self.0.local.is_short_of_disk()
+    }
+
+    /// Free and total bytes of the data directory's volume, as of the last check.
+    pub fn disk_space(&self) -> Option<(u64, u64)> {
+        let space = (*self.0.local.disk.space.lock())?;
+        Some((space.free_bytes, space.total_bytes))
     }
 
     /// The tenant settings that all nodes use. `None`: the configured ones apply. A change

@@ -313,6 +313,7 @@ impl Node {
             }
             Body::AskStreams(_) => reply.send(call_response::Body::Streams(self.streams.local_facts())),
             Body::AskQueueEnd(ask) => reply.send(self.shards.answer_queue_end(&ask)),
+            Body::ShareTicketKeys(keys) => reply.send(self.key_sharing().answer(keys)),
             Body::Kick(kick) => self.answer_kick(kick, reply),
             Body::AskNumbers(_) => reply.send(call_response::Body::Numbers(self.local.observer.numbers())),
             Body::AskToMove(asked) => {

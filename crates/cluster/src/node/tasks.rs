@@ -9,6 +9,7 @@ use crate::base::simulation_env;
 use crate::duties::{Checkpointer, DiskWatch, MetaDuties, Repair, ShardDuties, clock_record};
 use crate::local::LocalNode;
 use crate::shard::ShardTarget;
+use crate::ticket_keys::KeySharing;
 
 impl Node {
     pub(super) fn spawn_proposers(&self) {
@@ -58,6 +59,7 @@ impl Node {
         self.spawn(async |node| node.routes.run_removals().await);
         self.spawn(async |node| node.shards.run_remote_queues().await);
         self.spawn(async |node| node.streams.run_upkeep().await);
+        self.spawn(async |node| node.key_sharing().run().await);
         self.spawn(async |node| node.meta_duties().run().await);
         self.spawn(async |node| node.shard_duties().run().await);
         self.spawn(async |node| node.checkpointer().run().await);
@@ -65,6 +67,14 @@ impl Node {
 
     fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {
         self.local.lifecycle.spawn(task(self.clone()));
+    }
+
+    pub(super) fn key_sharing(&self) -> KeySharing<'_> {
+        KeySharing {
+            local: &self.local,
+            meta: &self.meta,
+            keys: &self.ticket_keys,
+        }
     }
 
     fn disk_watch(&self) -> DiskWatch<'_> {

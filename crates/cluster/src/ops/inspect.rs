@@ -2,6 +2,8 @@
 //! Each shard is read from this node's replica or from another node's. State that only one node has
 //! is requested from that node.
 
+mod authors;
+mod behind;
 mod connections;
 mod refusals;
 mod replica;

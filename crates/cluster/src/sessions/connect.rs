@@ -1,7 +1,9 @@
-//! Ending a large session in parts, so that no log entry takes long to apply.
+//! Claiming and ending sessions. A large session ends in parts, so that no log entry takes long to
+//! apply.
 
 use cluster_proto::{
-    Connect, EndSession, Owner, ShardId, ShardResponse, shard_command::Command, shard_response::Response,
+    Connect, DiscardWill, EndSession, Owner, ShardId, ShardResponse, shard_command::Command,
+    shard_response::Response,
 };
 
 use super::Sessions;
@@ -26,6 +28,27 @@ impl Sessions {
         }
     }
 
+    /// Whether all members can bind sessions to users, and discard wills.
+    pub fn knows_users(&self) -> bool {
+        self.meta.protocol() >= since::SESSION_USERS
+    }
+
+    /// Whether all members keep the reason of a session's last disconnect.
+    pub fn records_disconnects(&self) -> bool {
+        self.meta.protocol() >= since::LAST_DISCONNECT
+    }
+
+    /// Deletes a session's will. Check [`Sessions::knows_users`] first.
+    ///
+    /// # Errors
+    /// The shard has no leader with a quorum, or this node is stopping.
+    pub async fn discard_will(&self, client: &str) -> Result<(), ProposeError> {
+        let shard = self.shards.shard_of_client(client);
+        let client = client.to_owned();
+        let discard = command(Command::DiscardWill(DiscardWill { client }));
+        self.shards.request(shard, discard).await.map(drop)
+    }
+
     /// Claims a client id for a connection.
     ///
     /// # Errors
@@ -35,6 +58,8 @@ impl Sessions {
         if self.meta.protocol() < since::WINDOW {
             connect.window = 0;
         }
+        connect.is_bound_to_user &= self.knows_users();
+        connect.records_takeover = self.records_disconnects();
         let mut first_owner = None;
         let mut answer = self
             .request_in_parts(shard, &mut first_owner, |release_max, is_ending| {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_proto::{Disconnect, NodeDown, NodeId, ShardCommand, shard_command::Command};
+use cluster_proto::{Disconnect, DisconnectReason, NodeDown, NodeId, ShardCommand, shard_command::Command};
 use cluster_state::OwnedSession;
 
 use super::Sessions;
@@ -64,8 +64,13 @@ impl Sessions {
             true => self.local.observer.shares_left_behind(slot.id, NodeId(node)),
             false => Vec::new(),
         };
+        let is_recorded = self.records_disconnects();
         if is_rest {
-            let rest = Command::NodeDown(NodeDown { hand_over, ..over });
+            let rest = Command::NodeDown(NodeDown {
+                hand_over,
+                is_recorded,
+                ..over
+            });
             return vec![command(rest)];
         }
         let hand_over: BTreeSet<String> = hand_over.into_iter().collect();
@@ -76,6 +81,11 @@ impl Sessions {
                 epoch: session.epoch,
                 publish_will: true,
                 hand_over: shares.filter(|share| hand_over.contains(share)).collect(),
+                reason: if is_recorded {
+                    DisconnectReason::NodeDown.into()
+                } else {
+                    0
+                },
                 ..Disconnect::default()
             }))
         };

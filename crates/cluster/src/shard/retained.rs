@@ -31,6 +31,7 @@ impl Shards {
     }
 
     /// A page of retained messages in the order of their topics, starting after the topic `behind`.
+    /// An empty filter selects all topics.
     ///
     /// # Errors
     /// The same as for `retained`.
@@ -40,8 +41,15 @@ impl Shards {
         behind: &str,
         limit: usize,
     ) -> Result<Vec<Publication>, ProposeError> {
-        let shards = self.shards_of_filter(filter);
-        let mut found = self.read_all_retained(shards, filter, behind, limit).await?;
+        let filters = match filter {
+            "" => vec!["#", cluster_state::shard::ShardState::DOLLAR_TOPICS],
+            _ => vec![filter],
+        };
+        let mut found = Vec::new();
+        for filter in filters {
+            let shards = self.shards_of_filter(filter);
+            found.extend(self.read_all_retained(shards, filter, behind, limit).await?);
+        }
         found.sort_by(|a, b| a.topic.cmp(&b.topic));
         found.truncate(limit);
         Ok(found)

@@ -97,6 +97,13 @@ impl Ops {
                     ..known
                 }
             }
+            Question::Authors(of) => {
+                let author = |client: &String| self.local.observer.author(client).unwrap_or_default();
+                Inspected {
+                    authors: of.clients.iter().map(author).collect(),
+                    ..known
+                }
+            }
             Question::Refusals(query) => {
                 let query = query.clone();
                 let page = self.observed(move |observer| observer.refusals(&query)).await;
@@ -104,6 +111,13 @@ impl Ops {
                 Inspected {
                     refusals: page.items,
                     refusal_counts: counts.map(|(kind, count)| RefusalCount { kind, count }).collect(),
+                    ..known
+                }
+            }
+            Question::Slowest(ranking) => {
+                let limit = clamp_items(ranking.limit);
+                Inspected {
+                    slowest: self.observed(move |observer| observer.slowest(limit)).await,
                     ..known
                 }
             }
@@ -136,37 +150,76 @@ impl Ops {
             Question::Subscriptions(query) => subscriptions(slot, query).await,
             Question::Keepers(of) => keepers(slot, of),
             Question::Totals(_) => totals(slot),
-            Question::Connected(_) | Question::Addresses(_) | Question::Refusals(_) => None,
+            Question::LongestQueues(ranking) => longest_queues(slot, clamp_items(ranking.limit)).await,
+            Question::Connected(_)
+            | Question::Addresses(_)
+            | Question::Authors(_)
+            | Question::Refusals(_)
+            | Question::Slowest(_) => None,
         }
     }
 }
 
-async fn sessions(slot: &Slot, query: &SessionQuery) -> Option<Inspected> {
-    let (mut found, mut room) = (Inspected::default(), PageBudget::new(query.limit));
-    let mut behind = query.behind.clone();
-    loop {
-        let replica = slot.replica()?;
+/// Visits the sessions after a client id until `visit` breaks, a slice at a time. None: there is no
+/// replica here.
+async fn visit_sessions(
+    slot: &Slot,
+    behind: &str,
+    mut visit: impl FnMut(&str, SessionView) -> ControlFlow<()>,
+) -> Option<()> {
+    let mut behind = Some(behind.to_owned());
+    while let Some(from) = behind.take() {
         let mut seen = 0;
-        replica.machine.read(|state| {
-            state.sessions_after(&behind.clone(), &mut |client, view| {
+        slot.replica()?.machine.read(|state| {
+            state.sessions_after(&from, &mut |client, view| {
+                visit(client, view)?;
                 seen += 1;
-                behind = client.to_string();
-                if is_wanted(query, client, &view) {
-                    room.take(client.len() + view.user.len() + 64);
-                    found.sessions.push(facts(client, view));
+                if seen < SLICE {
+                    return ControlFlow::Continue(());
                 }
-                match room.is_full() || seen == SLICE {
-                    true => ControlFlow::Break(()),
-                    false => ControlFlow::Continue(()),
-                }
+                behind = Some(client.to_string());
+                ControlFlow::Break(())
             });
         });
-        if room.is_full() || seen < SLICE {
-            found.more = room.is_full();
-            return Some(found);
+        if behind.is_some() {
+            tokio::task::yield_now().await;
         }
-        tokio::task::yield_now().await;
     }
+    Some(())
+}
+
+async fn sessions(slot: &Slot, query: &SessionQuery) -> Option<Inspected> {
+    let (mut found, mut room) = (Inspected::default(), PageBudget::new(query.limit));
+    let add = |client: &str, view: SessionView| {
+        if is_wanted(query, client, &view) {
+            room.take(client.len() + view.user.len() + 64);
+            found.sessions.push(facts(client, view));
+        }
+        match room.is_full() {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    };
+    visit_sessions(slot, &query.behind, add).await?;
+    found.more = room.is_full();
+    Some(found)
+}
+
+async fn longest_queues(slot: &Slot, limit: usize) -> Option<Inspected> {
+    let mut sessions: Vec<SessionFacts> = Vec::new();
+    let rank = |client: &str, view: SessionView| {
+        let place = sessions.partition_point(|longer| longer.queued_messages >= view.queued_messages);
+        if view.queued_messages > 0 && place < limit {
+            sessions.insert(place, facts(client, view));
+            sessions.truncate(limit);
+        }
+        ControlFlow::Continue(())
+    };
+    visit_sessions(slot, "", rank).await?;
+    Some(Inspected {
+        sessions,
+        ..Inspected::default()
+    })
 }
 
 fn is_wanted(query: &SessionQuery, client: &str, view: &SessionView) -> bool {
@@ -316,5 +369,6 @@ fn facts(client: &str, view: SessionView) -> SessionFacts {
         expires_at_ms: view.expires_at_ms,
         expiry_s: view.expiry_s,
         sent_before: view.sent_before,
+        last_disconnect: view.last_disconnect,
     }
 }

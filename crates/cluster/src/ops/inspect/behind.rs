@@ -1,0 +1,42 @@
+//! Rankings of the clients that are furthest behind.
+
+use std::cmp::Reverse;
+
+use cluster_proto::inspect::Question;
+use cluster_proto::{NodeId, Ranking, SessionFacts, SlowSubscriber};
+use futures_util::future::join_all;
+
+use super::super::Ops;
+use super::ShardItems;
+
+impl Ops {
+    /// The sessions with the most queued messages, the longest queue first.
+    pub async fn longest_queues(&self, limit: usize) -> ShardItems<SessionFacts> {
+        let question = Question::LongestQueues(Ranking { limit: limit as u64 });
+        let asked = self.shards.slots.iter();
+        let answers = join_all(asked.map(|slot| self.ask_shard(slot.id, question.clone()))).await;
+        let shards = answers.iter().flatten().count();
+        let mut items: Vec<_> = answers
+            .into_iter()
+            .flatten()
+            .flat_map(|one| one.sessions)
+            .collect();
+        items.sort_by(|a, b| (b.queued_messages, &a.client).cmp(&(a.queued_messages, &b.client)));
+        items.truncate(limit);
+        ShardItems { items, shards }
+    }
+
+    /// The connections for which the most bytes wait in their nodes' memory, the slowest first.
+    /// Also returns the nodes that did not answer.
+    pub async fn slowest(&self, limit: usize) -> (Vec<(NodeId, SlowSubscriber)>, Vec<NodeId>) {
+        let question = Question::Slowest(Ranking { limit: limit as u64 });
+        let (answers, silent) = self.ask_nodes(&question).await;
+        let mut found = Vec::new();
+        for (node, answer) in answers {
+            found.extend(answer.slowest.into_iter().map(|one| (node, one)));
+        }
+        found.sort_by_key(|(_, one)| Reverse(one.waiting_bytes));
+        found.truncate(limit);
+        (found, silent)
+    }
+}
