@@ -18,6 +18,7 @@ pub use ::config;
 pub use auth::edited_file;
 pub use limits::descriptors::RESERVED as RESERVED_DESCRIPTORS;
 pub use net::ListenerError;
+pub use net::certificates;
 pub use net::proxy_protocol;
 pub use net::tls::certificate_risk;
 pub use ops::operator;
@@ -42,6 +43,7 @@ use crate::auth::gate::Gates;
 use crate::limits::overload::account::Accountant;
 use crate::limits::queue_memory::QueueMemory;
 use crate::limits::quotas::Quotas;
+use crate::net::certificates::Certificates;
 use crate::net::peer_net;
 use crate::net::tls::{self, ListenerTls};
 use crate::net::{Origin, Stream};
@@ -84,7 +86,7 @@ pub enum BrokerError {
     Access(String),
     /// Certificates or keys for the connections between nodes are not usable.
     #[error("cluster.tls: {0}")]
-    PeerTls(std::io::Error),
+    PeerTls(pem_file::PemError),
     /// The replicated state could not be opened.
     #[error(transparent)]
     Cluster(#[from] cluster::StartError),
@@ -197,14 +199,8 @@ impl Broker {
         let mut known = self.node.config.listeners.iter();
         let known = known.find(|known| known.name == listener);
         let transport = known.map_or(config::Protocol::Tcp, |listener| listener.protocol);
-        let origin = Origin {
-            peer,
-            listener: listener.into(),
-            transport,
-            permits_anonymous: known
-                .is_some_and(|listener| listener.permits_anonymous(&self.node.config.auth)),
-            certificate: None,
-        };
+        let permits_anonymous = known.is_some_and(|known| known.permits_anonymous(&self.node.config.auth));
+        let origin = Origin::new(peer, listener.into(), transport, permits_anonymous);
         self.serve_boxed(Box::new(stream), origin);
     }
 
@@ -219,8 +215,8 @@ impl Broker {
     }
 
     /// Reads the files of users, keys and rules again, and the listeners' certificates and lists of
-    /// revoked ones. What the former say holds for everybody who is connected, too, within the next
-    /// turn of each connection; certificates are for those who come.
+    /// revoked ones. They also apply to connected clients, within the next turn of each
+    /// connection.
     ///
     /// # Errors
     /// A file cannot be read, or a key does not belong to its certificate: all stays as it was.
@@ -386,7 +382,8 @@ async fn open_node(
         moves: Arc::new(Semaphore::new(1)),
         node: Arc::clone(&late),
     });
-    let opened = cluster_config(&config)?;
+    let certificates = Certificates::open(&config).map_err(BrokerError::PeerTls)?;
+    let opened = cluster_config(&config, certificates.peers());
     // Replaying the log needs memory before the first check.
     let budget = Accountant::default().update(config.overload.memory_max.get(), 0);
     opened
@@ -401,17 +398,17 @@ async fn open_node(
         authenticator,
         quotas,
         cluster,
-        router,
-        registry,
+        (router, registry),
         metrics,
+        certificates,
     ));
     // Nothing else sets it.
     let _ = late.set(Arc::downgrade(&node));
     Ok(node)
 }
 
-fn cluster_config(config: &Config) -> Result<cluster::Config, BrokerError> {
-    Ok(cluster::Config {
+fn cluster_config(config: &Config, peers: transport::TcpNet) -> cluster::Config {
+    cluster::Config {
         data_dir: config.node.data_dir.clone(),
         shards: config.storage.shards,
         queue_memory_bytes: config.queues.node_bytes_max.get(),
@@ -425,7 +422,7 @@ fn cluster_config(config: &Config) -> Result<cluster::Config, BrokerError> {
         name: config.node.shown_name(),
         zone: config.cluster.zone.clone(),
         tenants: limits::tenants::declared(&config.tenants),
-        peers: peer_net::peer_config(config).map_err(BrokerError::PeerTls)?,
+        peers: peer_net::peer_config(config, peers),
         ..cluster::Config::default()
-    })
+    }
 }

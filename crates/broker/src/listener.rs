@@ -138,7 +138,7 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
             listener: Arc::clone(&listener),
             tls: tls.clone(),
             proxy: Arc::clone(&proxy),
-            awaits_address: listener.protocol.is_websocket() && listener.trusts_proxy(peer.ip()),
+            awaits_address: listener.trusts_forwarded_for(peer.ip()),
             is_reencrypted: listener.client_certificate == ClientCertificate::Proxy,
             origin,
             place,
@@ -315,8 +315,8 @@ impl AcceptedSocket {
                 let name = header.certificate_name();
                 self.origin.certificate = name.map(|name| Arc::new(Certificate::from_proxy(name)));
                 self.origin.peer = header.source.unwrap_or(peer);
-                // Such a proxy may not read HTTP, and then passes on what the client claims.
-                self.awaits_address &= header.source.is_none();
+                // The proxy may not read HTTP, so `X-Forwarded-For` may come from the client.
+                self.awaits_address = false;
                 self.is_reencrypted |= header.tls.is_some();
                 true
             }
@@ -363,7 +363,7 @@ impl AcceptedSocket {
             self.record(Cause::new(
                 RefusalKind::Proxy,
                 "the request has X-Forwarded-For, so its certificate may be that of a proxy",
-                "add the proxy to proxy_trusted, or set client_certificate = \"proxy\"",
+                "set proxy_trusted to the address of the proxy, or set client_certificate = \"proxy\"",
             ));
         }
         !is_ambiguous

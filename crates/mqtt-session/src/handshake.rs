@@ -7,7 +7,7 @@ use mqtt_codec::{
 };
 
 use crate::ProtocolError;
-use crate::session::has_valid_payload_format;
+use crate::publish_check::has_valid_payload_format;
 
 /// Features and limits of the server. MQTT 5.0 clients are told of all that CONNACK has a property
 /// for.

@@ -9,11 +9,13 @@ mod handshake;
 mod inbound;
 mod keep_alive;
 mod outbound;
+mod publish_check;
 mod session;
 mod subscribe;
 
 pub use error::ProtocolError;
 pub use handshake::{Handshake, ServerLimits};
 pub use outbound::{Delivery, DeliveryOutcome, DeliveryRef, packet_id_of};
+pub use publish_check::as_received;
 pub use session::{Action, ResumedSession, Session};
 pub use subscribe::{StreamChoice, SubscribeRequest, Subscription};

@@ -4,8 +4,8 @@ mod lent;
 
 use bytestring::ByteString;
 use mqtt_codec::{
-    Acknowledgement, Auth, Disconnect, Limit, Packet, PacketId, ProtocolVersion, Publication, PublishHead,
-    QoS, ReasonCode, SubAck, UnsubAck, Unsubscribe, WriteQueue, encode_publish, publish_len,
+    Acknowledgement, Auth, Disconnect, Packet, PacketId, ProtocolVersion, Publication, PublishHead, QoS,
+    ReasonCode, SubAck, UnsubAck, Unsubscribe, WriteQueue, encode_publish, publish_len,
 };
 
 use crate::ProtocolError;
@@ -15,6 +15,7 @@ use crate::handshake::{Handshake, ServerLimits};
 use crate::inbound::{Inbound, PublishStatus};
 use crate::keep_alive::KeepAlive;
 use crate::outbound::{Delivery, DeliveryOutcome, DeliveryRef, DeliveryStage, Outbound, packet_id_of};
+use crate::publish_check::has_valid_payload_format;
 use crate::subscribe::{self, SubscribeRequest};
 
 /// A task for the broker.
@@ -209,7 +210,7 @@ impl Session {
         if self.version == ProtocolVersion::V5 {
             self.inbound_aliases.resolve(&mut publish)?;
         }
-        self.check_publish(&publish)?;
+        self.limits.check_publish(&publish)?;
         let (qos, retain, packet_id) = (publish.qos, publish.retain, publish.packet_id);
         if let Some(packet_id) = packet_id {
             match self.inbound.publish(packet_id, qos, publish.publication.size())? {
@@ -266,36 +267,6 @@ impl Session {
             retain,
             packet_id,
         });
-        Ok(())
-    }
-
-    fn check_publish(&self, publish: &mqtt_codec::Publish) -> Result<(), ProtocolError> {
-        if publish.qos > self.limits.maximum_qos {
-            return Err(ProtocolError::new(
-                ReasonCode::QoSNotSupported,
-                "QoS above Maximum QoS",
-            )); // [MQTT-3.2.2-11]
-        }
-        if publish.retain && !self.limits.retain_available {
-            return Err(ProtocolError::new(
-                ReasonCode::RetainNotSupported,
-                "retain is not available",
-            )); // [MQTT-3.2.2-14]
-        }
-        let topic = publish.publication.topic().as_str();
-        if topic.len() > self.limits.topic_bytes_max {
-            return Err(ProtocolError::beyond(
-                Limit::TopicBytes,
-                ReasonCode::TopicNameInvalid,
-                "topic is too long",
-            ));
-        }
-        if !publish.subscription_ids.is_empty() {
-            // [MQTT-3.3.4-6]
-            return Err(ProtocolError::violation(
-                "subscription identifier in a PUBLISH from a client",
-            ));
-        }
         Ok(())
     }
 
@@ -768,10 +739,4 @@ fn acknowledgement_writer(
             _ => Packet::PubAck(acknowledgement),
         });
     }
-}
-
-/// Whether the payload is valid UTF-8, if it is declared to be.
-pub(crate) fn has_valid_payload_format(publication: &Publication) -> bool {
-    publication.properties().payload_format_indicator != Some(true)
-        || std::str::from_utf8(publication.payload_slice()).is_ok()
 }

@@ -1,9 +1,11 @@
 //! Users, tokens, certificates, rules and their reports, one module for each.
 
+mod backup;
 mod certificates;
 mod common;
 mod leaks;
 mod limits;
+mod node_certificates;
 mod reload;
 mod revocation;
 mod rules;
@@ -12,6 +14,7 @@ mod secrets;
 mod secrets_between_nodes;
 mod service;
 mod stored;
+mod suspended;
 mod tenants;
 mod tls;
 mod tokens;

@@ -146,7 +146,7 @@ async fn an_expired_or_foreign_revocation_list_admits_nobody() -> Result<()> {
 }
 
 #[tokio::test]
-async fn removing_an_authority_closes_only_the_connections_of_its_clients() -> Result<()> {
+async fn revocation_by_one_authority_spares_the_clients_of_its_successor() -> Result<()> {
     let fleet = Fleet::start(&[])?;
     // It has the same name, and another key.
     let renewed = authority()?;
@@ -172,14 +172,21 @@ async fn removing_an_authority_closes_only_the_connections_of_its_clients() -> R
     };
     wait_for(is_done, LIMIT).await?;
 
+    // Clients of a removed CA stay connected.
     fleet.world.write("ca.pem", &renewed.pem())?;
+    fleet.world.reloaded().await?;
+    of_old.ping().await?;
+    ensure!(fleet.connect(&old, "c-other").await.is_err());
+
+    let lists = list(&fleet.authority, &[7], 2124)? + &list(&renewed, &[], 2124)?;
+    fleet.world.write("crl.pem", &lists)?;
+    fleet
+        .world
+        .write("ca.pem", &(fleet.authority.pem() + &renewed.pem()))?;
     fleet.world.reloaded().await?;
     of_old.expect_disconnect(ReasonCode::NotAuthorized).await?;
     late.handshake(ConnectOptions::v5("c-late")).await?;
     late.expect_disconnect(ReasonCode::NotAuthorized).await?;
     of_new.ping().await?;
-    ensure!(fleet.connect(&old, "c-7").await.is_err());
-    let refusals = fleet.refusals()?;
-    ensure!(refusals.contains("removed from client_ca"), "{refusals}");
     Ok(())
 }

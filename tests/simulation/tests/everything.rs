@@ -24,6 +24,7 @@ fn three(seed: u64) -> Options {
             rollout: false,
             group: false,
             streams: false,
+            mistake: false,
             ..Features::ALL
         },
         ..sound(seed, 22_000)
@@ -49,6 +50,7 @@ fn everything(seed: u64) -> Result<()> {
             group: !seed.is_multiple_of(4),
             streams: !seed.is_multiple_of(4) && seed % 5 != 3,
             order: !seed.is_multiple_of(7),
+            mistake: seed % 3 != 2,
         },
         // A quiet cluster has faults of its own: nothing repeats a lost wake-up.
         pause: Duration::from_millis([40, 150, 150, 600, 600][random.random_range(0..5)]),
@@ -212,6 +214,13 @@ fn skipping_a_missing_body_is_caught() {
 fn forgetting_the_rest_of_the_retained_messages_is_caught() {
     catches("the rollout lacks", plain, &[], |options| {
         (options.features.rollout, options.faults.forgets_retained) = (true, true)
+    });
+}
+
+#[test]
+fn deleting_a_denied_subscription_is_caught() {
+    catches("wrong rules have cost a subscription", plain, &[], |options| {
+        (options.features.mistake, options.faults.deletes_denied) = (true, true)
     });
 }
 

@@ -3,10 +3,41 @@
 
 use access::{Certificate, Principal};
 use cluster::proto::{Author, CertificateNames, Claim};
+use mqtt_codec::Will;
+
+use crate::auth::client_access::ClientAccess;
 
 /// Maximum size of a stored principal, since wills are replicated. A will whose principal is larger
 /// is stored without it.
 const BYTES_MAX: usize = 4096;
+
+/// The author of a will, whose topic is in the cluster's view. An `acl` is not stored: if it allows
+/// the will, the author has a claim without a name, which no client can have.
+pub(crate) fn of_will(will: &Will, access: &ClientAccess) -> Option<Author> {
+    let (principal, topic) = (&access.admission.principal, will.publication.topic());
+    let Some(acl) = &principal.acl else {
+        return of(principal);
+    };
+    let seen = access
+        .tenant
+        .as_ref()
+        .and_then(|tenant| tenant.leave_topic(topic));
+    let verdict = acl.publish_as(seen.as_ref().unwrap_or(topic), will.qos as u8, will.retain);
+    if !(verdict.is_allowed && verdict.in_acl) {
+        return of(principal);
+    }
+    of(&Principal {
+        groups: Vec::new(),
+        claims: [(String::new(), Vec::new())].into(),
+        certificate: None,
+        ..principal.clone()
+    })
+}
+
+/// Whether the client's `acl` has allowed the will, so that no rule applies.
+pub(crate) fn is_allowed_by_acl(author: &Author) -> bool {
+    matches!(&author.claims[..], [claim] if claim.name.is_empty())
+}
 
 /// The principal in its stored form; `None` if it is too large.
 pub(crate) fn of(principal: &Principal) -> Option<Author> {
@@ -19,6 +50,7 @@ pub(crate) fn of(principal: &Principal) -> Option<Author> {
         groups,
         claims,
         certificate,
+        acl: _,
     } = principal;
     let claim = |(name, values): (&String, &Vec<String>)| Claim {
         name: name.clone(),
@@ -90,6 +122,7 @@ pub(crate) fn principal(author: &Author) -> Option<Principal> {
             .map(|claim| (claim.name.clone(), claim.values.clone()))
             .collect(),
         certificate: certificate.map(Into::into),
+        acl: None,
     })
 }
 
@@ -101,6 +134,7 @@ mod tests {
         Principal {
             user: Some("anna".to_owned()),
             tenant: Some("acme".to_owned()),
+            acl: None,
             client_id: "c-1".to_owned(),
             address: "2001:db8::1".parse().unwrap(),
             listener: Some("mqtts".to_owned()),

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytestring::ByteString;
-use cluster::proto::{Acknowledge, Disconnect, SequenceRange, ShardResponse, shard_command::Command};
+use cluster::proto::{
+    Acknowledge, Disconnect, DisconnectReason, SequenceRange, ShardResponse, shard_command::Command,
+};
 use cluster::{Ending, Epoch, ShardId};
 use foldhash::HashMap;
 use metrics::Gauge;
@@ -16,6 +18,7 @@ use tokio::sync::oneshot;
 
 use super::FILTERS_PER_BATCH;
 use super::borrowing::Borrowing;
+use super::resume::StoredSubscription;
 use crate::limits::connection_slots::ConnectionSlot;
 use crate::limits::tenants::{CountedSubscription, Tenant};
 use crate::node::Node;
@@ -29,12 +32,22 @@ const END_TIMEOUT: Duration = Duration::from_millis(10);
 /// A subscription of this connection in the router.
 pub(super) struct RoutedSubscription {
     pub(super) filter: SubscriptionFilter,
+    /// The granted QoS, on which an `acl` may depend.
+    pub(super) qos: u8,
     /// Messages above QoS 0 reach the client through the session's shard.
     pub(super) from_shard: bool,
     /// It reads a stream, and so is not in the router after all.
     pub(super) reads_stream: bool,
     /// The subscription's share in the tenant's quota.
     pub(super) counted: Option<CountedSubscription>,
+    /// Present while the access rules deny it. Then it is not in the router either.
+    pub(super) suspended: Option<Box<StoredSubscription>>,
+}
+
+impl RoutedSubscription {
+    pub(super) fn is_in_router(&self) -> bool {
+        !self.reads_stream && self.suspended.is_none()
+    }
 }
 
 pub(crate) struct Attachment {
@@ -55,6 +68,8 @@ pub(crate) struct Attachment {
     /// [MQTT-3.1.2-10]
     publish_will: bool,
     new_expiry: Option<u32>,
+    /// The reason for the end of the connection, which its session remembers.
+    pub(super) ending: (DisconnectReason, Option<ReasonCode>),
     /// Connection slots of its address, user and tenant.
     pub(super) slots: SmallVec<[ConnectionSlot; 2]>,
     /// The tenant whose quota its subscriptions count towards.
@@ -94,6 +109,7 @@ impl Attachment {
             resumed_queue_end: 0,
             publish_will: true,
             new_expiry: None,
+            ending: (DisconnectReason::Unknown, None),
             slots: SmallVec::new(),
             tenant: None,
             sent_before: None,
@@ -214,6 +230,12 @@ impl Drop for Attachment {
         if self.durable {
             self.node.cluster.shards().detach(&self.client, self.epoch);
         }
+        let is_recorded = stays && self.node.cluster.sessions().records_disconnects();
+        let (reason, reason_code) = if is_recorded {
+            self.ending
+        } else {
+            Default::default()
+        };
         let command = Command::Disconnect(Disconnect {
             client: self.client.to_string(),
             epoch: self.epoch.0,
@@ -221,6 +243,8 @@ impl Drop for Attachment {
             session_expiry_s: self.new_expiry,
             sent_before: self.sent_before,
             hand_over,
+            reason: reason.into(),
+            reason_code: reason_code.map(|code| u32::from(code as u8)),
         });
         let command = cluster::command(command);
         // The end of a session without persistence can wait: it shares its log entry with other

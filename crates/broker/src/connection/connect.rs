@@ -59,7 +59,7 @@ pub(crate) struct Accepted<S> {
     /// An earlier connection may have left a will or messages in the queues of subscribers.
     pub(super) has_earlier: bool,
     /// Subscriptions of a resumed session that have not got all their retained messages.
-    pub(super) cursors: Vec<(mqtt_session::Subscription, cluster::proto::RetainedPosition)>,
+    pub(super) cursors: super::resume::Unfinished,
 }
 
 impl<S> Accepted<S> {
@@ -166,8 +166,8 @@ struct PendingConnection<'a, S> {
     read: Read,
     /// Client id and user name from the CONNECT, for logs of a refusal.
     unverified: (String, String),
-    /// The ban that refuses the client, described for operators.
-    ban: Option<String>,
+    /// Details of a ban or of a refused login, which only operators may see.
+    private_cause: Option<Cause>,
 }
 
 impl<'a, S: Stream> PendingConnection<'a, S> {
@@ -189,7 +189,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             packet_size_max: u32::MAX,
             read: Read::default(),
             unverified: Default::default(),
-            ban: None,
+            private_cause: None,
         }
     }
 
@@ -282,8 +282,9 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         user: Option<&str>,
         client: Option<&str>,
     ) -> Result<(), Refusal> {
-        self.ban = bans::find(&self.node.cluster, Some(self.origin.peer.ip()), user, client);
-        match self.ban {
+        let ban = bans::find(&self.node.cluster, Some(self.origin.peer.ip()), user, client);
+        self.private_cause = ban.map(|ban| Cause::rejected(Rejected::Banned, ban));
+        match self.private_cause {
             Some(_) => Err(Refusal::new(
                 Rejected::Banned,
                 version,
@@ -328,7 +329,12 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                 login.username = connect.username.as_ref().map(ToString::to_string);
                 login.password = connect.password.clone().map(Secret);
                 let admission = self.node.authenticator.login(login).await;
-                let admission = admission.map_err(|reason| refuse(reason, refusal_detail(reason)))?;
+                let admission = admission.map_err(|denial| {
+                    self.private_cause = denial
+                        .cause
+                        .map(|cause| Cause::new(cluster::RefusalKind::Login, cause.reason, cause.advice));
+                    refuse(denial.reason_code, refusal_detail(denial.reason_code))
+                })?;
                 (admission, None)
             }
         };
@@ -368,7 +374,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     ) -> Result<(), Refusal> {
         let version = handshake.version;
         let topic = will.publication.topic();
-        if !access.may_publish(topic) {
+        if !access.may_publish_as(topic, will.qos, will.retain) {
             self.node.audit.denied(access, Denied::Will, topic.as_str());
             return Err(Refusal::new(
                 Rejected::Will,
@@ -631,9 +637,9 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             info!(target: "audit", event = "connect refused", reason = why.as_str(), reason_code = ?error.reason_code,
                 ?client_id, ?user, address = %self.origin.peer, listener = %self.origin.listener, left_out);
         }
-        let ban = self.ban.clone().map(|ban| Cause::rejected(why, ban));
+        let cause = self.private_cause.clone();
         self.record(
-            ban.unwrap_or_else(|| Cause::connack(why, error)),
+            cause.unwrap_or_else(|| Cause::connack(why, error)),
             Some(error.reason_code),
         );
     }

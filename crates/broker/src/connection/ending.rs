@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use cluster::proto::DisconnectReason as Reason;
 use mqtt_codec::{Disconnect, ReasonCode, WriteQueue};
 use mqtt_session::{Delivery, ProtocolError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -53,26 +54,44 @@ pub(super) enum End {
 }
 
 impl End {
-    pub(super) fn metric(&self) -> &'static str {
+    fn reason(&self) -> Reason {
         match self {
-            End::Left(_) => "client_disconnect",
-            End::KeepAlive => "keepalive_timeout",
-            End::Lost => "io_error",
+            End::Left(_) => Reason::ClientDisconnect,
+            End::KeepAlive => Reason::KeepaliveTimeout,
+            End::Lost => Reason::IoError,
             // Some versions have no reason code for a quota, so that it ends the connection.
             End::Protocol(error)
                 if error.limit.is_some() || error.reason_code == ReasonCode::QuotaExceeded =>
             {
-                "limit_exceeded"
+                Reason::LimitExceeded
             }
-            End::Protocol(_) => "protocol_error",
-            End::Closed(Close::TakenOver) => "takeover",
-            End::Closed(Close::Administrative) => "administrative",
-            End::Closed(Close::ShuttingDown) => "server_shutdown",
-            End::Closed(Close::Moving) => "moved",
-            End::Closed(Close::Fenced) => "fenced",
-            End::Unavailable => "unavailable",
-            End::Revoked | End::LoginRequired | End::Banned(_) => "access_revoked",
-            End::Expired => "credentials_expired",
+            End::Protocol(_) => Reason::ProtocolError,
+            End::Closed(Close::TakenOver) => Reason::Takeover,
+            End::Closed(Close::Administrative) => Reason::Administrative,
+            End::Closed(Close::ShuttingDown) => Reason::ServerShutdown,
+            End::Closed(Close::Moving) => Reason::Moved,
+            End::Closed(Close::Fenced) => Reason::Fenced,
+            End::Unavailable => Reason::Unavailable,
+            End::Revoked | End::LoginRequired => Reason::AccessRevoked,
+            End::Banned(_) => Reason::Banned,
+            End::Expired => Reason::CredentialsExpired,
+        }
+    }
+
+    /// The label `reason` of the metric.
+    pub(super) fn metric(&self) -> &'static str {
+        match self.reason() {
+            Reason::Banned => Reason::AccessRevoked.as_str(),
+            reason => reason.as_str(),
+        }
+    }
+
+    /// The reason code, where it says more than `reason`.
+    fn reason_code(&self) -> Option<ReasonCode> {
+        match self {
+            End::Left(packet) => Some(packet.reason_code).filter(|code| *code != ReasonCode::Success),
+            End::Protocol(error) => Some(error.reason_code),
+            _ => None,
         }
     }
 
@@ -241,6 +260,7 @@ impl<S: Stream> Connection<S> {
     /// Ends the connection: sends the last packet and gives back all that the connection held.
     pub(super) async fn finish(mut self: Box<Self>, end: End) {
         self.node.metrics.closed(end.metric());
+        self.attachment.ending = (end.reason(), end.reason_code());
         self.carry_rates_over();
         self.report_repeats();
         // A fenced node must not acknowledge anything. The output may be cut off within a packet,

@@ -15,6 +15,7 @@ mod reauthentication;
 mod recheck;
 mod refused;
 mod refused_messages;
+mod resume;
 mod retained;
 mod retained_page;
 mod shed;

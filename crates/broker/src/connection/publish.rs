@@ -68,7 +68,7 @@ impl<S: Stream> Connection<S> {
             self.acknowledge_publish(packet_id, ReasonCode::NotAuthorized);
             return Ok(());
         }
-        if !self.access.may_publish(publication.topic()) {
+        if !self.access.may_publish_as(publication.topic(), qos, retain) {
             let topic = publication.topic().as_str();
             self.node.audit.denied(&self.access, Denied::Publish, topic);
             // MQTT 3.1.1 has no reason code for this. [MQTT-3.3.5-2]
@@ -82,13 +82,8 @@ impl<S: Stream> Connection<S> {
             qos,
             retain,
         };
-        if !self.node.has_disk_for(&message.publication, qos, retain) {
-            return self.refuse_to_store(&message, packet_id, Limited::Disk);
-        }
         let owner = retain.then(|| self.access.owner(&self.node.live().limits));
-        if let Some(owner) = &owner
-            && let Err(limited) = self.node.may_retain(&message.publication, owner)
-        {
+        if let Err(limited) = self.node.may_store(&message, owner.as_ref()) {
             return self.refuse_to_store(&message, packet_id, limited);
         }
         if let (QoS::ExactlyOnce, true, Some(packet_id)) = (qos, self.session.is_durable(), packet_id) {
@@ -241,7 +236,7 @@ impl<S: Stream> Connection<S> {
         if result.destinations > 0 {
             self.charge_stored(size * result.destinations);
         }
-        let is_full = result.without_room && !result.is_failed() && qos > QoS::AtMostOnce;
+        let is_full = result.is_full();
         let reason_code = match is_full && is_v5 {
             true => ReasonCode::QuotaExceeded,
             false => result.reason_code,
@@ -276,7 +271,6 @@ impl<S: Stream> Connection<S> {
         packet_id: Option<PacketId>,
         limited: Limited,
     ) -> Result<(), End> {
-        self.node.metrics.limited(limited);
         let topic = message.publication.topic().as_str();
         self.record_message(Failure::NotStored(limited), topic);
         if packet_id.is_some() && self.session.version() != ProtocolVersion::V5 {

@@ -1,5 +1,5 @@
 //! Checks a connection against changed users, rules, bans and limits, and ends it if it is no
-//! longer allowed. Its session is cleaned up when it is resumed.
+//! longer allowed. Denied subscriptions are suspended when its session is resumed.
 
 use access::rules::Coverage;
 
@@ -15,6 +15,9 @@ impl<S: Stream> Connection<S> {
         self.throttle.change(messages, bytes, self.steady);
         let (messages, bytes) = deliver_rates(&self.node);
         DeliveryLimiter::change(&mut self.delivery_limiter, messages, bytes, self.steady);
+        if self.origin.is_revoked() {
+            return Err(End::Revoked);
+        }
         self.check_admission()?;
         self.renew_permissions()
     }
@@ -76,16 +79,23 @@ impl<S: Stream> Connection<S> {
             return Err(End::Revoked);
         }
         let mut is_wide = self.attachment.mailbox.receive_filter.is_set();
-        for entered in self.attachment.subscriptions.values() {
-            match self.access.coverage_of_entered(entered.filter.filter()) {
-                Coverage::Whole => {}
-                Coverage::Part => is_wide = true,
-                Coverage::Nothing => return Err(End::Revoked),
+        let mut allowed_again = Vec::new();
+        for (name, entered) in &self.attachment.subscriptions {
+            let coverage = self
+                .access
+                .coverage_of_entered(entered.filter.filter(), entered.qos);
+            is_wide |= coverage == Coverage::Part;
+            match (coverage, entered.suspended.is_some()) {
+                (Coverage::Nothing, false) => return Err(End::Revoked),
+                (Coverage::Whole | Coverage::Part, true) => allowed_again.push(name.clone()),
+                _ => {}
             }
         }
         if is_wide {
             self.reauthorize_queued();
         }
+        allowed_again.sort_unstable();
+        self.reinstate(allowed_again);
         Ok(())
     }
 }

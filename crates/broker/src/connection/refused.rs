@@ -126,6 +126,11 @@ impl<S: Stream> Connection<S> {
                 "this node lost contact with a majority of the cluster",
             ),
             End::Unavailable => unconfirmed(),
+            End::Revoked if self.origin.is_revoked() => Cause::new(
+                Kind::Tls,
+                "the connection's certificate, or that of its CA, was revoked in client_crl",
+                "give the client a new certificate, if it is to connect again",
+            ),
             End::Revoked if self.node.authenticator.still_admits(&self.access.admission) => Cause::new(
                 Kind::Rule,
                 "changed access rules deny a subscription or the will of the client",

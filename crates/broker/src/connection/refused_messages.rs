@@ -43,11 +43,7 @@ impl Failure {
                 "the topic is reserved",
                 "publish outside of $SYS, $share and $queue; shared subscribers get the plain topic",
             ),
-            Self::QueuesFull => Cause::new(
-                Kind::Limit,
-                "the queues of the subscribers are full",
-                "find them with `flotilla ctl clients`, or raise queues.messages_max and queues.bytes_max",
-            ),
+            Self::QueuesFull => Cause::queues_full(),
             Self::Unconfirmed(_) => unconfirmed(),
             Self::NotStored(limited) => Cause::limited(limited),
             Self::OversizedDelivery => Cause::new(

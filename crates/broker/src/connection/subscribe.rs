@@ -156,7 +156,7 @@ impl<S: Stream> Connection<S> {
         let is_reserved = self.access.tenant.is_some() && filter.is_reserved();
         let coverage = match is_reserved {
             true => Coverage::Nothing,
-            false => self.access.coverage(filter),
+            false => self.access.coverage(filter, subscription.options.qos as u8),
         };
         match coverage {
             Coverage::Whole => {}
@@ -374,7 +374,10 @@ impl<S: Stream> Connection<S> {
 
     /// Whether changed rules judge an accepted subscription differently.
     fn is_judged_otherwise(&self, subscription: &Subscription) -> bool {
-        match self.access.coverage_of_entered(subscription.filter.filter()) {
+        match self
+            .access
+            .coverage_of_entered(subscription.filter.filter(), subscription.options.qos as u8)
+        {
             Coverage::Whole => false,
             Coverage::Part => !self.attachment.mailbox.receive_filter.is_set(),
             Coverage::Nothing => true,
@@ -551,17 +554,20 @@ impl Attachment {
         let from_shard = self.durable && options.qos > QoS::AtMostOnce;
         let entered = RoutedSubscription {
             filter: filter.clone(),
+            qos: options.qos as u8,
             from_shard,
             reads_stream: subscription.stream.is_some(),
             counted: self.tenant.as_ref().map(CountedSubscription::of),
+            suspended: None,
         };
         let previous = self.subscriptions.insert(name.clone(), entered);
         if !self.durable && previous.is_none() {
             self.node.sys.totals.subscribed();
         }
+        let previous = previous.filter(RoutedSubscription::is_in_router);
         if subscription.stream.is_some() {
             // It was an ordinary filter while the stream did not exist.
-            if let Some(previous) = previous.filter(|previous| !previous.reads_stream) {
+            if let Some(previous) = previous {
                 router.unsubscribe(previous.filter.filter(), mailbox.id);
                 cluster.routes().unwant(name, previous.from_shard);
             }

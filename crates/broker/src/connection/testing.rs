@@ -32,13 +32,7 @@ pub(super) async fn connect(
     tokio::time::timeout(Duration::from_secs(30), is_ready)
         .await
         .expect("the node is ready");
-    let origin = Origin {
-        peer: "127.0.0.1:1".parse().unwrap(),
-        listener: "test".into(),
-        transport: Protocol::Tcp,
-        permits_anonymous: true,
-        certificate: None,
-    };
+    let origin = Origin::new("127.0.0.1:1".parse().unwrap(), "test".into(), Protocol::Tcp, true);
     let accepted = accept(node, stream, origin, Duration::from_secs(30)).await;
     let accepted = accepted.expect("the client is let in");
     (Connection::new(Arc::clone(node), accepted), client)

@@ -44,7 +44,7 @@ impl Withdrawal {
         if !self.durable {
             self.node.sys.totals.unsubscribed();
         }
-        if entered.reads_stream {
+        if !entered.is_in_router() {
             return;
         }
         if entered.filter.share().is_none() {

@@ -90,6 +90,8 @@ impl Level {
 #[derive(Debug, Default)]
 pub(crate) struct Overload {
     level: AtomicU8,
+    /// The memory in use and its budget at the last check, in bytes.
+    pub(crate) memory: parking_lot::Mutex<(u64, u64)>,
     /// Part of the disconnected clients' queue entries that has to be dropped.
     pub(crate) surplus: Surplus,
 }

@@ -24,6 +24,16 @@ pub(crate) struct Owner {
     pub(crate) limit: Limited,
 }
 
+impl Owner {
+    /// The owner of operators' messages, which count only towards the cluster's limits.
+    pub(crate) const NOBODY: Self = Self {
+        name: String::new(),
+        messages_max: 0,
+        bytes_max: 0,
+        limit: Limited::Retained,
+    };
+}
+
 /// Number and size of retained messages.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 struct RetainedUsage {

@@ -19,7 +19,7 @@ use access::Certificate;
 use config::Protocol;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use tls::{PeerCertificate, Withdrawal};
+use tls::PeerCertificate;
 
 /// A byte stream to a client: TCP, TLS or WebSocket.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
@@ -57,9 +57,11 @@ impl Origin {
         }
     }
 
-    /// The reason why reloaded files exclude the certificate of this connection, if they do.
-    pub(crate) fn withdrawal(&self) -> Option<Withdrawal> {
-        self.presented.as_ref()?.withdrawal()
+    /// Whether a reload has revoked the certificate of this connection.
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.presented
+            .as_ref()
+            .is_some_and(|presented| presented.is_revoked())
     }
 }
 

@@ -32,7 +32,6 @@ use crate::net::Stream;
 
 pub(crate) use failure::{describe, is_plain_text};
 use handshake::Handshake;
-pub(crate) use trust::Withdrawal;
 use trust::{Chain, Trust};
 
 /// Header of a TLS record, which rustls includes in `max_fragment_size`.
@@ -183,9 +182,13 @@ impl PeerCertificate {
         panics::contained(|| Certificate::parse(self.chain.presented.first()?))
     }
 
-    /// The reason why the listener's current files exclude the certificate, if they do.
-    pub(crate) fn withdrawal(&self) -> Option<Withdrawal> {
-        self.listener.files.load().trust.as_ref()?.withdrawal(&self.chain)
+    /// Whether the listener's current lists revoke the certificate or one of its CAs.
+    pub(crate) fn is_revoked(&self) -> bool {
+        let files = self.listener.files.load();
+        files
+            .trust
+            .as_ref()
+            .is_some_and(|trust| trust.is_revoked(&self.chain))
     }
 }
 

@@ -22,12 +22,14 @@ use crate::limits::quotas::Quotas;
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
 use crate::limits::tenants::{Tenants, TopicBounds};
+use crate::net::certificates::Certificates;
 use crate::node::drain::Drain;
 use crate::node::sys_topics::SysTopics;
 use crate::observe::audit::Audit;
 use crate::observe::metrics::Metrics;
 use crate::routing::backlog::BacklogLimits;
 use crate::routing::dispatcher::{Dispatcher, SharePolicy};
+use crate::routing::mailbox::LiveMessage;
 use crate::routing::registry::Registry;
 use crate::routing::router::Router;
 
@@ -58,6 +60,7 @@ pub(crate) struct Node {
     pub(crate) quotas: Quotas,
     pub(crate) overload: Arc<Overload>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) certificates: Arc<Certificates>,
     pub(crate) audit: Audit,
     pub(crate) sys: SysTopics,
     pub(crate) drain: Drain,
@@ -77,9 +80,9 @@ impl Node {
         authenticator: Arc<dyn Authenticator>,
         quotas: Quotas,
         cluster: Cluster,
-        router: Arc<Router>,
-        registry: Arc<Registry>,
+        (router, registry): (Arc<Router>, Arc<Registry>),
         metrics: Arc<Metrics>,
+        certificates: Certificates,
     ) -> Self {
         let clock: Arc<dyn Clock> = cluster.clock();
         let overload = Arc::new(Overload::default());
@@ -105,6 +108,7 @@ impl Node {
             quotas,
             overload,
             metrics,
+            certificates: Arc::new(certificates),
             sys: SysTopics::default(),
             drain: Drain::default(),
             farewells: AtomicUsize::new(0),
@@ -157,7 +161,7 @@ impl Node {
 
     /// Whether the disk has room for a message, if it has to be stored. Deleting a retained message
     /// is always possible.
-    pub(crate) fn has_disk_for(&self, publication: &Publication, qos: QoS, retain: bool) -> bool {
+    fn has_disk_for(&self, publication: &Publication, qos: QoS, retain: bool) -> bool {
         let is_stored = qos > QoS::AtMostOnce || retain;
         let frees_room = retain && publication.payload_len() == 0;
         !is_stored || frees_room || !self.cluster.is_short_of_disk()
@@ -174,6 +178,17 @@ impl Node {
             return Err(Limited::Overload);
         }
         room.admits(&self.cluster, &self.live().limits, publication, owner)
+    }
+
+    /// Checks whether there is room for a published message, and counts a refusal. `owner` is
+    /// present for a retained one.
+    #[inline]
+    pub(crate) fn may_store(&self, message: &LiveMessage, owner: Option<&Owner>) -> Result<(), Limited> {
+        let room = match self.has_disk_for(&message.publication, message.qos, message.retain) {
+            true => owner.map_or(Ok(()), |owner| self.may_retain(&message.publication, owner)),
+            false => Err(Limited::Disk),
+        };
+        room.inspect_err(|limited| self.metrics.limited(*limited))
     }
 
     /// Limits for topics and filters with the tenant's name in front.

@@ -2,7 +2,7 @@
 //! since it names configuration keys.
 
 use std::borrow::Cow;
-use std::io;
+use std::{fmt, io};
 
 use cluster::RefusalKind as Kind;
 use mqtt_codec::{Limit, ReasonCode};
@@ -33,6 +33,12 @@ pub struct Cause {
     pub reason: Cow<'static, str>,
     /// The remedy.
     pub advice: Cow<'static, str>,
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.reason, self.advice)
+    }
 }
 
 impl Cause {
@@ -105,6 +111,13 @@ impl Cause {
         Self::new(Kind::Timeout, SLOW_LOGIN, advice)
     }
 
+    /// A message that no subscriber had room for.
+    pub(crate) fn queues_full() -> Self {
+        let advice = "find them with `flotilla ctl clients behind`, or raise queues.messages_max and \
+                      queues.bytes_max";
+        Self::new(Kind::Limit, "the queues of the subscribers are full", advice)
+    }
+
     /// A connection to a node that has left the cluster.
     pub(crate) fn node_left() -> Self {
         let advice = "connect to another node; stop this one, and remove it from the load balancer";
@@ -122,6 +135,11 @@ impl Cause {
             (Rejected::Credentials, ReasonCode::ClientIdentifierNotValid) => {
                 (Kind::Login, "use a client id that auth.client_ids permits")
             }
+            (Rejected::Takeover, ReasonCode::ClientIdentifierNotValid) => (
+                Kind::Takeover,
+                "give the client an id of its own, or delete the session with `flotilla ctl clients \
+                 disconnect --end-session`",
+            ),
             (Rejected::Credentials, ReasonCode::ConnectionRateExceeded) => (
                 Kind::Login,
                 "correct the credentials, and wait for the back-off to end",

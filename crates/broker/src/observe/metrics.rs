@@ -125,6 +125,7 @@ pub(crate) struct Metrics {
     limited: [Counter; Limited::WORDS.len()],
     exceeded: [Counter; Limit::ALL.len()],
     pub(crate) tls_done: Counter,
+    pub(crate) tls_resumed: Counter,
     pub(crate) tls_failed: Counter,
     pub(crate) tls_late: Counter,
     pub(crate) tls_duration: Histogram,
@@ -236,6 +237,7 @@ impl Metrics {
             exceeded: Limit::ALL
                 .map(|limit| counter!("flotilla_limit_exceeded_total", "limit" => limit.as_str())),
             tls_done: handshakes("done"),
+            tls_resumed: counter!("flotilla_tls_resumptions_total"),
             tls_failed: handshakes("failed"),
             tls_late: handshakes("late"),
             tls_duration: histogram!("flotilla_tls_handshake_duration_seconds"),
@@ -450,6 +452,10 @@ fn describe_connections() {
     describe_counter!(
         "flotilla_tls_handshakes_total",
         "TLS handshakes with clients, by result"
+    );
+    describe_counter!(
+        "flotilla_tls_resumptions_total",
+        "Completed TLS handshakes with clients that resumed a session"
     );
     describe_histogram!(
         "flotilla_tls_handshake_duration_seconds",

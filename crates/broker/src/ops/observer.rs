@@ -11,6 +11,7 @@ use mqtt_topic::SubscriptionFilter;
 use tokio::sync::{Notify, Semaphore};
 use tracing::warn;
 
+use crate::auth::author;
 use crate::node::Node;
 use crate::observe::metrics::Metrics;
 use crate::ops::groups;
@@ -193,12 +194,29 @@ impl Observer for NodeObserver {
         node.map_or_else(Default::default, |node| node.audit.refusals.newest(query))
     }
 
+    fn slowest(&self, limit: usize) -> Vec<proto::SlowSubscriber> {
+        self.registry.slowest(limit)
+    }
+
     fn summary(&self, client: &str) -> Option<ConnectionSummary> {
         let facts = self.registry.get(client)?.facts;
         Some(ConnectionSummary {
             address: facts.peer.to_string(),
             subscriptions: facts.subscriptions.load(Ordering::Relaxed),
         })
+    }
+
+    fn author(&self, client: &str) -> Option<proto::Author> {
+        let facts = self.registry.get(client)?.facts;
+        match &facts.principal {
+            Some(principal) => author::of(principal),
+            // The client's session has the names.
+            None => Some(proto::Author {
+                address: facts.peer.ip().to_string(),
+                listener: Some(facts.listener.to_string()),
+                ..proto::Author::default()
+            }),
+        }
     }
 
     fn subscriptions(&self, query: &proto::SubscriptionQuery) -> Vec<proto::ClientSubscription> {

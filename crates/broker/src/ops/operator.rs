@@ -1,5 +1,6 @@
 //! Operations for the admin API. Requests and authorization are handled by its callers.
 
+mod access;
 mod publish;
 mod sessions;
 mod streams;
@@ -11,12 +12,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cluster::proto::{ClientSubscription, ConnectionFacts, NodeNumbers, Subscription, SubscriptionQuery};
+use cluster::proto::{
+    ClientSubscription, ConnectionFacts, NodeNumbers, NodeResources, Subscription, SubscriptionQuery,
+};
 use cluster::{Cluster, Epoch, KickedBy, NodeId, PreviousConnection, ProposeError};
 use mqtt_codec::ProtocolVersion;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::Semaphore;
 
 use crate::limits::overload::resident_bytes;
+use crate::net::certificates::Certificates;
 use crate::node::Node;
 use crate::ops::rebalance;
 use crate::routing::mailbox::{Close, DeliveryOptions};
@@ -80,6 +85,11 @@ impl Operator {
     /// The cluster's clock, used for the expiry of messages and sessions.
     pub fn now_ms(&self) -> u64 {
         self.node.clock.now_ms()
+    }
+
+    /// The node's certificates, authorities and revocation lists.
+    pub fn certificates(&self) -> Arc<Certificates> {
+        Arc::clone(&self.node.certificates)
     }
 
     /// The node's wall clock, which can be adjusted, in milliseconds since the Unix epoch.
@@ -238,6 +248,24 @@ pub(crate) fn numbers(node: &Node) -> NodeNumbers {
         subscriptions: Some(totals.subscriptions.load(Ordering::Relaxed)),
         admin_address: node.config.admin.bind.to_string(),
         unready: !node.cluster.is_ready(),
+        resources: Some(resources(node)),
+        is_admin_encrypted: node.config.admin.cert.is_some(),
+        certificate_notices: node.certificates.notices(),
+    }
+}
+
+fn resources(node: &Node) -> NodeResources {
+    let cpu = clock_gettime(ClockId::ProcessCPUTime);
+    let (memory_used_bytes, memory_budget_bytes) = *node.overload.memory.lock();
+    let (disk_free_bytes, disk_total_bytes) = node.cluster.disk_space().unwrap_or_default();
+    NodeResources {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        cpu_ms: (cpu.tv_sec * 1000 + cpu.tv_nsec / 1_000_000) as u64,
+        cores: std::thread::available_parallelism().map_or(0, |cores| cores.get() as u32),
+        memory_used_bytes,
+        memory_budget_bytes,
+        disk_free_bytes,
+        disk_total_bytes,
     }
 }
 

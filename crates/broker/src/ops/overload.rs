@@ -47,6 +47,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let Some(account) = account else { continue };
         node.metrics
             .set_memory(account.kind, account.in_use, account.budget);
+        *node.overload.memory.lock() = (account.in_use, account.budget);
         let reserved = node.cluster.shards().checkpoint_reserve_bytes();
         let cached_max = cache_limit(held.cached, account.in_use + reserved, account.budget);
         node.cluster.shards().limit_cache(cached_max);

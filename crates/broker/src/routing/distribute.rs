@@ -54,6 +54,11 @@ impl RoutingResult {
         }
     }
 
+    /// Whether a message above QoS 0 reached nobody, because every matching queue is full.
+    pub(crate) fn is_full(&self) -> bool {
+        self.without_room && self.destinations > 0 && !self.is_failed()
+    }
+
     pub(crate) fn is_failed(&self) -> bool {
         self.reason_code as u8 >= 0x80
     }

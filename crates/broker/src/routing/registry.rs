@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use access::Principal;
 use bytestring::ByteString;
+use cluster::proto::SlowSubscriber;
 use cluster::{Ended, Epoch};
 use config::Protocol;
 use foldhash::HashMap;
@@ -38,8 +39,10 @@ pub(crate) struct ConnectionInfo {
     pub(crate) since_ms: u64,
     /// The session is kept in a shard.
     pub(crate) durable: bool,
-    /// The verified identity, if there are access rules.
+    /// The verified identity, if there are access rules, or if it has a certificate, groups or claims.
     pub(crate) principal: Option<Box<Principal>>,
+    /// The user name, if sessions belong to their users.
+    pub(crate) bound_user: Option<Box<str>>,
     /// Deliveries without an acknowledgement, as of the connection's last turn.
     pub(crate) in_flight: AtomicU32,
     /// Number of subscriptions that are not stored in a shard.
@@ -207,6 +210,24 @@ impl Registry {
             .sum()
     }
 
+    /// The connections for which the most bytes wait, the slowest first.
+    pub(crate) fn slowest(&self, limit: usize) -> Vec<SlowSubscriber> {
+        let mailboxes = self.newest_first().into_iter();
+        let waiting = mailboxes.map(|mailbox| (mailbox.waiting().0.iter().sum::<u64>(), mailbox));
+        let mut waiting: Vec<_> = waiting.filter(|(bytes, _)| *bytes > 0).collect();
+        waiting.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+        let described = waiting.into_iter().filter_map(|(waiting_bytes, mailbox)| {
+            let facts = self.get(&mailbox.client)?.facts;
+            Some(SlowSubscriber {
+                client: mailbox.client.to_string(),
+                address: facts.peer.to_string(),
+                waiting_bytes,
+                in_flight: facts.in_flight.load(Relaxed),
+            })
+        });
+        described.take(limit).collect()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.clients.lock().connected.len()
     }
@@ -234,6 +255,7 @@ mod tests {
                 since_ms: 0,
                 durable: false,
                 principal: None,
+                bound_user: None,
                 in_flight: AtomicU32::new(0),
                 subscriptions: AtomicU32::new(0),
             }),

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use harness::{Client, Cluster, ClusterOptions, ConnectOptions, ctl, wait_for};
+use harness::{Client, Cluster, ClusterOptions, ConnectOptions, ctl, subscription_options, wait_for};
 use mqtt_codec::ReasonCode::{BadUserNameOrPassword, Success};
-use tokio::task::block_in_place;
+use tokio::task::{JoinSet, block_in_place};
 
 use super::may_publish;
 use crate::common::*;
@@ -53,6 +53,17 @@ async fn removing_a_user_that_could_then_do_more_needs_force() -> Result<()> {
         assert_has(&world.warnings(&["users", "remove", user, "--force"])?, expected);
     }
     ensure!(world.login(ANNA).await? == Success);
+    Ok(())
+}
+
+#[test]
+fn retiring_a_user_without_a_password_says_that_the_device_can_return() -> Result<()> {
+    let world = world(&[], "")?;
+    world.ctl("users add meter --no-password")?;
+    assert_has(
+        &world.ctl("--output json clients retire meter")?,
+        "can connect again",
+    );
     Ok(())
 }
 
@@ -155,6 +166,76 @@ async fn preview_judges_tenants_in_their_own_view() -> Result<()> {
         may_publish(&mut client, "jobs").await?,
         "a dry run changes nothing"
     );
+    Ok(())
+}
+
+#[tokio::test]
+async fn preview_judges_readers_of_streams_by_the_topics_of_the_messages() -> Result<()> {
+    let world = world(&[], "")?;
+    world.ctl("streams declare readings 'meters/#' --keep-for 1h")?;
+    let mut readers = Vec::new();
+    for (client_id, filter) in [
+        ("whole", "$stream/readings"),
+        ("one", "$stream/readings/meters/1"),
+        ("two", "$stream/readings/meters/2"),
+    ] {
+        let options = ConnectOptions::v5(client_id).persistent_if(client_id == "two");
+        let mut reader = Client::connect(world.broker.mqtt_addr(), options).await?;
+        reader.subscribe(filter, 1).await?;
+        readers.push(reader);
+    }
+    let preview = world.ctl("rules add --dry-run 'allow all meters/#'")?;
+    assert_has(&preview, "subscriptions: 0 would be forbidden");
+    let preview = world.ctl("rules add --dry-run 'allow all meters/1'")?;
+    assert_has(&preview, "subscriptions: 2 would be forbidden");
+    assert_has(&preview, "whole - connected lose subscription $stream/readings ");
+    assert_has(
+        &preview,
+        "two - connected lose subscription $stream/readings/meters/2",
+    );
+    assert_has(
+        &world.ctl("rules add --dry-run 'allow all other'")?,
+        "subscriptions: 3 would be forbidden",
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn preview_counts_sessions_subscriptions_and_users_beyond_one_page() -> Result<()> {
+    const COUNT: usize = 2100;
+    let world = block_in_place(|| world(&[], ""))?;
+    let address = world.broker.mqtt_addr();
+    for first in (0..COUNT).step_by(100) {
+        let connect = |number: usize| async move {
+            let options = ConnectOptions::v5(&format!("m{number}")).persistent();
+            Client::connect(address, options).await?.disconnect().await
+        };
+        let all: JoinSet<_> = (first..first + 100).map(connect).collect();
+        all.join_all().await.into_iter().collect::<Result<()>>()?;
+    }
+    let filters: Vec<String> = (0..COUNT).map(|number| format!("a/{number}")).collect();
+    let filters: Vec<_> = filters
+        .iter()
+        .map(|filter| (filter.as_str(), subscription_options(0)))
+        .collect();
+    // The first page of sessions has one of each kind, and so has the second.
+    let mut subscribers = Vec::new();
+    for (client_id, count) in [("a", COUNT), ("a-kept", COUNT), ("z", 1), ("z-kept", 1)] {
+        let options = ConnectOptions::v5(client_id).persistent_if(client_id.ends_with("kept"));
+        let mut subscriber = Client::connect(address, options).await?;
+        subscriber.subscribe_many(&filters[..count], None).await?;
+        subscribers.push(subscriber);
+    }
+    let names: Vec<String> = (0..COUNT).map(|number| format!("u{number},g")).collect();
+    world.ctl_with("users import", &format!("name,groups\n{}", names.join("\n")))?;
+    let preview = world.ctl("rules add --dry-run 'allow all other'")?;
+    for line in [
+        "sessions: 2104 checked, 2104 would lose rights",
+        "stored users: 2100 checked, 2100 would lose rights",
+        "subscriptions: 4202 would be forbidden",
+    ] {
+        assert_has(&preview, line);
+    }
     Ok(())
 }
 

@@ -160,8 +160,11 @@ async fn bans_and_limits_see_the_address_that_a_trusted_proxy_forwards() -> Resu
         )
     };
     let config = [
-        listener("trusting", "proxy_protocol = 'optional'"),
-        listener("wary", "proxy_trusted = []"),
+        listener(
+            "trusting",
+            "proxy_protocol = 'optional'\nproxy_trusted = ['127.0.0.1']",
+        ),
+        listener("default", ""),
         "[limits]\nconnections_per_address_max = 1\n".to_owned(),
     ];
     let world = world(&[], &config.concat())?;
@@ -180,7 +183,7 @@ async fn bans_and_limits_see_the_address_that_a_trusted_proxy_forwards() -> Resu
         ("trusting", b"", "198.51.100.1, 192.0.2.4", true),
         // The header is not read here.
         ("trusting", &header(None), "198.51.100.2", true),
-        ("wary", b"", "198.51.100.3", true),
+        ("default", b"", "198.51.100.3", true),
     ];
     for (listener, header, _, _) in cases {
         let mut stream = TcpStream::connect(world.broker.address(listener)).await?;
@@ -194,14 +197,18 @@ async fn bans_and_limits_see_the_address_that_a_trusted_proxy_forwards() -> Resu
             "{listener}, {addresses}: {code}"
         );
     }
+    // Without an address in the PROXY header, the client counts as 127.0.0.1, which is at its limit.
+    let mut stream = TcpStream::connect(world.broker.address("trusting")).await?;
+    stream.write_all(b"PROXY UNKNOWN\r\n").await?;
+    ensure!(websocket(&mut stream, Some("192.0.2.5")).await? != ACCEPTED);
     world.refused_for("\"192.0.2.1\"").await
 }
 
 #[tokio::test]
 async fn the_certificate_of_an_http_proxy_identifies_no_client() -> Result<()> {
     let (world, connector) = behind(&[
-        ("trusting", "protocol = 'wss'"),
-        ("wary", "protocol = 'wss'\nproxy_trusted = []"),
+        ("trusting", "protocol = 'wss'\nproxy_trusted = ['127.0.0.1']"),
+        ("default", "protocol = 'wss'"),
     ])?;
     let connect = async |listener: &str, forwarded_for| {
         let mut stream = secure(world.broker.address(listener), b"", &connector).await?;
@@ -209,6 +216,6 @@ async fn the_certificate_of_an_http_proxy_identifies_no_client() -> Result<()> {
     };
     ensure!(connect("trusting", None).await? == ACCEPTED);
     ensure!(connect("trusting", Some("192.0.2.1")).await? == NOT_AUTHORIZED);
-    ensure!(connect("wary", Some("192.0.2.1")).await.is_err());
+    ensure!(connect("default", Some("192.0.2.1")).await.is_err());
     world.refused_for("its certificate may be that of a proxy").await
 }

@@ -7,6 +7,7 @@
 //! Only tokio's order of waking several tasks may differ, which changes the order of events within
 //! one millisecond of one node.
 
+mod authenticator;
 mod clock;
 mod dial;
 mod faults;

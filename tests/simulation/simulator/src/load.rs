@@ -3,6 +3,7 @@
 mod backlog;
 mod expiry;
 mod group;
+mod mistake;
 mod order;
 mod rollout;
 mod streams;
@@ -23,6 +24,7 @@ use crate::dial::{dial_any, look, nowhere};
 use backlog::Backlog;
 use expiry::Expiry;
 use group::Group;
+use mistake::Mistake;
 use order::Order;
 use rollout::Rollout;
 use streams::Streams;
@@ -57,6 +59,8 @@ pub struct Features {
     pub streams: bool,
     /// A device mixes QoS 0 with QoS 1 and wills, for a slow subscriber.
     pub order: bool,
+    /// Wrong access rules deny a device its subscription until the end.
+    pub mistake: bool,
 }
 
 impl Features {
@@ -72,6 +76,7 @@ impl Features {
         group: true,
         streams: true,
         order: true,
+        mistake: true,
     };
 }
 
@@ -89,6 +94,7 @@ pub struct Load {
     group: Option<Group>,
     streams: Option<Streams>,
     order: Option<Order>,
+    mistake: Option<Mistake>,
 }
 
 /// A run behind the load balancer, and the sender that ends it.
@@ -146,6 +152,9 @@ impl Load {
             order: start_if(features.order, Order::start(world, name))
                 .await
                 .context("starting the slow subscriber")?,
+            mistake: start_if(features.mistake, Mistake::start(world, name))
+                .await
+                .context("setting the wrong rules")?,
             visits: features.visits.then(|| Visits::start(world)),
             twins: features.twins.then(|| Twins::start(world, name)),
         })
@@ -184,6 +193,7 @@ impl Load {
             async { OptionFuture::from(self.group.map(Group::judge)).await.transpose() },
             async { OptionFuture::from(self.streams.map(Streams::judge)).await.transpose() },
             async { OptionFuture::from(self.order.map(Order::judge)).await.transpose() },
+            async { OptionFuture::from(self.mistake.map(Mistake::judge)).await.transpose() },
         )?;
         let (acknowledged, received) = run.history().totals();
         self.world

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use broker::auth::Anonymous;
+use broker::auth::gate::Gate;
 use broker::config;
 use broker::{Broker, BrokerError};
 use cluster::proto::{ForwardMessage, ShareMember};
@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use turmoil::net::TcpListener;
 
 use crate::Damage;
+use crate::authenticator::RulesOnly;
 use crate::clock::SimulatedClock;
 use crate::firewall::Firewall;
 use crate::net::SimulatedNet;
@@ -275,8 +276,10 @@ impl Machine {
         if self.setup.lock().has_tenants {
             config.tenants.from = vec![config::TenantSource::Claim];
         }
-        let authenticator = Arc::new(Anonymous);
         let clock = self.clock.clone();
+        let gate = Gate::open(&config, clock.clone())
+            .map_err(|problems| BrokerError::Access(format!("{problems:?}")))?;
+        let authenticator = Arc::new(RulesOnly(gate));
         let open = |config, clock: Arc<dyn Clock>, observer: Arc<dyn Observer>| {
             let observer: Arc<dyn Observer> = match self.options.deaf {
                 true => Arc::new(Deaf(observer)),

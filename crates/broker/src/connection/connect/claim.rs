@@ -5,31 +5,25 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
-use access::rules::Coverage;
 use bytestring::ByteString;
-use cluster::proto::{self, Connected, RetainedPosition, shard_command::Command, shard_response::Response};
-use cluster::{Ending, Epoch, KickedBy, NodeId, PreviousConnection};
-use foldhash::HashMap;
-use mqtt_codec::{
-    DecodeLimits, Decoder, PacketId, ProtocolVersion, ReasonCode, RetainHandling, SubscriptionOptions, Will,
-    WriteQueue,
-};
-use mqtt_session::{ResumedSession, Session, StreamChoice, Subscription};
-use mqtt_topic::SubscriptionFilter;
+use cluster::proto::{self, Connected, rejected::Reason, shard_response::Response};
+use cluster::{Ending, Epoch, KickedBy, NodeId, PreviousConnection, is_other_user};
+use config::ClientIds;
+use mqtt_codec::{DecodeLimits, Decoder, PacketId, ProtocolVersion, ReasonCode, Will, WriteQueue};
+use mqtt_session::{ResumedSession, Session};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
 use crate::auth::author;
-use crate::auth::client_access::{ClientAccess, Denied};
+use crate::auth::client_access::ClientAccess;
 use crate::limits::refusal::{Rejected, SHORT_OF_DISK};
 use crate::net::Stream;
 use crate::node::{Node, ReloadableSettings};
 use crate::observe::trace::Event;
 use crate::routing::mailbox::{LiveMessage, Mailbox};
-use crate::routing::message::{qos_of, to_owned};
+use crate::routing::message::to_owned;
 use crate::routing::registry::{Claim, Connected as Registered, ConnectionInfo};
 
-use super::super::FILTERS_PER_BATCH;
 use super::super::attachment::Attachment;
 use super::{Accepted, CheckedConnect, PendingConnection, Refusal, SHORT_OF_MEMORY};
 
@@ -46,6 +40,7 @@ const NOTIFY_PAUSE: Duration = Duration::from_millis(250);
 /// session is taken over without asking.
 const KICKS_MAX: usize = 3;
 
+const NO_SHARD: &str = "the session's shard is not available";
 const STILL_OWNED: &str = "the node of the previous connection cannot be reached";
 const OVERTAKEN: &str = "another connection with the same client id was opened meanwhile";
 
@@ -60,6 +55,7 @@ impl<S: Stream> PendingConnection<'_, S> {
     /// Takes the client id and its session over from the connection that has them.
     pub(super) async fn claim(&mut self, mut connect: CheckedConnect) -> Result<Box<Accepted<S>>, Refusal> {
         let node = self.node;
+        self.check_user(&connect).await?;
         let takes_over = self.close_previous(&connect).await;
         let claim = node.registry.claim(connect.client.clone());
         let connected = self.take_session(&connect, &claim, takes_over).await?;
@@ -77,7 +73,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         }
         // Users, rules or limits that were reloaded in the meantime are not applied to this
         // connection yet.
-        let is_reloaded = node.authenticator.generation() != connect.generation;
+        let is_reloaded = node.authenticator.generation() != connect.generation || self.origin.is_revoked();
         if is_reloaded || !Arc::ptr_eq(&self.live, &node.live()) {
             attachment.mailbox.recheck();
         }
@@ -85,6 +81,47 @@ impl<S: Stream> PendingConnection<'_, S> {
         let mut accepted = self.finish_handshake(connect, attachment, facts, &connected)?;
         accepted.cursors = cursors;
         Ok(accepted)
+    }
+
+    /// Whether sessions belong to the users who created them.
+    fn binds_users(&self) -> bool {
+        self.node.config.auth.client_ids == ClientIds::FirstUser
+    }
+
+    /// Refuses a client before it can close another user's connection on this node. The shard
+    /// checks all other cases, unless a member runs an older version.
+    async fn check_user(&self, connect: &CheckedConnect) -> Result<(), Refusal> {
+        if !self.binds_users() {
+            return Ok(());
+        }
+        let (cluster, version) = (&self.node.cluster, connect.handshake.version);
+        let owner = match self.node.registry.get(&connect.client) {
+            Some(previous) => previous.facts.bound_user.as_deref().map(str::to_owned),
+            None if cluster.sessions().knows_users() => None,
+            None => {
+                let session = cluster.ops().session(&connect.client, 0).await;
+                let session = session.map_err(|_| unavailable(version, NO_SHARD))?;
+                session.map(|session| session.facts.user)
+            }
+        };
+        let user = connect.access.user().unwrap_or_default();
+        match owner.is_some_and(|owner| is_other_user(&owner, user)) {
+            true => Err(of_other_user(version)),
+            false => Ok(()),
+        }
+    }
+
+    /// The connection on another node that can be closed without asking the shard first.
+    fn known_owner(&self, connect: &CheckedConnect) -> Option<proto::Owner> {
+        let sessions = self.node.cluster.sessions();
+        let owner = sessions.owner_elsewhere(&connect.client)?;
+        if !self.binds_users() {
+            return Some(owner);
+        }
+        let (session, user) = (sessions.session_info(&connect.client)?, connect.access.user());
+        let is_own =
+            session.epoch.0 == owner.epoch && !is_other_user(&session.user, user.unwrap_or_default());
+        is_own.then_some(owner)
     }
 
     /// Closes the previous connection with this client id on this node. Returns whether there was
@@ -126,7 +163,10 @@ impl<S: Stream> PendingConnection<'_, S> {
                 .memory
                 .holder(access.tenant.as_ref().map_or("", |tenant| tenant.space.name())),
         );
-        let has_rules = node.authenticator.has_rules();
+        let principal = &access.admission.principal;
+        let has_attributes =
+            principal.certificate.is_some() || !principal.groups.is_empty() || !principal.claims.is_empty();
+        let keeps_principal = has_attributes || principal.acl.is_some() || node.authenticator.has_rules();
         let facts = Arc::new(ConnectionInfo {
             peer: self.origin.peer,
             listener: Arc::clone(&self.origin.listener),
@@ -135,7 +175,8 @@ impl<S: Stream> PendingConnection<'_, S> {
             keep_alive: handshake.keep_alive,
             since_ms: node.clock.now_ms(),
             durable,
-            principal: has_rules.then(|| Box::new(access.admission.principal.clone())),
+            principal: keeps_principal.then(|| Box::new(principal.clone())),
+            bound_user: access.user().filter(|_| self.binds_users()).map(Box::from),
             in_flight: AtomicU32::new(0),
             subscriptions: AtomicU32::new(0),
         });
@@ -249,10 +290,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         mut takes_over: bool,
     ) -> Result<Connected, Refusal> {
         let CheckedConnect {
-            client,
-            access,
-            handshake,
-            ..
+            access, handshake, ..
         } = connect;
         let cluster = &self.node.cluster;
         let (limits, tenant) = (&self.live.limits, access.tenant.as_deref());
@@ -265,7 +303,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             tenant,
             self.node.refuses_persistence().filter(|_| is_kept),
         );
-        let mut owner = cluster.sessions().owner_elsewhere(client);
+        let mut owner = self.known_owner(connect);
         // Epoch of the latest connection whose node has answered.
         let (mut answered, begun) = (0, Instant::now());
         // Only the shard knows for certain who owns the session.
@@ -371,6 +409,9 @@ impl<S: Stream> PendingConnection<'_, S> {
         match answer.map(|answer| answer.response) {
             Ok(Some(Response::Connected(connected))) => Ok(Claimed::Taken(connected)),
             Ok(Some(Response::Owned(owner))) => Ok(Claimed::OwnedBy(owner)),
+            Ok(Some(Response::Rejected(rejected))) if rejected.reason() == Reason::OtherUser => {
+                Err(of_other_user(version))
+            }
             Ok(_) => Err(match refused {
                 Some(why) => {
                     let (reason_code, detail) = match why {
@@ -384,7 +425,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             }),
             Err(error) => {
                 info!(client_id = ?client, %error, "connection refused: the session's shard is not available");
-                Err(unavailable(version, "the session's shard is not available"))
+                Err(unavailable(version, NO_SHARD))
             }
         }
     }
@@ -417,8 +458,9 @@ impl<S: Stream> PendingConnection<'_, S> {
             drop_oldest: queues.drop_oldest,
             closed_epoch,
             existing_only,
-            release_max: 0,
             window: handshake.window.into(),
+            is_bound_to_user: self.binds_users(),
+            ..proto::Connect::default()
         }
     }
 }
@@ -443,6 +485,15 @@ fn unavailable(version: ProtocolVersion, detail: &'static str) -> Refusal {
         version,
         ReasonCode::ServerUnavailable,
         detail,
+    )
+}
+
+fn of_other_user(version: ProtocolVersion) -> Refusal {
+    Refusal::new(
+        Rejected::Takeover,
+        version,
+        ReasonCode::ClientIdentifierNotValid,
+        "the session of this client id belongs to another user",
     )
 }
 
@@ -472,7 +523,7 @@ fn to_stored_will(
         delay_s: will.delay_interval.min(live.session.will_delay_max),
         message_expiry_s: will.publication.message_expiry_interval().unwrap_or(0),
         // Also without rules: the first one may be added before the will is published.
-        author: author::of(&access.admission.principal).map(Box::new),
+        author: author::of_will(will, access).map(Box::new),
     }
 }
 
@@ -485,111 +536,5 @@ fn resumed(connected: &Connected) -> ResumedSession {
             .ok()
             .filter(|window| *window > 0),
         unreleased: unreleased.filter_map(|id| PacketId::new(*id as u16)).collect(),
-    }
-}
-
-impl Attachment {
-    /// Enters a resumed session's subscriptions into this node's router. Those that the rules no
-    /// longer allow are removed from the session. Returns the subscriptions that have not got all
-    /// their retained messages.
-    async fn resume(
-        &mut self,
-        connected: &Connected,
-        access: &ClientAccess,
-    ) -> Vec<(Subscription, RetainedPosition)> {
-        let positions = connected.retained.iter();
-        let positions = positions.filter_map(|cursor| Some((cursor.filter.as_str(), cursor.next.clone()?)));
-        let mut positions: HashMap<_, _> = positions.collect();
-        let readers = connected.streams.iter();
-        let readers: HashMap<_, _> = readers
-            .map(|position| (position.subscription.as_str(), position))
-            .collect();
-        self.resumed_queue_end = connected.next_sequence;
-        let (mut cursors, mut denied, mut hand_over) = (Vec::new(), Vec::new(), Vec::new());
-        for (number, stored) in (1..).zip(&connected.subscriptions) {
-            if number % FILTERS_PER_BATCH == 0 {
-                tokio::task::yield_now().await;
-            }
-            let reader = readers.get(stored.filter.as_str()).copied();
-            let filter = reader.map_or(&stored.filter, |reader| &reader.filter);
-            let Ok(filter) = SubscriptionFilter::parse(filter.as_str().into()) else {
-                continue;
-            };
-            let coverage = access.coverage_of_entered(filter.filter());
-            if coverage == Coverage::Part {
-                access.filter_deliveries(&self.mailbox.receive_filter);
-            }
-            if coverage == Coverage::Nothing {
-                self.node
-                    .audit
-                    .denied(access, Denied::Resume, &access.seen(&filter));
-                denied.push(stored.filter.clone());
-                if filter.share().is_some() {
-                    hand_over.push(stored.filter.clone());
-                }
-                continue;
-            }
-            let subscription = to_subscription(stored, filter, reader);
-            self.enter(&subscription);
-            reader
-                .into_iter()
-                .for_each(|position| self.read_from(position.clone()));
-            cursors.extend(
-                positions
-                    .remove(stored.filter.as_str())
-                    .map(|next| (subscription, next)),
-            );
-        }
-        if !denied.is_empty() {
-            self.remove_denied(denied, hand_over, connected.sent_before);
-        }
-        cursors
-    }
-
-    fn remove_denied(&self, denied: Vec<String>, hand_over: Vec<String>, sent_before: u64) {
-        let command = Command::Unsubscribe(proto::Unsubscribe {
-            client: self.client.to_string(),
-            epoch: self.epoch.0,
-            // Messages of a denied shared subscription go to its other members.
-            hand_over,
-            sent_before,
-            filters: denied,
-        });
-        let command = cluster::command(command);
-        // If the command is lost, the next resume removes them.
-        self.node
-            .cluster
-            .shards()
-            .propose_soon(self.shard, command, Duration::ZERO);
-    }
-}
-
-fn to_subscription(
-    stored: &proto::Subscription,
-    filter: SubscriptionFilter,
-    reader: Option<&proto::StreamPosition>,
-) -> Subscription {
-    let retain_handling = match stored.retain_handling {
-        0 => RetainHandling::SendAtSubscribe,
-        1 => RetainHandling::SendIfNew,
-        _ => RetainHandling::DoNotSend,
-    };
-    Subscription {
-        name: stored.filter.as_str().into(),
-        filter,
-        options: SubscriptionOptions {
-            qos: qos_of(reader.map_or(stored.qos, |reader| reader.qos)),
-            no_local: stored.no_local,
-            retain_as_published: stored.retain_as_published,
-            retain_handling,
-        },
-        subscription_id: stored.subscription_id,
-        stream: reader.map(|reader| {
-            Box::new(StreamChoice {
-                name: reader.stream_name.clone(),
-                is_filtered: reader.is_filtered,
-                from_ms: Some(reader.from_ms),
-            })
-        }),
     }
 }

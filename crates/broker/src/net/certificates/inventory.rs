@@ -66,11 +66,11 @@ pub struct Entry {
     pub listener: String,
     /// The use of the file, such as `listener mqtts` or `cluster authority`.
     pub used_by: String,
-    /// Its purpose.
+    /// The purpose of the entry.
     pub kind: Kind,
     /// The file that contains it.
     pub file: PathBuf,
-    /// Its name and validity period.
+    /// The name and the validity period.
     pub validity: Validity,
     /// Only the first entry of a file has any.
     defects: Vec<Defect>,

@@ -40,15 +40,6 @@ pub(super) struct Chain {
     verified: UnixTime,
 }
 
-/// Reason to close a connection whose certificate was accepted earlier.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Withdrawal {
-    #[error("the connection's certificate, or that of its CA, was revoked in client_crl")]
-    Revoked,
-    #[error("the CA of the connection's certificate was removed from client_ca")]
-    AuthorityRemoved,
-}
-
 impl Trust {
     pub(super) fn read(ca: &Path, crl: Option<&Path>, algorithms: Algorithms) -> Result<Self, PemError> {
         let certificates = PemFile::read(ca)?.certificates()?;
@@ -101,20 +92,17 @@ impl Trust {
         })
     }
 
-    /// Checks the chain of an open connection. Certificates and lists that have expired since, and
-    /// missing lists, do not count: one late list would disconnect a whole fleet.
-    pub(super) fn withdrawal(&self, chain: &Chain) -> Option<Withdrawal> {
+    /// Whether the chain of an open connection was revoked. Nothing else closes it: a late list, or
+    /// a CA that is removed too early, would disconnect a whole fleet.
+    pub(super) fn is_revoked(&self, chain: &Chain) -> bool {
         // Usually the same path holds, so that a reload verifies no signatures of certificates.
         let path = iter::once(&0).chain(&chain.intermediates);
         let path: Vec<_> = path.map(|index| chain.presented[*index].as_ref()).collect();
         if self.check_path(&path, &chain.anchor, None).is_ok() {
-            return None;
+            return false;
         }
-        match self.find_path(&chain.presented, chain.verified, None) {
-            Ok(_) => None,
-            Err(Error::CertRevoked) => Some(Withdrawal::Revoked),
-            Err(_) => Some(Withdrawal::AuthorityRemoved),
-        }
+        let found = self.find_path(&chain.presented, chain.verified, None);
+        matches!(found, Err(Error::CertRevoked))
     }
 
     /// Finds a path that is valid at `time` and passes `check_path`.

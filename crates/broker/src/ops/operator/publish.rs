@@ -8,14 +8,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster::proto::{self, shard_command::Command};
 use futures_util::future::join_all;
-use mqtt_codec::{MessageProperties, Publication, QoS, ReasonCode};
+use mqtt_codec::{DecodeLimits, MessageProperties, Publication, ReasonCode};
+use mqtt_session::ProtocolError;
 use mqtt_topic::TopicName;
 
 use super::Operator;
-use crate::limits::refusal::SHORT_OF_DISK;
+use crate::limits::retained_quota::Owner;
+use crate::observe::cause::Cause;
 use crate::routing::distribute::{PublishedMessage, REFUSED, RoutingResult, distribute};
 use crate::routing::mailbox::LiveMessage;
-use crate::routing::message::{expires_at, to_stored};
+use crate::routing::message::{expires_at, qos_of, to_stored};
 use crate::routing::retained_order::{self, RetainedPublish};
 
 /// Time limit for the results; longer than it takes to declare a silent node down.
@@ -47,7 +49,7 @@ pub struct NewMessage {
 pub enum Outcome {
     /// All destinations have the message. `false`: there was no destination.
     Done(bool),
-    /// The message is invalid or not allowed, and was not published.
+    /// The message is invalid, not allowed or beyond a limit, and was not published.
     Refused(String),
     /// Some destinations may not have the message.
     Failed(String),
@@ -123,49 +125,41 @@ impl Operator {
 
     fn live(&self, message: NewMessage) -> Result<LiveMessage, String> {
         let live = self.node.live();
-        let (limits, mqtt) = (&live.limits, &self.node.config.mqtt);
         let topic = TopicName::parse(message.topic.as_str().into()).map_err(|error| error.to_string())?;
         if topic.is_reserved() {
             return Err(format!(
                 "{topic} is reserved: only the broker may publish below $SYS, $share and $queue"
             ));
         }
-        if topic.as_str().len() > usize::from(limits.topic_bytes_max)
-            || topic.levels() > usize::from(limits.topic_levels_max)
-        {
-            return Err("the topic exceeds limits.topic_bytes_max or limits.topic_levels_max".to_owned());
+        if message.qos > 2 {
+            return Err(format!("QoS {} does not exist", message.qos));
         }
-        if message.qos > mqtt.maximum_qos {
-            return Err(format!("QoS {} is above mqtt.maximum_qos", message.qos));
-        }
-        if message.retain && !mqtt.retain_available {
-            return Err("retained messages are disabled (mqtt.retain_available)".to_owned());
-        }
-        // Encode the properties again, because those from a file may be invalid.
-        let properties = match message.properties_wire {
-            Some(wire) => Publication::with_properties(topic.clone(), wire, None, Bytes::new()).properties(),
-            None => message.properties,
+        let publication = match message.properties_wire {
+            Some(wire) => Publication::with_properties(topic, wire, None, message.payload),
+            None => Publication::from_parts(topic, &message.properties, message.payload),
         };
-        let publication = Publication::from_parts(topic, &properties, message.payload);
-        if publication.size() > limits.packet_size_max.as_usize() {
-            return Err("the message exceeds limits.packet_size_max".to_owned());
-        }
         let publication = publication.with_message_expiry_interval(message.expiry_s);
-        let expires_at = expires_at(&publication, self.now_ms());
-        let qos = match message.qos {
-            0 => QoS::AtMostOnce,
-            1 => QoS::AtLeastOnce,
-            _ => QoS::ExactlyOnce,
+        let (qos, retain) = (qos_of(message.qos.into()), message.retain);
+        let limits = DecodeLimits {
+            packet_size_max: live.limits.packet_size_max.as_u32(),
+            topic_levels_max: live.limits.topic_levels_max,
+            user_properties_max: live.limits.user_properties_max,
         };
-        if !self.node.has_disk_for(&publication, qos, message.retain) {
-            return Err(SHORT_OF_DISK.to_owned());
-        }
-        Ok(LiveMessage {
+        let checked = live.session.check_message((publication, qos, retain), limits);
+        let publication = checked.map_err(|error| explain(&error))?;
+        let message = LiveMessage {
+            expires_at: expires_at(&publication, self.now_ms()),
             publication,
             qos,
-            retain: message.retain,
-            expires_at,
-        })
+            retain,
+        };
+        match self
+            .node
+            .may_store(&message, retain.then_some(Owner::NOBODY).as_ref())
+        {
+            Ok(()) => Ok(message),
+            Err(limited) => Err(Cause::limited(limited).to_string()),
+        }
     }
 
     /// Stores retained messages in the shards of their topics.
@@ -218,6 +212,7 @@ fn is_retained(message: &Option<LiveMessage>) -> bool {
 
 fn outcome_of(result: &RoutingResult) -> Outcome {
     let failure = match result.reason_code {
+        _ if result.is_full() => return Outcome::Failed(Cause::queues_full().to_string()),
         ReasonCode::Success => return Outcome::Done(true),
         ReasonCode::NoMatchingSubscribers => return Outcome::Done(false),
         REFUSED => "refused by the shard of its topic",
@@ -225,6 +220,17 @@ fn outcome_of(result: &RoutingResult) -> Outcome {
         _ => return unanswered(),
     };
     Outcome::Failed(failure.to_owned())
+}
+
+/// The reason why a message is not legal in MQTT, with the setting that decides.
+pub(super) fn explain(error: &ProtocolError) -> String {
+    let setting = match (error.limit, error.reason_code) {
+        (Some(limit), _) => format!("limits.{}", limit.as_str()),
+        (_, ReasonCode::QoSNotSupported) => "mqtt.maximum_qos".to_owned(),
+        (_, ReasonCode::RetainNotSupported) => "mqtt.retain_available".to_owned(),
+        _ => return format!("the message is not legal in MQTT: {}", error.detail),
+    };
+    format!("{} ({setting})", error.detail)
 }
 
 fn unanswered() -> Outcome {

@@ -10,10 +10,11 @@ use cluster::{LogIndex, NamedBody, ProposeError, ShardId, Unannounced};
 use foldhash::HashMap;
 use futures_util::future::join_all;
 use memory::COPIED_BYTES_MAX;
-use mqtt_codec::Publication;
+use mqtt_codec::{DecodeLimits, Publication};
 use mqtt_topic::{SubscriptionFilter, TopicName};
 
 use super::Operator;
+use super::publish::explain;
 use crate::limits::queue_memory::LARGE_BYTES;
 
 /// Size from which a log entry gets no further commands.
@@ -194,18 +195,21 @@ impl Operator {
     /// Checks a message from a backup, and normalizes its properties.
     ///
     /// # Errors
-    /// The topic is invalid, or the message is too large.
+    /// The message is not legal in MQTT, or too large.
     pub fn checked_message(
         &self,
         publication: cluster::proto::Publication,
     ) -> Result<cluster::proto::Publication, String> {
         let topic = TopicName::parse(publication.topic.as_str().into()).map_err(|error| error.to_string())?;
-        // Encode the properties again, because those from a file may be invalid.
-        let wire = Publication::with_properties(topic.clone(), publication.properties, None, Bytes::new());
-        let encoded = Publication::from_parts(topic, &wire.properties(), publication.payload);
-        if encoded.size() > self.node.live().limits.packet_size_max.as_usize() {
-            return Err("the message exceeds limits.packet_size_max".to_owned());
-        }
+        let message = Publication::with_properties(topic, publication.properties, None, publication.payload);
+        // The other limits are for new messages: this one was accepted before.
+        let limits = DecodeLimits {
+            packet_size_max: self.node.live().limits.packet_size_max.as_u32(),
+            topic_levels_max: u16::MAX,
+            user_properties_max: u16::MAX,
+        };
+        let received = mqtt_session::as_received(message, limits);
+        let encoded = received.map_err(|error| explain(&error))?.publication;
         Ok(cluster::proto::Publication {
             properties: encoded.properties_wire(),
             payload: encoded.payload(),

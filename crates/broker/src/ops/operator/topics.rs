@@ -146,7 +146,9 @@ impl Operator {
                 reason,
             });
         }
-        if !node.authenticator.has_rules() {
+        // A connected client may have an `acl`.
+        let is_here = matches!(who, PublisherIdentity::Client(client) if node.registry.get(client).is_some_and(|connected| connected.facts.principal.is_some()));
+        if !is_here && !node.authenticator.has_rules() {
             return Ok(without_rules());
         }
         let unspecified = IpAddr::V4(Ipv4Addr::UNSPECIFIED);

@@ -329,7 +329,7 @@ fn an_unreadable_list_is_an_error() {
 }
 
 #[test]
-fn an_open_connection_ends_only_by_revocation_or_a_removed_authority() {
+fn an_open_connection_ends_only_by_revocation() {
     let (root, other) = (Authority::root("root"), Authority::root("root"));
     let ca = root.intermediate("ca", 2);
     let chain = read(&[&root], &[])
@@ -337,17 +337,15 @@ fn an_open_connection_ends_only_by_revocation_or_a_removed_authority() {
         .verify(ca.client(5, &[&ca]), UnixTime::now())
         .unwrap();
     let after =
-        |authorities: &[&Authority], lists: &[&String]| read(authorities, lists).unwrap().withdrawal(&chain);
-    assert_eq!(after(&[&other, &root], &[]), None);
-    assert_eq!(after(&[&ca], &[]), None, "another path");
-    assert_eq!(
-        after(&[&root], &[&root.list(1, EXPIRED, &[5])]),
-        None,
+        |authorities: &[&Authority], lists: &[&String]| read(authorities, lists).unwrap().is_revoked(&chain);
+    assert!(!after(&[&other, &root], &[]));
+    assert!(!after(&[&ca], &[]), "another path");
+    assert!(
+        !after(&[&root], &[&root.list(1, EXPIRED, &[5])]),
         "expired and missing lists"
     );
-    assert_eq!(after(&[&other], &[]), Some(Withdrawal::AuthorityRemoved));
+    assert!(!after(&[&other], &[]), "a removed CA");
     for list in [ca.list(1, CURRENT, &[5]), root.list(1, EXPIRED, &[2])] {
-        assert_eq!(after(&[&root], &[&list]), Some(Withdrawal::Revoked));
-        assert_eq!(after(&[&root, &ca], &[&list]), Some(Withdrawal::Revoked));
+        assert!(after(&[&root], &[&list]) && after(&[&root, &ca], &[&list]));
     }
 }

@@ -1,0 +1,100 @@
+//! A message through the API has the checks and the results of a PUBLISH.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use harness::{Broker, BrokerOptions, Client, ConnectOptions, wait_for};
+use operator::Api;
+use serde_json::{Value, json};
+
+fn broker(config: &str) -> Result<Broker> {
+    Broker::start(BrokerOptions {
+        config: Some(config.to_owned()),
+        ..BrokerOptions::default()
+    })
+}
+
+/// The status of a request with one message, and the reason if it is not done.
+fn send(broker: &Broker, path: &str, message: &Value) -> Result<(u16, String)> {
+    let answer = Api::at(broker.admin_addr()).ask("POST", &format!("/api/v1/{path}"), Some(message))?;
+    let body: Value = serde_json::from_str(&answer.body)?;
+    let outcome = &body["items"][0];
+    ensure!(outcome["done"] == (answer.status == 200), "{body}");
+    Ok((
+        answer.status,
+        outcome["reason"].as_str().unwrap_or_default().to_owned(),
+    ))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn message_that_no_queue_has_room_for_is_not_done() -> Result<()> {
+    let broker = broker("[queues]\nmessages_max = 1\nwhen_full = 'drop-new'\n")?;
+    let mut phone = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("phone").persistent()).await?;
+    phone.subscribe("t", 1).await?;
+    phone.disconnect().await?;
+    let message = |qos: u8, retain: bool| json!({"topic": "t", "payload": "x", "qos": qos, "retain": retain});
+    ensure!(send(&broker, "publish", &message(1, false))?.0 == 200);
+    for (qos, retain) in [(1, false), (2, false), (1, true)] {
+        let (status, reason) = send(&broker, "publish", &message(qos, retain))?;
+        ensure!(
+            status == 503 && reason.contains("are full"),
+            "{qos} {retain}: {status} {reason}"
+        );
+    }
+    ensure!(send(&broker, "publish", &message(0, false))?.0 == 200);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_limits_apply() -> Result<()> {
+    let broker = broker("[limits]\nretained_messages_max = 1\n")?;
+    let message = |topic: &str| json!({"topic": topic, "payload": "x", "retain": true});
+    ensure!(send(&broker, "publish", &message("first"))?.0 == 200);
+    let mut new_topics = (0..).map(|number| format!("new/{number}"));
+    for path in ["publish", "retained"] {
+        // Retained messages are counted ten times a second.
+        let is_refused = async || {
+            let answer = send(&broker, path, &message(&new_topics.next().unwrap_or_default()));
+            answer.is_ok_and(|(status, reason)| {
+                status == 422 && reason.contains("limits.retained_messages_max")
+            })
+        };
+        wait_for(is_refused, Duration::from_secs(10)).await?;
+        ensure!(
+            send(&broker, path, &message("first"))?.0 == 200,
+            "a replacement needs no room"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn message_that_a_client_could_not_send_is_refused() -> Result<()> {
+    let broker =
+        broker("[limits]\nuser_properties_max = 1\ntopic_levels_max = 2\n[mqtt]\nmaximum_qos = 1\n")?;
+    for (message, cause) in [
+        (json!({"topic": "t", "content_type": "a\0b"}), "not legal"),
+        (
+            json!({"topic": "t", "user_properties": [["a", "\0"]]}),
+            "not legal",
+        ),
+        // A Content Type that is cut off, and a Subscription Identifier.
+        (json!({"topic": "t", "properties": "AwAFYQ=="}), "not legal"),
+        (json!({"topic": "t", "properties": "CwE="}), "not legal"),
+        (
+            json!({"topic": "t", "user_properties": [["a", "1"], ["b", "2"]]}),
+            "limits.user_properties_max",
+        ),
+        (json!({"topic": "a/b/c"}), "limits.topic_levels_max"),
+        (json!({"topic": "t", "qos": 2}), "mqtt.maximum_qos"),
+    ] {
+        let (status, reason) = send(&broker, "publish", &message)?;
+        ensure!(
+            status == 422 && reason.contains(cause),
+            "{message}: {status} {reason}"
+        );
+    }
+    let legal = json!({"topic": "a/b", "content_type": "ä", "user_properties": [["a", "1"]]});
+    ensure!(send(&broker, "publish", &legal)?.0 == 200);
+    Ok(())
+}

@@ -1,0 +1,38 @@
+//! The authenticator of simulated nodes. It applies the cluster's access rules like a real one, but
+//! believes every user name, since hashing passwords needs threads.
+
+use access::Principal;
+use access::rules::Permissions;
+use broker::auth::gate::Gate;
+use broker::auth::{Anonymous, Authenticator, Exchange, Judgement, Login};
+use cluster::Cluster;
+use futures_util::future::BoxFuture;
+use mqtt_topic::TopicName;
+
+pub(crate) struct RulesOnly(pub(crate) Gate);
+
+impl Authenticator for RulesOnly {
+    fn login(&self, login: Login) -> BoxFuture<'_, Judgement> {
+        Anonymous.login(login)
+    }
+
+    fn exchange(&self, _method: &str, _login: &Login) -> Option<Box<dyn Exchange>> {
+        None
+    }
+
+    fn attach(&self, cluster: &Cluster) {
+        self.0.attach(cluster);
+    }
+
+    fn permissions(&self, principal: &Principal) -> Option<Permissions> {
+        self.0.permissions(principal)
+    }
+
+    fn has_rules(&self) -> bool {
+        self.0.has_rules()
+    }
+
+    fn might_publish(&self, principal: &Principal, topic: &TopicName) -> bool {
+        self.0.might_publish(principal, topic)
+    }
+}
