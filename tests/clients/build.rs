@@ -4,6 +4,7 @@ fn main() {
     test_tools::ignore_missing(&[
         "haproxy",
         "ipv6",
+        "mbedtls",
         "mosquitto",
         "mosquitto_pub",
         "mqttjs",

@@ -93,6 +93,7 @@ pub(crate) fn install() -> Result<()> {
     if !had_mosquitto {
         stop_mosquitto_service();
     }
+    mbedtls()?;
     python_environment()?;
     node_packages()?;
     record_found()
@@ -101,6 +102,22 @@ pub(crate) fn install() -> Result<()> {
 /// Records which tools were found. The next build of the tests ignores those that need others.
 pub(crate) fn record_found() -> Result<()> {
     test_tools::record_found(&dir()).context("target/tools")
+}
+
+/// Installs the TLS library of many devices, if it is missing and apt-get may be used.
+fn mbedtls() -> Result<()> {
+    let is_missing = test_tools::missing(&dir()).contains(&"mbedtls");
+    if is_missing && is_root() && step::exists("apt-get", "--version") {
+        apt_get(&["update", "-qq"])?;
+        apt_get(&[
+            "install",
+            "-y",
+            "-qq",
+            "--no-install-recommends",
+            "libmbedtls-dev",
+        ])?;
+    }
+    Ok(())
 }
 
 /// Installs HAProxy if it is missing.

@@ -49,9 +49,11 @@ pub fn read(text: &str, skipped: &[String]) -> anyhow::Result<Vec<String>> {
     // A rules file may have the word `rule` in a comment.
     if Rules::parse(text).is_err() && rows::is_table(text, &["rule"]) {
         rows::for_each_checked(text, &["rule"], &["rule"], skipped, |row| {
-            // It would be taken for a comment.
-            row.check_intact("rule")?;
             let rule = row.get("rule").unwrap_or_default();
+            // An error value such as `#REF!` would be taken for a comment. `# NOTE!` and `####` are comments.
+            if !rule.starts_with("# ") && !rule.starts_with("##") {
+                row.check_intact("rule")?;
+            }
             check_one(rule).map(|()| lines.push(rule.to_owned()))
         })?;
     } else {

@@ -252,11 +252,14 @@ fn error_values_of_spreadsheets_are_refused_in_every_column() {
             bans_of(&format!("kind,value\nuser,{value}\n")),
             "is an error value",
         );
-        assert_refused(
-            rules_of(&format!("rule\n{value}\nallow all #\n")),
-            "is an error value",
-        );
+        if value != "######" {
+            assert_refused(
+                rules_of(&format!("rule\n{value}\nallow all #\n")),
+                "is an error value",
+            );
+        }
     }
+    assert_eq!(rules_of("rule\n######\n# NOTE!\nallow all #\n").unwrap().len(), 3);
     for value in ["NULL", "NaN", "\\N", "None"] {
         let text = format!("name,password\nanna,{value}\n");
         assert_refused(users::read(&text, &[], false), "a missing value");

@@ -6,17 +6,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use api::Role;
-use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use axum::serve::IncomingStream;
 use mqtt_topic::{TopicFilter, TopicName};
 use tokio::sync::watch;
 use tracing::info;
 
-use crate::connection::LimitedListener;
 use crate::error::AdminError;
 
 /// Minimum length of a token.
@@ -121,12 +118,6 @@ impl AccessWatch {
 /// Remote address of a request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Peer(pub(crate) SocketAddr);
-
-impl Connected<IncomingStream<'_, LimitedListener>> for Peer {
-    fn connect_info(stream: IncomingStream<'_, LimitedListener>) -> Self {
-        Self(*stream.remote_addr())
-    }
-}
 
 impl fmt::Debug for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -279,6 +270,7 @@ fn is_foreign_page(headers: &HeaderMap) -> bool {
     let own = |origin: &str| {
         origin
             .strip_prefix("http://")
+            .or_else(|| origin.strip_prefix("https://"))
             .is_some_and(|name| name == host(headers))
     };
     !origin.to_str().is_ok_and(own)

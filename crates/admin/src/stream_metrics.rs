@@ -102,7 +102,7 @@ pub(crate) fn write(text: &mut String, node: &Node) {
         true => streams.all(),
         false => Vec::new(),
     };
-    render(text, &known, &streams.local_facts(), operator.wall_ms());
+    render(text, &known, &streams.local_facts(), operator.now_ms());
 }
 
 fn render(text: &mut String, streams: &[Arc<Stream>], local: &NodeStreams, now_ms: u64) {

@@ -32,7 +32,7 @@ impl Node {
             rustc: "1.95.0",
         };
         let bind = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let admin = Admin::start(bind, Arc::clone(&health), recorder.handle(), build, access)
+        let admin = Admin::start(bind, Arc::clone(&health), recorder.handle(), build, access, None)
             .await
             .unwrap();
         Self {

@@ -64,6 +64,94 @@ pub struct ClientView {
     /// Address of the client, if known to the answering node.
     #[schema(required)]
     pub address: Option<String>,
+    /// The end of the session's last connection. `None` if none has ended, or an older version
+    /// served it.
+    #[schema(required)]
+    pub last_disconnect: Option<LastDisconnect>,
+}
+
+/// The time and reason of a disconnect.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct LastDisconnect {
+    /// Milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// Seconds since then.
+    pub ago_s: u64,
+    /// Identifier for programs, such as `keepalive_timeout`.
+    pub reason: String,
+    /// Explanation for people.
+    pub text: String,
+    /// MQTT 5.0 reason code of a protocol error, or of the client's DISCONNECT unless it is 0.
+    #[schema(required)]
+    pub reason_code: Option<u32>,
+}
+
+/// Selects the length of the rankings.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct BehindQuery {
+    /// Maximum number of clients in each list.
+    #[param(minimum = 1, maximum = 1000, default = 100)]
+    pub limit: Option<usize>,
+}
+
+/// The clients that are furthest behind.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Behind {
+    /// How many shards `queues` includes.
+    pub covers: Covers,
+    /// The persistent sessions with the most queued messages, the longest queue first.
+    pub queues: Vec<ClientView>,
+    /// The connections for which the most bytes wait in their nodes' memory, the slowest first.
+    pub subscribers: Vec<SlowSubscriber>,
+    /// Missing information, with the reason.
+    pub notes: Vec<String>,
+}
+
+/// A connected client that takes messages more slowly than they arrive.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct SlowSubscriber {
+    /// Client id.
+    pub client_id: String,
+    /// Name of its node.
+    pub node: String,
+    /// Address of the client.
+    pub address: String,
+    /// Size of the messages that wait for it, without the queue of a persistent session.
+    pub waiting_bytes: u64,
+    /// Number of unacknowledged messages.
+    pub in_flight: u32,
+}
+
+/// The parts of a device to delete besides its session and its will.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Retire {
+    /// The stored user to remove, also if other clients use it. Default: the user of the session,
+    /// or else the user named like the client id; refused if another client uses it.
+    #[schema(nullable = false)]
+    pub user: Option<String>,
+    /// Remove no user.
+    #[serde(default)]
+    pub keep_user: bool,
+    /// Topic filters of the retained messages to delete. They may match 1000 topics in all.
+    #[serde(default)]
+    pub retained: Vec<String>,
+}
+
+/// The parts of a device that were deleted.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Retired {
+    /// The user that was removed.
+    #[schema(required)]
+    pub user: Option<String>,
+    /// Whether there was a session.
+    pub session: bool,
+    /// Topics whose retained messages were deleted.
+    pub retained: Vec<String>,
+    /// Steps that are left to the operator.
+    pub notes: Vec<String>,
 }
 
 /// Details of a client.

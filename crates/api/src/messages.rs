@@ -13,9 +13,8 @@ use crate::Encoding;
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct RetainedQuery {
-    /// Topic filter. Empty for all topics.
+    /// Topic filter. Empty for all topics, also those that begin with `$`.
     #[serde(default)]
-    #[param(default = "#")]
     pub filter: String,
     /// `next` of the previous page.
     #[serde(default)]

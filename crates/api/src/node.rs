@@ -126,7 +126,7 @@ pub struct ReloadView {
     pub needs_restart: Vec<String>,
 }
 
-/// A configured certificate.
+/// A certificate or revocation list that a node uses.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[schema(as = Certificate)]
 pub struct CertificateView {
@@ -134,13 +134,16 @@ pub struct CertificateView {
     pub used_by: String,
     /// File name.
     pub file: String,
-    /// Common name of the subject.
+    /// Common name of the subject, or of the issuer of a revocation list.
     pub subject: String,
     /// Expiry time in seconds since 1970.
     pub not_after_s: i64,
     /// Seconds until it expires. Negative if it has expired.
     pub expires_in_s: i64,
-    /// The reason, if the file cannot be read.
+    /// Whether it is time to renew it.
+    #[serde(default)]
+    pub expires_soon: bool,
+    /// The reason, if others refuse it for another cause than its expiry.
     #[schema(required)]
     pub problem: Option<String>,
 }

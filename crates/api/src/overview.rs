@@ -78,6 +78,28 @@ pub struct NodeNumbers {
     /// URL of its dashboard. `None` if unknown, or reachable only from another machine's loopback.
     #[schema(required)]
     pub dashboard_url: Option<String>,
+    /// Its version and its use of the machine. `None` if the node did not report them.
+    #[schema(required)]
+    pub resources: Option<NodeResources>,
+}
+
+/// The version of a node, and its use of the machine. 0: unknown.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub struct NodeResources {
+    /// Version of the program.
+    pub version: String,
+    /// CPU time since the start, in milliseconds.
+    pub cpu_ms: u64,
+    /// The cores that the process may use.
+    pub cores: u32,
+    /// The memory that counts for overload protection.
+    pub memory_used_bytes: u64,
+    /// The limit of that memory.
+    pub memory_budget_bytes: u64,
+    /// Free space on the volume of the data directory.
+    pub disk_free_bytes: u64,
+    /// Size of that volume.
+    pub disk_total_bytes: u64,
 }
 
 /// A shard.

@@ -37,18 +37,12 @@ fn print_line(text: &str) {
     let _ = io::stderr().write_all((printable(text.as_bytes(), &[]) + "\n").as_bytes());
 }
 
-/// Escapes invalid UTF-8, and control characters other than `kept`. JSON stays valid.
+/// Escapes invalid UTF-8, and control characters and direction marks other than `kept`. JSON stays valid.
 pub(crate) fn printable(bytes: &[u8], kept: &[char]) -> String {
     let mut text = String::with_capacity(bytes.len());
     // Writing to a String cannot fail.
     for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            if character.is_control() && !kept.contains(&character) {
-                let _ = write!(text, "\\u{:04x}", u32::from(character));
-            } else {
-                text.push(character);
-            }
-        }
+        text.push_str(&text_file::escape(chunk.valid(), kept));
         let _ = write!(text, "{}", chunk.invalid().escape_ascii());
     }
     text

@@ -9,7 +9,9 @@ use cluster_proto::RefusalKind;
 use config::TimeSpan;
 use terminal::Output;
 
+use super::backup::{BackupFlags, RestoreFlags};
 use super::bans::{BanFlags, BansCommand};
+use super::endpoint::TlsFlags;
 use super::rules::RulesCommand;
 use super::shares::SharesCommand;
 use super::streams::{StreamFlags, StreamsCommand};
@@ -48,18 +50,21 @@ pub struct CtlArguments {
     /// File with the API token in its first line.
     #[arg(long, value_name = "FILE", env = "FLOTILLA_TOKEN_FILE", global = true, help_heading = GLOBAL)]
     pub(crate) token_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) tls: TlsFlags,
     #[command(subcommand)]
     pub(crate) about: CtlAbout,
 }
 
 impl CtlArguments {
     /// The arguments of `flotilla ctl cluster status`.
-    pub fn cluster_status(admin: &str, token_file: Option<PathBuf>) -> Self {
+    pub fn cluster_status(admin: &str, tls: TlsFlags, token_file: Option<PathBuf>) -> Self {
         Self {
             admin: admin.to_owned(),
             output: Output::Table,
             token: None,
             token_file,
+            tls,
             about: CtlAbout::Cluster { command: None },
         }
     }
@@ -115,10 +120,16 @@ pub(crate) enum CtlAbout {
         #[command(flatten)]
         progress: ProgressFlag,
     },
-    /// List, show and disconnect clients. Includes offline clients whose session is kept.
+    /// List, show, disconnect and retire clients. Includes offline clients whose session is kept.
     Clients(Noun<ClientFlags, ClientsCommand>),
     /// List sessions. Back up and restore them, together with streams and groups.
     Sessions(Noun<ClientFlags, SessionsCommand>),
+    /// Back up all that the cluster stores in one private file: rules, bans, users, retained
+    /// messages, sessions, streams and groups. Needs a write token, if there are tokens.
+    Backup(BackupFlags),
+    /// Check a file of `backup`, and restore it: access first, then the data. Can be repeated. Exit
+    /// code 3: some data was not restored.
+    Restore(RestoreFlags),
     /// List, change, import and export the users that are stored in the cluster.
     Users(Noun<UserFlags, UsersCommand>),
     /// List the groups of these users, and change their members.
@@ -362,6 +373,27 @@ pub(crate) enum ClientsCommand {
         /// Also delete the session, with its subscriptions and queued messages.
         #[arg(long)]
         end_session: bool,
+    },
+    /// Show who is behind: the longest queues, and the slowest subscribers.
+    Behind {
+        /// Clients in each list.
+        #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=1000))]
+        limit: u16,
+    },
+    /// Retire a device: remove its user, and delete its session without publishing its will.
+    Retire {
+        /// Client id.
+        client: String,
+        /// The stored user to remove, also if other clients use it. Default: the user of the
+        /// session, or else the user named like the client id; refused if another client uses it.
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+        /// Remove no user.
+        #[arg(long, conflicts_with = "user")]
+        keep_user: bool,
+        /// Also delete the retained messages that match this topic filter. Can be repeated.
+        #[arg(long, value_name = "FILTER")]
+        retained: Vec<String>,
     },
 }
 

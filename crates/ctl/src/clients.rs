@@ -1,7 +1,8 @@
-//! `flotilla ctl clients`: lists clients, shows one, and disconnects one.
+//! `flotilla ctl clients`: lists and ranks clients, and shows, disconnects or retires one.
 
 use std::process::ExitCode;
 
+use api::{Behind, Covers, LastDisconnect, Retire, Retired};
 use api::{ClientDetail, ClientQuery, ClientView, ConnectionView, QueuedView, RefusalQuery};
 use serde_json::Value;
 use terminal::{cell, facts, span, table};
@@ -23,7 +24,101 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> an
             let path = format!("/api/v1/clients/{}/disconnect?session={session}", escaped(client));
             ctl.change("POST", &path)
         }
+        ClientsCommand::Behind { limit } => behind(ctl, *limit),
+        ClientsCommand::Retire {
+            client,
+            user,
+            keep_user,
+            retained,
+        } => {
+            let request = Retire {
+                user: user.clone(),
+                keep_user: *keep_user,
+                retained: retained.clone(),
+            };
+            retire(ctl, client, &request)
+        }
     }
+}
+
+fn behind(ctl: &Ctl<'_>, limit: u16) -> anyhow::Result<ExitCode> {
+    let path = format!("/api/v1/behind?limit={limit}");
+    let behind = ctl.show("GET", &path, |behind: &Behind| {
+        let queues = behind.queues.iter().map(|one| {
+            [
+                cell(&one.client_id),
+                state(one),
+                cell(&one.queued_messages),
+                cell(&one.queued_bytes),
+                offline_for(one),
+            ]
+        });
+        let subscribers = behind.subscribers.iter().map(|one| {
+            [
+                cell(&one.client_id),
+                cell(&one.node),
+                cell(&one.waiting_bytes),
+                cell(&one.in_flight),
+                cell(&one.address),
+            ]
+        });
+        let queue_head = ["LONGEST QUEUE", "STATE", "QUEUED", "BYTES", "OFFLINE FOR"];
+        let subscriber_head = [
+            "SLOWEST SUBSCRIBER",
+            "NODE",
+            "BYTES WAITING",
+            "IN FLIGHT",
+            "ADDRESS",
+        ];
+        format!(
+            "{}\n{}",
+            table(queue_head, queues.collect()),
+            table(subscriber_head, subscribers.collect())
+        )
+    })?;
+    let Covers { shards, of, .. } = behind.covers;
+    if shards < of {
+        eprintln!("incomplete: only the queues of {shards} of {of} shards are included");
+    }
+    print_notes(&behind.notes);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn retire(ctl: &Ctl<'_>, client: &str, parts: &Retire) -> anyhow::Result<ExitCode> {
+    let path = format!("/api/v1/clients/{}/retire", escaped(client));
+    let mut request = ctl.request("POST", &path);
+    request.body = Some(serde_json::to_string(parts)?);
+    let json: Value = parse(&success_body(ctl.answer(&request)?)?)?;
+    if ctl.is_json() {
+        return ctl.write_json(&json);
+    }
+    let retired: Retired = typed(&json)?;
+    ctl.write(&facts(&[
+        ("user removed", cell(&retired.user)),
+        ("session deleted", cell(&retired.session)),
+        ("retained messages deleted", retired.retained.len().to_string()),
+    ]))?;
+    print_notes(&retired.notes);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn state(client: &ClientView) -> String {
+    if client.connected { "connected" } else { "offline" }.to_owned()
+}
+
+fn offline_for(client: &ClientView) -> String {
+    let last = client.last_disconnect.as_ref().filter(|_| !client.connected);
+    span(last.map(|last| last.ago_s))
+}
+
+fn disconnect_text(last: &LastDisconnect) -> String {
+    let code = last.reason_code.map(|code| format!(" (0x{code:02X})"));
+    format!(
+        "{} ago: {}{}",
+        span(Some(last.ago_s)),
+        cell(&last.text),
+        code.unwrap_or_default()
+    )
 }
 
 pub(super) fn list(ctl: &Ctl<'_>, flags: &ClientFlags) -> anyhow::Result<ExitCode> {
@@ -57,7 +152,7 @@ pub(super) fn list(ctl: &Ctl<'_>, flags: &ClientFlags) -> anyhow::Result<ExitCod
     listed.print(ctl, head, |one: &ClientView| {
         [
             cell(&one.client_id),
-            if one.connected { "connected" } else { "offline" }.to_owned(),
+            state(one),
             cell(&one.node),
             cell(&one.user),
             cell(&one.subscriptions),
@@ -107,10 +202,6 @@ fn show(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
 
 /// Names and values that describe a client. `connection` is `None` while it is offline.
 fn client_facts(session: &ClientView, connection: Option<&ConnectionView>) -> Vec<(&'static str, String)> {
-    let state = match session.connected {
-        true => "connected",
-        false => "offline",
-    };
     let queued = format!(
         "{} messages, {} bytes",
         cell(&session.queued_messages),
@@ -118,7 +209,7 @@ fn client_facts(session: &ClientView, connection: Option<&ConnectionView>) -> Ve
     );
     let mut known = vec![
         ("client", cell(&session.client_id)),
-        ("state", state.to_owned()),
+        ("state", state(session)),
         ("node", cell(&session.node)),
         ("user", cell(&session.user)),
         ("epoch", cell(&session.epoch)),
@@ -126,6 +217,8 @@ fn client_facts(session: &ClientView, connection: Option<&ConnectionView>) -> Ve
         ("queued", queued),
         ("expires in", span(session.expires_in_s)),
     ];
+    let last = session.last_disconnect.as_ref();
+    known.extend(last.map(|last| ("last disconnect", disconnect_text(last))));
     if let Some(connection) = connection {
         known.extend([
             ("address", cell(&connection.address)),

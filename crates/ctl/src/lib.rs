@@ -1,5 +1,9 @@
 //! `flotilla ctl`: inspects and controls a running node through the HTTP API on its admin listener.
 
+// Its printing macros escape control characters, and replace those of `std`.
+#[macro_use]
+extern crate terminal;
+
 mod arguments;
 mod backup;
 mod backup_lines;
@@ -17,6 +21,7 @@ mod endpoint;
 pub mod http;
 mod leave;
 mod list;
+mod migration;
 mod node;
 mod overview;
 mod progress;
@@ -34,7 +39,7 @@ mod transfer;
 mod users;
 
 use std::fmt;
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -48,8 +53,9 @@ use terminal::{EXIT_NOT_FOUND, EXIT_NOT_PERMITTED, EXIT_PROBLEM_FOUND, Output};
 
 pub use arguments::CtlArguments;
 use arguments::{ClusterCommand, ConfigCommand, CtlAbout};
-pub use endpoint::Endpoint;
+pub use endpoint::{Endpoint, TlsFlags};
 use http::Request;
+pub use migration::store_access;
 use progress::Progress;
 
 /// The node rejected the request.
@@ -100,6 +106,8 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
         CtlAbout::Undrain => ctl.change("POST", "/api/v1/node/undrain"),
         CtlAbout::Clients(noun) => clients::run(&ctl, noun),
         CtlAbout::Sessions(noun) => sessions::run(&ctl, noun),
+        CtlAbout::Backup(flags) => backup::back_up(&ctl, flags),
+        CtlAbout::Restore(flags) => backup::restore(&ctl, flags),
         CtlAbout::Users(noun) => users::run(&ctl, noun),
         CtlAbout::Groups(noun) => users::run_groups(&ctl, noun),
         CtlAbout::Rules { command } => rules::run(&ctl, command.as_ref()),
@@ -164,7 +172,7 @@ impl<'a> Ctl<'a> {
             arguments,
             token,
             token_file,
-            endpoint: arguments.admin.parse()?,
+            endpoint: Endpoint::new(&arguments.admin, &arguments.tls)?,
         })
     }
 
@@ -267,7 +275,12 @@ impl<'a> Ctl<'a> {
         self.write(&(serde_json::to_string_pretty(value)? + "\n"))
     }
 
+    /// Prints text, escaped for a terminal. A pipe gets a payload as it is, unless it is in JSON.
     fn write(&self, text: &str) -> anyhow::Result<ExitCode> {
+        let text = match self.is_json() || io::stdout().is_terminal() {
+            true => terminal::plain_lines(text),
+            false => text.into(),
+        };
         io::stdout().write_all(text.as_bytes())?;
         Ok(ExitCode::SUCCESS)
     }

@@ -49,6 +49,7 @@ fn store_rules(ctl: &Ctl<'_>, text: &str) -> anyhow::Result<()> {
     );
     let revision = Some(before.revision);
     ctl.send("PUT", "/api/v1/rules", &NewRules { items, revision })?;
+    super::transfer::warn_of_first_rules(&before);
     if let Some(file) = before.file {
         eprintln!("the imported rules are checked before those in {file}, and can allow what it denies");
     }

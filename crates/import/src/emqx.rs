@@ -18,7 +18,7 @@ mod version_4;
 use std::path::Path;
 
 use super::findings::Findings;
-use super::output::Output;
+use super::output::{Destination, Output};
 use authentication::Authentication;
 use authorization::Authorization;
 use hashes::Algorithm;
@@ -38,10 +38,10 @@ pub(super) struct Files<'a> {
 ///
 /// # Errors
 /// A file cannot be read.
-pub(super) fn import(files: &Files<'_>) -> anyhow::Result<(Output, Findings)> {
+pub(super) fn import(files: &Files<'_>, destination: Destination) -> anyhow::Result<(Output, Findings)> {
     let (mut output, mut findings) = (Output::new("files of EMQX"), Findings::default());
     let users = match files.conf {
-        Some(conf) => with_configuration(conf, files, &mut output, &mut findings)?,
+        Some(conf) => with_configuration(conf, files, destination, &mut output, &mut findings)?,
         None => without_configuration(files, &mut output, &mut findings)?,
     };
     if files.users.is_some() || !users.list.is_empty() {
@@ -53,6 +53,7 @@ pub(super) fn import(files: &Files<'_>) -> anyhow::Result<(Output, Findings)> {
 fn with_configuration(
     conf: &Path,
     files: &Files<'_>,
+    destination: Destination,
     output: &mut Output,
     findings: &mut Findings,
 ) -> anyhow::Result<Users> {
@@ -85,7 +86,14 @@ fn with_configuration(
     if authentication.users.list.is_empty() && checked.iter().any(is_open) {
         authorization.report_unverified_names(findings);
     }
-    output.rules = authorization.text(&authentication.users, findings);
+    let admits_nobody = authentication.users.list.is_empty()
+        && checked
+            .iter()
+            .all(|listener| !is_open(listener) && listener.lines.get("auth_order").is_none());
+    // Standard output has no room for a file, and without clients, the denial has no effect.
+    if !(authorization.is_missing && admits_nobody && destination == Destination::Configuration) {
+        output.rules = authorization.text(&authentication.users, findings);
+    }
     let listeners: Vec<_> = checked.into_iter().chain(unchecked).collect();
     keys::dismiss_unused_zones(&node.settings, &listeners);
     for listener in listeners {

@@ -154,6 +154,10 @@ impl fmt::Display for Finding {
         write!(f, "{}", self.text)?;
         let mut file = &first.file;
         let mut shown = Vec::new();
+        let others: Vec<_> = others
+            .iter()
+            .filter(|place| place.line > 0 || place.file != *file)
+            .collect();
         for run in others.chunk_by(|one, next| one.file == next.file && one.line + 1 == next.line) {
             let begin = match &run[0] {
                 place if place.file == *file => place.line.to_string(),
@@ -234,7 +238,7 @@ mod tests {
         let mut findings = Findings::default();
         let (main, other) = (Path::new("main.conf"), Path::new("conf.d/a.conf"));
         findings.note(&SourceLine::new(main, 2), "log_dest", "to standard error");
-        for line in [7, 9, 10, 11] {
+        for line in [0, 7, 9, 10, 11] {
             findings.note(&SourceLine::new(main, line), "log_dest", "to standard error");
         }
         findings.warning(&SourceLine::new(main, 3), "connection", "no bridges");

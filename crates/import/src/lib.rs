@@ -41,11 +41,14 @@ pub fn run(arguments: &ImportArguments, check: Check) -> anyhow::Result<ExitCode
     };
     let imported = match &arguments.from {
         ImportFrom::Mosquitto { conf, .. } => mosquitto::import(conf, destination),
-        ImportFrom::Emqx { conf, users, acl, .. } => emqx::import(&emqx::Files {
-            conf: conf.as_deref(),
-            users: users.as_deref(),
-            acl: acl.as_deref(),
-        }),
+        ImportFrom::Emqx { conf, users, acl, .. } => emqx::import(
+            &emqx::Files {
+                conf: conf.as_deref(),
+                users: users.as_deref(),
+                acl: acl.as_deref(),
+            },
+            destination,
+        ),
     };
     let (mut output, mut findings) = match imported {
         Ok(imported) => imported,

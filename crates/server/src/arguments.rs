@@ -83,6 +83,8 @@ pub(crate) struct HealthArguments {
         default_value = "127.0.0.1:9100"
     )]
     pub(crate) admin: String,
+    #[command(flatten)]
+    pub(crate) tls: ctl::TlsFlags,
     /// Liveness instead of readiness: check only that the process responds.
     #[arg(long)]
     pub(crate) live: bool,
@@ -101,6 +103,8 @@ pub(crate) struct SmokeTestArguments {
         default_value = "127.0.0.1:9100"
     )]
     pub(crate) admin: String,
+    #[command(flatten)]
+    pub(crate) tls: ctl::TlsFlags,
     /// File with an API token in its first line. Without it, the check of the members is skipped.
     #[arg(long, value_name = "FILE", env = "FLOTILLA_TOKEN_FILE")]
     pub(crate) token_file: Option<PathBuf>,

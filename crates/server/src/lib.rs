@@ -1,5 +1,9 @@
 //! The `flotilla` command line: parses the arguments and runs the module of the command.
 
+// Its printing macros escape control characters, and replace those of `std`.
+#[macro_use]
+extern crate terminal;
+
 mod arguments;
 mod build;
 mod check_config;
@@ -55,14 +59,15 @@ fn parse_command_line() -> Command {
 /// Exit codes:
 /// - 1: the command failed
 /// - 2: wrong command line or configuration
-/// - 3: `ctl`, `health` or `smoke-test` found a problem in the cluster, or `certs list` in a file
+/// - 3: `ctl`, `health` or `smoke-test` found a problem in the cluster, or `certs list` or
+///   `check-config` in a certificate
 /// - 4: the node, client, topic or other object does not exist
 /// - 5: the API token is missing or not sufficient
 /// - 101: a panic
 pub fn main() -> ExitCode {
     let result = match parse_command_line() {
         Command::Start(flags) => start::run(&flags).map(|()| ExitCode::SUCCESS),
-        Command::CheckConfig(arguments) => check_config::run(&arguments).map(|()| ExitCode::SUCCESS),
+        Command::CheckConfig(arguments) => check_config::run(&arguments),
         Command::Certs(arguments) => certs::run(&arguments),
         Command::Passwd(arguments) => passwd::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Recover(arguments) => recover::run(&arguments),

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::Context;
 use broker::config::{Log, LogFormat};
+use text_file::needs_escape;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
@@ -60,7 +61,12 @@ pub(crate) fn init(config: &Log) -> anyhow::Result<LogControl> {
             let colours = io::stderr().is_terminal();
             start!(subscriber.with_ansi(colours).fmt_fields(Fields))
         }
-        LogFormat::Json => start!(subscriber.json().flatten_event(true)),
+        LogFormat::Json => start!(
+            subscriber
+                .json()
+                .flatten_event(true)
+                .with_writer(|| JsonLines(io::stderr()))
+        ),
     };
     Ok(LogControl {
         level: Mutex::new(config.level.clone()),
@@ -68,8 +74,8 @@ pub(crate) fn init(config: &Log) -> anyhow::Result<LogControl> {
     })
 }
 
-/// Formats fields as text. Escapes control characters, so that values sent by clients can neither
-/// forge a log line nor send commands to a terminal.
+/// Formats fields as text. Escapes control characters and direction marks, so that values sent by
+/// clients can neither forge a log line nor send commands to a terminal.
 struct Fields;
 
 impl<'writer> FormatFields<'writer> for Fields {
@@ -118,8 +124,8 @@ struct WithoutControls<W>(W);
 
 impl<W: Write> Write for WithoutControls<W> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        for part in text.split_inclusive(char::is_control) {
-            match part.chars().next_back().filter(|last| last.is_control()) {
+        for part in text.split_inclusive(needs_escape) {
+            match part.chars().next_back().filter(|last| needs_escape(*last)) {
                 None => self.0.write_str(part)?,
                 Some(last) => {
                     self.0.write_str(&part[..part.len() - last.len_utf8()])?;
@@ -128,6 +134,22 @@ impl<W: Write> Write for WithoutControls<W> {
             }
         }
         Ok(())
+    }
+}
+
+/// Escapes the control characters and direction marks that JSON permits as they are. Each write is
+/// a whole line.
+struct JsonLines<W>(W);
+
+impl<W: io::Write> io::Write for JsonLines<W> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(line);
+        self.0.write_all(terminal::plain_lines(&text).as_bytes())?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 

@@ -29,8 +29,8 @@ pub(crate) fn run(arguments: &SmokeTestArguments) -> anyhow::Result<ExitCode> {
     Ok(code)
 }
 
-fn ready(SmokeTestArguments { admin, .. }: &SmokeTestArguments) -> anyhow::Result<String> {
-    let endpoint = admin.parse()?;
+fn ready(SmokeTestArguments { admin, tls, .. }: &SmokeTestArguments) -> anyhow::Result<String> {
+    let endpoint = ctl::Endpoint::new(admin, tls)?;
     let answer = http::ask(&http::Request::get(&endpoint, "/readyz"))?;
     let result = format!(
         "{endpoint}/readyz returned {}: {}",
@@ -46,7 +46,11 @@ fn members(arguments: &SmokeTestArguments) -> anyhow::Result<String> {
     if arguments.token_file.is_none() {
         return Ok("skipped: no API token given (--token-file)".to_owned());
     }
-    let command = CtlArguments::cluster_status(&arguments.admin, arguments.token_file.clone());
+    let command = CtlArguments::cluster_status(
+        &arguments.admin,
+        arguments.tls.clone(),
+        arguments.token_file.clone(),
+    );
     let code = ctl::run(&command).context("cluster status")?;
     anyhow::ensure!(
         code == ExitCode::SUCCESS,

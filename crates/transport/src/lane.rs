@@ -166,7 +166,8 @@ impl Lane {
     /// until its connection is lost.
     async fn run(self: Arc<Self>, peer: Arc<Peer>) {
         let mut back_off = BackOff::default();
-        let mut failing_since = None;
+        let mut reported = false;
+        let mut unopened_since = None;
         loop {
             let before = self.state.lock().first_sequence;
             let error = tokio::select! {
@@ -174,24 +175,26 @@ impl Lane {
                 () = peer.gone.cancelled() => return,
                 error = self.session(&peer) => error,
             };
-            let progress = {
+            let (progress, was_open) = {
                 let mut state = self.state.lock();
+                let was_open = state.opened;
                 state.end_stream();
                 if state.pieces.is_empty() || state.gone {
                     state.running = false;
                     return;
                 }
-                state.first_sequence > before
+                (state.first_sequence > before, was_open)
             };
             if progress {
                 back_off.reset();
-                failing_since = None;
+                reported = false;
             }
-            let since = *failing_since.get_or_insert_with(|| {
+            if !std::mem::replace(&mut reported, true) {
                 tracing::info!(node = peer.id.0, lane = self.number, %error, "cannot deliver messages to peer, retrying");
-                Instant::now()
-            });
-            if since.elapsed() >= STALL_TIMEOUT {
+            }
+            // A stream that opens and then breaks, as on a slow link, is no reason to disturb calls.
+            unopened_since = (!was_open).then(|| unopened_since.unwrap_or_else(Instant::now));
+            if let Some(since) = unopened_since.filter(|since| since.elapsed() >= STALL_TIMEOUT) {
                 peer.stalled_since
                     .send_modify(|known| *known = (*known).max(Some(since)));
             }

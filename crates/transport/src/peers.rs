@@ -120,7 +120,7 @@ pub(crate) struct Peer {
     pub(crate) location: Mutex<PeerLocation>,
     /// Notified when the peer gets a new address, or connects from a new IP address.
     pub(crate) moved: Notify,
-    /// Start of the last period in which a lane could not deliver. Streams of calls that are older
+    /// Start of the last period in which a lane could not be opened. Older streams of calls
     /// reconnect. Otherwise the peer would pass the health checks while publishers wait for it.
     pub(crate) stalled_since: watch::Sender<Option<Instant>>,
 }

@@ -42,6 +42,7 @@ impl Browser {
                 "--headless=new",
                 "--disable-gpu",
                 "--hide-scrollbars",
+                "--ignore-certificate-errors",
                 "--remote-debugging-port=0",
             ])
             // Chromium's sandbox does not work for root, and tests may run as root. Only the node's

@@ -2,6 +2,7 @@
 //! screen and reports no error.
 
 mod access;
+mod https;
 mod operations;
 mod streams;
 

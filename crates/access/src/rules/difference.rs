@@ -17,7 +17,15 @@ pub struct Topics {
 
 /// The topics to which `before` lets a client publish and `after` does not, and those that it may no
 /// longer receive. `None` stands for a cluster without rules.
-pub fn lost_topics(before: Option<&Permissions>, after: Option<&Permissions>) -> [Vec<Topics>; 2] {
+///
+/// The time can grow with the cube of the number of rules. So each list ends after `count_max`
+/// entries, or as soon as `is_late` returns `true`.
+pub fn lost_topics(
+    before: Option<&Permissions>,
+    after: Option<&Permissions>,
+    count_max: usize,
+    is_late: &dyn Fn() -> bool,
+) -> [Vec<Topics>; 2] {
     let all = TopicFilter::parse("#".into()).expect("# is a filter");
     let lists: [fn(&Permissions) -> &[Filled]; 2] = [|rules| &rules.publish, |rules| &rules.subscribe];
     lists.map(|list| {
@@ -25,27 +33,35 @@ pub fn lost_topics(before: Option<&Permissions>, after: Option<&Permissions>) ->
             Some(rules) => rules.iter().map(|rule| (rule.effect, &rule.filter)).collect(),
             None => vec![(Effect::Allow, &all)],
         });
-        lost(&before, &after)
+        lost(&before, &after, count_max, is_late)
     })
 }
 
-fn lost(before: &[(Effect, &TopicFilter)], after: &[(Effect, &TopicFilter)]) -> Vec<Topics> {
+fn lost(
+    before: &[(Effect, &TopicFilter)],
+    after: &[(Effect, &TopicFilter)],
+    count_max: usize,
+    is_late: &dyn Fn() -> bool,
+) -> Vec<Topics> {
     // A decision can only change for topics that a changed rule matches.
     let (start, end) = super::common_ends(before, after);
     let changed = [before, after].map(|rules| &rules[start..rules.len() - end]);
     let mut found = Vec::new();
-    for (_, scope) in changed.into_iter().flatten() {
+    for (_, scope) in changed.into_iter().flatten().take_while(|_| !is_late()) {
         let [before, mut after] = [before, after].map(|rules| {
             let within = |(effect, filter): &(Effect, &TopicFilter)| Some((*effect, common(filter, scope)?));
             rules.iter().filter_map(within).collect::<Vec<_>>()
         });
         after.push((Effect::Deny, (*scope).clone()));
-        let denials: Vec<_> = deciding(&after, Effect::Deny).collect();
         for (allowed, denied_earlier) in deciding(&before, Effect::Allow) {
-            for (denied, allowed_earlier) in &denials {
-                let except = denied_earlier.iter().chain(allowed_earlier).copied();
+            for (denied, allowed_earlier) in deciding(&after, Effect::Deny) {
+                if found.len() == count_max || is_late() {
+                    return found;
+                }
+                let except = denied_earlier.clone().chain(allowed_earlier);
                 let topics = common(allowed, denied).and_then(|filter| Topics::new(filter, except));
-                found.extend(topics.filter(|topics| !found.iter().any(|known| topics.is_within(known))));
+                let is_new = |topics: &Topics| !found.iter().any(|known| topics.is_within(known, is_late));
+                found.extend(topics.filter(is_new));
             }
         }
     }
@@ -56,11 +72,11 @@ fn lost(before: &[(Effect, &TopicFilter)], after: &[(Effect, &TopicFilter)]) -> 
 fn deciding(
     rules: &[(Effect, TopicFilter)],
     effect: Effect,
-) -> impl Iterator<Item = (&TopicFilter, Vec<&TopicFilter>)> {
+) -> impl Iterator<Item = (&TopicFilter, impl Iterator<Item = &TopicFilter> + Clone)> {
     let own = rules.iter().enumerate().filter(move |(_, rule)| rule.0 == effect);
     own.map(move |(index, (_, filter))| {
-        let others = rules[..index].iter().filter(|rule| rule.0 != effect);
-        (filter, others.map(|(_, filter)| filter).collect())
+        let others = rules[..index].iter().filter(move |rule| rule.0 != effect);
+        (filter, others.map(|(_, filter)| filter))
     })
 }
 
@@ -72,11 +88,15 @@ impl Topics {
         matches_undenied_topic(&filter, &except.iter().collect::<Vec<_>>()).then_some(Self { filter, except })
     }
 
-    fn is_within(&self, other: &Self) -> bool {
+    fn is_within(&self, other: &Self, is_late: &dyn Fn() -> bool) -> bool {
         let is_excepted = |except: &TopicFilter| {
             common(except, &self.filter).is_none_or(|part| self.except.iter().any(|own| own.covers(&part)))
         };
-        other.filter.covers(&self.filter) && other.except.iter().all(is_excepted)
+        other.filter.covers(&self.filter)
+            && other
+                .except
+                .iter()
+                .all(|except| !is_late() && is_excepted(except))
     }
 }
 
@@ -107,12 +127,28 @@ mod tests {
         }))
     }
 
+    #[test]
+    fn comparison_ends_at_its_limits() {
+        let text: Vec<String> = (0..100).map(|number| format!("allow all a/{number}")).collect();
+        let client = Principal::anonymous("c", [127, 0, 0, 1].into());
+        let before = Rules::parse(&text.join("\n")).unwrap().permissions(&client);
+        let count = |count_max, checks_max| {
+            let checks = std::cell::Cell::new(0);
+            let is_late = || checks.replace(checks.get() + 1) >= checks_max;
+            let after = Permissions::default();
+            lost_topics(Some(&before), Some(&after), count_max, &is_late).map(|lost| lost.len())
+        };
+        assert_eq!(count(usize::MAX, usize::MAX), [100, 100]);
+        assert_eq!(count(3, usize::MAX), [3, 3]);
+        assert!(matches!(count(usize::MAX, 10), [1..=10, 0]));
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
         fn exactly_the_topics_that_become_denied_are_lost(before in permissions(), after in permissions()) {
-            let [lost, _] = lost_topics(before.as_ref(), after.as_ref());
+            let [lost, _] = lost_topics(before.as_ref(), after.as_ref(), usize::MAX, &|| false);
             let topics = TOPICS.map(|topic| TopicName::parse(topic.into()).unwrap());
             let has = |part: &Topics, topic: &TopicName| {
                 part.filter.matches(topic) && !part.except.iter().any(|except| except.matches(topic))

@@ -1,6 +1,8 @@
 // Requests to the API of the node that served this page. The token is kept in the session storage
 // of this tab, and only sent in the Authorization header.
 
+import { showWarnings } from './warnings.js';
+
 const KEY = 'flotilla.token';
 const TIMEOUT_MS = 20_000;
 /// Timeout of imports and exports. Hashing many passwords takes minutes.
@@ -39,6 +41,7 @@ async function request(path, { query = {}, headers = {}, ...options }) {
   }).catch((error) => {
     throw error.name === 'AbortError' ? error : new Error('The node does not respond.');
   });
+  showWarnings(response);
   if (response.ok) return response;
   throw new Refused(response.status, (await response.text()).trim() || `status ${response.status}`);
 }

@@ -4,7 +4,7 @@ import { ask, newestOnly } from './api.js';
 import { addBan, liftBan } from './bans.js';
 import { dialog } from './dialog.js';
 import { h, icon, update } from './dom.js';
-import { bytes, counted, expiry, span, whole } from './format.js';
+import { bytes, counted, dateAndTime, expiry, reasonCode, span, whole } from './format.js';
 import { mayWrite, nodeLink, onLive, refresh } from './live.js';
 import { refusalCard } from './refusals.js';
 import { SUBSCRIPTION_COLUMNS } from './routes.js';
@@ -16,8 +16,10 @@ import {
   card,
   empty,
   facts,
+  field,
   heading,
   hint,
+  input,
   link,
   mono,
   pill,
@@ -68,6 +70,7 @@ export function clientPage(page, id) {
       mayWrite() && [
         session?.connected && button('Disconnect', () => disconnect(path)),
         session && button('Delete session', () => deleteSession(path), 'danger'),
+        session && button('Retire', () => retire(path, session), 'danger'),
         ban
           ? button('Lift ban', () => liftBan(ban).then(refresh))
           : button('Ban', () => addBan(identity).then(refresh), 'danger'),
@@ -138,6 +141,30 @@ function deleteSession(path) {
   }).then(refresh);
 }
 
+function retire(path, { user }) {
+  const removal = h('input', { type: 'checkbox', name: 'remove', checked: true });
+  return dialog({
+    title: 'Retire this device?',
+    text: 'This deletes its session without publishing its will. It cannot be undone.',
+    content: [
+      user && h('label', { class: 'check w6' }, removal, `Remove the user ${user}`),
+      field('Delete retained messages', 'w6', input('retained'), 'A topic filter. Empty: none.'),
+    ],
+    verb: 'Retire',
+    danger: true,
+    async submit({ remove, retained }) {
+      const parts = { keep_user: !remove, retained: retained ? [retained] : [] };
+      const { notes } = await ask(`${path}/retire`, { method: 'POST', body: parts });
+      return ['Retired.', ...notes].join(' ');
+    },
+  }).then(refresh);
+}
+
+function lastDisconnect({ at_ms, ago_s, text, reason_code }) {
+  const code = reason_code === null ? '' : ` (${reasonCode(reason_code)})`;
+  return [`${text}${code}`, h('div', {}, hint(`${dateAndTime(at_ms)}, ${span(ago_s)} ago`))];
+}
+
 function banNotice({ value, reason, expires_in_s }) {
   const length = expires_in_s === null ? 'permanently' : `for another ${span(expires_in_s)}`;
   return banner(
@@ -162,6 +189,7 @@ function summary({ session, connection }) {
     User: userLink(session.user),
     Persistent: session.persistent ? 'yes' : 'no, ends with the connection',
     Expires: !session.connected && expiry(session.expires_in_s),
+    'Last disconnect': session.last_disconnect && lastDisconnect(session.last_disconnect),
     Queued: `${counted(session.queued_messages, 'message')} (${bytes(session.queued_bytes)})`,
     Shard: session.shard,
     Epoch: mono(session.epoch),

@@ -1,6 +1,7 @@
 // Page of clients: a searchable list. A search also finds clients that were refused.
 
 import { ask } from './api.js';
+import { showBehind } from './behind.js';
 import { clientPage, statePill, userLink } from './client.js';
 import { connectCard } from './connect.js';
 import { h, show, update } from './dom.js';
@@ -27,6 +28,7 @@ const COLUMNS = [
 export function clients(page, query, clientId) {
   if (clientId) return clientPage(page, clientId);
   const [welcome, refused] = [h('div', { class: 'optional' }), h('div', { class: 'optional' })];
+  const behind = h('div', { class: 'optional' });
   const members = live.overview?.cluster.members ?? [];
   let latestSearch;
 
@@ -72,8 +74,10 @@ export function clients(page, query, clientId) {
   page.append(
     heading('Clients', 'Connected clients of all nodes, and offline ones with a persistent session.'),
     welcome,
+    behind,
     list.element,
     refused,
   );
-  return undefined;
+  // A search is about particular clients.
+  return query.filter || query.user ? undefined : showBehind(behind);
 }

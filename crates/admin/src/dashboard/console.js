@@ -202,6 +202,9 @@ function note(kind, fields) {
 }
 
 function open(options) {
+  const isLocal = /^ws:..(localhost|127[.]|\[::1\])/i.test(options.url);
+  if (location.protocol === 'https:' && /^ws:/i.test(options.url) && !isLocal)
+    return note('note', { text: 'Browsers block ws: on a page with HTTPS. Use a listener with protocol "wss".' });
   state.subscriptions.clear();
   state.client = new Client(options, {
     connected: ({ present, clientId = options.clientId }) => {

@@ -54,6 +54,8 @@ function ratesOf(overview) {
     if (!node.answered || !before || seconds <= 0 || node.uptime_s < before.uptime_s) continue;
     const rate = (name) => [name, Math.max(node[name] - before[name], 0) / seconds];
     rates[node.node_id] = Object.fromEntries(COUNTERS.map(rate));
+    if (node.resources && before.resources)
+      rates[node.node_id].cores = (node.resources.cpu_ms - before.resources.cpu_ms) / 1000 / seconds;
   }
   return rates;
 }

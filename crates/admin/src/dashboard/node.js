@@ -3,8 +3,9 @@
 import { ask } from './api.js';
 import { h, show, update } from './dom.js';
 import { serviceButtons, serviceNotice, stateOf } from './drain.js';
-import { bytes, counted, expiry, span, whole } from './format.js';
+import { counted, expiry, span, whole } from './format.js';
 import { mayWrite, nodeLink, numbersOf, onLive, roleOf } from './live.js';
+import { resourcesOf } from './resources.js';
 import {
   body,
   card,
@@ -25,7 +26,6 @@ import {
 } from './widgets.js';
 
 const LEVELS = ['error', 'warn', 'info', 'debug', 'trace'];
-const CERTIFICATE_WARNING_S = 14 * 86400;
 const LISTENER_COLUMNS = [
   ['Name', (one) => one.name],
   ['Protocol', (one) => one.protocol, 'soft'],
@@ -96,7 +96,7 @@ function processFacts({ node: own, cluster }) {
     Role: member && roleOf(member),
     Shards: member && `${counted(member.shards_held, 'replica')}, leader of ${member.shards_led}`,
     Connections: numbers && link(whole(numbers.connections), 'clients', { node: own.name }),
-    Memory: bytes(numbers?.resident_bytes),
+    ...resourcesOf(own.node_id),
     Uptime: span(own.uptime_s),
     Version: `${own.version}, ${own.commit}`,
     'Peer address': member?.address && mono(member.address),
@@ -135,7 +135,7 @@ function certificateTable({ items }) {
   return table(
     [
       ['Used by', (one) => one.used_by],
-      ['Subject', (one) => one.problem ?? one.subject, 'soft text'],
+      ['Subject', (one) => [one.subject, one.problem].filter(Boolean).join(' '), 'soft text'],
       ['File', (one) => mono(one.file), 'soft text wide'],
       ['Expires', certificateState, 'side-cell'],
     ],
@@ -143,9 +143,9 @@ function certificateTable({ items }) {
   );
 }
 
-function certificateState({ problem, expires_in_s: seconds }) {
-  if (problem || seconds < 0) return pill('bad', problem ? 'unreadable' : 'expired');
-  return pill(seconds < CERTIFICATE_WARNING_S ? 'warn' : 'good', expiry(seconds));
+function certificateState({ problem, expires_in_s: seconds, expires_soon: soon }) {
+  if (problem || seconds < 0) return pill('bad', problem ? 'unusable' : 'expired');
+  return pill(soon ? 'warn' : 'good', expiry(seconds));
 }
 
 function settings({ items }) {

@@ -1,5 +1,6 @@
 //! API operations on clients: list them, show details, and disconnect one.
 
+use api::{Behind, BehindQuery, LastDisconnect, SlowSubscriber};
 use api::{ClientDetail, ClientView, ConnectionView, Page, QueuedView, SubscriptionView};
 use api::{ClientQuery, DisconnectQuery, SessionAction, limit_of};
 use axum::extract::Path;
@@ -20,6 +21,7 @@ const QUEUE_SHOWN: usize = 50;
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(clients))
+        .routes(routes!(behind))
         .routes(routes!(client))
         .routes(routes!(disconnect))
 }
@@ -68,6 +70,44 @@ async fn clients(this: ThisNode, Query(query): Query<ClientQuery>) -> Reply<Page
         items: items.collect(),
         covers,
         next,
+        notes: notes.collect(),
+    }))
+}
+
+/// The clients that are furthest behind: the longest queues, and the slowest subscribers.
+#[utoipa::path(
+    get, path = "/api/v1/behind",
+    params(BehindQuery),
+    responses((status = 200, body = Behind)),
+)]
+async fn behind(this: ThisNode, Query(query): Query<BehindQuery>) -> Reply<Behind> {
+    let operator = this.operator()?;
+    let (names, ops, limit) = (
+        MemberNames::of(&operator),
+        operator.cluster().ops(),
+        limit_of(query.limit),
+    );
+    let (queues, (slowest, silent)) = tokio::join!(ops.longest_queues(limit), ops.slowest(limit));
+    let (mut summaries, _) = ops.summaries(&queues.items).await;
+    let views = queues.items.into_iter().map(|facts| {
+        let summary = summaries.remove(&facts.client);
+        client_view(&operator, &names, facts, summary)
+    });
+    let subscribers = slowest.into_iter().map(|(node, one)| SlowSubscriber {
+        client_id: one.client,
+        node: names.get(node),
+        address: one.address,
+        waiting_bytes: one.waiting_bytes,
+        in_flight: one.in_flight,
+    });
+    let notes = silent.into_iter().map(|node| {
+        let name = names.get(node);
+        format!("{name} did not respond, or runs an older version: its slow subscribers are missing.")
+    });
+    Ok(Json(Behind {
+        covers: this.covers(&operator, queues.shards),
+        queues: views.collect(),
+        subscribers: subscribers.collect(),
         notes: notes.collect(),
     }))
 }
@@ -205,6 +245,13 @@ fn client_view(
         queued_bytes: facts.queued_bytes,
         expires_in_s: facts.expires_at_ms.filter(|_| !facts.connected).map(left),
         address: summary.map(|summary| summary.address),
+        last_disconnect: facts.last_disconnect.map(|last| LastDisconnect {
+            at_ms: operator.wall_at(last.at_ms),
+            ago_s: now_ms.saturating_sub(last.at_ms) / 1000,
+            reason: last.reason().as_str().to_owned(),
+            text: last.reason().description().to_owned(),
+            reason_code: last.reason_code,
+        }),
     }
 }
 

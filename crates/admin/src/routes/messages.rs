@@ -45,12 +45,10 @@ pub(super) fn routes() -> Routes {
 )]
 async fn retained(this: ThisNode, Query(query): Query<RetainedQuery>) -> Reply<Page<RetainedView>> {
     let operator = this.operator()?;
-    let filter = if query.filter.is_empty() {
-        "#"
-    } else {
-        &query.filter
-    };
-    TopicFilter::parse(filter.into()).map_err(|error| AdminError::Invalid(error.to_string()))?;
+    let filter = query.filter.as_str();
+    if !filter.is_empty() {
+        TopicFilter::parse(filter.into()).map_err(|error| AdminError::Invalid(error.to_string()))?;
+    }
     let limit = limit_of(query.limit);
     // One more than requested shows whether there is another page.
     let found = operator

@@ -191,13 +191,9 @@ async fn reload(this: ThisNode) -> Reply<ReloadView> {
         .map_err(|problems| AdminError::Conflict(format!("the previous settings stay in use: {problems}")))
 }
 
-/// The configured certificates with their expiry.
+/// The certificates, authorities and revocation lists that the node uses, with their expiry.
 #[utoipa::path(get, path = "/api/v1/certificates", responses((status = 200, body = Items<CertificateView>)))]
 async fn certificates(this: ThisNode) -> Reply<Items<CertificateView>> {
-    let now_s = (this.operator()?.wall_ms() / 1000) as i64;
-    let reading = tokio::task::spawn_blocking(move || crate::certificates::read_all(&this.config, now_s));
-    let items = reading
-        .await
-        .map_err(|error| AdminError::Unavailable(error.to_string()))?;
+    let items = crate::certificates::views(&this.operator()?.certificates().in_use());
     Ok(Json(Items { items }))
 }

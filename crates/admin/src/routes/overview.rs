@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use api::{NodeNumbers, Overview, ShardView, Totals};
+use api::{NodeNumbers, NodeResources, Overview, ShardView, Totals};
 use cluster::NodeId;
 use utoipa_axum::routes;
 
@@ -32,6 +32,7 @@ pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
         member.map_or("", |member| &member.address)
     };
     let own_address = peer_address(operator.cluster().node_id());
+    let mut found = Vec::new();
     let nodes: Vec<_> = operator
         .cluster()
         .ops()
@@ -41,6 +42,15 @@ pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
         .map(|(node, numbers)| {
             let answered = numbers.is_some();
             let numbers = numbers.unwrap_or_default();
+            found.extend(alarms::of_certificates(
+                &names.get(node),
+                &numbers.certificate_notices,
+            ));
+            let scheme = if numbers.is_admin_encrypted {
+                "https:"
+            } else {
+                "http:"
+            };
             NodeNumbers {
                 name: names.get(node),
                 node_id: node.to_string(),
@@ -54,7 +64,9 @@ pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
                 uptime_s: numbers.uptime_s,
                 resident_bytes: numbers.resident_bytes,
                 subscriptions: numbers.subscriptions,
-                dashboard_url: dashboard_url(&numbers.admin_address, peer_address(node), own_address),
+                dashboard_url: dashboard_url(&numbers.admin_address, peer_address(node), own_address)
+                    .map(|url| format!("{scheme}{url}")),
+                resources: numbers.resources.map(resources_view),
             }
         })
         .collect();
@@ -65,9 +77,12 @@ pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
         super::cluster::status(this),
         shards(&status),
     );
-    let disagreements = alarms::of_disagreements(status.hold, &operator.cluster().setting_differences());
+    found.extend(alarms::of_disagreements(
+        status.hold,
+        &operator.cluster().setting_differences(),
+    ));
     Ok(Overview {
-        alarms: alarms::of(&node, &cluster, &shards, &nodes, disagreements),
+        alarms: alarms::of(&node, &cluster, &shards, &nodes, found),
         node,
         cluster,
         covers: this.covers(&operator, counted),
@@ -77,19 +92,31 @@ pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
     })
 }
 
-/// The URL of a member's dashboard. `admin` is the address that its admin listener is bound to;
-/// `peer` and `own` are the cluster addresses of the member and of this node.
+/// The URL of a member's dashboard, without its scheme. `admin` is the address that its admin
+/// listener is bound to; `peer` and `own` are the cluster addresses of the member and of this node.
 fn dashboard_url(admin: &str, peer: &str, own: &str) -> Option<String> {
     fn host(address: &str) -> Option<&str> {
         Some(address.rsplit_once(':')?.0)
     }
     let admin: SocketAddr = admin.parse().ok()?;
     if admin.ip().is_unspecified() {
-        return Some(format!("http://{}:{}/", host(peer)?, admin.port()));
+        return Some(format!("//{}:{}/", host(peer)?, admin.port()));
     }
     let is_this_machine =
         host(peer) == host(own) || peer.parse().is_ok_and(|peer: SocketAddr| peer.ip().is_loopback());
-    (is_this_machine || !admin.ip().is_loopback()).then(|| format!("http://{admin}/"))
+    (is_this_machine || !admin.ip().is_loopback()).then(|| format!("//{admin}/"))
+}
+
+fn resources_view(resources: cluster::proto::NodeResources) -> NodeResources {
+    NodeResources {
+        version: resources.version,
+        cpu_ms: resources.cpu_ms,
+        cores: resources.cores,
+        memory_used_bytes: resources.memory_used_bytes,
+        memory_budget_bytes: resources.memory_budget_bytes,
+        disk_free_bytes: resources.disk_free_bytes,
+        disk_total_bytes: resources.disk_total_bytes,
+    }
 }
 
 fn totals_view(totals: cluster::Totals, nodes: &[NodeNumbers]) -> Totals {
@@ -128,11 +155,11 @@ mod tests {
     #[test]
     fn dashboard_links_never_lead_to_the_wrong_machine() {
         for (admin, peer, url) in [
-            ("0.0.0.0:9101", "b.example:7883", Some("http://b.example:9101/")),
-            ("[::]:9100", "[fd00::2]:7883", Some("http://[fd00::2]:9100/")),
-            ("10.1.0.2:9100", "b.example:7883", Some("http://10.1.0.2:9100/")),
-            ("127.0.0.1:9101", "a.example:7884", Some("http://127.0.0.1:9101/")),
-            ("127.0.0.2:9100", "127.0.0.2:7883", Some("http://127.0.0.2:9100/")),
+            ("0.0.0.0:9101", "b.example:7883", Some("//b.example:9101/")),
+            ("[::]:9100", "[fd00::2]:7883", Some("//[fd00::2]:9100/")),
+            ("10.1.0.2:9100", "b.example:7883", Some("//10.1.0.2:9100/")),
+            ("127.0.0.1:9101", "a.example:7884", Some("//127.0.0.1:9101/")),
+            ("127.0.0.2:9100", "127.0.0.2:7883", Some("//127.0.0.2:9100/")),
             ("127.0.0.1:9100", "b.example:7883", None),
             ("0.0.0.0:9100", "", None),
             ("", "b.example:7883", None),

@@ -10,11 +10,6 @@ use super::listeners::Listener;
 use super::users::Users;
 use super::version_4::ACL_MODULE;
 
-/// The rules that EMQX installs, apart from the last one, which allows everything.
-const INSTALLED_RULES: &str = r##"{allow, {user, "dashboard"}, subscribe, ["$SYS/#"]}.
-{allow, {ipaddr, "127.0.0.1"}, all, ["$SYS/#", "#"]}.
-{deny, all, subscribe, ["$SYS/#", {eq, "#"}]}."##;
-
 /// Levels that replace the `#` of a denied exact filter. With many, filters such as `+/state` do
 /// not match the result.
 const UNUSED_LEVELS: &str = "exact-filter/1/2/3/4/5/6/7/8/9";
@@ -22,6 +17,8 @@ const UNUSED_LEVELS: &str = "exact-filter/1/2/3/4/5/6/7/8/9";
 /// The rules of a node, in their order.
 pub(super) struct Authorization {
     rules: Vec<Rule>,
+    /// Whether the rules deny everything because their file was not found.
+    pub(super) is_missing: bool,
 }
 
 impl Authorization {
@@ -32,32 +29,17 @@ impl Authorization {
         acl: Option<&Path>,
         findings: &mut Findings,
     ) -> anyhow::Result<Self> {
-        let allows_rest = node.is_some_and(|node| allows_unmatched(node, listeners, findings));
-        let is_version_4 = node.is_some_and(|node| node.is_version_4);
         let source = node.map(|node| file_source(node, acl, findings));
-        let mut rules = match (acl, node, source) {
-            (Some(path), ..) => acl::convert(path, &text_file::read(path)?, is_version_4, findings)?,
-            (None, _, Some(Source::File(path))) => {
-                acl::convert(&path, &text_file::read(&path)?, is_version_4, findings)?
-            }
-            (None, Some(node), Some(Source::Missing)) if allows_rest => {
-                let text = "`acl.conf` was not found, so the rules that EMQX installs are assumed: if you \
-                            changed them, pass the file as `--acl`";
-                findings.note(&node.main, "authorization", text);
-                acl::convert(
-                    Path::new("the installed acl.conf"),
-                    INSTALLED_RULES,
-                    false,
-                    findings,
-                )?
-            }
-            (None, Some(node), Some(Source::Missing)) => {
-                let text =
-                    "`acl.conf` was not found, and `no_match` denies everything: pass the file as `--acl`";
-                findings.warning(&node.main, "authorization", text);
-                Vec::new()
-            }
-            _ => Vec::new(),
+        let is_missing = matches!(source, Some(Source::Missing));
+        let allows_rest = node.is_some_and(|node| allows_unmatched(node, listeners, findings)) && !is_missing;
+        let is_version_4 = node.is_some_and(|node| node.is_version_4);
+        let path = match &source {
+            Some(Source::File(path)) => Some(path.as_path()),
+            _ => acl,
+        };
+        let mut rules = match path {
+            Some(path) => acl::convert(path, &text_file::read(path)?, is_version_4, findings)?,
+            None => Vec::new(),
         };
         let file = acl.or(node.map(|node| &*node.main.file)).unwrap_or(Path::new(""));
         let place = SourceLine::new(file, 0);
@@ -75,7 +57,7 @@ impl Authorization {
                 rules.push(Rule::for_everything(allows_rest, Vec::new(), place));
             }
         }
-        Ok(Self { rules })
+        Ok(Self { rules, is_missing })
     }
 
     /// Reports the rules for user names, for a listener that admits clients without verifying them.
@@ -166,7 +148,12 @@ fn file_source(node: &Installation, acl: Option<&Path>, findings: &mut Findings)
             findings.error(&named.place, &named.key, "file not found: pass it as `--acl`");
             Source::None
         }
-        _ => Source::Missing,
+        // The rules that EMQX installs cannot be assumed: that file asks operators to tighten them.
+        _ => {
+            let text = "`acl.conf` was not found, so no rule permits anything: pass the file as `--acl`";
+            findings.warning(&node.main, "authorization", text);
+            Source::Missing
+        }
     }
 }
 

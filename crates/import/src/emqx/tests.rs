@@ -12,7 +12,6 @@ use mqtt_topic::{TopicFilter, TopicName};
 use tempfile::TempDir;
 
 use super::super::findings::Severity;
-use super::super::output::Destination;
 use super::*;
 
 const USERS: (&str, &str) = (
@@ -27,21 +26,26 @@ struct Imported {
     worst: Option<Severity>,
 }
 
-/// Imports `etc/emqx.conf` among further files. The file `users` is passed as `--users`.
+/// Imports `etc/emqx.conf` among further files. The file `users` is passed as `--users`. By
+/// default, `etc/acl.conf` allows everything.
 fn try_import(conf: &str, files: &[(&str, &str)]) -> anyhow::Result<Imported> {
     let home = tempfile::tempdir()?;
-    for (name, text) in files.iter().chain([&("etc/emqx.conf", conf)]) {
+    let defaults = [("etc/emqx.conf", conf), ("etc/acl.conf", "{allow, all}.")];
+    for (name, text) in defaults.iter().chain(files) {
         let path = home.path().join(name);
         std::fs::create_dir_all(path.parent().unwrap())?;
         std::fs::write(path, text)?;
     }
     certs::test_files::write_certificates(&home.path().join("etc"));
     let (conf, users) = (home.path().join("etc/emqx.conf"), home.path().join("users"));
-    let (mut output, mut findings) = import(&Files {
-        conf: Some(&conf),
-        users: users.exists().then_some(&users),
-        acl: None,
-    })?;
+    let (mut output, mut findings) = import(
+        &Files {
+            conf: Some(&conf),
+            users: users.exists().then_some(&users),
+            acl: None,
+        },
+        Destination::Folder,
+    )?;
     output.place_access(Destination::Folder, &mut findings);
     let (findings, worst) = (findings.to_string(), findings.worst());
     Ok(Imported {

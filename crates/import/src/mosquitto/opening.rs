@@ -148,6 +148,13 @@ impl Import {
         let paths: Vec<_> = opened.iter().map(named).collect();
         match (self.destination, common(&paths)) {
             (Destination::Cluster, Some(path)) => self.output.rules = files::rules(path, &mut self.findings),
+            (Destination::Cluster, None) => {
+                for named in opened.iter().filter_map(|one| one.security.acl_file.as_ref()) {
+                    let text = "listeners have different rules, so the cluster would get the users without \
+                                them: import without `--to-cluster`";
+                    self.findings.error(&named.place, "acl_file", text);
+                }
+            }
             _ => self.name_files(opened, "access", "mosquitto_acl", &paths),
         }
         let has_rules = |one: &Convertible| one.security.acl_file.is_some() || one.security.plugin.is_some();

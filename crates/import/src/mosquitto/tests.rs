@@ -482,6 +482,14 @@ fn each_password_file_is_copied() {
 }
 
 #[test]
+fn users_are_not_stored_without_their_rules() {
+    let conf = "per_listener_settings true\nlistener 1 127.0.0.1\npassword_file users\nacl_file acl\n\
+                listener 2 127.0.0.1\npassword_file users\nacl_file other-acl\n";
+    let findings = import_to(Destination::Cluster, &[("mosquitto.conf", conf)]).2;
+    assert_eq!(lines(&findings, Severity::Error), [4, 7], "{findings}");
+}
+
+#[test]
 fn stored_rules_decide_like_the_acl_file() {
     use ::access::rules::Rules;
 

@@ -36,6 +36,11 @@ pub(super) fn finish(mut draft: Draft) -> Result<Loaded, Mistakes> {
     check_files(&config, &mut problems);
     check_cluster_files(&config, &mut problems);
     problems.extend(broker::file_problems(&config));
+    if let Err(error) = admin::TlsCertificate::open(&config.admin) {
+        let is_key = config.admin.key.as_ref() == Some(&error.path);
+        let key = if is_key { "admin.key" } else { "admin.cert" };
+        problems.push(Problem::new(key, error.to_string()));
+    }
     for problem in problems {
         add_problem(problem, &mut draft);
     }

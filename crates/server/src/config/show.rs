@@ -302,7 +302,7 @@ without users: it starts, and refuses all clients until [a user is added](users.
 
 The flag `--insecure` confirms all of them, for tests.
 
-The admin listener has no TLS. If it is bound beyond loopback, each start logs what others can read.
+The admin listener has TLS only with `admin.cert`. If it is bound beyond loopback, each start logs what others can read.
 
 ## File formats
 

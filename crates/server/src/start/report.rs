@@ -47,6 +47,9 @@ impl StartReport {
         for warning in loaded.warnings() {
             warn!("{warning}");
         }
+        for warning in access_lists::rule_warnings::of_files(config) {
+            warn!("{warning}");
+        }
         let screen = Screen {
             config: config.clone(),
             file: loaded.file.clone(),
@@ -73,7 +76,7 @@ impl StartReport {
             warn!(%address, "admin port {wanted} is in use, so the next free one was taken: give it to ctl \
                              and health (--admin, FLOTILLA_ADMIN), or set admin.bind");
         }
-        announce("admin", "http", address);
+        announce("admin", self.screen.config.admin.scheme(), address);
     }
 
     pub(super) fn broker_listens(&mut self, broker: &Broker) {

@@ -75,7 +75,7 @@ impl Screen {
     }
 
     pub(super) fn dashboard(&self) -> String {
-        format!("http://{}/", self.admin())
+        format!("{}://{}/", self.config.admin.scheme(), self.admin())
     }
 
     fn admin(&self) -> String {
@@ -92,6 +92,9 @@ impl Screen {
         let mut command = "flotilla ctl".to_owned();
         if self.admin() != Admin::default().bind.to_string() {
             command += &format!(" --admin {}", quoted(self.admin().as_ref()));
+        }
+        if self.config.admin.cert.is_some() {
+            command += " --ca-file CA_FILE";
         }
         if self.has_tokens {
             let file = self.config.admin.write_token_file.as_deref();
@@ -308,6 +311,7 @@ mod tests {
                 false,
                 "ctl --token-file 'a b' users add",
             ),
+            ("", true, "set auth.client_ids = \"first-user\""),
             ("cluster.listen = '0.0.0.0:7883'", false, "Anybody can join"),
         ] {
             let text = steps(configuration, has_users, false);
@@ -318,7 +322,8 @@ mod tests {
     #[test]
     fn secured_node_lists_no_gaps() {
         let text = steps(
-            "listeners = [{ protocol = 'tls', bind = '0.0.0.0:1' }]\nadmin.write_token_file = 't'",
+            "listeners = [{ protocol = 'tls', bind = '0.0.0.0:1' }]\nadmin.write_token_file = 't'\n\
+             auth.client_ids = 'first-user'",
             true,
             true,
         );

@@ -1,8 +1,10 @@
 //! The protection that a node lacks, judged by its configuration and by the users and rules in the
 //! cluster.
 
-use broker::config::{AuthMethod, ClientCertificate, Config, Listener, ProxyProtocol};
+use broker::config::{AuthMethod, ClientCertificate, ClientIds, Config, Listener, ProxyProtocol};
 use tracing::warn;
+
+const BIND_SESSIONS: &str = "set auth.client_ids = \"first-user\"";
 
 /// Whether the cluster has users and rules of its own. Known once the node is ready.
 #[derive(Debug, Clone, Copy, Default)]
@@ -61,9 +63,12 @@ impl ClusterAccess {
             "remove allow_anonymous from the listener",
             &|listener| is_open(listener) && listener.allow_anonymous.is_some(),
         );
-        let remedy = format!("{ctl} rules add 'allow all devices/${{client}}/#'");
+        let remedy = format!("{ctl} rules add 'allow all devices/${{user}}/#'");
         add("No access rules", &remedy, &|listener| {
             self.lacks_rules(config, listener)
+        });
+        add("Sessions open to all users", BIND_SESSIONS, &|listener| {
+            self.has_unbound_sessions(config, listener)
         });
         let has_tls = config
             .listeners
@@ -81,6 +86,16 @@ impl ClusterAccess {
         });
         gaps.extend(node_gaps(config, has_tokens));
         gaps
+    }
+
+    /// Whether a user can connect with another user's client id.
+    fn has_unbound_sessions(self, config: &Config, listener: &Listener) -> bool {
+        let is_bound = match self.login(config, listener) {
+            Login::Anonymous | Login::Impossible => true,
+            Login::Password => false,
+            Login::Certificate => config.auth.certificate_client_id.is_some(),
+        };
+        !is_bound && config.auth.client_ids == ClientIds::Any
     }
 
     pub(super) fn lacks_rules(self, config: &Config, listener: &Listener) -> bool {
@@ -103,6 +118,10 @@ impl ClusterAccess {
                     has_unrestricted_users |= self.lacks_rules(config, listener)
                 }
             }
+        }
+        let mut listeners = config.listeners.iter();
+        if listeners.any(|listener| self.has_unbound_sessions(config, listener)) {
+            warn!("any user can take over or delete another user's session: {BIND_SESSIONS}");
         }
         let by_files = !config.access.risks(&config.auth, &config.listeners).is_empty();
         if has_unrestricted_users || (by_files && !self.has_rules) {
@@ -172,9 +191,14 @@ fn node_gaps(config: &Config, has_tokens: bool) -> impl Iterator<Item = Security
             "flotilla certs create --node NAME=HOST",
         ),
         (
-            !config.auth.risks().is_empty(),
+            config.auth.http.is_risky(),
             "No TLS to auth.http",
             "use https in auth.http.url",
+        ),
+        (
+            config.auth.accepts_any_audience(),
+            "Tokens of other applications work",
+            "set auth.jwt_audience",
         ),
         (
             !has_tokens,
@@ -187,9 +211,9 @@ fn node_gaps(config: &Config, has_tokens: bool) -> impl Iterator<Item = Security
             "bind --admin to loopback, or use a private network",
         ),
         (
-            is_exposed && has_tokens,
+            is_exposed && has_tokens && config.admin.cert.is_none(),
             "No TLS for API tokens",
-            "put a TLS proxy in front of --admin",
+            "set admin.cert and admin.key",
         ),
     ];
     gaps.into_iter()

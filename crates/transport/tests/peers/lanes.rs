@@ -8,11 +8,13 @@ use cluster_proto::{ForwardMessage, NodeId};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use tokio::io::{AsyncReadExt, copy, duplex, split};
 use transport::{
-    LANE_BYTES_MAX, LANE_BYTES_REFUSED, MESSAGE_BYTES_MAX, MemoryNet, PeerError, Peers, Received,
+    BoxFuture, Channel, Incoming, Io, LANE_BYTES_MAX, LANE_BYTES_REFUSED, MESSAGE_BYTES_MAX, MemoryNet,
+    MemoryNode, Net, PeerError, Peers, Received,
 };
 
-use crate::fake::{Fake, Running, message, networks, peers, wait_for};
+use crate::fake::{AMPLE, Fake, Running, message, networks, peers, question, wait_for};
 
 const LANE: u32 = 3;
 
@@ -72,6 +74,57 @@ async fn cutting_the_link_under_load_loses_and_repeats_nothing() {
     let forwarded = fake.forwarded();
     assert_eq!(forwarded.len() as u64, sent, "seed {seed}");
     assert!(forwarded.iter().copied().eq(0..sent), "out of order, seed {seed}");
+}
+
+/// A network whose connections break after a few kilobytes, and the number of connections so far.
+struct Breaking(MemoryNode, AtomicUsize);
+
+impl Net for Breaking {
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, std::io::Result<Box<dyn Io>>> {
+        Box::pin(async move {
+            self.1.fetch_add(1, Ordering::Relaxed);
+            let (near, relay) = duplex(4096);
+            let (from_near, mut to_near) = split(relay);
+            let (mut from_far, mut to_far) = split(self.0.connect(address).await?);
+            let mut from_near = from_near.take(16 << 10);
+            tokio::spawn(async move {
+                tokio::select! {
+                    _ = copy(&mut from_near, &mut to_far) => {}
+                    _ = copy(&mut from_far, &mut to_near) => {}
+                }
+            });
+            Ok(Box::new(near) as Box<dyn Io>)
+        })
+    }
+
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, std::io::Result<Box<dyn Incoming>>> {
+        self.0.listen(address)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lane_that_opens_and_breaks_leaves_the_calls_connected() {
+    let net = MemoryNet::default();
+    let _server = Running::start(&net.at("two:1"), "two:1", &Fake::new(NodeId(2)), &Received::new()).await;
+    let breaking = Arc::new(Breaking(net.at("one:1"), AtomicUsize::new(0)));
+    let peers = peers(breaking.clone());
+    peers.set_address(NodeId(2), "two:1");
+    assert!(
+        peers
+            .call(NodeId(2), Channel::Raft, question(1), AMPLE)
+            .await
+            .is_ok()
+    );
+    let done = Done::default();
+    assert!(
+        peers
+            .forward(NodeId(2), LANE, vec![message(0, 64 << 10)], done.next())
+            .is_ok()
+    );
+    // With their back-off, these attempts take longer than a lane may fail to open.
+    wait_for("many attempts", || breaking.1.load(Ordering::Relaxed) > 20).await;
+    assert_eq!(done.count(), 0);
+    assert!(peers.stats()[0].raft.connected);
 }
 
 #[tokio::test]

@@ -95,6 +95,40 @@ async fn a_drain_can_be_undone_and_stays_in_the_history_after_a_crash() -> Resul
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn device_that_is_behind_is_found_explained_and_retired() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let mut meter = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("meter").persistent()).await?;
+    meter.subscribe("meters/7/#", 1).await?;
+    meter.disconnect().await?;
+    let mut sender = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("sender")).await?;
+    sender
+        .publish(Message::new("meters/7/config", "x").qos(1).retain())
+        .await?;
+
+    let mut page = open(&browser, broker.admin_addr(), "overview").await?;
+    for text in [env!("CARGO_PKG_VERSION"), " % of ", " free of "] {
+        page.expect(text).await?;
+    }
+    page.click("Clients").await?;
+    page.expect("Longest queues").await?;
+    page.click("meter").await?;
+    page.expect("the client sent DISCONNECT").await?;
+    page.click("Retire").await?;
+    page.fill("retained", "meters/7/#").await?;
+    page.submit("Retire").await?;
+    page.expect("No session").await?;
+    let retained = Api::at(broker.admin_addr()).get("/api/v1/retained")?;
+    assert!(retained["items"][0].is_null(), "{retained}");
+    assert!(
+        page.complaints.iter().all(|complaint| complaint.contains("404")),
+        "{:?}",
+        page.complaints
+    );
+    Ok(())
+}
+
 #[test]
 fn runbooks_need_no_token_but_the_history_does() -> Result<()> {
     let broker = Broker::start(BrokerOptions {

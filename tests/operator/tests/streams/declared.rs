@@ -98,7 +98,7 @@ async fn group_shows_its_backlog_and_the_unfinished_messages_of_each_member() {
     )
     .await;
     let shown = rows(&ctl(&broker, "shares show GROUP"));
-    for line in ["backlog 2", "away offline -", "busy\u{fffd}[2J connected 2"] {
+    for line in ["backlog 2", "away offline -", "busy\\u001b[2J connected 2"] {
         assert!(shown.iter().any(|row| row == line), "{line}: {shown:?}");
     }
 

@@ -150,11 +150,8 @@ impl Comparison {
     }
 
     fn add_sessions(&self, page: &Sessions, deadline: Instant, mut found: Findings) -> Findings {
+        let is_late = || Instant::now() > deadline;
         for session in &page.facts {
-            if Instant::now() > deadline {
-                found.is_cut_short = true;
-                break;
-            }
             let author = page.authors.get(&session.client);
             let principal = self.operator.principal_of(session, author);
             let [before, after] = self.permissions(&principal);
@@ -162,9 +159,10 @@ impl Comparison {
                 client_id: Some(session.client.clone()),
                 connected: session.connected,
                 exact: author.is_some(),
-                ..rights_change(&principal, before.as_ref(), after.as_ref())
+                ..rights_change(&principal, before.as_ref(), after.as_ref(), &is_late)
             };
-            for subscription in page.subscriptions.get(&session.client).into_iter().flatten() {
+            let subscriptions = page.subscriptions.get(&session.client).into_iter().flatten();
+            for subscription in subscriptions.take_while(|_| !is_late()) {
                 let filter = self
                     .operator
                     .judged_filter(principal.tenant.as_deref(), subscription);
@@ -175,6 +173,10 @@ impl Comparison {
                     true => change.subscriptions.push(subscription.clone()),
                     false => found.undecided += usize::from(!change.exact),
                 }
+            }
+            if is_late() {
+                found.is_cut_short = true;
+                break;
             }
             found.inexact += usize::from(!change.exact);
             found.preview.subscriptions += change.subscriptions.len();
@@ -187,6 +189,7 @@ impl Comparison {
     /// A user is judged as a client whose id is its name.
     fn add_users(&self, mut found: Findings) -> Findings {
         let (deadline, mut behind) = (Instant::now() + USERS_TIMEOUT, String::new());
+        let is_late = || Instant::now() > deadline;
         loop {
             let names: Vec<String> = self.operator.cluster().read_access(|state| {
                 let users = state.users().after(&behind).take(PAGE);
@@ -196,27 +199,30 @@ impl Comparison {
                 return found;
             }
             for name in names {
-                if Instant::now() > deadline {
+                let principal = Principal::named(&name, &name, Ipv4Addr::UNSPECIFIED.into());
+                let [before, after] = self.permissions(&principal);
+                let change = rights_change(&principal, before.as_ref(), after.as_ref(), &is_late);
+                if is_late() {
                     found.is_cut_short = true;
                     return found;
                 }
-                let principal = Principal::named(&name, &name, Ipv4Addr::UNSPECIFIED.into());
-                let [before, after] = self.permissions(&principal);
-                found.add(rights_change(&principal, before.as_ref(), after.as_ref()));
+                found.add(change);
                 behind = name;
             }
         }
     }
 }
 
+/// The result is incomplete once `is_late` returns `true`.
 fn rights_change(
     principal: &Principal,
     before: Option<&Permissions>,
     after: Option<&Permissions>,
+    is_late: &dyn Fn() -> bool,
 ) -> RightsChange {
-    let describe = |all: Vec<Topics>| all.iter().take(ENTRIES_MAX).map(describe).collect();
-    let [loses_publish, loses_subscribe] = lost_topics(before, after).map(describe);
-    let [gains_publish, gains_subscribe] = lost_topics(after, before).map(describe);
+    let describe = |all: Vec<Topics>| all.iter().map(describe).collect();
+    let [loses_publish, loses_subscribe] = lost_topics(before, after, ENTRIES_MAX, is_late).map(describe);
+    let [gains_publish, gains_subscribe] = lost_topics(after, before, ENTRIES_MAX, is_late).map(describe);
     RightsChange {
         user: principal.user.clone(),
         loses_publish,

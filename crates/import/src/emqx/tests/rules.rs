@@ -12,14 +12,40 @@ fn installed_rules_refuse_only_the_widest_filters() {
         {allow, {ipaddr, "127.0.0.1"}, all, ["$SYS/#", "#"]}.
         {deny, all, subscribe, ["$SYS/#", {eq, "#"}, {eq, "+/#"}]}.
         {allow, all}."##;
-    for mut result in [with_rules(acl).clean(), imported("", &[USERS]).clean()] {
-        let allowed = ["sub a/#", "sub +", "sub +/+/+", "sub +/state/#", "pub a"];
-        result.decides("anna", &allowed, &["sub #", "sub +/#", "sub $SYS/a"]);
-        result.decides("dashboard", &["sub $SYS/#"], &["sub #"]);
-        assert_eq!(
-            result.config().auth.wide_subscriptions,
-            config::WideSubscriptions::Deny
+    let mut result = with_rules(acl).clean();
+    let allowed = ["sub a/#", "sub +", "sub +/+/+", "sub +/state/#", "pub a"];
+    result.decides("anna", &allowed, &["sub #", "sub +/#", "sub $SYS/a"]);
+    result.decides("dashboard", &["sub $SYS/#"], &["sub #"]);
+    assert_eq!(
+        result.config().auth.wide_subscriptions,
+        config::WideSubscriptions::Deny
+    );
+}
+
+#[test]
+fn missing_rules_file_denies_everything_with_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("emqx.conf");
+    let files = Files {
+        conf: Some(&path),
+        ..Files::default()
+    };
+    for (conf, destination, has_rules) in [
+        ("authorization.no_match = allow", Destination::Folder, true),
+        ("authentication = []", Destination::Configuration, true),
+        // Nobody can log in, so the configuration can be printed alone.
+        ("", Destination::Configuration, false),
+    ] {
+        std::fs::write(&path, conf).unwrap();
+        let (output, findings) = import(&files, destination).unwrap();
+        assert!(
+            findings
+                .to_string()
+                .contains("warning: `authorization`: `acl.conf` was not found"),
+            "{findings}"
         );
+        assert_eq!(output.rules.is_some(), has_rules, "{conf}");
+        assert!(!output.rules.unwrap_or_default().contains("allow"), "{conf}");
     }
 }
 
@@ -100,10 +126,13 @@ fn unmatched_operations_are_denied_without_the_configuration() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("acl.conf");
     std::fs::write(&path, "{allow, all, all, [\"a\"]}.").unwrap();
-    let (output, findings) = import(&Files {
-        acl: Some(&path),
-        ..Files::default()
-    })
+    let (output, findings) = import(
+        &Files {
+            acl: Some(&path),
+            ..Files::default()
+        },
+        Destination::Folder,
+    )
     .unwrap();
     assert!(findings.to_string().contains("warning: `no_match`"), "{findings}");
     assert!(

@@ -1,0 +1,170 @@
+//! Retires a device: its user, session, will and retained messages.
+
+use api::{Retire, Retired};
+use axum::extract::Path;
+use broker::operator::{Disconnected, NewMessage, Operator, Outcome};
+use cluster::proto::SessionQuery;
+use mqtt_topic::TopicFilter;
+use tracing::info;
+use utoipa_axum::routes;
+
+use super::{Lists, Routes, users};
+use crate::error::AdminError;
+use crate::http::{Json, Reply, check_count};
+use crate::node::ThisNode;
+
+/// A device has few topics. A filter that matches more is most likely a mistake.
+const RETAINED_MAX: usize = 1000;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(retire))
+}
+
+/// Retires a device: removes its user, and deletes its session without publishing its will.
+///
+/// Nothing changes if the request is refused. After a 503, repeat it.
+#[utoipa::path(
+    post, path = "/api/v1/clients/{client}/retire",
+    params(("client" = String, Path, description = "Client id.")),
+    request_body = Retire,
+    responses((status = 200, body = Retired), (status = 404), (status = 409)),
+)]
+async fn retire(
+    this: ThisNode,
+    lists: Lists,
+    Path(client): Path<String>,
+    Json(request): Json<Retire>,
+) -> Reply<Retired> {
+    let operator = this.ready()?;
+    let sessions = operator.cluster().sessions();
+    if !sessions.knows_users() {
+        let reason = "a member runs a version that cannot discard a will: upgrade all nodes first";
+        return Err(AdminError::Conflict(reason.to_owned()));
+    }
+    let session = operator.cluster().ops().session(&client, 0).await;
+    let session = session.map_err(|_| unavailable("the session's shard did not respond"))?;
+    let logged_in_as = session.map(|session| session.facts.user);
+    let user = user_to_remove(&operator, (&client, logged_in_as.as_deref()), &request).await?;
+    let retained = retained_topics(&operator, &request.retained).await?;
+    let had_password = operator.cluster().read_access(|state| {
+        let stored = user.as_ref().and_then(|name| state.users().get(name));
+        stored.is_some_and(|stored| stored.hashes().is_some())
+    });
+    let mut notes = Vec::new();
+    if let Some(user) = &user {
+        users::check_removal(&lists, user).await?;
+        // Removing the user closes the connection, which would publish the will.
+        sessions.discard_will(&client).await.map_err(unavailable)?;
+        notes = users::remove(&lists, user, false).await?.0;
+    }
+    // The device may have reconnected with a new will.
+    sessions.discard_will(&client).await.map_err(unavailable)?;
+    let ended = operator.disconnect(&client, true).await.map_err(unavailable)?;
+    let session = logged_in_as.is_some() || ended != Disconnected::Unknown;
+    if !session && user.is_none() && retained.is_empty() {
+        let reason = format!("client `{client}` has no session, no stored user and no such retained message");
+        return Err(AdminError::NotFound(reason));
+    }
+    delete_retained(&operator, &retained).await?;
+    info!(target: "audit", event = "client retired", client_id = ?client, user = ?user.as_deref().unwrap_or_default(), retained = retained.len());
+    let may_return = "No stored password was removed, so the device can connect again. Revoke its password, token \
+                      or certificate, or ban its client id.";
+    notes.extend((!had_password).then(|| may_return.to_owned()));
+    Ok(Json(Retired {
+        notes,
+        user,
+        session,
+        retained,
+    }))
+}
+
+/// The stored user to remove. `logged_in_as`: the user of the client's session.
+async fn user_to_remove(
+    operator: &Operator,
+    (client, logged_in_as): (&str, Option<&str>),
+    request: &Retire,
+) -> Result<Option<String>, AdminError> {
+    let cluster = operator.cluster();
+    let is_stored = |name: &str| cluster.read_access(|state| state.users().get(name).is_some());
+    let user = logged_in_as.unwrap_or(client);
+    match (&request.user, request.keep_user) {
+        (Some(_), true) => {
+            return Err(AdminError::Invalid(
+                "`user` and `keep_user` exclude each other".to_owned(),
+            ));
+        }
+        (Some(named), false) if is_stored(named) => return Ok(Some(named.clone())),
+        // The repetition of a request that failed half-way finds no user.
+        (Some(named), false) if named != user => {
+            return Err(AdminError::NotFound(format!(
+                "the cluster stores no user `{named}`"
+            )));
+        }
+        (_, keeps) if keeps || !is_stored(user) => return Ok(None),
+        _ => {}
+    }
+    let query = SessionQuery {
+        user: Some(user.to_owned()),
+        limit: 2,
+        ..SessionQuery::default()
+    };
+    let found = cluster.ops().sessions(&query).await;
+    if found.shards < usize::from(cluster.shards().count()) {
+        return Err(unavailable(
+            "a shard did not respond, so other clients of the user are unknown",
+        ));
+    }
+    match found.items.iter().find(|other| other.client != client) {
+        Some(other) => Err(AdminError::Conflict(format!(
+            "client `{}` also logs in as `{user}`: keep the user, or name it to remove it for all its clients",
+            other.client
+        ))),
+        None => Ok(Some(user.to_owned())),
+    }
+}
+
+/// The topics with a retained message that match one of the filters.
+async fn retained_topics(operator: &Operator, filters: &[String]) -> Result<Vec<String>, AdminError> {
+    check_count(filters.len(), "filters")?;
+    let mut topics = std::collections::BTreeSet::new();
+    for filter in filters {
+        TopicFilter::parse(filter.as_str().into())
+            .map_err(|error| AdminError::Invalid(format!("`{filter}`: {error}")))?;
+        let found = operator
+            .cluster()
+            .shards()
+            .retained(filter, RETAINED_MAX + 1)
+            .await;
+        topics.extend(
+            found
+                .map_err(unavailable)?
+                .into_iter()
+                .map(|message| message.topic),
+        );
+        if topics.len() > RETAINED_MAX {
+            return Err(AdminError::Invalid(format!(
+                "`{filter}`: more than {RETAINED_MAX} retained messages match: name only the device's own topics"
+            )));
+        }
+    }
+    Ok(topics.into_iter().collect())
+}
+
+async fn delete_retained(operator: &Operator, topics: &[String]) -> Result<(), AdminError> {
+    let deletions = topics.iter().map(|topic| NewMessage {
+        topic: topic.clone(),
+        ..NewMessage::default()
+    });
+    for (topic, outcome) in topics.iter().zip(operator.retain(deletions.collect()).await) {
+        if let Outcome::Refused(reason) | Outcome::Failed(reason) = outcome {
+            return Err(unavailable(format!(
+                "the retained message of `{topic}` was not deleted: {reason}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn unavailable(error: impl ToString) -> AdminError {
+    AdminError::Unavailable(error.to_string())
+}
