@@ -178,12 +178,15 @@ async fn preview_judges_readers_of_streams_by_the_topics_of_the_messages() -> Re
         ("whole", "$stream/readings"),
         ("one", "$stream/readings/meters/1"),
         ("two", "$stream/readings/meters/2"),
+        ("clean", "$stream/readings"),
     ] {
-        let options = ConnectOptions::v5(client_id).persistent_if(client_id == "two");
+        let options = ConnectOptions::v5(client_id).persistent_if(client_id != "clean");
         let mut reader = Client::connect(world.broker.mqtt_addr(), options).await?;
         reader.subscribe(filter, 1).await?;
         readers.push(reader);
     }
+    let notes = world.warnings(&["rules", "add", "--dry-run", "allow all other"])?;
+    assert_has(&notes, "`$stream/` without a persistent session: 1.");
     let preview = world.ctl("rules add --dry-run 'allow all meters/#'")?;
     assert_has(&preview, "subscriptions: 0 would be forbidden");
     let preview = world.ctl("rules add --dry-run 'allow all meters/1'")?;
@@ -207,7 +210,7 @@ async fn preview_counts_sessions_subscriptions_and_users_beyond_one_page() -> Re
     let address = world.broker.mqtt_addr();
     for first in (0..COUNT).step_by(100) {
         let connect = |number: usize| async move {
-            let options = ConnectOptions::v5(&format!("m{number}")).persistent();
+            let options = ConnectOptions::v5(format!("m{number}")).persistent();
             Client::connect(address, options).await?.disconnect().await
         };
         let all: JoinSet<_> = (first..first + 100).map(connect).collect();

@@ -40,6 +40,8 @@ struct Sessions {
     facts: Vec<SessionFacts>,
     subscriptions: HashMap<String, Vec<String>>,
     authors: HashMap<String, Author>,
+    /// Subscriptions that nodes count but do not list: those to streams, without a persistent session.
+    unlisted: usize,
     /// Whether all shards and nodes have answered.
     is_complete: bool,
 }
@@ -53,6 +55,8 @@ struct Findings {
     inexact: usize,
     /// Subscriptions of these that their names alone allow neither before nor after.
     undecided: usize,
+    /// Subscriptions that were not checked, because their filters are unknown.
+    unlisted: usize,
     is_cut_short: bool,
 }
 
@@ -67,6 +71,7 @@ pub(super) async fn run(comparison: Comparison) -> Result<RulesPreview, AdminErr
             break;
         };
         have_all_answered &= page.is_complete;
+        found.unlisted += page.unlisted;
         let Some(last) = page.facts.last() else { break };
         behind.clone_from(&last.client);
         let comparison = Arc::clone(&comparison);
@@ -91,6 +96,7 @@ impl Sessions {
         let mut page = Self {
             authors: ops.authors(&sessions.items).await,
             subscriptions: HashMap::new(),
+            unlisted: 0,
             is_complete: sessions.shards == shards,
             facts: sessions.items,
         };
@@ -112,6 +118,10 @@ impl Sessions {
                 page.is_complete &= is_complete;
                 next = page.add_subscriptions(found, query);
             }
+        }
+        for (client, summary) in ops.summaries(&page.facts).await.0 {
+            let listed = page.subscriptions.get(&client).map_or(0, Vec::len);
+            page.unlisted += (summary.subscriptions as usize).saturating_sub(listed);
         }
         page
     }
@@ -278,7 +288,10 @@ impl Findings {
 
     fn finish(self, have_all_answered: bool) -> RulesPreview {
         let Self {
-            inexact, undecided, ..
+            inexact,
+            undecided,
+            unlisted,
+            ..
         } = self;
         let notes = [
             (
@@ -288,6 +301,12 @@ impl Findings {
             (
                 self.is_cut_short,
                 "Incomplete: the time limit was reached before all were checked.".to_owned(),
+            ),
+            (
+                unlisted > 0,
+                format!(
+                    "Incomplete: subscriptions not checked, such as to `$stream/` without a persistent session: {unlisted}."
+                ),
             ),
             (
                 self.affected > ITEMS_MAX,
@@ -310,7 +329,7 @@ impl Findings {
             ),
         ];
         RulesPreview {
-            complete: have_all_answered && !self.is_cut_short,
+            complete: have_all_answered && !self.is_cut_short && unlisted == 0,
             notes: notes
                 .into_iter()
                 .filter_map(|(applies, note)| applies.then_some(note))
