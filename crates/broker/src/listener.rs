@@ -316,7 +316,7 @@ impl AcceptedSocket {
                 self.origin.certificate = name.map(|name| Arc::new(Certificate::from_proxy(name)));
                 self.origin.peer = header.source.unwrap_or(peer);
                 // The proxy may not read HTTP, so `X-Forwarded-For` may come from the client.
-                self.awaits_address = false;
+                self.awaits_address &= header.source.is_none();
                 self.is_reencrypted |= header.tls.is_some();
                 true
             }

@@ -87,7 +87,8 @@ section! {
         /// connections without one; `required` closes connections without one.
         proxy_protocol: ProxyProtocol = ProxyProtocol::Off;
         /// Address blocks of load balancers whose PROXY headers are trusted. Default: this machine.
-        /// With any other value, `ws` and `wss` also trust their `X-Forwarded-For`.
+        /// With any other value, `ws` and `wss` also trust their `X-Forwarded-For`, unless
+        /// `proxy_protocol` is `required`.
         proxy_trusted: Vec<Cidr> = Cidr::loopback();
     }
 }
@@ -130,10 +131,13 @@ impl Listener {
         self.proxy_trusted.iter().any(|block| block.contains(address))
     }
 
-    /// Whether `X-Forwarded-For` is read from this address. The default of `proxy_trusted` is not
-    /// enough: a TCP forwarder on this machine passes on any header that its clients send.
+    /// Whether `X-Forwarded-For` is read from this address. A TCP proxy passes on any header that its
+    /// clients send. So the default of `proxy_trusted` is not enough, and neither is a list for
+    /// required PROXY headers.
     pub fn trusts_forwarded_for(&self, address: IpAddr) -> bool {
-        self.protocol.is_websocket() && self.trusts_proxy(address) && self.proxy_trusted != Cidr::loopback()
+        let is_chosen =
+            self.proxy_trusted != Cidr::loopback() && self.proxy_protocol != ProxyProtocol::Required;
+        is_chosen && self.protocol.is_websocket() && self.trusts_proxy(address)
     }
 
     /// Whether the settings say that clients come through a proxy.

@@ -165,6 +165,10 @@ async fn bans_and_limits_see_the_address_that_a_trusted_proxy_forwards() -> Resu
             "proxy_protocol = 'optional'\nproxy_trusted = ['127.0.0.1']",
         ),
         listener("default", ""),
+        listener(
+            "required",
+            "proxy_protocol = 'required'\nproxy_trusted = ['127.0.0.1']",
+        ),
         "[limits]\nconnections_per_address_max = 1\n".to_owned(),
     ];
     let world = world(&[], &config.concat())?;
@@ -198,7 +202,7 @@ async fn bans_and_limits_see_the_address_that_a_trusted_proxy_forwards() -> Resu
         );
     }
     // Without an address in the PROXY header, the client counts as 127.0.0.1, which is at its limit.
-    let mut stream = TcpStream::connect(world.broker.address("trusting")).await?;
+    let mut stream = TcpStream::connect(world.broker.address("required")).await?;
     stream.write_all(b"PROXY UNKNOWN\r\n").await?;
     ensure!(websocket(&mut stream, Some("192.0.2.5")).await? != ACCEPTED);
     world.refused_for("\"192.0.2.1\"").await
