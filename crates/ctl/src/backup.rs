@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use super::arguments::ProgressFlag;
 use super::backup_output::BackupOutput;
 use super::backup_payloads::Earlier;
+use super::backup_streams::status_of;
 use super::progress::Progress;
 use super::{Ctl, exit_code, sessions};
 use archive::{Archive, Section, SectionWriter};
@@ -77,6 +78,7 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
         "--keep needs an existing directory, not a file"
     );
     let head = sessions::head(ctl, archive::VERSION)?;
+    let is_old_node = is_old_node(ctl)?;
     let file = match folder {
         Some(folder) => Some(folder.join(directory::file_name(&head)?)),
         None => path.map(Path::to_owned),
@@ -104,10 +106,23 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
     writer.commit()?;
     let name = file.as_deref().unwrap_or(Path::new("standard output"));
     eprintln!("written to {}: {}", name.display(), parts.join(", "));
-    if let Some(keep) = flags.keep {
+    if is_old_node {
+        eprintln!(
+            "flotilla: retained messages of topics that begin with `$` are missing, since the node's version \
+             cannot list them: back up through an upgraded node, or add `retained backup --filter '$NAME/#'`"
+        );
+    } else if let Some(keep) = flags.keep {
         directory::delete_older(name, keep as usize)?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(exit_code(!is_old_node))
+}
+
+/// Whether the node takes an empty filter for `#`. The same versions lack this path.
+fn is_old_node(ctl: &Ctl<'_>) -> anyhow::Result<bool> {
+    match ctl.get::<Value>("/api/v1/streams/backup") {
+        Err(error) if status_of(&error) == Some(404) => Ok(true),
+        answer => answer.map(|_| false),
+    }
 }
 
 /// A backup inherits the permissions of the file that it replaces. Its group may keep them.

@@ -41,7 +41,7 @@ impl StreamCount {
 }
 
 /// The status with which the node has refused a request.
-fn status_of(error: &anyhow::Error) -> Option<u16> {
+pub(super) fn status_of(error: &anyhow::Error) -> Option<u16> {
     error.downcast_ref::<Refused>().map(|refused| refused.status)
 }
 

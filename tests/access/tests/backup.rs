@@ -1,5 +1,7 @@
 //! `flotilla ctl backup` and `restore`, from one cluster into an empty one.
 
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Result, ensure};
@@ -109,5 +111,34 @@ async fn a_restore_opens_nothing_that_was_closed() -> Result<()> {
     );
     ensure!(new.refusal(ConnectOptions::v5("anonymous")).await? == ReasonCode::NotAuthorized);
     ensure!(ctl(&new, "users export", "")? == ctl(&old, "users export", "")?);
+    Ok(())
+}
+
+/// Forwards a GET request to a node. The path for streams is unknown, as in versions without them.
+fn answer_like_an_old_node(mut client: TcpStream, admin: SocketAddr) -> io::Result<()> {
+    let lines = BufReader::new(&client).lines().map_while(Result::ok);
+    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+    let head = head.join("\r\n").replace("/streams/backup", "/unknown");
+    let mut node = TcpStream::connect(admin)?;
+    write!(node, "{head}\r\nconnection: close\r\n\r\n")?;
+    io::copy(&mut node, &mut client).map(drop)
+}
+
+#[test]
+fn a_backup_through_an_old_node_says_what_is_missing() -> Result<()> {
+    let world = empty()?;
+    let (proxy, admin) = (TcpListener::bind("127.0.0.1:0")?, world.broker.admin_addr());
+    let old = proxy.local_addr()?;
+    std::thread::spawn(move || {
+        proxy
+            .incoming()
+            .try_for_each(|client| answer_like_an_old_node(client?, admin))
+    });
+    let line = format!("backup {}", world.files.path().display());
+    let error = harness::ctl(old, &line, "").unwrap_err().to_string();
+    ensure!(
+        error.contains("written to") && error.contains("begin with `$` are missing"),
+        "{error}"
+    );
     Ok(())
 }

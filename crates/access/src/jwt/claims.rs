@@ -17,7 +17,8 @@ pub(super) fn check(
     policy: &TokenPolicy,
     now: u64,
 ) -> Result<ValidToken, TokenError> {
-    let acl = claims.remove("acl").filter(|acl| !acl.is_null());
+    let has_acl = claims.get("acl").is_some_and(may_be_permissions);
+    let acl = has_acl.then(|| claims.remove("acl")).flatten();
     let claims = &claims;
     // A token without expiry could never be revoked.
     let expiry = date(claims, "exp")?.ok_or(TokenError::Times)?;
@@ -52,6 +53,17 @@ pub(super) fn check(
         acl,
         expires_at,
     })
+}
+
+/// Whether the claim `acl` may be meant as permissions: it has objects, topics or JSON in a text, or
+/// is an empty list. Some issuers use the name for roles or levels, which are ordinary claims.
+fn may_be_permissions(acl: &Value) -> bool {
+    match acl {
+        Value::Object(_) => true,
+        Value::Array(items) => items.is_empty() || items.iter().any(may_be_permissions),
+        Value::String(text) => text.contains(['/', '+', '#', '{', '[']),
+        Value::Null | Value::Bool(_) | Value::Number(_) => false,
+    }
 }
 
 /// Finds a claim by its name, or by a path with dots. Names may contain dots, too.

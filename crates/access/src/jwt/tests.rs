@@ -117,6 +117,30 @@ fn nested_claims_lists_and_scopes_become_values() {
 }
 
 #[test]
+fn an_acl_of_plain_words_is_an_ordinary_claim() {
+    let accepted = |acl: &Value| {
+        let token = hs256(&json!({"sub": "a", "exp": NOW + 9, "acl": acl}));
+        verify(&token, &policy(), &secret_keys(), NOW).unwrap()
+    };
+    for (acl, first) in [
+        (json!("admin"), "admin"),
+        (json!(["mqtt:read", "web"]), "mqtt:read"),
+        (json!(7), "7"),
+    ] {
+        let token = accepted(&acl);
+        assert_eq!((token.acl, &*token.claims["acl"][0]), (None, first));
+    }
+    for acl in [
+        json!([]),
+        json!(["a", "t/#"]),
+        json!(r#"{"pub":["t"]}"#),
+        json!({"paths": {}}),
+    ] {
+        assert_eq!(accepted(&acl).acl, Some(acl));
+    }
+}
+
+#[test]
 fn claims_that_grow_too_much_are_refused() {
     let members: Map<String, Value> = (0..200).map(|number| (number.to_string(), json!(1))).collect();
     let claims = json!({"sub": "a", "exp": NOW + 9, "n".repeat(1000): members});

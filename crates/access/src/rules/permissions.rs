@@ -51,8 +51,8 @@ enum Fallback {
     #[default]
     Deny,
     Allow,
-    /// Only for an `acl`: the broker's rules decide.
-    BrokerRules,
+    /// Only for an `acl`: the broker's rules decide. This is the effect if it has none.
+    BrokerRules(Effect),
 }
 
 /// The rules that apply to a client. Checking a topic does not allocate.
@@ -74,13 +74,13 @@ impl Permissions {
         cluster
     }
 
-    /// The permissions by this `acl`, followed by those of the broker's rules. Without rules,
-    /// everything else is allowed.
+    /// The permissions by this `acl`, followed by those of the broker's rules.
     pub fn followed_by(&self, by_rules: Option<Self>) -> Self {
         let mut all = self.clone();
         match (all.fallback, by_rules) {
-            (Fallback::BrokerRules, None) => all.fallback = Fallback::Allow,
-            (Fallback::BrokerRules, Some(rules)) => {
+            (Fallback::BrokerRules(Effect::Allow), None) => all.fallback = Fallback::Allow,
+            (Fallback::BrokerRules(Effect::Deny), None) => all.fallback = Fallback::Deny,
+            (Fallback::BrokerRules(_), Some(rules)) => {
                 all.publish.extend(rules.publish);
                 all.subscribe.extend(rules.subscribe);
                 all.fallback = rules.fallback;
@@ -173,7 +173,7 @@ impl Permissions {
                 let rest = Filled::new(Effect::Allow, 0, filter.clone());
                 allows_part(&[&self.subscribe[..], &[rest]].concat(), filter)
             }
-            Fallback::Deny | Fallback::BrokerRules => allows_part(&self.subscribe, filter),
+            Fallback::Deny | Fallback::BrokerRules(_) => allows_part(&self.subscribe, filter),
         };
         if has_part {
             Coverage::Part

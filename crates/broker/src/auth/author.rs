@@ -13,25 +13,29 @@ const BYTES_MAX: usize = 4096;
 
 /// The author of a will, whose topic is in the cluster's view. An `acl` is not stored: if it allows
 /// the will, the author has a claim without a name, which no client can have.
+///
+/// A principal that is too large gives an empty author, which still tells the outbox that the
+/// message is a will.
 pub(crate) fn of_will(will: &Will, access: &ClientAccess) -> Option<Author> {
     let (principal, topic) = (&access.admission.principal, will.publication.topic());
-    let Some(acl) = &principal.acl else {
-        return of(principal);
+    let is_allowed = principal.acl.as_ref().is_some_and(|acl| {
+        let seen = access
+            .tenant
+            .as_ref()
+            .and_then(|tenant| tenant.leave_topic(topic));
+        let verdict = acl.publish_as(seen.as_ref().unwrap_or(topic), will.qos as u8, will.retain);
+        verdict.is_allowed && verdict.in_acl
+    });
+    let author = match is_allowed {
+        true => of(&Principal {
+            groups: Vec::new(),
+            claims: [(String::new(), Vec::new())].into(),
+            certificate: None,
+            ..principal.clone()
+        }),
+        false => of(principal),
     };
-    let seen = access
-        .tenant
-        .as_ref()
-        .and_then(|tenant| tenant.leave_topic(topic));
-    let verdict = acl.publish_as(seen.as_ref().unwrap_or(topic), will.qos as u8, will.retain);
-    if !(verdict.is_allowed && verdict.in_acl) {
-        return of(principal);
-    }
-    of(&Principal {
-        groups: Vec::new(),
-        claims: [(String::new(), Vec::new())].into(),
-        certificate: None,
-        ..principal.clone()
-    })
+    author.or_else(|| Some(Author::default()))
 }
 
 /// Whether the client's `acl` has allowed the will, so that no rule applies.
@@ -128,7 +132,12 @@ pub(crate) fn principal(author: &Author) -> Option<Principal> {
 
 #[cfg(test)]
 mod tests {
+    use config::WideSubscriptions;
+    use mqtt_codec::{MessageProperties, Publication, QoS};
+    use mqtt_topic::TopicName;
+
     use super::*;
+    use crate::auth::{Admission, Anonymous};
 
     fn everything() -> Principal {
         Principal {
@@ -160,6 +169,23 @@ mod tests {
             let kept = of(&client).unwrap();
             assert_eq!(principal(&kept), Some(client));
         }
+    }
+
+    #[test]
+    fn a_will_of_an_oversized_principal_has_an_empty_author() {
+        let mut client = everything();
+        client.groups = vec!["x".repeat(BYTES_MAX)];
+        let admission = Admission::new(client, "jwt");
+        let access = ClientAccess::new(&Anonymous, WideSubscriptions::Filter, admission, None);
+        let topic = TopicName::parse("t".into()).unwrap();
+        let will = Will {
+            publication: Publication::from_parts(topic, &MessageProperties::default(), "gone".into()),
+            qos: QoS::ExactlyOnce,
+            retain: false,
+            delay_interval: 0,
+        };
+        let author = of_will(&will, &access).expect("the outbox must not take it for a released message");
+        assert!(principal(&author).is_none() && !is_allowed_by_acl(&author));
     }
 
     #[test]

@@ -25,7 +25,8 @@ struct Entry {
 
 impl Permissions {
     /// Reads an `acl`, and fills in the client's names. A list of entries leaves other topics to the
-    /// broker's rules. An object with `pub`, `sub` and `all` denies them.
+    /// broker's rules. Without rules it denies them, unless all its entries are denials. An object
+    /// with `pub`, `sub` and `all` always denies them.
     ///
     /// # Errors
     /// The first part that is invalid or not supported.
@@ -33,7 +34,10 @@ impl Permissions {
         let mut permissions = Self::default();
         match acl {
             Value::Array(entries) => {
-                permissions.fallback = Fallback::BrokerRules;
+                let is_deny_list =
+                    !entries.is_empty() && entries.iter().all(|entry| entry["permission"] == "deny");
+                permissions.fallback =
+                    Fallback::BrokerRules(if is_deny_list { Effect::Allow } else { Effect::Deny });
                 for (position, entry) in (1..).zip(entries) {
                     let added = permissions.add_entry(position, entry, principal);
                     added.map_err(|problem| format!("entry {position}: {problem}"))?;
@@ -53,7 +57,9 @@ impl Permissions {
                 }
             }
             _ => {
-                return Err("expected a list of entries, or an object with `pub`, `sub` and `all`".to_owned());
+                return Err(
+                    "expected a list of entries, or an object with `pub`, `sub` and `all`".to_owned(),
+                );
             }
         }
         Ok(permissions)
@@ -213,16 +219,37 @@ mod tests {
             ),
         ]);
         let ruled = permissions(&acl, Some("deny all own/#\nallow all valves/#\nallow all news"));
-        let open = permissions(&acl, None);
-        for (name, by_rules, without_rules) in [
-            ("valves/1", false, false),
-            ("own/anna/c-1/7", true, true),
-            ("news", true, true),
-            ("other", false, true),
+        for (name, is_allowed) in [
+            ("valves/1", false),
+            ("own/anna/c-1/7", true),
+            ("news", true),
+            ("other", false),
         ] {
-            assert_eq!(ruled.may_publish(&topic(name)), by_rules, "{name}");
-            assert_eq!(open.may_publish(&topic(name)), without_rules, "{name}");
+            assert_eq!(ruled.may_publish(&topic(name)), is_allowed, "{name}");
         }
+    }
+
+    #[test]
+    fn without_rules_an_allow_list_denies_other_topics() {
+        for acl in [
+            json!([]),
+            json!([entry("allow", "subscribe", "own/#")]),
+            json!([entry("allow", "all", "${client_attrs.floor}/#")]),
+            json!([entry("allow", "all", "own/#"), entry("deny", "all", "#")]),
+        ] {
+            let client = permissions(&acl, None);
+            assert!(
+                !client.may_publish(&topic("other")) && !client.may_receive(&topic("other")),
+                "{acl}"
+            );
+            assert_eq!(client.coverage(&filter("$SYS/#")), Coverage::Nothing, "{acl}");
+        }
+    }
+
+    #[test]
+    fn without_rules_a_deny_list_allows_other_topics() {
+        let open = permissions(&json!([entry("deny", "all", "valves/#")]), None);
+        assert!(open.may_publish(&topic("other")));
         assert_eq!(
             open.publish(&topic("valves/1")).reason(),
             "denied by entry 1 of the client's acl"
