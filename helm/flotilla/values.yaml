@@ -79,7 +79,7 @@ listeners:
 ## @extra listeners.NAME.path Path of the WebSocket, such as `/mqtt`; others get 404. Default: any path
 ## @extra listeners.NAME.allowedOrigins Origins of web pages on other hosts that may connect by WebSocket, such as `https://app.example`; `*`: all
 ## @extra listeners.NAME.proxyProtocol PROXY protocol of the load balancer, versions 1 and 2: `off`, `optional` or `required`
-## @extra listeners.NAME.proxyTrusted Address blocks whose PROXY headers are trusted. Required unless `proxyProtocol` is `off`
+## @extra listeners.NAME.proxyTrusted Address blocks whose PROXY headers, and for WebSocket `X-Forwarded-For`, are trusted. Required unless `proxyProtocol` is `off`
 ## @extra listeners.NAME.tcpKeepalive Idle time before TCP probes; must be below the idle timeout of the load balancer. Default: `1m` for clients without a keep alive, else none
 ## @extra listeners.NAME.tcpUserTimeout Time that sent bytes may stay unacknowledged; at least 1.5 times the client's keep alive. Default: `1m`
 ## @extra listeners.NAME.tls.existingSecret Secret with `tls.crt` and `tls.key`

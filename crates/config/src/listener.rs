@@ -141,7 +141,7 @@ impl Listener {
     }
 
     /// Whether the settings say that clients come through a proxy.
-    fn is_proxied(&self) -> bool {
+    pub fn is_proxied(&self) -> bool {
         self.proxy_protocol != ProxyProtocol::Off || self.client_certificate == ClientCertificate::Proxy
     }
 

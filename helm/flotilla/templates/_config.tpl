@@ -33,6 +33,7 @@
 {{- end -}}
 {{- if has .protocol (list "ws" "wss") -}}
 {{- with .path -}}{{- $_ := set $table "path" . -}}{{- end -}}
+{{- with .proxyTrusted -}}{{- $_ := set $table "proxy_trusted" . -}}{{- end -}}
 {{- with .allowedOrigins -}}{{- $_ := set $table "allowed_origins" . -}}{{- end -}}
 {{- end -}}
 {{- if .insecure -}}{{- $_ := set $table "insecure" true -}}{{- end -}}

@@ -281,9 +281,7 @@ async fn an_expired_certificate_is_refused_also_on_tls_resumption() -> Result<()
         let kind = connected(&config?).await;
         ensure!(kind.is_err(), "accepted with an expired certificate: {kind:?}");
     }
-    let refusals = world.broker.admin_get("/api/v1/refusals")?;
-    ensure!(refusals.contains("expired"), "{refusals}");
-    Ok(())
+    world.refused_for("expired").await
 }
 
 /// Starts a broker that takes the client id from this field of the certificate.

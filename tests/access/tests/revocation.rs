@@ -78,10 +78,6 @@ impl Fleet {
             .context("handshake")?;
         Ok(client)
     }
-
-    fn refusals(&self) -> Result<String> {
-        self.world.broker.admin_get("/api/v1/refusals")
-    }
 }
 
 #[tokio::test]
@@ -96,8 +92,7 @@ async fn revoked_certificates_are_refused_and_a_new_list_applies_after_a_reload(
         fleet.connect(&eight, "c-8").await.is_err(),
         "certificate 8 is revoked"
     );
-    let refusals = fleet.refusals()?;
-    ensure!(refusals.contains("evoked"), "{refusals}");
+    fleet.world.refused_for("evoked").await?;
 
     fleet
         .world
@@ -106,8 +101,7 @@ async fn revoked_certificates_are_refused_and_a_new_list_applies_after_a_reload(
     connected.expect_disconnect(ReasonCode::NotAuthorized).await?;
     resumed.expect_disconnect(ReasonCode::NotAuthorized).await?;
     innocent.ping().await?;
-    let refusals = fleet.refusals()?;
-    ensure!(refusals.contains("was revoked in client_crl"), "{refusals}");
+    fleet.world.refused_for("was revoked in client_crl").await?;
     // This TLS configuration offers its ticket.
     ensure!(
         fleet.connect(&seven, "c-7b").await.is_err(),
@@ -135,8 +129,7 @@ async fn an_expired_or_foreign_revocation_list_admits_nobody() -> Result<()> {
         .write("crl.pem", &list(&fleet.authority, &[], 2025)?)?;
     fleet.world.reloaded().await?;
     ensure!(fleet.connect(&seven, "c-7").await.is_err());
-    let refusals = fleet.refusals()?;
-    ensure!(refusals.contains("expired"), "{refusals}");
+    fleet.world.refused_for("expired").await?;
     fleet.world.write("crl.pem", &list(&authority()?, &[], 2124)?)?;
     fleet.world.reloaded().await?;
     ensure!(fleet.connect(&seven, "c-7").await.is_err());

@@ -181,8 +181,7 @@ async fn a_version_1_certificate_is_validated_like_any_other() -> Result<()> {
         ] {
             let connected = connect(&world, versions, &[&own.certificate], &own.key).await;
             ensure!(connected.is_err(), "accepted with {versions:?}: {why}");
-            let refusals = world.broker.admin_get("/api/v1/refusals")?;
-            ensure!(refusals.contains(why), "{why}: {refusals}");
+            world.refused_for(why).await?;
         }
     }
     Ok(())

@@ -39,7 +39,9 @@ impl ClusterAccess {
             Login::Anonymous
         } else if has_users || listener.password_file.is_some() || config.auth.knows_users() {
             Login::Password
-        } else if listener.client_certificate == ClientCertificate::Optional || is_proxied(listener) {
+        } else if listener.client_certificate == ClientCertificate::Optional
+            || listener.proxy_protocol != ProxyProtocol::Off
+        {
             Login::Certificate
         } else {
             Login::Impossible
@@ -67,7 +69,7 @@ impl ClusterAccess {
         add("No access rules", &remedy, &|listener| {
             self.lacks_rules(config, listener)
         });
-        add("Sessions open to all users", BIND_SESSIONS, &|listener| {
+        add("Sessions unprotected", BIND_SESSIONS, &|listener| {
             self.has_unbound_sessions(config, listener)
         });
         let has_tls = config
@@ -81,7 +83,7 @@ impl ClusterAccess {
         };
         add("No TLS", remedy, &|listener| {
             // Plain text on loopback is in order behind a proxy, and beside a listener with TLS.
-            let is_in_order = listener.bind.ip().is_loopback() && (has_tls || is_proxied(listener));
+            let is_in_order = listener.bind.ip().is_loopback() && (has_tls || listener.is_proxied());
             !listener.protocol.is_encrypted() && !is_in_order
         });
         gaps.extend(node_gaps(config, has_tokens));
@@ -231,10 +233,6 @@ fn checks_passwords(config: &Config, listener: &Listener) -> bool {
     }
 }
 
-fn is_proxied(listener: &Listener) -> bool {
-    listener.proxy_protocol != ProxyProtocol::Off
-}
-
 fn is_local(listener: &Listener) -> bool {
-    listener.bind.ip().is_loopback() && !is_proxied(listener)
+    listener.bind.ip().is_loopback() && !listener.is_proxied()
 }

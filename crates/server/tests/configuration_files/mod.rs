@@ -126,8 +126,9 @@ fn certs_flag_fills_in_only_what_has_no_certificate() {
     expect(&folder, "certs create --node a", 0, &[]);
     check("--mqtt 127.0.0.1:0", 2, &["add --mqtts"]);
     check("--peer 127.0.0.1:1 --node b", 2, &["--node b=HOST"]);
+    check("--peer 127.0.0.1:1 --node a", 3, &["issue it for that host"]);
     check(
-        "--peer 127.0.0.1:1 --node a",
+        "--peer 127.0.0.1:1 --advertise a:1 --node a",
         0,
         &["certs/nodes-ca.pem", "certs/nodes/a.key"],
     );
