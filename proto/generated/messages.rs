@@ -2917,6 +2917,9 @@ pub struct Fetched {
     /// The size of the messages that were left out for `reserved_bytes`.
     #[prost(uint64, tag = "4")]
     pub withheld_bytes: u64,
+    /// The term of the answering leader. 0: it runs an older version.
+    #[prost(uint64, tag = "5")]
+    pub term: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueuedMessage {
@@ -2941,8 +2944,12 @@ pub struct QueuedMessage {
 pub struct QueuesGrew {
     #[prost(uint32, tag = "1")]
     pub shard: u32,
+    /// Empty: any of the shard's queues may have grown.
     #[prost(string, repeated, tag = "2")]
     pub clients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The term of the sending leader. Answers of earlier terms are out of date. 0: unknown.
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
 }
 /// Closes the client's connection on this node, unless its epoch is higher than `epoch`. Answered
 /// once it is closed: with `kicked` if `by` is set, since only newer callers understand that answer,

@@ -9,6 +9,7 @@ mod named_bodies;
 mod proposals;
 mod publish_order;
 mod queue_end;
+mod queue_notices;
 mod queues;
 mod reads;
 mod remote_queues;
@@ -48,6 +49,7 @@ pub struct Shards {
     pub(crate) log: Arc<RaftLog>,
     pub(crate) context: ShardContext,
     pub(crate) remote_queues: RemoteQueues,
+    queue_notices: queue_notices::QueueNotices,
     named_bodies: named_bodies::NamedBodies,
 }
 
@@ -66,6 +68,7 @@ impl Shards {
             log: Arc::new(log),
             context,
             remote_queues: RemoteQueues::default(),
+            queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),
         }
     }

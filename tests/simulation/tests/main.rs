@@ -13,6 +13,7 @@ mod lost_entries;
 mod one_owner;
 mod procedures;
 mod quick_restarts;
+mod remote_queues;
 mod retained;
 mod routes;
 mod shared;

@@ -130,6 +130,12 @@ flags! {
     leaves_changes_joint,
     /// A restarted leader of a shard changes its voters by the placement in its last checkpoint.
     trusts_old_placement,
+    /// A notice that a queue has grown is forgotten if the queue is being read from the leader.
+    forgets_notices,
+    /// Such a notice is not repeated if it gets lost.
+    notifies_once,
+    /// A new leader does not tell the owners of its sessions to read their queues.
+    leads_silently,
     /// A resumed session loses the subscriptions that the access rules deny.
     deletes_denied,
     /// A resumed session forgets which retained messages it still has to get.

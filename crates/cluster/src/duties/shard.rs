@@ -69,7 +69,7 @@ fn led_group(slot: &Slot, led: &mut BTreeSet<ShardId>, is_starting: bool) -> Opt
 pub(crate) struct ShardDuties<'a> {
     pub(crate) local: &'a LocalNode,
     pub(crate) meta: &'a MetaGroup,
-    pub(crate) shards: &'a Shards,
+    pub(crate) shards: &'a Arc<Shards>,
     pub(crate) routes: &'a Routes,
     pub(crate) health: &'a Health,
     pub(crate) sessions: &'a Sessions,
@@ -107,6 +107,7 @@ impl ShardDuties<'_> {
             let routes = seen.is_none_or(|seen| seen.elapsed() >= ROUTES_INTERVAL);
             for slot in self.shards.slots.iter() {
                 if let Some(group) = led_group(slot, &mut memory.led, is_starting) {
+                    self.shards.notify_of_lead(slot, &group);
                     is_behind |= self.lead(slot, &group, routes, &mut memory).await;
                 }
             }

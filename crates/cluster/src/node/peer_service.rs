@@ -304,7 +304,7 @@ impl Node {
             }
             Body::PublishRetained(request) => self.shards.answer_retained_publish(request, reply),
             Body::QueuesGrew(grew) => {
-                self.shards.queues_grew(&grew);
+                self.shards.queues_grew(NodeId(from.node), &grew);
                 reply.send(call_response::Body::Done(Empty {}));
             }
             Body::Partition(request) => {

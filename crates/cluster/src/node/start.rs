@@ -1,15 +1,13 @@
 //! Start of a node: opens its files, assembles its parts and starts its groups and tasks.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 
-use cluster_proto::{Incarnation, Introduction, NodeId, QueuesGrew, ShardId, call_request};
+use cluster_proto::{Incarnation, Introduction, NodeId, ShardId};
 use cluster_state::MetaState;
 use futures_util::future::BoxFuture;
 use storage::{DataDir, DiskReserve, Identity, LogOptions, RaftLog, SegmentDir, SharedKv};
 use tokio::sync::mpsc;
-use transport::{Channel, Incoming, PeerService, Peers};
+use transport::{Incoming, PeerService, Peers};
 
 use super::Node;
 use super::cluster::Cluster;
@@ -26,9 +24,6 @@ use crate::meta::{Meta, MetaGroup};
 use crate::raft::{Group, META_GROUP, Proposer};
 use crate::shard::{Bodies, ForwardedEntry, RemoteOwners, ShardContext, Shards, Slot, run_forwarded};
 use crate::time::{Clock, ClockRecord, ClusterClock, record};
-
-/// Time limit for telling another node that queues of its sessions grew.
-const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The opened files of a node.
 struct Files {
@@ -361,25 +356,8 @@ impl RemoteOwners for LateNode {
     }
 
     fn queues_grew(&self, shard: ShardId, sessions: Vec<(NodeId, Arc<str>)>) {
-        let Some(node) = self.get() else { return };
-        let Some(peers) = &node.local.links.peers else {
-            return;
-        };
-        let placed = node.meta.placement(shard);
-        let mut by_node: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
-        for (owner, client) in sessions {
-            if !placed.contains(&owner) {
-                by_node.entry(owner).or_default().push(client.to_string());
-            }
-        }
-        for (owner, clients) in by_node {
-            let grew = call_request::Body::QueuesGrew(QueuesGrew {
-                shard: u32::from(shard),
-                clients,
-            });
-            let call = peers.call(owner, Channel::Data, grew, NOTICE_TIMEOUT);
-            // A lost notice is harmless: `run_remote_queues` polls every session.
-            tokio::spawn(async move { drop(call.await) });
+        if let Some(node) = self.get() {
+            node.shards.notify_owners(shard, sessions);
         }
     }
 

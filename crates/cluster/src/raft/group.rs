@@ -392,6 +392,10 @@ impl<M: Machine> Group<M> {
             && applied.is_some_and(|id| id.committed_leader_id().term == metrics.current_term)
     }
 
+    pub(crate) fn term(&self) -> u64 {
+        self.raft.metrics().borrow_watched().current_term
+    }
+
     /// The group's leader, as far as this replica knows.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         self.raft.metrics().borrow_watched().current_leader

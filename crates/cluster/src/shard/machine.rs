@@ -216,6 +216,10 @@ impl Shard {
         self.node.routes_generation.fetch_add(1, Ordering::AcqRel);
     }
 
+    pub(crate) fn has_effects(&self) -> bool {
+        self.live.load(Ordering::Acquire)
+    }
+
     /// Records whether this node leads the group. The leader delivers the outbox.
     pub(crate) fn set_leads(&self, leads: bool) {
         self.leads.store(leads, Ordering::Release);
@@ -360,7 +364,7 @@ impl Shard {
 
     /// Carries out the effects of an applied entry on this node. The caller must not hold a lock.
     fn deliver(&self, effects: Vec<Effect>) {
-        let live = self.live.load(Ordering::Acquire);
+        let live = self.has_effects();
         let mut released = Vec::new();
         let mut grown: BTreeSet<Arc<str>> = BTreeSet::new();
         let mut notices = Vec::new();

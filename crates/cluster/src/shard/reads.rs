@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    Epoch, FetchQueue, Fetched, GroupMembership, LogIndex, NodeId, QueuedMessage, QueuesGrew, ReadIndex,
-    ReadIndexAnswer, ShardId, ShardVoters, call_request, call_response, failed::Reason,
+    Epoch, FetchQueue, Fetched, GroupMembership, LogIndex, NodeId, QueuedMessage, ReadIndex, ReadIndexAnswer,
+    ShardId, ShardVoters, call_request, call_response, failed::Reason,
 };
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep};
@@ -108,7 +108,7 @@ impl Shards {
         let Some(group) = slot.and_then(|slot| slot.led_here()) else {
             return not_leader(slot);
         };
-        let begun = Instant::now();
+        let (begun, term) = (Instant::now(), group.term());
         let mut is_sure = false;
         loop {
             let fetched = group.machine.fetch(
@@ -129,19 +129,14 @@ impl Shards {
                     messages,
                     next_sequence,
                 } => {
-                    return call_response::Body::Fetched(fetched_within(messages, next_sequence, &request));
+                    return call_response::Body::Fetched(Fetched {
+                        term,
+                        ..fetched_within(messages, next_sequence, &request)
+                    });
                 }
                 Fetch::Loading if begun.elapsed() > REQUEST_TIMEOUT => return failed(Reason::Busy, None),
                 Fetch::Loading => sleep(Duration::from_millis(5)).await,
             }
-        }
-    }
-
-    /// Wakes sessions whose queues have grown, as reported by the leader of a shard without a
-    /// replica here.
-    pub(crate) fn queues_grew(&self, grew: &QueuesGrew) {
-        for client in &grew.clients {
-            self.remote_queues.wake(client);
         }
     }
 }
@@ -212,6 +207,7 @@ fn fetched_within(mut messages: Vec<Queued>, end: u64, request: &FetchQueue) -> 
         next_sequence: if is_cut { after_last } else { end },
         withheld_bytes: (all - messages.iter().map(size).sum::<usize>()) as u64,
         messages: messages.into_iter().map(to_proto).collect(),
+        term: 0,
     }
 }
 

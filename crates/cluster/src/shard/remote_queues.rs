@@ -1,11 +1,12 @@
 //! Queues of sessions that are connected here while their shard has no replica on this node. They
-//! are read from the shard's leader.
+//! are read from the shard's leader, which sends a notice when they grow (`queue_notices`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_proto::{Epoch, FetchQueue, Fetched, call_request, call_response};
+use cluster_proto::{Epoch, FetchQueue, Fetched, NodeId, QueuesGrew, call_request, call_response};
 use memory::SESSION_READ_BYTES;
 use parking_lot::Mutex;
 use prost::Message;
@@ -15,6 +16,7 @@ use transport::Channel;
 use super::retained::answer_bytes;
 use super::slot::Slot;
 use super::{Bodies, Shards};
+use crate::base::protocol::since;
 use crate::base::{Fetch, Queued, SessionWaker};
 use crate::local::Delivery;
 
@@ -24,7 +26,11 @@ const FETCH: Delivery = Delivery {
 };
 /// Pause after a request without an answer.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Each session is woken once in this many seconds, in case a notice from the leader was lost.
+/// Pause between two reads while this node's new replica catches up. The leader sends no notices to
+/// a member of the group.
+const CATCH_UP_DELAY: Duration = Duration::from_secs(1);
+/// Leaders of older versions may lose a notice. Until all are upgraded, each session is woken once
+/// in this many seconds.
 const PARTS: usize = 8;
 const WAKE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -40,6 +46,8 @@ struct Session {
     reading: FetchState,
     /// The size that the next answer is expected to have.
     expected_bytes: usize,
+    /// A notice has come since the last request, so an empty answer to it is out of date.
+    has_grown: bool,
 }
 
 enum FetchState {
@@ -56,6 +64,7 @@ impl RemoteQueues {
             waker,
             reading: FetchState::Idle,
             expected_bytes: 0,
+            has_grown: false,
         };
         self.sessions.lock().insert(client.to_owned(), session);
     }
@@ -85,43 +94,58 @@ impl RemoteQueues {
             .collect()
     }
 
-    pub(crate) fn wake(&self, client: &str) {
-        let waker = self
-            .sessions
-            .lock()
-            .get(client)
-            .map(|session| session.waker.clone());
-        if let Some(waker) = waker {
-            waker.queue_grew();
-        }
+    fn wake(&self, client: &str) {
+        let waker = self.sessions.lock().get_mut(client).map(Session::note_growth);
+        waker.into_iter().for_each(|waker| waker.queue_grew());
     }
 
-    /// Wakes one of `PARTS` parts of the sessions, so that many idle sessions do not ask their
-    /// leaders at the same time.
-    pub(crate) fn wake_part(&self, part: usize) {
-        let wakers: Vec<_> = self
-            .sessions
-            .lock()
-            .values()
-            .skip(part % PARTS)
-            .step_by(PARTS)
-            .map(|session| session.waker.clone())
-            .collect();
-        for waker in wakers {
-            waker.queue_grew();
-        }
+    /// Wakes the sessions that `is_chosen` accepts by their position and client id.
+    fn wake_some(&self, is_chosen: impl Fn(usize, &str) -> bool) {
+        let mut sessions = self.sessions.lock();
+        let chosen = sessions.iter_mut().enumerate();
+        let chosen = chosen.filter(|(position, (client, _))| is_chosen(*position, client));
+        let wakers: Vec<_> = chosen.map(|(_, (_, session))| session.note_growth()).collect();
+        drop(sessions);
+        wakers.into_iter().for_each(|waker| waker.queue_grew());
+    }
+}
+
+impl Session {
+    fn note_growth(&mut self) -> Arc<dyn SessionWaker> {
+        self.has_grown = true;
+        self.waker.clone()
     }
 }
 
 impl Shards {
-    /// Wakes all sessions periodically, a part of them every second, and frees the bodies that were
-    /// read in vain.
+    /// Wakes sessions whose queues have grown, as reported by the leader of their shard.
+    pub(crate) fn queues_grew(&self, leader: NodeId, grew: &QueuesGrew) {
+        let Some(slot) = self.slot_of_number(grew.shard) else {
+            return;
+        };
+        if slot.noticed_term.fetch_max(grew.term, Ordering::Relaxed) < grew.term {
+            slot.learn_leader(Some(leader));
+        }
+        if grew.clients.is_empty() {
+            self.remote_queues
+                .wake_some(|_, client| self.shard_of_client(client) == slot.id);
+        }
+        grew.clients
+            .iter()
+            .for_each(|client| self.remote_queues.wake(client));
+    }
+
+    /// Frees the bodies that were read in vain, and polls the leaders of older versions.
     pub(crate) async fn run_remote_queues(&self) {
         for part in 0.. {
             tokio::select! {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return,
-                () = sleep(WAKE_INTERVAL) => self.remote_queues.wake_part(part),
+                () = sleep(WAKE_INTERVAL) => {}
+            }
+            if self.meta.protocol() < since::QUEUE_NOTICES {
+                self.remote_queues
+                    .wake_some(|position, _| position % PARTS == part % PARTS);
             }
             self.replicas()
                 .for_each(|replica| replica.machine.drop_unfetched());
@@ -139,9 +163,16 @@ impl Shards {
         else {
             return Fetch::Gone;
         };
+        let has_grown = session.has_grown && !self.local.config.faults.forgets_notices();
+        // After other answers the connection asks again by itself.
+        let is_outdated = |fetched: &Fetch| {
+            has_grown && matches!(fetched, Fetch::Ready { messages, .. } if messages.is_empty())
+        };
         match std::mem::replace(&mut session.reading, FetchState::Asked) {
             FetchState::Asked => Fetch::Loading,
-            FetchState::Answered(from, fetched) if from == request.from_sequence => {
+            FetchState::Answered(from, fetched)
+                if from == request.from_sequence && !is_outdated(&fetched) =>
+            {
                 session.reading = FetchState::Idle;
                 fetched
             }
@@ -150,6 +181,7 @@ impl Shards {
                     reserved_bytes: session.expected_bytes.max(SESSION_READ_BYTES) as u64,
                     ..request
                 };
+                session.has_grown = false;
                 drop(sessions);
                 tokio::spawn(self.clone().ask_queue(slot.clone(), request));
                 Fetch::Loading
@@ -160,7 +192,11 @@ impl Shards {
     async fn ask_queue(self: Arc<Self>, slot: Arc<Slot>, request: FetchQueue) {
         let (client, epoch, from) = (request.client.clone(), request.epoch, request.from_sequence);
         let accept = |answer| match answer {
-            call_response::Body::Fetched(fetched) => Some(fetched),
+            // A leader that was replaced without knowing it lacks the latest messages.
+            call_response::Body::Fetched(fetched) => {
+                let is_replaced = (1..slot.noticed_term.load(Ordering::Relaxed)).contains(&fetched.term);
+                (!is_replaced).then_some(fetched)
+            }
             _ => None,
         };
         let reserved = self.context.bodies.reserve(request.reserved_bytes as usize).await;
@@ -172,6 +208,7 @@ impl Shards {
             .await;
         let is_answered = answer.is_ok();
         let expected_bytes = answer.as_ref().map_or(0, expected_after);
+        let is_empty = answer.as_ref().is_ok_and(|fetched| fetched.messages.is_empty());
         // An empty answer is kept, too: the next notice asks again.
         let reading = match answer {
             Ok(fetched) if !fetched.messages.is_empty() || fetched.withheld_bytes == 0 => {
@@ -195,6 +232,10 @@ impl Shards {
             sleep(RETRY_DELAY).await;
         }
         waker.queue_grew();
+        if is_empty && (slot.replica().is_some() || self.meta.placement(slot.id).contains(&self.local.id)) {
+            sleep(CATCH_UP_DELAY).await;
+            self.remote_queues.wake(&client);
+        }
     }
 }
 

@@ -48,6 +48,10 @@ pub(crate) struct Slot {
     piece: Arc<AtomicBool>,
     /// Number of ticks proposed so far for the present backlog of deadlines.
     pub(crate) pieces: AtomicUsize,
+    /// The last term in which this node, as the leader, has notified the owners of all sessions.
+    pub(crate) notified_term: AtomicU64,
+    /// The highest term in a notice from a leader.
+    pub(crate) noticed_term: AtomicU64,
     faults: FaultInjection,
 }
 
@@ -84,6 +88,8 @@ impl Slot {
             foreign,
             piece: Arc::default(),
             pieces: AtomicUsize::new(0),
+            notified_term: AtomicU64::new(0),
+            noticed_term: AtomicU64::new(0),
             faults,
         };
         (slot, received)

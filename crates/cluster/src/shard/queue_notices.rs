@@ -1,0 +1,153 @@
+//! A leader's notices to nodes without a replica that queues of their sessions have grown. Those
+//! nodes do not poll, so a notice is repeated until it arrives, and a new leader sends one for all
+//! sessions.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cluster_proto::{NodeId, QueuesGrew, ShardId, call_request};
+use parking_lot::Mutex;
+use tokio::time::sleep;
+use transport::Channel;
+
+use super::slot::Slot;
+use super::{Shard, Shards};
+use crate::raft::Group;
+
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Bytes of the client ids in one notice. Beyond that it is a notice for all sessions.
+const NAMED_BYTES_MAX: usize = 1 << 20;
+
+/// The unsent notices, by receiver and shard. Each entry has a task that sends them.
+#[derive(Default)]
+pub(crate) struct QueueNotices(Mutex<BTreeMap<(NodeId, ShardId), Notice>>);
+
+/// The sessions whose queues have grown since the last notice.
+#[derive(Default)]
+struct Notice {
+    clients: BTreeSet<Arc<str>>,
+    bytes: usize,
+    is_for_all: bool,
+    term: u64,
+}
+
+impl Notice {
+    /// Adds one session, or all.
+    fn add(&mut self, client: Option<Arc<str>>, term: u64) {
+        self.term = self.term.max(term);
+        self.bytes += client.as_ref().map_or(0, |client| client.len());
+        self.is_for_all |= client.is_none() || self.bytes > NAMED_BYTES_MAX;
+        match self.is_for_all {
+            true => self.clients.clear(),
+            false => self.clients.extend(client),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        !self.is_for_all && self.clients.is_empty()
+    }
+}
+
+impl Shards {
+    /// Tells the owners of these sessions that their queues have grown.
+    pub(crate) fn notify_owners(self: &Arc<Self>, shard: ShardId, sessions: Vec<(NodeId, Arc<str>)>) {
+        let Some(group) = self.slot(shard).and_then(|slot| slot.replica()) else {
+            return;
+        };
+        let (members, term) = (group.members(), group.term());
+        for (owner, client) in sessions {
+            // A member's own replica wakes its sessions.
+            if !members.voters.contains(&owner) && !members.learners.contains(&owner) {
+                self.add_notice((owner, shard), Some(client), term);
+            }
+        }
+    }
+
+    /// Once in each term, tells all other nodes with sessions of the shard to read their queues:
+    /// the previous leader may have failed before its last notices.
+    pub(crate) fn notify_of_lead(self: &Arc<Self>, slot: &Slot, group: &Group<Shard>) {
+        let term = group.term();
+        let is_due = group.machine.has_effects() && slot.notified_term.swap(term, Ordering::Relaxed) != term;
+        if !is_due || self.local.config.faults.leads_silently() {
+            return;
+        }
+        // This replica may not have applied the latest connections yet, but their messages follow
+        // them in the log.
+        let owners = |state: &cluster_state::ShardState| {
+            state.connected_nodes().map(|(node, _)| NodeId(node)).collect()
+        };
+        let owners: BTreeSet<NodeId> = group.machine.read(owners);
+        for owner in owners.into_iter().filter(|owner| *owner != self.local.id) {
+            self.add_notice((owner, slot.id), None, term);
+        }
+    }
+
+    fn add_notice(self: &Arc<Self>, to: (NodeId, ShardId), client: Option<Arc<str>>, term: u64) {
+        match self.queue_notices.0.lock().entry(to) {
+            Entry::Occupied(notice) => notice.into_mut().add(client, term),
+            Entry::Vacant(free) => {
+                free.insert(Notice::default()).add(client, term);
+                tokio::spawn(Arc::clone(self).send_notices(to));
+            }
+        }
+    }
+
+    /// The next notice for a node. `None` removes the entry: nothing is left, or the node is down.
+    fn take_notice(&self, to: (NodeId, ShardId)) -> Option<Notice> {
+        let is_wanted = self.meta.is_live(to.0) && !self.local.lifecycle.stop.is_cancelled();
+        let mut notices = self.queue_notices.0.lock();
+        let notice = notices.get_mut(&to).map(std::mem::take);
+        let notice = notice.filter(|notice| is_wanted && !notice.is_empty());
+        if notice.is_none() {
+            notices.remove(&to);
+        }
+        notice
+    }
+
+    async fn send_notices(self: Arc<Self>, to: (NodeId, ShardId)) {
+        let (owner, shard) = to;
+        while let (Some(Notice { clients, term, .. }), Some(peers)) =
+            (self.take_notice(to), &self.local.links.peers)
+        {
+            let grew = call_request::Body::QueuesGrew(QueuesGrew {
+                shard: u32::from(shard),
+                clients: clients.iter().map(ToString::to_string).collect(),
+                term,
+            });
+            let sent = peers.call(owner, Channel::Data, grew, NOTICE_TIMEOUT).await;
+            if sent.is_err() && !self.local.config.faults.notifies_once() {
+                let mut notices = self.queue_notices.0.lock();
+                let notice = notices.entry(to).or_default();
+                if clients.is_empty() {
+                    notice.add(None, term);
+                }
+                clients
+                    .into_iter()
+                    .for_each(|client| notice.add(Some(client), term));
+            }
+            if sent.is_err() {
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notice_for_too_many_sessions_becomes_one_for_all() {
+        let mut notice = Notice::default();
+        assert!(notice.is_empty());
+        notice.add(Some("a".into()), 2);
+        assert!(!notice.is_for_all && !notice.is_empty());
+        notice.add(Some("b".repeat(NAMED_BYTES_MAX).into()), 1);
+        notice.add(Some("c".into()), 1);
+        assert!(notice.is_for_all && notice.clients.is_empty() && notice.term == 2);
+    }
+}
