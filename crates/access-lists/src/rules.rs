@@ -50,7 +50,8 @@ pub fn read(text: &str, skipped: &[String]) -> anyhow::Result<Vec<String>> {
     if Rules::parse(text).is_err() && rows::is_table(text, &["rule"]) {
         rows::for_each_checked(text, &["rule"], &["rule"], skipped, |row| {
             let rule = row.get("rule").unwrap_or_default();
-            // An error value such as `#REF!` would be taken for a comment. `# NOTE!` and `####` are comments.
+            // An error value such as `#REF!` would be taken for a comment. `# NOTE!` and `####` are
+            // comments.
             if !rule.starts_with("# ") && !rule.starts_with("##") {
                 row.check_intact("rule")?;
             }

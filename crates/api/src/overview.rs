@@ -78,7 +78,7 @@ pub struct NodeNumbers {
     /// URL of its dashboard. `None` if unknown, or reachable only from another machine's loopback.
     #[schema(required)]
     pub dashboard_url: Option<String>,
-    /// Its version and its use of the machine. `None` if the node did not report them.
+    /// The node's version and use of the machine. `None` if it did not report them.
     #[schema(required)]
     pub resources: Option<NodeResources>,
 }

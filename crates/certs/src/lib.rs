@@ -3,7 +3,7 @@
 //! There are two authorities. One signs the server and its clients, the other only nodes, so that
 //! the certificate of a device never gives access to the cluster.
 
-// Its printing macros escape control characters, and replace those of `std`.
+// These printing macros escape control characters, and replace those of `std`.
 #[macro_use]
 extern crate terminal;
 

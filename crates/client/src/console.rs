@@ -37,7 +37,8 @@ fn print_line(text: &str) {
     let _ = io::stderr().write_all((printable(text.as_bytes(), &[]) + "\n").as_bytes());
 }
 
-/// Escapes invalid UTF-8, and control characters and direction marks other than `kept`. JSON stays valid.
+/// Escapes invalid UTF-8, and control characters and direction marks other than `kept`. JSON stays
+/// valid.
 pub(crate) fn printable(bytes: &[u8], kept: &[char]) -> String {
     let mut text = String::with_capacity(bytes.len());
     // Writing to a String cannot fail.

@@ -30,7 +30,8 @@ pub(crate) struct BackupFlags {
     keep: Option<u32>,
     #[command(flatten)]
     progress: ProgressFlag,
-    /// The file, or an existing directory for a file named after the time. Default: standard output.
+    /// The file, or an existing directory for a file named after the time. Default: standard
+    /// output.
     path: Option<PathBuf>,
 }
 

@@ -1,6 +1,6 @@
 //! `flotilla ctl`: inspects and controls a running node through the HTTP API on its admin listener.
 
-// Its printing macros escape control characters, and replace those of `std`.
+// These printing macros escape control characters, and replace those of `std`.
 #[macro_use]
 extern crate terminal;
 

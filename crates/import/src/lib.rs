@@ -1,7 +1,7 @@
 //! `flotilla import`: converts the configuration of another broker, and lists what cannot be
 //! converted.
 
-// Its printing macros escape control characters, and replace those of `std`.
+// These printing macros escape control characters, and replace those of `std`.
 #[macro_use]
 extern crate terminal;
 

@@ -1,6 +1,6 @@
 //! The `flotilla` command line: parses the arguments and runs the module of the command.
 
-// Its printing macros escape control characters, and replace those of `std`.
+// These printing macros escape control characters, and replace those of `std`.
 #[macro_use]
 extern crate terminal;
 

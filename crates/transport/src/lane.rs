@@ -192,7 +192,8 @@ impl Lane {
             if !std::mem::replace(&mut reported, true) {
                 tracing::info!(node = peer.id.0, lane = self.number, %error, "cannot deliver messages to peer, retrying");
             }
-            // A stream that opens and then breaks, as on a slow link, is no reason to disturb calls.
+            // A stream that opens and then breaks, as on a slow link, is no reason to disturb
+            // calls.
             unopened_since = (!was_open).then(|| unopened_since.unwrap_or_else(Instant::now));
             if let Some(since) = unopened_since.filter(|since| since.elapsed() >= STALL_TIMEOUT) {
                 peer.stalled_since

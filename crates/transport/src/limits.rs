@@ -81,7 +81,8 @@ pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Interval at which idle streams to a peer are opened, on a network with certificates.
 pub(crate) const OPEN_AHEAD_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for which a lane with messages fails to open before the older streams of calls have to reconnect.
+/// Time for which a lane with messages fails to open before the older streams of calls have to
+/// reconnect.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest round trip that extends the deadlines of calls.
 pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);

@@ -96,7 +96,8 @@ impl TlsSettings {
     }
 
     /// Repeats the verification of a handshake with these authorities. It uses the time of the
-    /// handshake, so that a reload does not close connections whose certificates have expired since.
+    /// handshake, so that a reload does not close connections whose certificates have expired
+    /// since.
     fn verify(&self, handshake: &Handshake) -> Result<(), rustls::Error> {
         let (own, issuers) = handshake
             .chain

@@ -1,5 +1,5 @@
-//! Daily questions about devices, on five nodes: whose session it is, why it is offline, who is
-//! behind, and how it is retired. Each shard lacks a replica on two of the nodes.
+//! Sessions bound to users, last disconnects, rankings and retirement, on five nodes.
+//! Each shard lacks a replica on two of the nodes.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! No restricting command lets anybody do more without saying so. The oracle applies each command to
-//! the replicated state, and tries every login, client id, topic and time before and after it.
+//! No restricting command lets anybody do more without saying so. The oracle applies each command
+//! to the replicated state, and tries every login, client id, topic and time before and after it.
 
 use std::collections::BTreeSet;
 

@@ -55,8 +55,8 @@ pub(super) fn check(
     })
 }
 
-/// Whether the claim `acl` may be meant as permissions: it has objects, topics or JSON in a text, or
-/// is an empty list. Some issuers use the name for roles or levels, which are ordinary claims.
+/// Whether the claim `acl` may be meant as permissions: it has objects, topics or JSON in a text,
+/// or is an empty list. Some issuers use the name for roles or levels, which are ordinary claims.
 fn may_be_permissions(acl: &Value) -> bool {
     match acl {
         Value::Object(_) => true,

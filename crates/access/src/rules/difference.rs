@@ -15,8 +15,8 @@ pub struct Topics {
     pub except: Vec<TopicFilter>,
 }
 
-/// The topics to which `before` lets a client publish and `after` does not, and those that it may no
-/// longer receive. `None` stands for a cluster without rules.
+/// The topics to which `before` lets a client publish and `after` does not, and those that it may
+/// no longer receive. `None` stands for a cluster without rules.
 ///
 /// The time can grow with the cube of the number of rules. So each list ends after `count_max`
 /// entries, or as soon as `is_late` returns `true`.
@@ -112,7 +112,7 @@ mod tests {
     use crate::rules::Rules;
 
     const FILTERS: [&str; 8] = ["#", "a", "a/#", "a/+", "a/b", "+/b", "a/+/#", "b/#"];
-    /// At least one topic for each combination of the filters.
+    /// Sample topics: at least one for each combination of the filters.
     const TOPICS: [&str; 10] = ["a", "b", "c", "a/a", "a/b", "b/a", "b/b", "c/b", "a/b/c", "b/b/c"];
 
     fn permissions() -> impl Strategy<Value = Option<Permissions>> {

@@ -181,7 +181,8 @@ impl Rules {
     }
 }
 
-/// The numbers of equal items at the start and at the end of two lists. The two parts do not overlap.
+/// The numbers of equal items at the start and at the end of two lists. The two parts do not
+/// overlap.
 fn common_ends<T: PartialEq>(one: &[T], other: &[T]) -> (usize, usize) {
     let is_equal = |(one, other): &(&T, &T)| one == other;
     let start = one.iter().zip(other).take_while(is_equal).count();

@@ -1,5 +1,5 @@
-//! Finds rules that are valid, but look like the syntax of another system. Such a rule matches other
-//! topics or clients than its author expects, and a deny rule then denies nothing.
+//! Finds rules that are valid, but look like the syntax of another system. Such a rule matches
+//! other topics or clients than its author expects, and a deny rule then denies nothing.
 
 use super::words::{Word, words};
 use crate::LineError;

@@ -101,8 +101,8 @@ impl Attachment {
         } = &stored.subscription;
         let is_shared =
             filter.share().is_some() && options.qos > QoS::AtMostOnce && self.has_other_member(name, false);
-        // Without a backlog, publishers would go on to fill this member's queue, and the group would
-        // lose those messages.
+        // Without a backlog, publishers would go on to fill this member's queue, and the group
+        // would lose those messages.
         let cluster = &self.node.cluster;
         if is_shared && cluster.streams().find(name).is_none() || cluster.sessions().deletes_denied() {
             return shares.removed.push(name.to_string());

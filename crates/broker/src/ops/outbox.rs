@@ -123,7 +123,8 @@ fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
     let auth = &node.config.auth;
     let is_up_to_acl = match message.author.as_deref() {
         Some(author) => author::is_allowed_by_acl(author),
-        // A released QoS 2 message was checked at its PUBLISH, with an `acl` that is not known here.
+        // A released QoS 2 message was checked at its PUBLISH, with an `acl` that is not known
+        // here.
         None => stored.qos == 2 && (auth.has_tokens() || auth.http.url.is_some()),
     };
     if is_up_to_acl || !node.authenticator.has_rules() {

@@ -39,7 +39,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) since_ms: u64,
     /// The session is kept in a shard.
     pub(crate) durable: bool,
-    /// The verified identity, if there are access rules, or if it has a certificate, groups or claims.
+    /// The verified identity, if there are access rules, or if it has a certificate, groups or
+    /// claims.
     pub(crate) principal: Option<Box<Principal>>,
     /// The user name, if sessions belong to their users.
     pub(crate) bound_user: Option<Box<str>>,

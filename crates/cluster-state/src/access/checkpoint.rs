@@ -1,5 +1,6 @@
-//! Checkpoint records of users (`u`), bans (`b`), rules (`r`), earlier rules (`h`) and their summary
-//! (`s`). A cluster that never had any writes none, so that older versions can read its checkpoints.
+//! Checkpoint records of users (`u`), bans (`b`), rules (`r`), earlier rules (`h`) and their
+//! summary (`s`). A cluster that never had any writes none, so that older versions can read its
+//! checkpoints.
 
 use cluster_proto::{AccessRecord, EarlierRules, UserRecord};
 use prost::Message;

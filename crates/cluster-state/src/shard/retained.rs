@@ -286,7 +286,7 @@ fn deadline(publication: &Publication) -> Option<u64> {
 }
 
 impl ShardState {
-    /// In place of a filter: all topics that begin with `$`, which no single filter matches. It is
+    /// A pseudo-filter for all topics that begin with `$`, which no single filter matches. It is
     /// not a valid filter, so no client can ask for it.
     pub const DOLLAR_TOPICS: &str = "$#";
 

@@ -132,7 +132,7 @@ flags! {
     trusts_old_placement,
     /// A notice that a queue has grown is forgotten if the queue is being read from the leader.
     forgets_notices,
-    /// Such a notice is not repeated if it gets lost.
+    /// A lost notice that a queue has grown is not repeated.
     notifies_once,
     /// A new leader does not tell the owners of its sessions to read their queues.
     leads_silently,

@@ -17,7 +17,7 @@ use crate::time::Clock;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// For each member, its incarnation and the version of the keys that it has confirmed.
+/// The incarnation of each member, and the version of the keys that it has confirmed.
 type Confirmed = BTreeMap<NodeId, (u64, u64)>;
 
 /// The exchange of ticket keys with the other members.

@@ -1,5 +1,5 @@
-//! The sections of a backup with rules, bans, users, and the end of anonymous access. Bans and users
-//! are lines as in an export.
+//! The sections of a backup with rules, bans, users, and the end of anonymous access. Bans and
+//! users are lines as in an export.
 
 use access_lists::export::Export;
 use anyhow::Context;

@@ -1,5 +1,5 @@
-//! Reads HOCON, the format of `emqx.conf`, into a list of statements with their paths and line numbers.
-//! Substitutions are kept as written.
+//! Reads HOCON, the format of `emqx.conf`, into a list of statements with their paths and line
+//! numbers. Substitutions are kept as written.
 //!
 //! The crate `hocon-rs` is not used: it keeps no line numbers, which the findings of an import
 //! need, fills in substitutions from the environment of this machine, and adds 33 crates.

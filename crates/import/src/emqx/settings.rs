@@ -1,7 +1,7 @@
 //! The values of a configuration by their paths in EMQX 5, such as `listeners.tcp.default.bind`.
 //!
-//! Reading a value marks it as accounted for. The rest is judged by the table in `keys`, so no value
-//! is dropped silently.
+//! Reading a value marks it as accounted for. The rest is judged by the table in `keys`, so no
+//! value is dropped silently.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! Reads users: CSV or JSON with `user_id`, `is_superuser`, and either `password_hash` and `salt` or
-//! `password`; or the file of `emqx_ctl data export` in EMQX 4.
+//! Reads users: CSV or JSON with `user_id`, `is_superuser`, and either `password_hash` and `salt`
+//! or `password`; or the file of `emqx_ctl data export` in EMQX 4.
 
 use std::collections::HashSet;
 use std::path::Path;

@@ -159,7 +159,8 @@ impl Import {
         }
         let has_rules = |one: &Convertible| one.security.acl_file.is_some() || one.security.plugin.is_some();
         if opened.iter().any(has_rules) {
-            // mosquitto accepts a filter that is wider than the rules, and delivers what they allow.
+            // mosquitto accepts a filter that is wider than the rules, and delivers what they
+            // allow.
             self.output.section("auth").set("wide_subscriptions", "filter");
         }
     }

@@ -201,7 +201,8 @@ async fn bans_and_limits_see_the_address_that_a_trusted_proxy_forwards() -> Resu
             "{listener}, {addresses}: {code}"
         );
     }
-    // Without an address in the PROXY header, the client counts as 127.0.0.1, which is at its limit.
+    // Without an address in the PROXY header, the client counts as 127.0.0.1, which is at its
+    // limit.
     let mut stream = TcpStream::connect(world.broker.address("required")).await?;
     stream.write_all(b"PROXY UNKNOWN\r\n").await?;
     ensure!(websocket(&mut stream, Some("192.0.2.5")).await? != ACCEPTED);

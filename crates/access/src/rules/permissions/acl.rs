@@ -24,9 +24,9 @@ struct Entry {
 }
 
 impl Permissions {
-    /// Reads an `acl`, and fills in the client's names. A list of entries leaves other topics to the
-    /// broker's rules. Without rules it denies them, unless all its entries are denials. An object
-    /// with `pub`, `sub` and `all` always denies them.
+    /// Reads an `acl`, and fills in the client's names. A list of entries leaves other topics to
+    /// the broker's rules. Without rules it denies them, unless all its entries are denials. An
+    /// object with `pub`, `sub` and `all` always denies them.
     ///
     /// # Errors
     /// The first part that is invalid or not supported.

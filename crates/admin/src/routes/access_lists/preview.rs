@@ -40,7 +40,8 @@ struct Sessions {
     facts: Vec<SessionFacts>,
     subscriptions: HashMap<String, Vec<String>>,
     authors: HashMap<String, Author>,
-    /// Subscriptions that nodes count but do not list: those to streams, without a persistent session.
+    /// Subscriptions that nodes count but do not list: those to streams, without a persistent
+    /// session.
     unlisted: usize,
     /// Whether all shards and nodes have answered.
     is_complete: bool,

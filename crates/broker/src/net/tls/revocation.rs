@@ -19,7 +19,8 @@ const COUNTED_SERIAL_BITS_MAX: u64 = 48;
 /// The lists of a file.
 #[derive(Debug)]
 pub(super) struct Revocations {
-    /// By the issuer's name as text, since a renewed CA may encode it differently. Newest first.
+    /// The lists by the issuer's name as text, since a renewed CA may encode it differently. Newest
+    /// first.
     by_issuer: HashMap<String, Vec<RevocationList>>,
 }
 

@@ -32,7 +32,7 @@ pub(super) struct Trust {
 /// The certificates of a client, with the result of their verification.
 #[derive(Debug)]
 pub(super) struct Chain {
-    /// As the client sent them, its own first.
+    /// The certificates as the client sent them, its own first.
     pub(super) presented: Vec<CertificateDer<'static>>,
     /// Positions in `presented` of the intermediate CAs that lead to `anchor`.
     intermediates: Vec<usize>,

@@ -13,8 +13,8 @@ use super::Operator;
 use crate::auth::author;
 
 impl Operator {
-    /// The password file and the rules file of a listener, as they were loaded. An empty name stands
-    /// for `[auth]` and `[access]`.
+    /// The password file and the rules file of a listener, as they were loaded. An empty name
+    /// stands for `[auth]` and `[access]`.
     pub fn access_files(&self, listener: &str) -> (Option<Arc<PasswordFile>>, Option<Arc<Rules>>) {
         self.node.authenticator.files(listener)
     }
