@@ -516,7 +516,7 @@ pub struct StreamPosition {
 pub struct MetaCommand {
     #[prost(
         oneof = "meta_command::Command",
-        tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13, 14, 15"
     )]
     pub command: ::core::option::Option<meta_command::Command>,
 }
@@ -551,6 +551,8 @@ pub mod meta_command {
         RecordVoters(super::RecordVoters),
         #[prost(message, tag = "14")]
         ChangeStream(super::ChangeStream),
+        #[prost(message, tag = "15")]
+        AddPattern(super::RoutePattern),
     }
 }
 /// Raises the version of the peer protocol that the cluster may use. All members support it; older
@@ -690,6 +692,17 @@ pub struct Place {
     #[prost(uint64, repeated, tag = "2")]
     pub nodes: ::prost::alloc::vec::Vec<u64>,
 }
+/// A form that many topic filters have. Their routes are keyed: they are not in the meta group. Since
+/// protocol 4.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RoutePattern {
+    /// A topic filter with `+` in place of each key.
+    #[prost(string, tag = "1")]
+    pub filter: ::prost::alloc::string::String,
+    /// Bit n is set if level n is a key.
+    #[prost(uint32, tag = "2")]
+    pub keys: u32,
+}
 /// Changes the routes of one node or one shard.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeRoutes {
@@ -787,7 +800,7 @@ pub struct MetaResponse {
     pub reason: ::prost::alloc::string::String,
 }
 /// Key `c` of a checkpoint: the cluster as a whole.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MetaRecord {
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
@@ -806,6 +819,8 @@ pub struct MetaRecord {
     /// The highest id or version of a stream so far.
     #[prost(uint64, tag = "7")]
     pub streams_version: u64,
+    #[prost(message, repeated, tag = "8")]
+    pub patterns: ::prost::alloc::vec::Vec<RoutePattern>,
 }
 /// Key `p`, shard: the nodes with a replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1683,16 +1698,19 @@ impl DisconnectReason {
         }
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Inspect {
     #[prost(uint32, tag = "1")]
     pub shard: u32,
-    #[prost(oneof = "inspect::Question", tags = "2, 3, 4, 5, 6, 7, 8, 9, 15, 10, 11")]
+    #[prost(
+        oneof = "inspect::Question",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 15, 10, 11, 12"
+    )]
     pub question: ::core::option::Option<inspect::Question>,
 }
 /// Nested message and enum types in `Inspect`.
 pub mod inspect {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Question {
         #[prost(message, tag = "2")]
         Sessions(super::SessionQuery),
@@ -1722,6 +1740,9 @@ pub mod inspect {
         /// The connections for which the most bytes wait in the node's memory. Ignores `shard`.
         #[prost(message, tag = "11")]
         Slowest(super::Ranking),
+        /// Counts of several shards at once. Ignores `shard`. Since protocol 4.
+        #[prost(message, tag = "12")]
+        Counts(super::CountsOf),
     }
 }
 /// Lists sessions after a client id, ordered by client id.
@@ -1838,6 +1859,105 @@ pub struct Inspected {
     pub authors: ::prost::alloc::vec::Vec<Author>,
     #[prost(message, repeated, tag = "12")]
     pub slowest: ::prost::alloc::vec::Vec<SlowSubscriber>,
+    #[prost(message, optional, tag = "13")]
+    pub counts: ::core::option::Option<Counts>,
+}
+/// Asks a node to count in those of these shards of which it has a complete replica.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CountsOf {
+    #[prost(uint32, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    #[prost(message, repeated, tag = "2")]
+    pub measures: ::prost::alloc::vec::Vec<Measure>,
+    #[prost(bool, tag = "3")]
+    pub with_backlogs: bool,
+}
+/// A quantity that a quota limits, or that decides whether a quota applies.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Measure {
+    #[prost(enumeration = "measure::Kind", tag = "1")]
+    pub kind: i32,
+    /// The tenant of the sessions, or the owner of the retained messages. Empty: all.
+    #[prost(string, tag = "2")]
+    pub owner: ::prost::alloc::string::String,
+    /// Only the retained message of this topic. Empty: all.
+    #[prost(string, tag = "3")]
+    pub topic: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `Measure`.
+pub mod measure {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Sessions = 0,
+        Retained = 1,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Sessions => "SESSIONS",
+                Self::Retained => "RETAINED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "SESSIONS" => Some(Self::Sessions),
+                "RETAINED" => Some(Self::Retained),
+                _ => None,
+            }
+        }
+    }
+}
+/// A number of sessions, or a number of retained messages and their size.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Amount {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Counts {
+    #[prost(message, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<ShardCounts>,
+    /// One for each measure, summed over `shards`.
+    #[prost(message, repeated, tag = "2")]
+    pub amounts: ::prost::alloc::vec::Vec<Amount>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShardCounts {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(message, optional, tag = "2")]
+    pub totals: ::core::option::Option<Totals>,
+    /// The leader that the replica follows. 0: none, or not reported.
+    #[prost(uint64, tag = "3")]
+    pub leader: u64,
+    /// The partitions that have unfinished messages.
+    #[prost(message, repeated, tag = "4")]
+    pub backlogs: ::prost::alloc::vec::Vec<PartitionBacklog>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionBacklog {
+    #[prost(uint64, tag = "1")]
+    pub stream: u64,
+    #[prost(uint64, tag = "2")]
+    pub messages: u64,
 }
 /// A connection whose client takes messages more slowly than they arrive.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1996,6 +2116,139 @@ pub struct Totals {
     /// Subscriptions of persistent sessions.
     #[prost(uint64, tag = "7")]
     pub subscriptions: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyedRoutesRequest {
+    #[prost(oneof = "keyed_routes_request::Request", tags = "1, 2, 3, 4")]
+    pub request: ::core::option::Option<keyed_routes_request::Request>,
+}
+/// Nested message and enum types in `KeyedRoutesRequest`.
+pub mod keyed_routes_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Request {
+        /// Changes the holder's table. Routes to a node have a version, too, which counts within the
+        /// node's incarnation.
+        #[prost(message, tag = "1")]
+        Change(super::ChangeRoutes),
+        #[prost(message, tag = "2")]
+        ReadOwn(super::ReadOwnRoutes),
+        #[prost(message, tag = "3")]
+        Find(super::FindRoutes),
+        #[prost(message, tag = "4")]
+        List(super::ListRoutes),
+    }
+}
+/// Asks a node, or the leader of a shard, for the keyed routes that lead to it. A new holder fills
+/// its table with them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadOwnRoutes {
+    /// Absent: the routes to the node that is asked.
+    #[prost(uint32, optional, tag = "1")]
+    pub of_shard: ::core::option::Option<u32>,
+    /// Only filters that hash to these shards are wanted.
+    #[prost(uint32, repeated, tag = "2")]
+    pub held_by: ::prost::alloc::vec::Vec<u32>,
+    /// The node applies the meta group's log this far first. From then on it sends its changes to the
+    /// new holder.
+    #[prost(uint64, tag = "3")]
+    pub meta_index: u64,
+    /// The page starts after this filter.
+    #[prost(string, tag = "4")]
+    pub behind: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OwnRoutes {
+    #[prost(message, optional, tag = "1")]
+    pub routes: ::core::option::Option<ChangeRoutes>,
+    /// `behind` for the next page. Absent after the last one.
+    #[prost(string, optional, tag = "2")]
+    pub next: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// Asks a holder for the routes of filters. The answer has one entry for each, in the same order.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindRoutes {
+    #[prost(string, repeated, tag = "1")]
+    pub filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Asks a holder for a page of a shard's table, for operators.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListRoutes {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(string, tag = "2")]
+    pub behind: ::prost::alloc::string::String,
+    /// Only filters that contain this text are wanted.
+    #[prost(string, tag = "3")]
+    pub part: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FoundRoutes {
+    #[prost(message, repeated, tag = "1")]
+    pub routes: ::prost::alloc::vec::Vec<FoundRoute>,
+    /// For `ListRoutes`: `behind` for the next page. Absent after the last one.
+    #[prost(string, optional, tag = "2")]
+    pub next: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FoundRoute {
+    #[prost(enumeration = "found_route::Certainty", tag = "1")]
+    pub certainty: i32,
+    #[prost(uint64, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<u64>,
+    /// Further nodes, which need QoS 0 messages only.
+    #[prost(uint64, repeated, tag = "3")]
+    pub qos_0_nodes: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint32, repeated, tag = "4")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    /// Set only for `ListRoutes`.
+    #[prost(string, tag = "5")]
+    pub filter: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `FoundRoute`.
+pub mod found_route {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Certainty {
+        /// The node does not hold the filter, or has not heard from all nodes yet.
+        Unknown = 0,
+        /// `shards` also has the shards that the holder has not heard from yet.
+        TooManyShards = 1,
+        Exact = 2,
+    }
+    impl Certainty {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unknown => "UNKNOWN",
+                Self::TooManyShards => "TOO_MANY_SHARDS",
+                Self::Exact => "EXACT",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNKNOWN" => Some(Self::Unknown),
+                "TOO_MANY_SHARDS" => Some(Self::TooManyShards),
+                "EXACT" => Some(Self::Exact),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionRequest {
@@ -2217,6 +2470,9 @@ pub struct VolumeRecord {
     /// The volume is an older copy, and has not caught up yet.
     #[prost(bool, tag = "2")]
     pub is_older_copy: bool,
+    /// The node's own mark is the number of the log's last write plus this. Absent: it does not grow.
+    #[prost(sint64, optional, tag = "3")]
+    pub own_offset: ::core::option::Option<i64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HelloRequest {
@@ -2274,7 +2530,7 @@ pub struct CallRequest {
     pub id: u64,
     #[prost(
         oneof = "call_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 33, 36, 37, 39"
     )]
     pub body: ::core::option::Option<call_request::Body>,
 }
@@ -2338,6 +2594,16 @@ pub mod call_request {
         AskQueueEnd(super::AskQueueEnd),
         #[prost(message, tag = "29")]
         ShareTicketKeys(super::ShareTicketKeys),
+        #[prost(message, tag = "30")]
+        AskCensus(super::AskCensus),
+        #[prost(message, tag = "33")]
+        RepeatHeartbeats(super::RepeatHeartbeats),
+        #[prost(message, tag = "36")]
+        SurveyRetained(super::SurveyRetained),
+        #[prost(message, tag = "37")]
+        ReadRetainedPages(super::ReadRetainedPages),
+        #[prost(message, tag = "39")]
+        KeyedRoutes(super::KeyedRoutesRequest),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2346,7 +2612,7 @@ pub struct CallResponse {
     pub id: u64,
     #[prost(
         oneof = "call_response::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 30, 33, 36, 37, 39, 40"
     )]
     pub body: ::core::option::Option<call_response::Body>,
 }
@@ -2399,6 +2665,18 @@ pub mod call_response {
         Streams(super::NodeStreams),
         #[prost(uint64, tag = "23")]
         QueueEnd(u64),
+        #[prost(message, tag = "30")]
+        Census(super::CensusAnswer),
+        #[prost(message, tag = "33")]
+        HeartbeatsRepeated(super::HeartbeatsRepeated),
+        #[prost(message, tag = "36")]
+        RetainedSurvey(super::RetainedSurvey),
+        #[prost(message, tag = "37")]
+        RetainedPages(super::RetainedPages),
+        #[prost(message, tag = "39")]
+        OwnRoutes(super::OwnRoutes),
+        #[prost(message, tag = "40")]
+        FoundRoutes(super::FoundRoutes),
     }
 }
 /// Publishes retained messages through the leader of their topics' shards. It stores and routes them
@@ -2489,6 +2767,32 @@ pub struct NodeNumbers {
     /// The most urgent ones. Older versions do not report them.
     #[prost(message, repeated, tag = "14")]
     pub certificate_notices: ::prost::alloc::vec::Vec<CertificateNotice>,
+}
+/// Asks the collecting node for the numbers of all members and shards. Since protocol 4.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AskCensus {
+    /// Asks for the census of the current interval, which all nodes record. Otherwise for a new one.
+    #[prost(bool, tag = "1")]
+    pub is_periodic: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CensusAnswer {
+    /// Time since the collection began.
+    #[prost(uint64, tag = "1")]
+    pub age_ms: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<MemberNumbers>,
+    /// The shards that answered.
+    #[prost(message, repeated, tag = "3")]
+    pub shards: ::prost::alloc::vec::Vec<ShardCounts>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberNumbers {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Absent: the member did not answer.
+    #[prost(message, optional, tag = "2")]
+    pub numbers: ::core::option::Option<NodeNumbers>,
 }
 /// A certificate, authority or revocation list of a node that needs attention.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2632,6 +2936,9 @@ pub struct AppendEntries {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendEntriesAnswer {
+    /// The request was a heartbeat, which may be sent again in `RepeatHeartbeats`. Since protocol 4.
+    #[prost(bool, tag = "5")]
+    pub is_repeatable: bool,
     #[prost(oneof = "append_entries_answer::Answer", tags = "1, 2, 3, 4")]
     pub answer: ::core::option::Option<append_entries_answer::Answer>,
 }
@@ -2649,6 +2956,19 @@ pub mod append_entries_answer {
         #[prost(message, tag = "4")]
         HigherVote(super::super::raft::v1::Vote),
     }
+}
+/// The heartbeats of several groups, each equal to the last one that the follower has accepted.
+/// Answered at once, without the disk. Since protocol 4.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RepeatHeartbeats {
+    #[prost(message, repeated, tag = "1")]
+    pub heartbeats: ::prost::alloc::vec::Vec<AppendEntries>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeartbeatsRepeated {
+    /// One for each heartbeat, in order. False: it had no effect, and must be sent by itself.
+    #[prost(bool, repeated, tag = "1")]
+    pub accepted: ::prost::alloc::vec::Vec<bool>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RequestVote {
@@ -2883,6 +3203,54 @@ pub struct Retained {
     /// The size of the first message that was left out for lack of room.
     #[prost(uint64, tag = "3")]
     pub withheld_bytes: u64,
+}
+/// Asks a node for the read indexes of the shards that it leads, and which of them have retained
+/// messages for some filters. Since protocol 4.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SurveyRetained {
+    #[prost(uint32, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    #[prost(string, repeated, tag = "2")]
+    pub filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// One answer for each shard of the request, in its order.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RetainedSurvey {
+    #[prost(message, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<ShardSurvey>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardSurvey {
+    /// Absent: the node does not lead the shard with a quorum.
+    #[prost(uint64, optional, tag = "1")]
+    pub index: ::core::option::Option<u64>,
+    /// Without an index: the node that may lead the shard. 0: unknown.
+    #[prost(uint64, tag = "2")]
+    pub leader: u64,
+    /// The positions of the filters that may match a message of the shard, in ascending order.
+    #[prost(uint32, repeated, tag = "3")]
+    pub matching: ::prost::alloc::vec::Vec<u32>,
+    /// The shard was not searched, so any filter may match.
+    #[prost(bool, tag = "4")]
+    pub is_unsearched: bool,
+}
+/// Several `ReadRetained` for shards that one node leads. Since protocol 4.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadRetainedPages {
+    #[prost(message, repeated, tag = "1")]
+    pub reads: ::prost::alloc::vec::Vec<ReadRetained>,
+}
+/// One answer for each read of the request, in its order.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RetainedPages {
+    #[prost(message, repeated, tag = "1")]
+    pub pages: ::prost::alloc::vec::Vec<RetainedPage>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RetainedPage {
+    /// Absent: the node does not lead the shard with a quorum.
+    #[prost(message, optional, tag = "1")]
+    pub retained: ::core::option::Option<Retained>,
 }
 /// Reads a session's queue from its shard's leader, for the node that owns the session and has no
 /// replica.

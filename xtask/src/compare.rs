@@ -121,7 +121,7 @@ pub(crate) fn flotilla(given: Option<&str>) -> Result<PathBuf> {
     if let Some(path) = given {
         return Path::new(path)
             .canonicalize()
-            .with_context(|| format!("--flotilla {path}"));
+            .with_context(|| format!("the program {path}"));
     }
     step::run(
         "release build",

@@ -70,11 +70,13 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
     }
 }
 
-/// Fuzzes every target for an equal part of the time.
+/// Fuzzes every target for an equal part of the time. A target uses one core, so two run at once.
 pub(crate) fn all(seconds: u64) -> Result<()> {
     build(seconds)?;
     let share = (seconds / TARGETS.len() as u64).max(1);
-    TARGETS.iter().try_for_each(|name| target(name, share))
+    let run = |names: &[&str]| names.iter().try_for_each(|name| target(name, share));
+    let (some, others) = TARGETS.split_at(TARGETS.len() / 2);
+    step::beside(|| run(some), || run(others))
 }
 
 /// Whether cargo runs this program as a compiler wrapper.

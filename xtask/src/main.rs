@@ -1,6 +1,7 @@
 //! `cargo xtask`: tasks for checking, testing, fuzzing, measuring and trying out the project.
 
 mod budget;
+mod ci;
 mod cluster;
 mod compare;
 mod crash;
@@ -12,6 +13,7 @@ mod hostile;
 mod http;
 mod judges;
 mod release;
+mod scale;
 mod simulate;
 mod step;
 mod storm;
@@ -32,6 +34,7 @@ cargo xtask COMMAND
   fix                    applies the automatic fixes of clippy and rustfmt
   test                   installs the tools that the tests need, and runs all tests
   tools                  only installs these tools
+  five-nodes             runs the conformance, access and operator tests on clusters of five nodes
   crash [--rounds N]     kills a broker under load N times (default 100) and checks that all delivery guarantees hold
   hostile [--within MS]  runs the tests with hostile clients one by one; a well-behaved client must always be
                          served within MS milliseconds (default 250)
@@ -45,7 +48,7 @@ cargo xtask COMMAND
                          upgrades three nodes of an older version under load; with --write, the older version writes
                          the data directories that tests/upgrade reads
   fuzz [--seconds N] [--target NAME]
-                         runs all fuzz targets, or one of them, for N seconds in total (default 60)
+                         runs all fuzz targets, or one of them, for N seconds of CPU time in total (default 60)
   cluster [--nodes N]    runs N nodes (default 3) and HAProxy on this machine until Ctrl-C
   compare [OPTIONS]      measures Flotilla and other brokers under the same load
   compare --cluster [OPTIONS]
@@ -53,6 +56,10 @@ cargo xtask COMMAND
   growth [--sizes N,N,..] [--only KIND] [--minutes N]
                          measures time, memory and waiting clients for 10,000 to a million sessions, retained
                          messages, filters and queued references
+  scale [--only processes|simulation|idle] [--nodes N,N,..] [--devices N] [--operations N] [--seconds N]
+        [--program FILE] [--beside FILE] [--load FILE]
+                         counts the work for a device on 3, 6 and 9 processes and on 3, 27 and 100 simulated nodes,
+                         measures idle nodes, also of the program after --beside, and checks the goals of scaling out
   streams [--messages N] [--seconds N] [--only backlog|rates|failover|jetstream] [--flotilla FILE]
                          measures a backlog of N messages (default 10 million), durable groups on one and three
                          nodes, and JetStream
@@ -86,13 +93,12 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
     };
     std::env::set_current_dir(step::root())?;
     match command {
-        "ci" => verify::run()
-            .and_then(|()| test::run())
-            .and_then(|()| test::check_none_ignored()),
+        "ci" => ci::run(),
         "verify" => verify::run(),
         "fix" => fix::run(),
         "test" => test::run(),
-        "tools" => tools::install().and_then(|()| judges::install()),
+        "tools" => tools::install_all(),
+        "five-nodes" => test::on_five_nodes(),
         "crash" => crash::run(rest),
         "hostile" => hostile::run(rest),
         "budget" => budget::run(rest),
@@ -103,6 +109,7 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
         "cluster" => cluster::run(rest),
         "compare" => compare::run(rest),
         "growth" => growth::run(rest),
+        "scale" => scale::run(rest),
         "streams" => streams::run(rest),
         "users" => users::run(rest),
         "release" => release::run(rest),

@@ -44,6 +44,19 @@ pub(crate) fn run(title: &str, command: &mut Command) -> Result<()> {
     Ok(())
 }
 
+/// Does two things at the same time, and waits for both.
+pub(crate) fn beside(
+    one: impl FnOnce() -> Result<()> + Send,
+    other: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    std::thread::scope(|scope| {
+        let one = scope.spawn(one);
+        other()?;
+        one.join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
 /// Output of a command without the last newline.
 pub(crate) fn output(program: &str, arguments: &[&str]) -> Result<String> {
     output_of(Command::new(program).args(arguments))

@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use crate::step::{self, cargo};
 use crate::{fuzz, judges, tools, verify};
@@ -22,27 +22,17 @@ pub(crate) fn run() -> Result<()> {
     verify::run_unit_tests()?;
     tools::install()?;
     // The tools for the deployment files are downloaded while the simulations use the processor.
-    std::thread::scope(|scope| {
-        let judges = scope.spawn(judges::install);
+    step::beside(judges::install, || {
         let mut simulation = tests(&["simulation"]);
-        step::run("simulation", simulation.env("SIMULATION_SEEDS", SIMULATION_SEEDS))?;
-        judges
-            .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        step::run("simulation", simulation.env("SIMULATION_SEEDS", SIMULATION_SEEDS))
     })?;
     step::run("deployment files", &mut tests(&["deploy"]))?;
     step::run(
         "broker tests",
-        &mut tests(&[
-            "access-tests",
-            "conformance",
-            "clients",
-            "mutation",
-            "operator",
-            "hostile",
-        ]),
+        &mut tests(&["access-tests", "clients", "mutation", "operator", "hostile"]),
     )?;
-    step::run("conformance over three nodes", &mut conformance_over(3))?;
+    step::run("conformance", two_tests_per_core(&mut tests(&["conformance"])))?;
+    step::run("conformance over five nodes", &mut conformance_over(5))?;
     step::run("crash", &mut tests(&["crash"]))?;
     step::run("cluster", &mut tests(&["cluster-tests"]))?;
     step::run("data of older versions", &mut tests(&["upgrade-tests"]))?;
@@ -51,15 +41,14 @@ pub(crate) fn run() -> Result<()> {
     Ok(())
 }
 
-/// Fails if tests were ignored because they lack a tool or a right.
-pub(crate) fn check_none_ignored() -> Result<()> {
-    let missing = test_tools::missing(&tools::dir());
-    ensure!(
-        missing.is_empty(),
-        "tests that need {} did not run: run as root, on a machine with IPv6 on its loopback interface",
-        missing.join(", ")
-    );
-    Ok(())
+/// `cargo xtask five-nodes`: the tests of one broker, with clients on nodes that lack their shard.
+pub(crate) fn on_five_nodes() -> Result<()> {
+    verify::build()?;
+    step::run("conformance over five nodes", &mut conformance_over(5))?;
+    let mut command = tests(&["access-tests", "operator"]);
+    command.env("FLOTILLA_BROKER_NODES", "5");
+    // Each test starts a cluster of its own.
+    step::run("access and operator", at_a_time(&mut command, 2))
 }
 
 /// The conformance tests with consecutive connections on different nodes of a cluster. They run in
@@ -77,7 +66,21 @@ fn conformance_over(nodes: usize) -> Command {
     command.arg("--");
     command.args(NOT_OVER_NODES.iter().flat_map(|name| ["--skip", name]));
     command.env("FLOTILLA_CONFORMANCE_NODES", nodes.to_string());
+    two_tests_per_core(&mut command);
     command
+}
+
+/// For tests that mostly wait, for example for a keep alive or an expiry, and load no node.
+fn two_tests_per_core(command: &mut Command) -> &mut Command {
+    at_a_time(
+        command,
+        2 * std::thread::available_parallelism().map_or(1, usize::from),
+    )
+}
+
+/// Sets the number of tests that run at the same time, with nextest and without.
+fn at_a_time(command: &mut Command, tests: usize) -> &mut Command {
+    command.envs(["NEXTEST_TEST_THREADS", "RUST_TEST_THREADS"].map(|name| (name, tests.to_string())))
 }
 
 /// The tests of these packages, built as part of the whole workspace.

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::step;
+use crate::{judges, step};
 
 /// A program from Debian, and its packages.
 pub(crate) struct Program {
@@ -85,7 +85,13 @@ pub(crate) fn dir() -> PathBuf {
     step::target_dir().join("tools")
 }
 
-/// Installs missing tools.
+/// Installs the missing tools of all tests.
+pub(crate) fn install_all() -> Result<()> {
+    install()?;
+    judges::install()
+}
+
+/// Installs the missing tools, except those that check the deployment files.
 pub(crate) fn install() -> Result<()> {
     std::fs::create_dir_all(dir()).context("target/tools")?;
     let had_mosquitto = found(&MOSQUITTO);

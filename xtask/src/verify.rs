@@ -24,6 +24,15 @@ pub(crate) const BROKER_TESTS: [&str; 11] = [
 
 /// Runs all checks, and stops at the first one that fails.
 pub(crate) fn run() -> Result<()> {
+    check_sources()?;
+    build()?;
+    run_unit_tests()?;
+    println!("\nverify: all good");
+    Ok(())
+}
+
+/// Checks the format, the dependencies, the lints and the documentation.
+pub(crate) fn check_sources() -> Result<()> {
     step::run("format", cargo().args(["fmt", "--all", "--check"]))?;
     judge_dependencies()?;
     let clippy = [
@@ -41,11 +50,7 @@ pub(crate) fn run() -> Result<()> {
         cargo()
             .args(["doc", "--workspace", "--no-deps", "--locked"])
             .env("RUSTDOCFLAGS", "-D warnings"),
-    )?;
-    build()?;
-    run_unit_tests()?;
-    println!("\nverify: all good");
-    Ok(())
+    )
 }
 
 /// Checks the rules of `deny.toml`, except for advisories, whose database comes from the network:

@@ -1,5 +1,5 @@
-//! The last hour of the cluster, for `GET /api/v1/history`. Every node samples the overview of the
-//! whole cluster, so the history of a failed node is available on the others.
+//! The last hour of the cluster, for `GET /api/v1/history`. One node collects the numbers of the
+//! whole cluster, and every node records them, so the history survives the failure of any node.
 
 mod backlog;
 mod file;
@@ -8,19 +8,19 @@ mod sample;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use api::{History, Overview, Sample};
+use cluster::Census;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, timeout};
-use tracing::debug;
+use tokio::time::{Instant, sleep_until};
 
 use self::backlog::Backlogs;
 use self::sample::Sampler;
 use crate::node::Node;
 use crate::routes::overview;
 
-const INTERVAL: Duration = Duration::from_secs(5);
+const INTERVAL: Duration = Census::INTERVAL;
 const RETENTION: Duration = Duration::from_secs(3600);
 const SAMPLES_MAX: usize = (RETENTION.as_secs() / INTERVAL.as_secs()) as usize;
 /// Time after its start in which a node records no alarms: joining the cluster is no incident.
@@ -64,27 +64,26 @@ impl Recorder {
 
     async fn take_samples(&self, node: &Node) {
         let mut sampler = Sampler::new(!self.0.borrow().is_empty());
-        let mut ticks = tokio::time::interval(INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            let (at, at_ms) = (Instant::now(), now_ms());
-            let (overview, backlogs) = tokio::join!(
-                timeout(INTERVAL, overview::current(node)),
-                Backlogs::current(node)
-            );
-            match overview {
-                Ok(Ok(overview)) if is_starting(&overview) => {}
-                Ok(Ok(overview)) => {
-                    let sample = Sample {
-                        backlog: backlogs.total,
-                        backlogs: backlogs.largest,
-                        ..sampler.sample(overview, at, at_ms)
-                    };
-                    self.0.send_modify(|samples| add(samples, sample));
-                }
-                _ => debug!("overview unavailable: the history has a gap"),
+        // The collector's last census may be from before this node's start.
+        let mut not_before = Instant::from_std(node.started);
+        while let Ok(operator) = node.operator() {
+            let census = operator.cluster().ops().periodic_census().await;
+            let backlogs = Backlogs::in_census(&operator.cluster().streams().all(), &census);
+            drop(operator);
+            let overview = overview::of_census(node, &census).ok();
+            let overview = overview.filter(|overview| census.at >= not_before && !is_starting(overview));
+            if let Some(overview) = overview {
+                let at_ms = now_ms().saturating_sub(census.at.elapsed().as_millis() as u64);
+                let sample = Sample {
+                    backlog: backlogs.total,
+                    backlogs: backlogs.largest,
+                    ..sampler.sample(overview, census.at.into_std(), at_ms)
+                };
+                self.0.send_modify(|samples| add(samples, sample));
+                // The same census may arrive twice, and a new collector has its own rhythm.
+                not_before = census.at + INTERVAL / 2;
             }
+            sleep_until(census.at + INTERVAL).await;
         }
     }
 }

@@ -62,6 +62,10 @@ pub struct RouteView {
     pub connections_here: u64,
     /// Number of members in the cluster, for a shared subscription.
     pub members: u64,
+    /// The pattern that the filter fits, such as `devices/{key}/command`. Only the nodes of one shard
+    /// hold the routes of such a filter. Without a pattern, every node does.
+    #[serde(default)]
+    pub pattern: Option<String>,
 }
 
 /// A node that receives the messages of a topic filter.

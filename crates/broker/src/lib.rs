@@ -171,7 +171,9 @@ impl Broker {
         for listener in &config.listeners {
             bound.push(listener::bind(listener, &config.listeners)?);
         }
-        let outboxes = Arc::new(OutboxSignal::new(config.storage.shards));
+        let outboxes = Arc::new(OutboxSignal::new(
+            config.storage.shards.unwrap_or(config::SHARDS_MAX),
+        ));
         let node = open_node(config, authenticator, clock, &outboxes, open).await?;
         let mut tasks = spawn_background_tasks(&node, outboxes);
         let mut addresses = Vec::with_capacity(bound.len());
@@ -410,7 +412,8 @@ async fn open_node(
 fn cluster_config(config: &Config, peers: transport::TcpNet) -> cluster::Config {
     cluster::Config {
         data_dir: config.node.data_dir.clone(),
-        shards: config.storage.shards,
+        shards: config.storage.shards.unwrap_or(cluster::Config::DEFAULT_SHARDS),
+        adopts_shards: config.storage.shards.is_none(),
         queue_memory_bytes: config.queues.node_bytes_max.get(),
         checkpoint_interval: config.storage.checkpoint_interval.get(),
         checkpoint_log_bytes: config.storage.checkpoint_log_bytes.get(),

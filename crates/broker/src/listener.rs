@@ -423,12 +423,12 @@ impl AcceptedSocket {
             node,
             listener,
             origin,
-            place,
+            mut place,
             ..
         } = self;
         let within = deadline.saturating_duration_since(Instant::now());
-        let accepted = Box::pin(connection::accept(&node, stream, origin, within)).await;
-        if let Some(accepted) = accepted {
+        let accepting = connection::accept_in_slot(&node, stream, origin, within, Some(&mut place));
+        if let Some(accepted) = Box::pin(accepting).await {
             place.arrived(TcpProbes::new(&listener, accepted.keep_alive_s()));
             // A new task, because this one is large and the connection may be idle for years.
             tokio::spawn(connection::serve(node, accepted));

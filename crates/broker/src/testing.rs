@@ -22,8 +22,8 @@ pub(crate) async fn node() -> (TempDir, Arc<Node>) {
     let files = TempDir::with_prefix("flotilla-test-").unwrap();
     let mut config = Config::default();
     config.node.data_dir = files.path().to_owned();
-    config.storage.shards = 2;
-    let outboxes = Arc::new(OutboxSignal::new(config.storage.shards));
+    config.storage.shards = Some(2);
+    let outboxes = Arc::new(OutboxSignal::new(2));
     let clock = Arc::new(SystemClock::default());
     let opened = crate::open_node(
         config,

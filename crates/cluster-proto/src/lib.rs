@@ -1,6 +1,7 @@
 //! Messages that nodes store and exchange, generated from `/proto`.
 #![allow(missing_docs, reason = "the comments are in the .proto files")]
 
+mod amounts;
 mod disconnect_reason;
 mod ids;
 mod refusal_kind;

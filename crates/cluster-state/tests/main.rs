@@ -14,6 +14,7 @@ mod histories;
 mod meta;
 mod origins;
 mod partitions;
+mod patterns;
 mod pieces;
 mod queues;
 mod retained;

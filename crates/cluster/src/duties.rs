@@ -7,6 +7,7 @@ mod deadlines;
 mod disk_space;
 mod leadership;
 mod meta;
+pub(crate) mod pulse;
 mod replicas;
 mod shard;
 

@@ -46,12 +46,12 @@ pub use health::symptom_name;
 pub use membership::Hold;
 pub use node::Cluster;
 pub use ops::{
-    ClusterRefusals, LeaveState, LeaveTerms, MemberStatus, Ops, RecoverError, RouteView, ScaleIn,
+    Census, ClusterRefusals, LeaveState, LeaveTerms, MemberStatus, Ops, RecoverError, RouteView, ScaleIn,
     ScaleInState, SessionDetails, ShardItems, ShardStatus, ShardUnavailable, Status, SurvivingDisk,
 };
 pub use raft::BatchDone;
-pub use routes::{ForwardDone, Routes, Unannounced};
-pub use sessions::{PreviousConnection, Sessions};
+pub use routes::{Destinations, ForwardDone, Routes, Unannounced};
+pub use sessions::{ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom};
 pub use shard::{
     Done, ForwardedRetained, NamedBody, OUTBOX_BATCH_MAX, RetainedBarrier, RetainedRead, RetainedRoom,
     Shards, command,
@@ -59,4 +59,4 @@ pub use shard::{
 pub use storage::LAYOUT;
 pub use streams::{StreamError, StreamStatus, Streams, add_record, publication_of, record_body, record_of};
 pub use ticket_keys::TicketKeys;
-pub use time::{Clock, ClusterClock, SinceBoot, SystemClock};
+pub use time::{BEAT, Clock, ClusterClock, SinceBoot, SystemClock, next_tick};

@@ -126,14 +126,9 @@ impl Membership {
                 .record_reported_address(node, Incarnation(incarnation), &address);
         }
         self.fail_calls_to_down_nodes(peers);
-        let retired = self.meta.read(|state| {
-            peers
-                .stats()
-                .into_iter()
-                .map(|stats| stats.node)
-                .filter(|node| state.is_retired(node.0))
-                .collect::<Vec<_>>()
-        });
+        let mut retired = peers.nodes();
+        self.meta
+            .read(|state| retired.retain(|node| state.is_retired(node.0)));
         for node in retired {
             self.local.links.forget(node);
             self.routes.barrier.forget(node);

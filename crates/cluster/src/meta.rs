@@ -5,5 +5,7 @@ mod machine;
 mod settings;
 
 pub(crate) use group::{META_TIMEOUT, MetaGroup};
-pub(crate) use machine::{APPLIED, Meta, index_of, read_applied, read_records, replace_records, restore};
+pub(crate) use machine::{
+    APPLIED, Meta, Tenure, index_of, read_applied, read_records, replace_records, restore,
+};
 pub(crate) use settings::Agreed;

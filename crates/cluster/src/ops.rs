@@ -3,6 +3,7 @@
 
 pub(crate) mod access;
 mod backup;
+mod census;
 mod drain;
 mod inspect;
 mod leave;
@@ -22,6 +23,7 @@ use crate::meta::MetaGroup;
 use crate::routes::Routes;
 use crate::shard::Shards;
 
+pub use census::Census;
 pub use inspect::{ClusterRefusals, RouteView, SessionDetails, ShardItems, ShardUnavailable};
 pub use leave::{LeaveState, LeaveTerms};
 pub use recover::{RecoverError, SurvivingDisk};
@@ -37,6 +39,7 @@ pub struct Ops {
     health: Arc<Health>,
     membership: Arc<Membership>,
     leadership: Arc<Leadership>,
+    censuses: census::Censuses,
 }
 
 impl Ops {
@@ -57,6 +60,7 @@ impl Ops {
             health: health.clone(),
             membership: membership.clone(),
             leadership: leadership.clone(),
+            censuses: census::Censuses::default(),
         }
     }
 }

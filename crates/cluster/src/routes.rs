@@ -1,32 +1,53 @@
-//! The routing table in the meta group: its reads, its changes, and the wait until all nodes use
-//! them.
+//! Routes: their reads, their changes, and the wait until all nodes use them. Those of filters that
+//! fit a pattern are keyed, and held by the nodes of one shard. The meta group has all others.
 
 mod announcer;
 mod barrier;
+mod destinations;
+mod discovery;
+mod fill;
 mod forward;
+mod holding;
+mod lookups;
 mod node_routes;
+mod page;
+mod pushes;
 mod shard_routes;
+mod table;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_proto::{LogIndex, ShardId};
-use tokio::time::timeout;
+use cluster_proto::{KeyedRoutesRequest, LogIndex, ShardId, call_request, keyed_routes_request};
+use cluster_state::meta::Patterns;
+use futures_util::future::join_all;
+use parking_lot::RwLock;
+use tokio::sync::Notify;
+use tokio::time::{sleep_until, timeout};
 
-use crate::base::{NodeRoute, ProposeError};
+use crate::base::ProposeError;
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
-use crate::raft::Group;
-use crate::shard::{Shard, Shards};
+use crate::shard::Shards;
+use crate::time::next_tick;
 
 pub(crate) use announcer::Announcer;
 pub(crate) use barrier::RouteBarrier;
+pub use destinations::Destinations;
+use discovery::Discovery;
 pub use forward::ForwardDone;
-pub(crate) use shard_routes::RouteComparison;
+use lookups::Lookups;
+use pushes::Pushes;
+use shard_routes::Comparison;
+use table::Table;
 
 /// Time limit for announcing a subscription. Longer than it takes to declare a silent node down.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Filters in one command or call. Even the longest ones stay below the limit for a message.
+const CHANGES_MAX: usize = 512;
+/// Pause between two comparisons of the shards' routes, and two samples for patterns.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Filters whose route to a shard is not announced yet, from the response to a `Subscribe`.
 #[derive(Clone, Debug, Default)]
@@ -46,6 +67,11 @@ pub struct Routes {
     shards: Arc<Shards>,
     pub(crate) announcer: Announcer,
     pub(crate) barrier: RouteBarrier,
+    /// One for each shard. Lock it after the meta group's state.
+    tables: Vec<RwLock<Table>>,
+    tables_cleared: Notify,
+    pushes: Arc<Pushes>,
+    lookups: Arc<Lookups>,
 }
 
 impl Routes {
@@ -56,28 +82,16 @@ impl Routes {
             shards: shards.clone(),
             announcer: Announcer::new(local.id),
             barrier: RouteBarrier::default(),
+            tables: shards.slots.iter().map(|_| RwLock::default()).collect(),
+            tables_cleared: Notify::new(),
+            pushes: Arc::default(),
+            lookups: Arc::default(),
         }
     }
 
-    /// Adds the other nodes and the shards to which a topic's messages go, each once.
-    pub fn destinations(&self, topic: &str, nodes: &mut Vec<NodeRoute>, shards: &mut Vec<ShardId>) {
-        // Check the lease before the table: once `is_growing` is false, the table contains all
-        // routes.
-        let alone = self.local.is_alone();
-        let from_replicas = alone || self.local.lease.is_growing();
-        if !alone {
-            self.meta.group.machine.destinations(topic, nodes, shards);
-        }
-        if !from_replicas {
-            return;
-        }
-        for slot in self.shards.slots.iter() {
-            let has_route = |group: Arc<Group<Shard>>| group.machine.read(|state| state.has_route_for(topic));
-            let wanted = !shards.contains(&slot.id) && slot.replica().is_some_and(has_route);
-            if wanted {
-                shards.push(slot.id);
-            }
-        }
+    /// The cluster's route patterns.
+    pub fn patterns(&self) -> Arc<Patterns> {
+        self.meta.read(|state| state.patterns().clone())
     }
 
     /// A number that changes whenever the result of `destinations` may have changed.
@@ -85,38 +99,75 @@ impl Routes {
         self.shards.context.routes_generation.load(Ordering::Acquire)
     }
 
-    /// Returns when every live node routes by the subscriptions made on this node before the call,
-    /// and by the given routes to a shard. Returns at once on a node that is alone.
+    /// Returns when every live node routes by this node's subscriptions to some filters, and by the
+    /// given routes to a shard. Returns at once on a node that is alone.
     ///
     /// # Errors
-    /// The meta group has no leader with a quorum, so the state of the routing table is unknown.
-    pub async fn announced(&self, shard: Option<Unannounced>) -> Result<(), ProposeError> {
+    /// The meta group has no leader with a quorum, so the state of the routes is unknown.
+    pub async fn announced(&self, filters: &[&str], shard: Option<Unannounced>) -> Result<(), ProposeError> {
         if self.local.is_alone() || self.local.config.faults.no_route_wait() {
             return Ok(());
         }
-        let announcing = async {
-            let mut index = self.announcer.announced().await;
-            if let Some(Unannounced {
-                shard,
-                filters,
-                version,
-            }) = shard.filter(|shard| !shard.filters.is_empty())
-            {
-                index = index.max(self.announce_shard(shard, filters, version).await?);
-            }
-            // Include routes that existed before this call: other nodes may not have applied them
-            // yet.
-            let index = index.max(self.meta.applied_index());
-            self.barrier.wait(&self.meta, &self.local.links, index).await
-        };
-        timeout(ANNOUNCE_TIMEOUT, announcing)
-            .await
-            .unwrap_or(Err(ProposeError::NoQuorum))
+        let shard = shard.unwrap_or_default();
+        within(ANNOUNCE_TIMEOUT, async {
+            let index = self.add_shard_routes(&shard).await?;
+            let index = index.max(self.announcer.announced().await);
+            let stored = shard.filters.iter().map(String::as_str);
+            self.wait_until_used(&filters.iter().copied().chain(stored).collect::<Vec<_>>(), index)
+                .await
+        })
+        .await?;
+        self.mark_announced(shard);
+        Ok(())
     }
 
-    /// Removes the routes of dead nodes from the table, until this node stops.
-    pub(crate) async fn run_removals(&self) {
-        let removals = self.meta.group.machine.run_removals();
-        self.local.lifecycle.stop.run_until_cancelled(removals).await;
+    /// Waits until all live nodes route by the changes that were sent for keyed filters, and by the
+    /// meta group's log up to an index.
+    async fn wait_until_used(
+        &self,
+        filters: &[impl AsRef<str>],
+        index: LogIndex,
+    ) -> Result<(), ProposeError> {
+        if !self.local.config.faults.no_holder_wait() {
+            self.pushed(filters).await;
+        }
+        // Include all that this node has applied: routes that existed before, the patterns, and
+        // the end of earlier holders. Without new entries, this needs no call.
+        let index = index.max(self.meta.applied_index());
+        self.barrier.wait(&self.meta, &self.local.links, index).await
     }
+
+    /// Removes the routes of dead nodes, fills the tables of keyed routes, corrects the routes to
+    /// the shards led here, and looks for patterns, until this node stops.
+    pub(crate) async fn run_upkeep(&self) {
+        let corrections = async {
+            let mut comparisons: Vec<_> = self.tables.iter().map(|_| Comparison::default()).collect();
+            let mut discovery = Discovery::default();
+            loop {
+                sleep_until(next_tick(UPKEEP_INTERVAL)).await;
+                if self.local.is_alone() || self.local.lifecycle.is_stopping() {
+                    continue;
+                }
+                self.discover(&mut discovery).await;
+                let slots = self.shards.slots.iter().zip(&mut comparisons);
+                join_all(slots.map(|(slot, comparison)| self.reconcile(slot, comparison))).await;
+            }
+        };
+        let removals = self.meta.group.machine.run_removals();
+        let all = futures_util::future::join3(removals, self.run_tables(), corrections);
+        self.local.lifecycle.stop.run_until_cancelled(all).await;
+    }
+}
+
+fn keyed_request(request: keyed_routes_request::Request) -> call_request::Body {
+    call_request::Body::KeyedRoutes(KeyedRoutesRequest {
+        request: Some(request),
+    })
+}
+
+async fn within(
+    limit: Duration,
+    wait: impl Future<Output = Result<(), ProposeError>>,
+) -> Result<(), ProposeError> {
+    timeout(limit, wait).await.unwrap_or(Err(ProposeError::NoQuorum))
 }

@@ -1,5 +1,6 @@
 //! The owners of sessions: claim, takeover and end.
 
+mod admission;
 mod connect;
 mod dead_nodes;
 mod takeover;
@@ -14,6 +15,7 @@ use crate::membership::Membership;
 use crate::meta::MetaGroup;
 use crate::shard::Shards;
 
+pub use admission::{ConnectTicket, ConnectTurn, NotAdmitted, SubscribeRoom};
 pub(crate) use dead_nodes::SESSIONS_PER_BATCH;
 pub use takeover::PreviousConnection;
 
@@ -23,6 +25,8 @@ pub struct Sessions {
     meta: Arc<MetaGroup>,
     shards: Arc<Shards>,
     membership: Arc<Membership>,
+    /// One for each shard.
+    admissions: Vec<Arc<admission::Admission>>,
 }
 
 impl Sessions {
@@ -37,11 +41,12 @@ impl Sessions {
             meta: meta.clone(),
             shards: shards.clone(),
             membership: membership.clone(),
+            admissions: admission::Admission::of_shards(shards.count(), local.config.faults),
         }
     }
 
     /// The connection that owns a client's session, according to this node's replica of its shard.
-    pub fn owner(&self, client: &str) -> Option<Owner> {
+    fn owner(&self, client: &str) -> Option<Owner> {
         self.shards
             .slot_of_client(client)?
             .replica()?

@@ -14,7 +14,9 @@ mod queues;
 mod reads;
 mod remote_queues;
 mod retained;
+mod retained_barrier;
 mod retained_pages;
+mod retained_questions;
 mod slot;
 
 use std::sync::Arc;
@@ -36,7 +38,8 @@ pub use publish_order::ForwardedRetained;
 pub use queues::OUTBOX_BATCH_MAX;
 pub(crate) use reads::{PAUSE, READ, READ_TIMEOUT, voters_in};
 pub(crate) use remote_queues::RemoteQueues;
-pub use retained_pages::{RetainedBarrier, RetainedRead, RetainedRoom};
+pub use retained_barrier::RetainedBarrier;
+pub use retained_pages::{RetainedRead, RetainedRoom};
 pub(crate) use slot::{ForwardedEntry, ShardTarget, Slot, propose_here, run_forwarded};
 
 /// All shards of the cluster.
@@ -51,6 +54,7 @@ pub struct Shards {
     pub(crate) remote_queues: RemoteQueues,
     queue_notices: queue_notices::QueueNotices,
     named_bodies: named_bodies::NamedBodies,
+    retained_questions: retained_questions::Questions,
 }
 
 impl Shards {
@@ -70,6 +74,7 @@ impl Shards {
             remote_queues: RemoteQueues::default(),
             queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),
+            retained_questions: retained_questions::Questions::default(),
         }
     }
 

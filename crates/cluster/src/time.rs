@@ -3,8 +3,11 @@
 mod clock;
 mod cluster_clock;
 pub(crate) mod record;
+mod ticks;
 
 pub use clock::{Clock, SinceBoot, SystemClock};
 pub(crate) use cluster_clock::ClockChange;
 pub use cluster_clock::ClusterClock;
 pub(crate) use record::ClockRecord;
+pub(crate) use ticks::Ticks;
+pub use ticks::{BEAT, next_tick};

@@ -553,11 +553,12 @@ async fn a_durable_subscription_routes_its_topics_to_its_shard() {
     let epoch = connect(&cluster, "durable").await.epoch;
     subscribe(&cluster, "durable", Epoch(epoch), "a/+").await;
 
-    let mut shards = Vec::new();
-    cluster.routes().destinations("a/b", &mut Vec::new(), &mut shards);
-    cluster.routes().destinations("b/b", &mut Vec::new(), &mut shards);
+    let shards = ["a/b", "b/b"].map(|topic| cluster.routes().destinations(topic).shards);
 
-    assert_eq!(shards, [cluster.shards().shard_of_client("durable")]);
+    assert_eq!(
+        shards,
+        [vec![cluster.shards().shard_of_client("durable")], vec![]]
+    );
     assert!(cluster.routes().generation() > before);
 }
 

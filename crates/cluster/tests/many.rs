@@ -51,7 +51,7 @@ async fn a_session_moves_between_nodes_with_its_queue() {
             filters: subscribed.unannounced,
             version: LogIndex(subscribed.index),
         };
-        here.routes().announced(Some(unannounced)).await.unwrap();
+        here.routes().announced(&[], Some(unannounced)).await.unwrap();
         for node in &nodes {
             assert_eq!(
                 destinations(&node.cluster, &topic).1,
@@ -90,7 +90,7 @@ async fn messages_are_forwarded_to_nodes_with_subscribers() {
     let [one, two, three] = [&nodes[0], &nodes[1], &nodes[2]];
     one.cluster.routes().want("a/+", false);
     one.cluster.routes().want("b", true);
-    one.cluster.routes().announced(None).await.unwrap();
+    one.cluster.routes().announced(&[], None).await.unwrap();
 
     for (topic, qos_0_only) in [("a/x", false), ("b", true)] {
         let (routes, shards) = destinations(&two.cluster, topic);

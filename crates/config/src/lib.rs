@@ -294,6 +294,9 @@ section! {
     }
 }
 
+/// The largest value of `storage.shards`.
+pub const SHARDS_MAX: u16 = 256;
+
 section! {
     /// Replicated state on disk.
     pub struct Storage {
@@ -302,9 +305,10 @@ section! {
         checkpoint_interval: TimeSpan = TimeSpan::from_secs(60), TimeSpan::from_secs(1) => TimeSpan::from_days(1);
         /// Growth of a shard's log after which a checkpoint is taken as well.
         checkpoint_log_bytes: ByteSize = ByteSize::from_mib(64), ByteSize::from_mib(1) => ByteSize::from_gib(64);
-        /// Raft groups that sessions and retained messages are distributed over. Fixed when the
-        /// data directory is created; the same on all nodes.
-        shards: u16 = 16, 1 => 256;
+        /// Raft groups that sessions and retained messages are distributed over, 1 to 256. Fixed
+        /// when the cluster is founded; the same on all nodes. Not set: the number in the data
+        /// directory, else that of the seeds, else 16.
+        shards: Option<u16> = None;
     }
 }
 
@@ -492,7 +496,12 @@ impl Config {
         self.limits.check_bounds("limits", &mut problems);
         self.tenants.check("tenants", self.has_rules(), &mut problems);
         self.queues.check_bounds("queues", &mut problems);
-        streams::check_all(&self.streams, self.storage.shards, &mut problems);
+        let shards = self.storage.shards.unwrap_or(SHARDS_MAX);
+        if !(1..=SHARDS_MAX).contains(&shards) {
+            let message = format!("{shards} is out of range (1 to {SHARDS_MAX})");
+            problems.push(Problem::new("storage.shards", message));
+        }
+        streams::check_all(&self.streams, shards, &mut problems);
         self.overload.check_bounds("overload", &mut problems);
         self.mqtt.check_bounds("mqtt", &mut problems);
         self.durability.check_bounds("durability", &mut problems);

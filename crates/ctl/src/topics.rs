@@ -34,7 +34,7 @@ pub(super) fn routes(ctl: &Ctl<'_>, flags: &RouteFlags) -> anyhow::Result<ExitCo
         filter: flags.filter.clone().unwrap_or_default(),
         ..TopicQuery::default()
     };
-    let head = ["FILTER", "NODES", "SHARDS", "LOCAL", "MEMBERS"];
+    let head = ["FILTER", "NODES", "SHARDS", "LOCAL", "MEMBERS", "PATTERN"];
     fetch_all(ctl, "routes", &query, flags.paging.limit)?.print(ctl, head, |one: &RouteView| {
         let node = |node: &RouteNode| cell(&node.name) + if node.qos_0_only { "(QoS 0)" } else { "" };
         let nodes: Vec<String> = one.nodes.iter().map(node).collect();
@@ -45,6 +45,7 @@ pub(super) fn routes(ctl: &Ctl<'_>, flags: &RouteFlags) -> anyhow::Result<ExitCo
             cell(&shards.join(",")),
             cell(&one.connections_here),
             cell(&one.members),
+            cell(&one.pattern),
         ]
     })
 }

@@ -303,7 +303,7 @@ impl Reloader {
     pub(crate) async fn watch(self: Arc<Self>, every: Duration) {
         let mut last = None;
         while !every.is_zero() {
-            tokio::time::sleep(every).await;
+            tokio::time::sleep_until(cluster::next_tick(every)).await;
             let files = Arc::clone(&self.state.lock().await.files);
             let looking = tokio::task::spawn_blocking(move || Stamps::of(&files));
             let Ok(now) = looking.await else { continue };

@@ -70,16 +70,14 @@ fn run_node(flags: &ConfigFlags) -> anyhow::Result<()> {
     runtime.shutdown_background();
     match result? {
         AfterStop::Exit => Ok(()),
-        AfterStop::Restart => {
-            Err(restart()).context("restarting to repair damaged files: start the node again")
-        }
+        AfterStop::Restart => Err(restart()).context("restarting the process: start the node again"),
     }
 }
 
 /// The next step of the process after its node has stopped.
 enum AfterStop {
     Exit,
-    /// The next start repairs damaged files.
+    /// The next start repairs damaged files, or has another number of shards.
     Restart,
 }
 
@@ -163,7 +161,7 @@ async fn serve(
     let (reason, next) = loop {
         tokio::select! {
             name = stop_signals.next() => break (name, AfterStop::Exit),
-            () = &mut restart => break ("none: restarting to repair damaged files", AfterStop::Restart),
+            () = &mut restart => break ("none: the node restarts itself", AfterStop::Restart),
             // The result is logged and counted by the reloader.
             _ = reload_signal.recv() => drop(reloader.reload("SIGHUP").await),
         }

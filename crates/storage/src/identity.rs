@@ -105,6 +105,21 @@ impl DataDir {
         })
     }
 
+    /// Changes the number of shards of a node that has no cluster yet, and so no shard. The change
+    /// is durable when this returns.
+    pub fn change_shards(&self, shards: u16) -> Result<Identity, StorageError> {
+        self.change(None, |identity| match identity.cluster_id {
+            Some(_) => Err(StorageError::Identity {
+                path: self.path.join("IDENTITY"),
+                detail: "the number of shards cannot change: the node belongs to a cluster".into(),
+            }),
+            None => {
+                identity.shards = shards;
+                Ok(())
+            }
+        })
+    }
+
     /// Reads a small text file of the data directory. `None`: it does not exist.
     pub fn read_text(&self, name: &str) -> Result<Option<String>, StorageError> {
         let path = self.path.join(name);

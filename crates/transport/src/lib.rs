@@ -15,6 +15,7 @@ mod endpoint;
 mod error;
 mod frame;
 mod guard;
+mod heartbeats;
 mod lane;
 mod limits;
 mod memory;

@@ -14,6 +14,9 @@ pub const CALLS_MAX: usize = 4096;
 /// Bytes of unanswered requests per peer and channel. At the limit, callers get `Busy`.
 pub const CALL_BYTES_MAX: usize = 64 << 20;
 
+/// Time for which a repeated heartbeat waits for those of other groups.
+pub(crate) const HEARTBEAT_LINGER: Duration = Duration::from_millis(5);
+
 /// Lanes of published messages per peer.
 pub const LANES: u32 = 4;
 /// A lane with more unacknowledged bytes is congested, unless only a few large messages cause it.
@@ -41,7 +44,8 @@ pub(crate) const SNAPSHOT_PART_BYTES: usize = 1 << 20;
 /// Snapshots that a node receives at the same time. Others wait, since each is held in memory.
 pub(crate) const SNAPSHOTS_MAX: usize = 2;
 
-/// Connections from peers. At the limit, others wait in the operating system's queue.
+/// Connections from peers, each of which opens up to eight. At the limit, others wait in the
+/// operating system's queue.
 pub(crate) const CONNECTIONS_MAX: usize = 1024;
 /// Concurrent TLS handshakes. At the limit, others wait in the operating system's queue.
 pub(crate) const HANDSHAKES_MAX: usize = 64;

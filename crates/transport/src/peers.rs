@@ -20,6 +20,7 @@ use crate::calls::{Calls, client};
 use crate::connection::connect;
 use crate::dial::PeerLocation;
 use crate::error::{PeerError, error_of};
+use crate::heartbeats::Heartbeats;
 use crate::lane::{ForwardDone, Lane};
 use crate::limits::{BULK_RATE_MIN, BULK_TIMEOUT_MAX, LANES, OPEN_AHEAD_INTERVAL, ROUND_TRIP_MAX};
 use crate::net::Net;
@@ -93,6 +94,7 @@ struct PeerTable {
     introduction: Introduce,
     runtime: Handle,
     nodes: RwLock<foldhash::HashMap<NodeId, Arc<Node>>>,
+    heartbeats: Heartbeats,
 }
 
 /// One other node.
@@ -138,6 +140,7 @@ impl Peers {
                 introduction,
                 runtime: Handle::current(),
                 nodes: RwLock::default(),
+                heartbeats: Heartbeats::default(),
             }),
         }
     }
@@ -357,6 +360,17 @@ impl Peers {
         let mut stats: Vec<PeerStats> = nodes.iter().map(|node| node.stats()).collect();
         stats.sort_by_key(|stats| stats.node);
         stats
+    }
+
+    /// The ids of all nodes, in ascending order.
+    pub fn nodes(&self) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = self.inner.nodes.read().keys().copied().collect();
+        nodes.sort_unstable();
+        nodes
+    }
+
+    pub(crate) fn heartbeats(&self) -> &Heartbeats {
+        &self.inner.heartbeats
     }
 
     fn node(&self, node: NodeId) -> Option<Arc<Node>> {

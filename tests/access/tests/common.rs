@@ -23,11 +23,20 @@ pub(crate) struct World {
 
 /// Writes these files and starts a broker. `FILES` in the configuration stands for their directory.
 pub(crate) fn world(files: &[(&str, &str)], config: &str) -> Result<World> {
+    start(written(files)?, config, BrokerOptions::default())
+}
+
+/// Like `world`, for a test that depends on a single process.
+pub(crate) fn world_alone(files: &[(&str, &str)], config: &str) -> Result<World> {
+    start(written(files)?, config, BrokerOptions::alone())
+}
+
+fn written(files: &[(&str, &str)]) -> Result<TempDir> {
     let folder = TempDir::with_prefix("flotilla-access-")?;
     for (name, text) in files {
         std::fs::write(folder.path().join(name), text)?;
     }
-    start(folder, config, BrokerOptions::default())
+    Ok(folder)
 }
 
 /// Starts a broker with files that already exist.
@@ -97,12 +106,22 @@ impl World {
 
     /// Value of a counter in the broker's metrics.
     pub(crate) fn counter(&self, name: &str) -> Result<u64> {
-        let metrics = self.broker.admin_get("/metrics")?;
-        let value = metrics
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        Ok(value
-            .with_context(|| format!("the metric {name} is missing:\n{metrics}"))?
-            .parse()?)
+        counter_of(&self.broker, name)
     }
+
+    /// Number of wills that the rules have denied. The leader of the session's shard counts them.
+    pub(crate) fn denied_wills(&self) -> Result<u64> {
+        let denied = |node| counter_of(node, "flotilla_access_denied_total{action=\"will\"}");
+        self.broker.nodes().map(denied).sum()
+    }
+}
+
+fn counter_of(broker: &Broker, name: &str) -> Result<u64> {
+    let metrics = broker.admin_get("/metrics")?;
+    let value = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    Ok(value
+        .with_context(|| format!("the metric {name} is missing:\n{metrics}"))?
+        .parse()?)
 }

@@ -118,11 +118,7 @@ async fn a_delayed_will_is_checked_against_current_rules() -> Result<()> {
     // Both wills were due in the same second. When one has arrived, the other would have arrived
     // too.
     ensure!(watcher.receive().await?.publication.topic().as_str() == "wills/c-2");
-    let denied = async || {
-        world
-            .counter("flotilla_access_denied_total{action=\"will\"}")
-            .is_ok_and(|count| count == 1)
-    };
+    let denied = async || world.denied_wills().is_ok_and(|count| count == 1);
     wait_for(denied, LIMIT).await?;
     watcher.expect_no_publish(MOMENT).await
 }
@@ -131,7 +127,7 @@ async fn a_delayed_will_is_checked_against_current_rules() -> Result<()> {
 async fn a_will_is_checked_with_the_clients_claims_and_address_after_a_restart() -> Result<()> {
     let config =
         "[auth]\njwt_keys = ['FILES/key']\njwt_algorithms = ['HS256']\n[access]\nrules = 'FILES/rules'\n";
-    let mut world = world(&[("key", SECRET), ("rules", "allow all #\n")], config)?;
+    let mut world = world_alone(&[("key", SECRET), ("rules", "allow all #\n")], config)?;
     let by_site = |site: u32| token(&format!(r#""sub":"anna","site":{site}"#), 3600);
     let will = |name: &str| Message::new(&format!("wills/{name}"), "gone").qos(1).retain();
     for (name, site, options) in [
@@ -148,11 +144,7 @@ async fn a_will_is_checked_with_the_clients_claims_and_address_after_a_restart()
         "deny publish wills/# claim.site=8\nallow publish wills/# address=127.0.0.0/8\nallow subscribe wills/#\n",
     )?;
     world.broker.restart()?;
-    let denied = async || {
-        world
-            .counter("flotilla_access_denied_total{action=\"will\"}")
-            .is_ok_and(|count| count == 2)
-    };
+    let denied = async || world.denied_wills().is_ok_and(|count| count == 2);
     wait_for(denied, 2 * LIMIT).await?;
     let words = ["action=\"will\"", "address=127.0.0.1"];
     ensure!(

@@ -235,7 +235,8 @@ allow publish house/# user=anna address=127.0.0.0/8
 #[tokio::test]
 async fn a_start_with_users_but_without_rules_logs_a_warning() -> Result<()> {
     let warned = |world: &World| world.broker.log().contains("there are users but no access rules");
-    ensure!(warned(&with_users()?));
+    let world = with_users()?;
+    harness::wait_for(async || warned(&world), harness::LIMIT).await?;
     ensure!(!warned(&with_acl()?));
     Ok(())
 }

@@ -284,11 +284,7 @@ async fn first_rule_applies_to_a_will_that_is_waiting() -> Result<()> {
     world.ctl("rules add 'deny all will user=anna' 'allow all #'")?;
     // A clean start ends the session, which makes the will due.
     let _anna = world.client(ANNA, ConnectOptions::v5("a")).await?;
-    let is_denied = async || {
-        world
-            .counter("flotilla_access_denied_total{action=\"will\"}")
-            .is_ok_and(|count| count == 1)
-    };
+    let is_denied = async || world.denied_wills().is_ok_and(|count| count == 1);
     wait_for(is_denied, Duration::from_secs(20)).await
 }
 

@@ -565,7 +565,7 @@ async fn a_tenants_will_is_checked_against_current_rules() -> Result<()> {
     world.reloaded().await?;
     expect(&mut reader, "wills/good", "w").await?;
     let denied = async || {
-        let denied = world.counter("flotilla_access_denied_total{action=\"will\"}");
+        let denied = world.denied_wills();
         denied.is_ok_and(|count| count == 1)
     };
     wait_for(denied, A_WHILE).await?;

@@ -9,13 +9,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Message};
 use mqtt_codec::{ConnAck, Packet, Publish, ReasonCode};
+use serde_json::Value;
 
 /// Time after which a message that must not arrive would have arrived.
 pub(crate) const MOMENT: Duration = Duration::from_millis(250);
 
 /// Environment variable with a number of nodes. The shared broker is then a cluster, and each
 /// connection goes to the next node: the standard's rules for one server must hold across all of
-/// them.
+/// them. With more than three nodes, `connected` skips the nodes with the shard of the session.
 const NODES: &str = "FLOTILLA_CONFORMANCE_NODES";
 const SHARED_CONFIG: &str = "[mqtt]\nsys_interval = \"1s\"\n";
 
@@ -54,6 +55,31 @@ fn start(nodes: usize) -> Result<Shared> {
 fn next_node(cluster: &Cluster) -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     NEXT.fetch_add(1, Ordering::Relaxed) % cluster.all().len()
+}
+
+/// The next node without a replica of a client's shard. Any node if all have one.
+fn node_without_shard(cluster: &Cluster, client: &str) -> Result<usize> {
+    static OVERVIEW: OnceLock<Value> = OnceLock::new();
+    let overview = match OVERVIEW.get() {
+        Some(overview) => overview,
+        None => {
+            let overview = serde_json::from_str(&cluster.admin_get(0, "/api/v1/overview")?)?;
+            OVERVIEW.get_or_init(|| overview)
+        }
+    };
+    let list = |value: &'static Value| value.as_array().context("a list in the overview");
+    let (shards, members) = (list(&overview["shards"])?, list(&overview["nodes"])?);
+    let shard = cluster_state::shard_of(client, u16::try_from(shards.len())?);
+    let replicas = list(&shards[usize::from(shard)]["replicas"])?;
+    let has_replica = |node: usize| {
+        let mut holders = members
+            .iter()
+            .filter(|member| replicas.contains(&member["node_id"]));
+        holders.any(|member| member["name"] == cluster.name(node))
+    };
+    let (first, nodes) = (next_node(cluster), cluster.all().len());
+    let mut in_turn = (first..first + nodes).map(|node| node % nodes);
+    Ok(in_turn.find(|node| !has_replica(*node)).unwrap_or(first))
 }
 
 /// Starts a separate broker with this configuration.
@@ -104,7 +130,11 @@ pub(crate) async fn client(word: &str) -> Result<Client> {
 
 /// Connects a client to the shared broker.
 pub(crate) async fn connected(options: ConnectOptions) -> Result<Client> {
-    Client::connect(address(), options).await
+    let address = match shared() {
+        Shared::One(broker) => broker.mqtt_addr(),
+        Shared::Many(cluster) => cluster.mqtt_addr(node_without_shard(cluster, &options.connect.client_id)?),
+    };
+    Client::connect(address, options).await
 }
 
 /// Opens a connection to the shared broker and sends nothing.

@@ -14,6 +14,7 @@ use tempfile::TempDir;
 
 use crate::LIMIT;
 use crate::certificate::Certificate;
+use crate::companions;
 use crate::process::{PAUSE, Process, program, tail};
 use crate::wait::wait_for;
 
@@ -35,6 +36,18 @@ pub struct BrokerOptions {
     pub data_dir: Option<PathBuf>,
     /// Environment variables added to the inherited ones.
     pub env: Vec<(String, String)>,
+    /// The test depends on a single process or on several shards, so `FLOTILLA_BROKER_NODES` does not apply.
+    pub alone: bool,
+}
+
+impl BrokerOptions {
+    /// The default options, for a test that never runs in a cluster.
+    pub fn alone() -> Self {
+        Self {
+            alone: true,
+            ..Self::default()
+        }
+    }
 }
 
 /// A running broker. It ends with this value, and also when the test process dies.
@@ -47,11 +60,14 @@ pub struct Broker {
     certificate: Option<Certificate>,
     listening: BTreeMap<String, SocketAddr>,
     process: Option<Process>,
+    /// The other nodes of its cluster. Usually there are none.
+    companions: Vec<Broker>,
 }
 
 impl Broker {
     /// Starts the built `flotilla` and waits until it is ready for clients.
-    pub fn start(options: BrokerOptions) -> Result<Broker> {
+    pub fn start(mut options: BrokerOptions) -> Result<Broker> {
+        let companions = companions::start(&mut options)?;
         let files = TempDir::with_prefix("flotilla-test-").context("creating a directory for the broker")?;
         let data_dir = options
             .data_dir
@@ -74,6 +90,7 @@ impl Broker {
             certificate,
             listening: BTreeMap::new(),
             process: None,
+            companions,
         };
         broker.launch()?;
         Ok(broker)
@@ -114,10 +131,16 @@ impl Broker {
 
     /// Has the broker reload users, keys and rules (SIGHUP). Does not wait for the reload.
     pub fn reload(&self) -> Result<()> {
+        self.companions.iter().try_for_each(Broker::reload)?;
         self.process
             .as_ref()
             .context("the broker is not running")?
             .signal("HUP")
+    }
+
+    /// This broker, and the other nodes of its cluster.
+    pub fn nodes(&self) -> impl Iterator<Item = &Broker> {
+        std::iter::once(self).chain(&self.companions)
     }
 
     /// Whether the process is alive.

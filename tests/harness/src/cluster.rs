@@ -23,7 +23,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(30);
 const MQTT_PORT: u16 = 1883;
 const WS_PORT: u16 = 8083;
 const ADMIN_PORT: u16 = 9100;
-const PEER_PORT: u16 = 7883;
+pub(crate) const PEER_PORT: u16 = 7883;
 /// Environment variable: a directory that receives the logs of all nodes, for looking at after a
 /// failure.
 const KEEP_LOGS: &str = "FLOTILLA_KEEP_LOGS";
@@ -33,7 +33,7 @@ const ALL_NODES: &str = "nodes.test";
 const WITH_HOSTS: &str = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
 /// Most nodes of a cluster. The last byte of an address has 4 bits for the cluster and 4 for the
 /// node.
-const NODES_MAX: usize = 14;
+pub(crate) const NODES_MAX: usize = 14;
 
 /// Options for starting a cluster. The default has three nodes and no links.
 #[derive(Clone, Debug)]
@@ -546,7 +546,7 @@ impl Drop for Cluster {
 
 /// Loopback addresses that contain the process id, so that no other process uses them. Every node
 /// can then use the default ports.
-fn own_addresses(nodes: usize) -> Vec<Ipv4Addr> {
+pub(crate) fn own_addresses(nodes: usize) -> Vec<Ipv4Addr> {
     static NEXT: AtomicU8 = AtomicU8::new(0);
     let cluster = NEXT.fetch_add(1, Ordering::Relaxed) % 16;
     let [_, _, high, low] = std::process::id().to_be_bytes();

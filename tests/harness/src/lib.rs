@@ -5,6 +5,7 @@ mod broker;
 mod certificate;
 mod client;
 mod cluster;
+mod companions;
 mod ctl;
 mod env;
 mod front;

@@ -68,7 +68,7 @@ async fn a_reload_declares_changes_reports_conflicts_and_deletes_nothing() -> Re
         config: Some(format!(
             "{NO_WATCH}{log}partitions = 2\nkey = 'topic'\n{group}keep_for = '1h'\nbytes_max = '8MiB'\ndeliveries_max = 5\n"
         )),
-        ..BrokerOptions::default()
+        ..BrokerOptions::alone()
     })?;
     let api = Api::at(broker.admin_addr());
     let page = || broker.admin_get("/metrics").unwrap_or_default();

@@ -32,7 +32,7 @@ fn json(broker: &Broker, arguments: &[&str]) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_answers_in_tables_and_json() {
-    let broker = Broker::start(BrokerOptions::default()).unwrap();
+    let broker = Broker::start(BrokerOptions::alone()).unwrap();
     let mut client = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("truck-7").persistent())
         .await
         .unwrap();

@@ -34,7 +34,7 @@ async fn refusal(address: SocketAddr, options: ConnectOptions) -> Result<ReasonC
 fn broker(config: &str) -> Result<(Broker, Api)> {
     let broker = Broker::start(BrokerOptions {
         config: Some(config.to_owned()),
-        ..BrokerOptions::default()
+        ..BrokerOptions::alone()
     })?;
     let api = Api::at(broker.admin_addr());
     Ok((broker, api))

@@ -7,6 +7,7 @@ mod ctl;
 mod dashboard;
 mod devices;
 mod drain;
+mod five_nodes;
 mod publish;
 mod refusals;
 mod reload;

@@ -17,6 +17,11 @@ fn start() -> Broker {
     Broker::start(BrokerOptions::default()).unwrap()
 }
 
+/// Starts a broker that has enough shards for several partitions.
+fn start_alone() -> Broker {
+    Broker::start(BrokerOptions::alone()).unwrap()
+}
+
 /// Standard output of a successful command. `GROUP` stands for the group's name.
 #[track_caller]
 fn ctl(broker: &Broker, line: &str) -> String {

@@ -51,6 +51,7 @@ fn everything(seed: u64) -> Result<()> {
             streams: !seed.is_multiple_of(4) && seed % 5 != 3,
             order: !seed.is_multiple_of(7),
             mistake: seed % 3 != 2,
+            patterns: !seed.is_multiple_of(5),
         },
         // A quiet cluster has faults of its own: nothing repeats a lost wake-up.
         pause: Duration::from_millis([40, 150, 150, 600, 600][random.random_range(0..5)]),
@@ -119,6 +120,18 @@ fn catches(expected: &str, options: fn(u64) -> Options, procedures: &[Procedure]
         let mut options = options(seed);
         disable(&mut options);
         follow(&options, procedures)
+    });
+}
+
+#[test]
+fn keyed_routes_that_a_power_failure_loses_are_caught() {
+    let patterns = |seed| {
+        let mut options = plain(seed);
+        options.features.patterns = true;
+        options
+    };
+    catches("has no keyed route", patterns, &[PowerLoss], |options| {
+        options.faults.holds_without_filling = true
     });
 }
 

@@ -21,7 +21,7 @@ async fn start(disk: &SimulatedDisk) -> Result<Broker> {
     let mut config = Config::default();
     config.listeners.clear();
     config.node.data_dir = PathBuf::from("/data");
-    config.storage.shards = 2;
+    config.storage.shards = Some(2);
     let files = Files::Simulated(disk.clone());
     let open = move |config, clock: Arc<dyn Clock>, observer: Arc<dyn Observer>| {
         Cluster::start(cluster::Config { files, ..config }, clock, observer)

@@ -6,7 +6,10 @@ use anyhow::{Context, Result, bail, ensure};
 use harness::{Client, ConnectOptions, Message};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use simulator::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, run};
+use simulator::{
+    Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, patterns_are_found, run,
+    subscribe_to_many,
+};
 use tokio::time::timeout;
 
 use crate::common::{START, sound};
@@ -27,6 +30,9 @@ async fn rounds(world: &World) -> Result<()> {
         let delay = Duration::from_millis(random.random_range(3..60));
         let slow = 1 + there % nodes;
         world.fault(Fault::SlowLink(there, slow, delay));
+        if slow != here {
+            world.fault(Fault::FarLink(here, slow, delay));
+        }
         let topic = format!("routes/{round}");
         let (mut publisher, _) = connect(there, ConnectOptions::v5("publisher")).await?;
         let (mut subscriber, _) = connect(here, ConnectOptions::v5("subscriber")).await?;
@@ -57,6 +63,31 @@ fn a_suback_before_the_routes_are_known_is_caught() {
         options.faults.no_route_wait = true;
         run(&options, async |world| rounds(&world).await)
     });
+}
+
+/// The same rounds on five nodes, after their filters have become keyed.
+fn keyed_rounds(seed: u64, no_holder_wait: bool) -> Result<()> {
+    let mut options = sound(seed, 4200);
+    (options.nodes, options.faults.no_holder_wait) = (5, no_holder_wait);
+    run(&options, async |world| {
+        world.settled(START).await?;
+        let (mut gateway, _) = connect(1, ConnectOptions::v5("gateway")).await?;
+        subscribe_to_many(&mut gateway, "routes/other N").await?;
+        patterns_are_found(&world, 1).await?;
+        rounds(&world).await
+    })
+}
+
+#[test]
+fn messages_for_a_keyed_filter_arrive_after_suback() {
+    for_seeds("messages_for_a_keyed_filter_arrive_after_suback", |seed| {
+        keyed_rounds(seed, false)
+    });
+}
+
+#[test]
+fn a_suback_before_the_holders_have_the_route_is_caught() {
+    is_caught("not received", |seed| keyed_rounds(seed, true));
 }
 
 /// A subscription survives the crash and restart of every other node.

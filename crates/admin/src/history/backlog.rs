@@ -2,18 +2,14 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::Arc;
 
-use cluster::StreamStatus;
-use tokio::time::timeout;
-
-use crate::node::Node;
+use cluster::Census;
+use cluster::proto::Stream;
 
 /// Groups that a sample names, and the bytes of their names. Both bound the history file.
 const GROUPS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 1024;
-/// Shorter than the interval between samples, so that a slow node does not cost the whole sample.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Unfinished messages at one time.
 #[derive(Debug, Default, PartialEq)]
@@ -25,26 +21,9 @@ pub(super) struct Backlogs {
 }
 
 impl Backlogs {
-    /// Asks all nodes, unless there is no group.
-    pub(super) async fn current(node: &Node) -> Self {
-        let Ok(operator) = node.ready() else {
-            return Self::default();
-        };
-        let streams = operator.cluster().streams();
-        if !streams.all().iter().any(|stream| stream.is_group()) {
-            return Self::of(&[]);
-        }
-        let status = timeout(STATUS_TIMEOUT, streams.status()).await;
-        status.map_or_else(|_| Self::default(), |status| Self::of(&status))
-    }
-
-    fn of(status: &[StreamStatus]) -> Self {
-        let backlog = |group: &StreamStatus| -> Option<u64> {
-            let partitions = group.partitions.iter();
-            partitions.map(|facts| Some(facts.as_ref()?.backlog)).sum()
-        };
-        let groups = status.iter().filter(|status| status.stream.is_group());
-        let mut groups: Vec<_> = groups.map(|group| (&group.stream.name, backlog(group))).collect();
+    pub(super) fn in_census(streams: &[Arc<Stream>], census: &Census) -> Self {
+        let groups = streams.iter().filter(|stream| stream.is_group());
+        let mut groups: Vec<_> = groups.map(|group| (&group.name, census.backlog(group))).collect();
         groups.sort_by_key(|(_, backlog)| Reverse(*backlog));
         let (mut largest, mut name_bytes) = (BTreeMap::new(), 0);
         for (name, backlog) in groups.iter().take(GROUPS_MAX) {
@@ -64,29 +43,49 @@ impl Backlogs {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use cluster::proto::{PartitionFacts, Stream};
+    use cluster::proto::{PartitionBacklog, ShardCounts};
 
     use super::*;
 
-    fn group(name: &str, backlogs: &[Option<u64>]) -> StreamStatus {
-        let facts = |backlog| PartitionFacts {
-            backlog,
-            ..PartitionFacts::default()
-        };
-        StreamStatus {
-            stream: Arc::new(Stream {
-                name: format!("$share/{name}/jobs"),
+    /// The name of a group, and the backlogs of its partitions. `None`: the shard did not answer.
+    type Group = (String, Vec<Option<u64>>);
+
+    fn group(name: &str, backlogs: &[Option<u64>]) -> Group {
+        (format!("$share/{name}/jobs"), backlogs.to_vec())
+    }
+
+    /// Gives each partition a shard of its own.
+    fn backlogs_of(groups: &[Group]) -> Backlogs {
+        let (mut streams, mut shards) = (Vec::new(), Vec::new());
+        for (id, (name, backlogs)) in (0..).zip(groups) {
+            let numbers = (0..backlogs.len() as u32).map(|partition| id * 10 + partition);
+            let stream = Stream {
+                id: id.into(),
+                name: name.clone(),
+                shards: numbers.collect(),
                 ..Stream::default()
-            }),
-            partitions: backlogs.iter().map(|backlog| backlog.map(facts)).collect(),
+            };
+            shards.extend(stream.shards.iter().zip(backlogs).filter_map(|(shard, backlog)| {
+                let (stream, messages) = (stream.id, (*backlog)?);
+                Some(ShardCounts {
+                    shard: *shard,
+                    backlogs: vec![PartitionBacklog { stream, messages }],
+                    ..ShardCounts::default()
+                })
+            }));
+            streams.push(Arc::new(stream));
         }
+        let census = Census {
+            at: tokio::time::Instant::now(),
+            members: Vec::new(),
+            shards,
+        };
+        Backlogs::in_census(&streams, &census)
     }
 
     #[test]
     fn partition_without_an_answer_leaves_a_gap() {
-        let backlogs = Backlogs::of(&[group("a", &[Some(1), Some(2)]), group("b", &[Some(5), None])]);
+        let backlogs = backlogs_of(&[group("a", &[Some(1), Some(2)]), group("b", &[Some(5), None])]);
         assert_eq!(backlogs.total, None);
         assert_eq!(backlogs.largest, [("$share/a/jobs".to_owned(), 3)].into());
     }
@@ -94,12 +93,12 @@ mod tests {
     #[test]
     fn only_the_largest_backlogs_with_short_names_are_listed() {
         let mut groups = Vec::from_iter((0..20).map(|size| group(&size.to_string(), &[Some(size)])));
-        let backlogs = Backlogs::of(&groups);
+        let backlogs = backlogs_of(&groups);
         assert_eq!((backlogs.total, backlogs.largest.len()), (Some(190), GROUPS_MAX));
         assert_eq!(backlogs.largest.values().min(), Some(&4));
 
         groups.splice(2.., [group(&"x".repeat(NAME_BYTES_MAX), &[Some(9)])]);
-        let backlogs = Backlogs::of(&groups);
+        let backlogs = backlogs_of(&groups);
         assert_eq!(backlogs.total, Some(10));
         assert_eq!(Vec::from_iter(backlogs.largest.keys()), ["$share/1/jobs"]);
     }

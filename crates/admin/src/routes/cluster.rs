@@ -29,6 +29,12 @@ pub(super) fn routes() -> Routes {
     responses((status = 200, body = ClusterStatus)),
 )]
 async fn members(this: ThisNode) -> Json<ClusterStatus> {
+    // The census tells the leaders of the shards that this node has no replica of.
+    if let Ok(operator) = this.ready()
+        && !operator.cluster().shards().are_all_here()
+    {
+        operator.cluster().ops().census().await;
+    }
     Json(status(&this))
 }
 

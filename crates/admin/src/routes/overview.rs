@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use api::{NodeNumbers, NodeResources, Overview, ShardView, Totals};
-use cluster::NodeId;
+use cluster::{Census, NodeId};
 use utoipa_axum::routes;
 
 use super::Routes;
@@ -19,11 +19,12 @@ pub(super) fn routes() -> Routes {
 /// Overview of the cluster: members, shards, totals, counters of each node, and alarms.
 #[utoipa::path(get, path = "/api/v1/overview", responses((status = 200, body = Overview)))]
 async fn overview(this: ThisNode) -> Reply<Overview> {
-    current(&this).await.map(Json)
+    let census = this.operator()?.cluster().ops().census().await;
+    of_census(&this, &census).map(Json)
 }
 
-/// Asks all nodes and shards for their numbers.
-pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
+/// Combines the numbers of all nodes and shards with this node's view of the cluster.
+pub(crate) fn of_census(this: &Node, census: &Census) -> Result<Overview, AdminError> {
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let members = operator.cluster().ops().status().members;
@@ -33,12 +34,10 @@ pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
     };
     let own_address = peer_address(operator.cluster().node_id());
     let mut found = Vec::new();
-    let nodes: Vec<_> = operator
-        .cluster()
-        .ops()
-        .numbers()
-        .await
-        .into_iter()
+    let nodes: Vec<_> = census
+        .members
+        .iter()
+        .cloned()
         .map(|(node, numbers)| {
             let answered = numbers.is_some();
             let numbers = numbers.unwrap_or_default();
@@ -70,7 +69,6 @@ pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
             }
         })
         .collect();
-    let (totals, counted) = operator.cluster().ops().totals_of_all().await;
     let status = operator.cluster().ops().status();
     let (node, cluster, shards) = (
         super::node::view(this),
@@ -85,8 +83,8 @@ pub(crate) async fn current(this: &Node) -> Result<Overview, AdminError> {
         alarms: alarms::of(&node, &cluster, &shards, &nodes, found),
         node,
         cluster,
-        covers: this.covers(&operator, counted),
-        totals: totals_view(totals, &nodes),
+        covers: this.covers(&operator, census.shards.len()),
+        totals: totals_view(census.totals(), &nodes),
         nodes,
         shards,
     })

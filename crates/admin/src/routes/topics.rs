@@ -90,9 +90,12 @@ async fn subscriptions(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply
 async fn route_table(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<Page<RouteView>> {
     let operator = this.operator()?;
     let (names, limit) = (MemberNames::of(&operator), limit_of(query.limit));
-    let wanted = |filter: &str| filter.contains(&query.filter);
     let cluster = operator.cluster();
-    let table = cluster.ops().route_table(&query.after, limit + 1, wanted).await;
+    let (table, silent) = cluster
+        .ops()
+        .route_table(&query.after, limit + 1, &query.filter)
+        .await;
+    let patterns = cluster.routes().patterns();
     let node_view = |node: &cluster::NodeRoute| RouteNode {
         name: names.get(node.node),
         node_id: node.node.to_string(),
@@ -100,6 +103,7 @@ async fn route_table(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<P
     };
     let more = table.len() > limit;
     let routes = table.into_iter().take(limit).map(|(filter, route)| RouteView {
+        pattern: patterns.of_filter(&filter).map(ToString::to_string),
         filter,
         nodes: route.nodes.iter().map(node_view).collect(),
         shards: route.shards.into_iter().map(u32::from).collect(),
@@ -108,11 +112,14 @@ async fn route_table(this: ThisNode, Query(query): Query<TopicQuery>) -> Reply<P
     });
     let items: Vec<RouteView> = routes.collect();
     let next = items.last().filter(|_| more).map(|last| last.filter.clone());
+    let notes = silent.into_iter().map(|shard| {
+        format!("The nodes of shard {shard} did not respond: some routes that fit a pattern are missing.")
+    });
     Ok(Json(Page {
         items,
         covers: this.covers_all(&operator),
         next,
-        notes: Vec::new(),
+        notes: notes.collect(),
     }))
 }
 

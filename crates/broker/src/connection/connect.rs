@@ -1,6 +1,7 @@
 //! Accepting a client: from the first byte of its connection to the CONNACK.
 
 mod claim;
+mod waiting;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,6 +18,7 @@ use mqtt_session::{Handshake, ProtocolError, Session};
 use mqtt_topic::TopicName;
 use smallvec::SmallVec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::Instant;
 use tracing::{debug, info};
 
 use crate::auth::client_access::{ClientAccess, Denied};
@@ -24,7 +26,8 @@ use crate::auth::{Admission, Login, Secret, Step, bans};
 use crate::limits::connection_slots::{ConnectionSlot, QuotaScope};
 use crate::limits::refusal::Rejected;
 use crate::limits::tenants::Tenant;
-use crate::net::{Origin, Stream, handshakes};
+use crate::net::handshakes::{self, HandshakeSlot};
+use crate::net::{Origin, Stream};
 use crate::node::{Node, ReloadableSettings};
 use crate::observe::cause::{Cause, HAS_LEFT, SLOW_LOGIN};
 use crate::observe::refusals::Refused;
@@ -38,6 +41,7 @@ use super::ending::close;
 /// Maximum size of a persistent session's will while memory is short.
 const WILL_BYTES_WHILE_SHORT: usize = 1024;
 const SHORT_OF_MEMORY: &str = "this node is short of memory";
+const NO_SHARD: &str = "the session's shard is not available";
 
 /// An accepted connection, with its CONNACK waiting to be written.
 pub(crate) struct Accepted<S> {
@@ -83,6 +87,17 @@ pub(crate) async fn accept<S: Stream>(
     origin: Origin,
     within: Duration,
 ) -> Option<Box<Accepted<S>>> {
+    accept_in_slot(node, stream, origin, within, None).await
+}
+
+/// Like `accept`, for a connection that holds one of its listener's slots for handshakes.
+pub(crate) async fn accept_in_slot<S: Stream>(
+    node: &Arc<Node>,
+    stream: S,
+    origin: Origin,
+    within: Duration,
+    slot: Option<&mut HandshakeSlot>,
+) -> Option<Box<Accepted<S>>> {
     let mut arrival = PendingConnection::new(node, stream, origin);
     let checked = match tokio::time::timeout(within, arrival.check_connect()).await {
         Err(_) => Err(Refusal::Silent(
@@ -96,7 +111,13 @@ pub(crate) async fn accept<S: Stream>(
     };
     // The timeout ends here: claiming the client id must not be cancelled half-way.
     let result = match checked {
-        Ok(connect) => arrival.claim(*connect).await,
+        Ok(connect) => {
+            let claiming = std::pin::pin!(arrival.claim(*connect));
+            match slot {
+                Some(slot) => slot.await_cluster(claiming).await,
+                None => claiming.await,
+            }
+        }
         Err(refusal) => Err(refusal),
     };
     match result {
@@ -132,6 +153,15 @@ impl Refusal {
     fn new(why: Rejected, version: ProtocolVersion, reason_code: ReasonCode, detail: &'static str) -> Self {
         Self::Answer(why, version, ProtocolError::new(reason_code, detail))
     }
+
+    fn unavailable(version: ProtocolVersion, detail: &'static str) -> Self {
+        Self::new(
+            Rejected::Unavailable,
+            version,
+            ReasonCode::ServerUnavailable,
+            detail,
+        )
+    }
 }
 
 /// A CONNECT that passed all checks, before its client id is claimed.
@@ -158,6 +188,8 @@ struct PendingConnection<'a, S> {
     /// The configured limits when the connection was opened.
     live: Arc<ReloadableSettings>,
     stream: Option<S>,
+    /// The end of the handshakes before MQTT.
+    opened: Instant,
     origin: Origin,
     decoder: Decoder,
     input: Bytes,
@@ -183,6 +215,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             node,
             live,
             stream: Some(stream),
+            opened: Instant::now(),
             origin,
             decoder,
             input: Bytes::new(),
@@ -217,7 +250,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         );
         let will_topic = connect.will.as_ref().map(|will| will.publication.topic().clone());
         if let Some(will) = &mut connect.will {
-            self.check_will(will, &handshake, &access)?;
+            Box::pin(self.check_will(will, &handshake, &access)).await?;
         }
         let slots = self.take_slots(&access, &client, handshake.version)?;
         Ok(Box::new(CheckedConnect {
@@ -366,7 +399,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     }
 
     /// Checks the will against rules and limits, and puts it into the tenant's topic space.
-    fn check_will(
+    async fn check_will(
         &self,
         will: &mut Will,
         handshake: &Handshake,
@@ -388,10 +421,15 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             will.publication =
                 entered.map_err(|error| Refusal::Answer(self.why(&error, Rejected::Will), version, error))?;
         }
-        if will.retain
-            && let Err(limited) = self
-                .node
-                .may_retain(&will.publication, &access.owner(&self.live.limits))
+        let owner = will.retain.then(|| access.owner(&self.live.limits));
+        if let Some(owner) = &owner {
+            let (room, cluster) = (&self.node.quotas.retained, &self.node.cluster);
+            let is_short = self.node.overload.refuses_persistence();
+            let unknown = room.unknown(cluster, &self.live.limits, &[&will.publication], owner, is_short);
+            room.count(cluster, &unknown).await;
+        }
+        if let Some(owner) = &owner
+            && let Err(limited) = self.node.may_retain(&will.publication, owner)
         {
             self.node.metrics.limited(limited);
             return Err(Refusal::new(

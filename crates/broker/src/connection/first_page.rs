@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use bytestring::ByteString;
 use cluster::{ProposeError, RetainedRoom, Unannounced};
 use tracing::debug;
 
@@ -21,13 +22,14 @@ pub(super) type AnnounceResult = Result<(Vec<Part>, Vec<(usize, ProposeError)>),
 /// message is missed.
 pub(super) async fn announce(
     reader: Reader,
-    unannounced: Option<Unannounced>,
+    (filters, unannounced): (Vec<ByteString>, Option<Unannounced>),
     cursors: Vec<(usize, Cursor)>,
     room: RetainedRoom,
 ) -> AnnounceResult {
     let cluster = &reader.node.cluster;
     if unannounced.is_some() || !cluster.is_alone() {
-        let announced = cluster.routes().announced(unannounced).await;
+        let filters: Vec<&str> = filters.iter().map(|filter| &**filter).collect();
+        let announced = cluster.routes().announced(&filters, unannounced).await;
         if !cluster.is_alone() {
             reader.node.metrics.announced(announced.is_ok());
         }

@@ -8,6 +8,7 @@ mod connect;
 mod deliver;
 mod ending;
 mod first_page;
+mod first_subscribes;
 mod live_order;
 mod publish;
 mod read;
@@ -58,11 +59,11 @@ use crate::routing::publisher::Publisher;
 use crate::routing::registry::ConnectionInfo;
 
 use attachment::Attachment;
-pub(crate) use connect::{Accepted, accept};
+pub(crate) use connect::{Accepted, accept, accept_in_slot};
 use ending::End;
 use first_page::AnnounceResult;
 use live_order::LiveOrder;
-use publish::{HeldPublish, PartialAck, RetainedRun};
+use publish::{HeldPublish, PartialAck, RetainedRun, RouteLookup};
 use refused_messages::Repeats;
 use retained::Cursors;
 use retained_page::Part;
@@ -116,6 +117,8 @@ enum Answer {
     Forgotten(Unsubscribe, Vec<ReasonCode>),
     /// Earlier publishes are complete: handle the action that waited for them.
     CaughtUp(Box<Action>),
+    /// Other nodes have counted what the quotas of a retained message depend on.
+    Counted(Box<publish::HeldPublish>),
 }
 
 struct Connection<S> {
@@ -136,10 +139,13 @@ struct Connection<S> {
     events: Vec<Event>,
     actions: Vec<Action>,
     operation: Option<Operation>,
+    /// Held while a new connection has an operation.
+    subscribe_room: Option<cluster::SubscribeRoom>,
     /// Publishes that wait for earlier messages, in order.
     held: VecDeque<HeldPublish>,
     /// Retained messages that are being published.
     run: Option<RetainedRun>,
+    lookup: Option<Box<RouteLookup>>,
     /// Dropped when no publish waits any more, which wakes a waiting SUBSCRIBE.
     caught_up: Option<oneshot::Sender<()>>,
     /// Number of the client's last released QoS 2 message in the shard's outbox; 0: none.
@@ -311,8 +317,10 @@ impl<S: Stream> Connection<S> {
             events: Vec::new(),
             actions: Vec::new(),
             operation: None,
+            subscribe_room: None,
             held: VecDeque::new(),
             run: None,
+            lookup: None,
             caught_up: None,
             released: Arc::default(),
             releases_under_way: 0,
@@ -367,6 +375,7 @@ impl<S: Stream> Connection<S> {
             self.report_repeats();
         }
         let result = self.turns(cx, now);
+        self.count_first_subscribes(now);
         self.count();
         let in_flight = u32::try_from(self.session.in_flight()).unwrap_or(u32::MAX);
         self.facts.in_flight.store(in_flight, Relaxed);
@@ -470,6 +479,7 @@ impl<S: Stream> Connection<S> {
             Answer::Queued(entering, parts) => self.finish_subscribe(entering, parts, now),
             Answer::Unsubscribe(packet, result) => self.finish_unsubscribe(packet, result)?,
             Answer::Forgotten(packet, codes) => self.forget_next(packet, codes),
+            Answer::Counted(publish) => self.admit_publish(*publish)?,
             Answer::CaughtUp(action) => self.act(*action, now)?,
         }
         Ok(true)

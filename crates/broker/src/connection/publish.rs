@@ -20,16 +20,18 @@ use crate::limits::refusal::{Limited, SHORT_OF_DISK};
 use crate::limits::retained_quota::Owner;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::distribute::{self, PublishedMessage, RoutingResult};
+use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::mailbox::{Event, LiveMessage, Mailbox};
 use crate::routing::message::{expires_at, to_owned, to_stored};
 use crate::routing::proposal::AckTracker;
 use crate::routing::publisher::{Outgoing, Routed};
 use crate::routing::retained_order::{self, RetainedPublish};
+use crate::routing::router::Route;
 
 use super::refused_messages::Failure;
-use super::{Connection, End, Stream};
+use super::{Answer, Connection, End, Stream};
 
-/// A PUBLISH that waits for earlier messages of the same client.
+/// A PUBLISH that waits for earlier messages of the same client, or for its route.
 pub(super) struct HeldPublish {
     message: LiveMessage,
     packet_id: Option<PacketId>,
@@ -37,10 +39,31 @@ pub(super) struct HeldPublish {
     owner: Option<Owner>,
 }
 
+/// The packet id, QoS, size and topic of a message.
+type Summary = (Option<PacketId>, QoS, usize, TopicName);
+
+impl HeldPublish {
+    fn summary(&self) -> Summary {
+        let LiveMessage { publication, qos, .. } = &self.message;
+        (
+            self.packet_id,
+            *qos,
+            publication.size(),
+            publication.topic().clone(),
+        )
+    }
+}
+
 /// Retained messages that are being published. Without messages, it only waits for the outbox.
 pub(super) struct RetainedRun {
-    messages: Vec<(Option<PacketId>, QoS, usize, TopicName)>,
+    messages: Vec<Summary>,
     published: Pin<Box<dyn Future<Output = Vec<RoutingResult>> + Send>>,
+}
+
+/// A look-up of routes on other nodes, for the first held messages.
+pub(super) struct RouteLookup {
+    messages: usize,
+    routes: Pin<Box<dyn Future<Output = LookedUp> + Send>>,
 }
 
 /// A publish that waits for several destinations.
@@ -83,6 +106,34 @@ impl<S: Stream> Connection<S> {
             retain,
         };
         let owner = retain.then(|| self.access.owner(&self.node.live().limits));
+        let unknown = owner
+            .as_ref()
+            .map(|owner| self.node.unknown_retained(&[&message.publication], owner));
+        let publish = HeldPublish {
+            message,
+            packet_id,
+            owner,
+        };
+        let Some(unknown) = unknown.filter(|unknown| !unknown.is_empty()) else {
+            return self.admit_publish(publish);
+        };
+        let node = Arc::clone(&self.node);
+        self.operation = Some(Box::pin(async move {
+            node.quotas.retained.count(&node.cluster, &unknown).await;
+            Answer::Counted(Box::new(publish))
+        }));
+        Ok(())
+    }
+
+    /// Checks that there is room for a message, and stores or routes it.
+    #[inline]
+    pub(super) fn admit_publish(&mut self, publish: HeldPublish) -> Result<(), End> {
+        let HeldPublish {
+            message,
+            packet_id,
+            owner,
+        } = publish;
+        let (qos, retain) = (message.qos, message.retain);
         if let Err(limited) = self.node.may_store(&message, owner.as_ref()) {
             return self.refuse_to_store(&message, packet_id, limited);
         }
@@ -90,16 +141,24 @@ impl<S: Stream> Connection<S> {
             self.keep(self.stored(&message, owner.as_ref()), packet_id);
             return Ok(());
         }
-        if retain || self.is_publishing() || qos == QoS::AtMostOnce && self.has_released() {
-            self.held.push_back(HeldPublish {
+        let waits = retain || self.is_publishing() || qos == QoS::AtMostOnce && self.has_released();
+        match (!waits)
+            .then(|| self.known_route(message.publication.topic()))
+            .flatten()
+        {
+            Some(route) => self.route(message, route, packet_id),
+            None => self.held.push_back(HeldPublish {
                 message,
                 packet_id,
                 owner,
-            });
-            return Ok(());
+            }),
         }
-        self.route(message, packet_id);
         Ok(())
+    }
+
+    /// The route of a topic, unless other nodes have to be asked for it.
+    fn known_route(&mut self, topic: &TopicName) -> Option<Arc<Route>> {
+        Some(self.publisher.route(&self.node.dispatcher, topic)).filter(|route| !route.is_partial)
     }
 
     /// Whether QoS 2 messages of the client may still be in the outbox.
@@ -112,7 +171,7 @@ impl<S: Stream> Connection<S> {
         self.run.is_some() || !self.held.is_empty()
     }
 
-    /// Whether a SUBSCRIBE has to wait for retained messages before it.
+    /// Whether a SUBSCRIBE has to wait for messages before it.
     pub(super) fn has_unpublished(&self) -> bool {
         let run = self.run.as_ref();
         !self.held.is_empty() || run.is_some_and(|run| !run.messages.is_empty())
@@ -137,8 +196,16 @@ impl<S: Stream> Connection<S> {
                 any = true;
                 let run = self.run.take().map(|run| run.messages).unwrap_or_default();
                 for (message, result) in run.into_iter().zip(results) {
-                    self.retained_published(message, result)?;
+                    self.published(message, result)?;
                 }
+            }
+            if let Some(lookup) = &mut self.lookup {
+                let Poll::Ready(routes) = lookup.routes.as_mut().poll(cx) else {
+                    return Ok(any);
+                };
+                any = true;
+                let messages = self.lookup.take().map_or(0, |lookup| lookup.messages);
+                self.route_looked_up(messages, &routes)?;
             }
             let Some(first) = self.held.front() else {
                 // Wakes a SUBSCRIBE that waits.
@@ -168,28 +235,53 @@ impl<S: Stream> Connection<S> {
                 self.flush_publishes();
                 let released = self.released.swap(0, Ordering::AcqRel);
                 self.publish_run(run, released);
-            } else if let Some(HeldPublish {
-                message, packet_id, ..
-            }) = self.held.pop_front()
-            {
-                self.route(message, packet_id);
+            } else {
+                self.route_first();
             }
         }
+    }
+
+    /// Routes the first held message. If its route is not known here, begins a look-up for all
+    /// messages that wait for nothing else.
+    fn route_first(&mut self) {
+        let Some(first) = self.held.pop_front() else {
+            return;
+        };
+        if let Some(route) = self.known_route(first.message.publication.topic()) {
+            return self.route(first.message, route, first.packet_id);
+        }
+        let is_free = |held: &&HeldPublish| {
+            held.owner.is_none() && !(held.message.qos == QoS::AtMostOnce && self.has_released())
+        };
+        let run = [&first].into_iter().chain(self.held.iter().take_while(is_free));
+        let topics: Vec<_> = run.map(|held| held.message.publication.topic().clone()).collect();
+        self.held.push_front(first);
+        let dispatcher = Arc::clone(&self.node.dispatcher);
+        self.lookup = Some(Box::new(RouteLookup {
+            messages: topics.len(),
+            routes: Box::pin(async move { look_up(&dispatcher, topics).await }),
+        }));
+    }
+
+    /// Routes the first held messages. One without a route is refused.
+    fn route_looked_up(&mut self, messages: usize, routes: &LookedUp) -> Result<(), End> {
+        for _ in 0..messages {
+            let Some(held) = self.held.pop_front() else { break };
+            match routes.get(held.message.publication.topic()) {
+                Some(route) => self.route(held.message, route, held.packet_id),
+                None => self.published(
+                    held.summary(),
+                    RoutingResult::failed(ReasonCode::UnspecifiedError),
+                )?,
+            }
+        }
+        Ok(())
     }
 
     /// Publishes retained messages once the outbox has sent the client's messages up to `behind`.
     fn publish_run(&mut self, run: Vec<HeldPublish>, behind: u64) {
         let client: Arc<str> = (&*self.attachment.client).into();
-        let of = |held: &HeldPublish| {
-            let LiveMessage { publication, qos, .. } = &held.message;
-            (
-                held.packet_id,
-                *qos,
-                publication.size(),
-                publication.topic().clone(),
-            )
-        };
-        let messages = run.iter().map(of).collect();
+        let messages = run.iter().map(HeldPublish::summary).collect();
         self.has_earlier |= behind > 0 || run.iter().any(|held| held.message.qos > QoS::AtMostOnce);
         let follows = self.has_earlier || self.publisher.follows_earlier();
         let retained = run.into_iter().map(|held| RetainedPublish {
@@ -219,10 +311,10 @@ impl<S: Stream> Connection<S> {
         });
     }
 
-    /// Acknowledges a retained message after its destinations have answered.
-    fn retained_published(
+    /// Acknowledges or refuses a message whose result is known.
+    fn published(
         &mut self,
-        (packet_id, qos, size, topic): (Option<PacketId>, QoS, usize, TopicName),
+        (packet_id, qos, size, topic): Summary,
         result: RoutingResult,
     ) -> Result<(), End> {
         let is_v5 = self.session.version() == ProtocolVersion::V5;
@@ -310,7 +402,7 @@ impl<S: Stream> Connection<S> {
         });
     }
 
-    fn route(&mut self, message: LiveMessage, packet_id: Option<PacketId>) {
+    fn route(&mut self, message: LiveMessage, route: Arc<Route>, packet_id: Option<PacketId>) {
         let ticket = packet_id.unwrap_or_else(|| PacketId::new(1).expect("one is not zero"));
         let size = message.publication.size();
         if std::mem::replace(&mut self.has_earlier, message.qos > QoS::AtMostOnce) && !self.has_earlier {
@@ -324,7 +416,7 @@ impl<S: Stream> Connection<S> {
             matched,
         } = self
             .publisher
-            .publish(&self.node.dispatcher, message, ticket, None);
+            .publish(&self.node.dispatcher, (message, route), ticket, None);
         if !matched {
             self.node.metrics.no_subscribers.increment(1);
         }

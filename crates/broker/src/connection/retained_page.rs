@@ -105,7 +105,7 @@ impl Reader {
         }
     }
 
-    pub(super) fn shards(&self) -> &Shards {
+    pub(super) fn shards(&self) -> &Arc<Shards> {
         self.node.cluster.shards()
     }
 

@@ -279,7 +279,12 @@ impl<S: Stream> Connection<S> {
         let cursors = entering.wanted();
         let cursors = cursors.map(|(place, wanted)| (place, self.cursor(wanted.clone(), None)));
         let (reader, room) = (Reader::new(&self.attachment), self.page_room(false));
-        let announcing = announce(reader, unannounced, cursors.collect(), room);
+        let entered = entering
+            .entries
+            .iter()
+            .filter_map(|entry| entry.subscription.as_ref());
+        let filters = entered.map(|subscription| subscription.name.clone()).collect();
+        let announcing = announce(reader, (filters, unannounced), cursors.collect(), room);
         let mut announcing = async {
             let told = announcing.await?;
             join(joinings).await.map(|()| told)

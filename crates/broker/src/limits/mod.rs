@@ -13,3 +13,4 @@ pub(crate) mod refusal;
 pub(crate) mod retained_quota;
 pub(crate) mod session_quota;
 pub(crate) mod tenants;
+mod usage;

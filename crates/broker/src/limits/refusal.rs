@@ -43,6 +43,8 @@ pub(crate) enum Rejected {
     Disk,
     /// The address, the user or the client id is banned.
     Banned,
+    /// More CONNECTs wait for the session's shard than it commits within a few seconds.
+    Busy,
 }
 
 impl Rejected {
@@ -51,7 +53,7 @@ impl Rejected {
     }
 
     /// Values of the label `reason`, in the order of the variants.
-    pub(crate) const WORDS: [&'static str; 23] = [
+    pub(crate) const WORDS: [&'static str; 24] = [
         "timeout",
         "closed",
         "handshakes",
@@ -75,6 +77,7 @@ impl Rejected {
         "sessions_per_tenant",
         "disk",
         "banned",
+        "busy",
     ];
 }
 

@@ -1,15 +1,13 @@
 //! Limits on retained messages. Every replica of a shard holds the shard's retained messages in
 //! memory until they are replaced or removed.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-
-use cluster::{Cluster, Totals, proto};
+use cluster::Cluster;
+use cluster::proto::{Amount, Measure};
 use config::Limits;
-use foldhash::HashMap;
 use mqtt_codec::Publication;
-use parking_lot::Mutex;
 
 use crate::limits::refusal::Limited;
+use crate::limits::usage::{FRESH, Quota, Usage};
 
 /// User or tenant that a retained message is counted for, with its limits.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,32 +30,63 @@ impl Owner {
         bytes_max: 0,
         limit: Limited::Retained,
     };
+
+    fn quota(&self) -> Option<Quota> {
+        let (count, bytes) = (self.messages_max, self.bytes_max);
+        (count > 0 || bytes > 0).then(|| Quota {
+            measure: Measure::retained(&self.name, ""),
+            max: Amount { count, bytes },
+        })
+    }
 }
 
-/// Number and size of retained messages.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-struct RetainedUsage {
-    messages: u64,
-    bytes: u64,
-}
-
-/// Retained messages in the whole cluster: the totals of the last update, plus the messages that
-/// this node has admitted since.
+/// Retained messages in the whole cluster.
 #[derive(Default, Debug)]
 pub(crate) struct RetainedQuota {
-    messages: AtomicU64,
-    bytes: AtomicU64,
-    /// The same for each owner that has retained a message since the last update.
-    owners: Mutex<HashMap<String, RetainedUsage>>,
+    usage: Usage,
 }
 
 impl RetainedQuota {
-    /// Updates the totals and resets the counts of owners.
-    pub(crate) fn update(&self, cluster: &Cluster, totals: &Totals) {
-        let all = extrapolate(cluster, (totals.retained_messages, totals.retained_bytes));
-        self.messages.store(all.messages, Relaxed);
-        self.bytes.store(all.bytes, Relaxed);
-        self.owners.lock().clear();
+    /// What other nodes have to `count` before `admits` and `replaces` can decide on these
+    /// messages. Empty far below the limits, unless `only_replaces`: no message may be added.
+    pub(crate) fn unknown(
+        &self,
+        cluster: &Cluster,
+        limits: &Limits,
+        publications: &[&Publication],
+        owner: &Owner,
+        only_replaces: bool,
+    ) -> Vec<Measure> {
+        let stored = || publications.iter().filter(|one| one.payload_len() > 0);
+        let more = stored().fold(Amount::default(), |sum, one| sum + amount_of(one));
+        let mut unknown = Vec::new();
+        if more.count == 0 {
+            return unknown;
+        }
+        let replaced_of = |owner: &str, unknown: &mut Vec<Measure>| {
+            let topics = stored().map(|one| Measure::retained(owner, one.topic().as_str()));
+            unknown.extend(topics.filter(|topic| cluster.shards().amount_here(topic).is_none()));
+        };
+        if only_replaces {
+            replaced_of("", &mut unknown);
+        }
+        for quota in [quota_of_all(limits)].into_iter().chain(owner.quota()) {
+            if self.usage.has_spare(cluster, &quota, more) {
+                continue;
+            }
+            if !self.usage.refresh(cluster, &quota.measure, FRESH) {
+                unknown.push(quota.measure.clone());
+            }
+            replaced_of(&quota.measure.owner, &mut unknown);
+        }
+        unknown
+    }
+
+    /// Counts what `unknown` has returned.
+    pub(crate) async fn count(&self, cluster: &Cluster, unknown: &[Measure]) {
+        if !unknown.is_empty() {
+            self.usage.count(cluster, unknown).await;
+        }
     }
 
     /// Checks whether a message may be retained; otherwise returns the limit that it exceeds. A
@@ -70,79 +99,64 @@ impl RetainedQuota {
         publication: &Publication,
         owner: &Owner,
     ) -> Result<(), Limited> {
-        if !self.admits_of_owner(cluster, publication, owner) {
-            return Err(owner.limit);
+        let charge = |quota| (quota, self.growth(cluster, quota, publication));
+        let of_all = quota_of_all(limits);
+        match &owner.quota() {
+            None => self
+                .usage
+                .admit(&[charge(&of_all)])
+                .map_err(|_| Limited::Retained),
+            Some(own) => {
+                let admitted = self.usage.admit(&[charge(own), charge(&of_all)]);
+                admitted.map_err(|position| [owner.limit, Limited::Retained][position])
+            }
         }
-        match self.admits_of_all(cluster, limits, publication) {
-            true => Ok(()),
-            false => Err(Limited::Retained),
-        }
-    }
-
-    fn admits_of_owner(&self, cluster: &Cluster, publication: &Publication, owner: &Owner) -> bool {
-        if owner.messages_max == 0 && owner.bytes_max == 0 {
-            return true;
-        }
-        let mut replaced = None;
-        cluster
-            .shards()
-            .retained_local(publication.topic().as_str(), 1, &mut |known| {
-                replaced = (known.owner == owner.name).then(|| counted_size(known));
-            });
-        let size = (publication.size() - size_of::<Publication>()) as u64;
-        let mut owners = self.owners.lock();
-        let usage = owners.entry(owner.name.clone());
-        let usage =
-            usage.or_insert_with(|| extrapolate(cluster, cluster.shards().local_retained(&owner.name)));
-        let after = RetainedUsage {
-            messages: usage.messages + u64::from(replaced.is_none()),
-            bytes: (usage.bytes + size).saturating_sub(replaced.unwrap_or_default()),
-        };
-        let fits = |now: u64, max: u64| max == 0 || now <= max;
-        let has_room = fits(after.messages, owner.messages_max) && fits(after.bytes, owner.bytes_max);
-        let is_admitted = has_room || replaced.is_some_and(|replaced| size <= replaced);
-        if is_admitted {
-            *usage = after;
-        }
-        is_admitted
-    }
-
-    fn admits_of_all(&self, cluster: &Cluster, limits: &Limits, publication: &Publication) -> bool {
-        let size = publication.size() as u64;
-        let is_below = |now: u64, more: u64, max: u64| max == 0 || now + more <= max;
-        let has_room = is_below(
-            self.messages.load(Relaxed),
-            1,
-            limits.retained_messages_max.into(),
-        ) && is_below(self.bytes.load(Relaxed), size, limits.retained_bytes_max.get());
-        if has_room {
-            self.messages.fetch_add(1, Relaxed);
-            self.bytes.fetch_add(size, Relaxed);
-            return true;
-        }
-        self.replaces(cluster, publication)
     }
 
     /// Whether the message replaces one of at least the same size.
     pub(crate) fn replaces(&self, cluster: &Cluster, publication: &Publication) -> bool {
-        let (topic, size) = (publication.topic().as_str(), publication.size() as u64);
-        let mut replaces = false;
-        cluster.shards().retained_local(topic, 1, &mut |known| {
-            replaces = counted_size(known) + size_of::<Publication>() as u64 >= size;
-        });
-        replaces
+        self.excess(cluster, "", publication) == Amount::default()
+    }
+
+    /// The amount by which a message raises the usage of a quota. Far below the limit, every
+    /// message counts as a new one.
+    fn growth(&self, cluster: &Cluster, quota: &Quota, publication: &Publication) -> Amount {
+        let whole = amount_of(publication);
+        if self.usage.has_spare(cluster, quota, whole) {
+            return whole;
+        }
+        self.usage.refresh(cluster, &quota.measure, FRESH);
+        self.excess(cluster, &quota.measure.owner, publication)
+    }
+
+    /// The amount by which a message exceeds the owner's message that it replaces.
+    fn excess(&self, cluster: &Cluster, owner: &str, publication: &Publication) -> Amount {
+        let topic = Measure::retained(owner, publication.topic().as_str());
+        let replaced = cluster.shards().amount_here(&topic);
+        let replaced = replaced.unwrap_or_else(|| self.usage.counted(&topic));
+        let whole = amount_of(publication);
+        Amount {
+            count: whole.count.saturating_sub(replaced.count),
+            bytes: whole.bytes.saturating_sub(replaced.bytes),
+        }
     }
 }
 
-/// Size of a stored message as counted for the limits.
-fn counted_size(known: &proto::Publication) -> u64 {
-    (known.topic.len() + known.properties.len() + known.payload.len()) as u64
+fn quota_of_all(limits: &Limits) -> Quota {
+    Quota {
+        measure: Measure::retained("", ""),
+        max: Amount {
+            count: limits.retained_messages_max.into(),
+            bytes: limits.retained_bytes_max.get(),
+        },
+    }
 }
 
-fn extrapolate(cluster: &Cluster, (messages, bytes): (u64, u64)) -> RetainedUsage {
-    RetainedUsage {
-        messages: cluster.shards().extrapolate(messages),
-        bytes: cluster.shards().extrapolate(bytes),
+/// A message as the shards count it: its topic, properties and payload.
+fn amount_of(publication: &Publication) -> Amount {
+    Amount {
+        count: 1,
+        bytes: (publication.size() - size_of::<Publication>()) as u64,
     }
 }
 
@@ -155,8 +169,9 @@ mod tests {
     use crate::testing::node;
 
     #[tokio::test]
-    async fn admitted_messages_count_until_the_next_update() {
+    async fn admitted_messages_count_until_the_next_count() {
         let (_files, node) = node().await;
+        tokio::time::pause();
         let topic = TopicName::parse("t".into()).unwrap();
         let publication = Publication::new(topic, Bytes::from_static(b"x"));
         let (by_count, by_bytes) = (
@@ -165,20 +180,24 @@ mod tests {
                 ..Limits::default()
             },
             Limits {
-                retained_bytes_max: config::ByteSize::from_bytes(publication.size() as u64),
+                retained_bytes_max: config::ByteSize::from_bytes(amount_of(&publication).bytes),
                 ..Limits::default()
             },
         );
         let room = RetainedQuota::default();
-        let admits = |limits| room.admits_of_all(&node.cluster, limits, &publication);
+        let admits = |limits| {
+            room.admits(&node.cluster, limits, &publication, &Owner::NOBODY)
+                .is_ok()
+        };
         assert!(admits(&by_count) && admits(&by_count) && !admits(&by_count));
-        room.update(&node.cluster, &node.cluster.shards().local_totals());
+        tokio::time::advance(FRESH).await;
         assert!(admits(&by_bytes) && !admits(&by_bytes));
     }
 
     #[tokio::test]
     async fn owners_are_counted_separately() {
         let (_files, node) = node().await;
+        tokio::time::pause();
         let owner = |name: &str, messages_max, bytes_max| Owner {
             name: name.to_owned(),
             messages_max,
@@ -197,8 +216,8 @@ mod tests {
         assert_eq!([admits("a", &bob), admits("b", &bob)], [Ok(()), Ok(())]);
         assert_eq!(admits("c", &bob), Err(Limited::RetainedPerUser));
         assert_eq!(admits("c", &owner("user:carl", 0, 0)), Ok(()));
-        // None of the messages was stored, so the next update resets the counts.
-        room.update(&node.cluster, &node.cluster.shards().local_totals());
+        // None of the messages was stored, so the next count finds none.
+        tokio::time::advance(FRESH).await;
         assert_eq!(admits("c", &anna), Ok(()));
     }
 }

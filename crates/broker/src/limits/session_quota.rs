@@ -2,21 +2,20 @@
 //! until they expire.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
-use cluster::{Cluster, Totals};
+use cluster::Cluster;
+use cluster::proto::{Amount, Measure};
 use config::Limits;
 
 use crate::limits::refusal::{Limited, Rejected};
 use crate::limits::tenants::Tenant;
-
-/// Upper estimate of the sessions that are created between two updates of the total.
-const TOTAL_MARGIN: u64 = 1000;
+use crate::limits::usage::{Quota, Usage};
 
 /// Count of the sessions in the whole cluster.
 #[derive(Default, Debug)]
 pub(crate) struct SessionQuota {
-    /// Sessions at the last update.
-    last_total: AtomicU64,
+    usage: Usage,
     /// Sessions requested by this node whose creation is not confirmed yet.
     pending: AtomicU64,
 }
@@ -38,9 +37,24 @@ impl Drop for PendingSession<'_> {
 }
 
 impl SessionQuota {
-    pub(crate) fn update(&self, cluster: &Cluster, totals: &Totals) {
-        self.last_total
-            .store(cluster.shards().extrapolate(totals.sessions), Relaxed);
+    /// Prepares `ask`: near a limit, counts the sessions in the shards that this node lacks.
+    pub(crate) async fn count(&self, cluster: &Cluster, limits: &Limits, tenant: Option<&Tenant>) {
+        let lacks = |(quota, pending): (Quota, &AtomicU64)| {
+            let is_known = self
+                .usage
+                .has_spare(cluster, &quota, sessions(pending.load(Relaxed) + 1))
+                || self.usage.refresh(cluster, &quota.measure, Duration::ZERO);
+            (!is_known).then_some(quota.measure)
+        };
+        let of_tenant = tenant.map(|tenant| (quota_of(tenant), &tenant.pending_sessions));
+        let quotas = [(quota_of_all(limits), &self.pending)]
+            .into_iter()
+            .chain(of_tenant);
+        let measures: Vec<Measure> = quotas.filter_map(lacks).collect();
+        if !measures.is_empty() {
+            // Boxed, because few connections get here.
+            Box::pin(self.usage.count(cluster, &measures)).await;
+        }
     }
 
     /// Checks whether one more session may be created; if not, the client can only resume an
@@ -65,27 +79,44 @@ impl SessionQuota {
             Some(_) => return Err(Rejected::Overload),
             None => {}
         }
-        let max = u64::from(limits.sessions_max);
-        // Far below the limit, the total of the last update is precise enough.
-        let is_near_limit = max > 0 && (self.last_total.load(Relaxed) + others + TOTAL_MARGIN) * 2 >= max;
-        if is_near_limit
-            && cluster
-                .shards()
-                .extrapolate(cluster.shards().local_totals().sessions)
-                + others
-                >= max
-        {
+        if !self.admits(cluster, &quota_of_all(limits), others) {
             return Err(Rejected::Sessions);
         }
-        if let Some(tenant) = tenant.filter(|tenant| tenant.quotas.sessions_max > 0) {
-            let sessions = cluster
-                .shards()
-                .extrapolate(cluster.shards().local_sessions(tenant.name()));
-            if sessions + others_of_tenant >= u64::from(tenant.quotas.sessions_max) {
-                return Err(Rejected::SessionsPerTenant);
-            }
+        if tenant.is_some_and(|tenant| !self.admits(cluster, &quota_of(tenant), others_of_tenant)) {
+            return Err(Rejected::SessionsPerTenant);
         }
         Ok(pending)
+    }
+
+    /// Whether there is room for one session besides the `pending` ones.
+    fn admits(&self, cluster: &Cluster, quota: &Quota, pending: u64) -> bool {
+        let more = sessions(pending + 1);
+        if !self.usage.has_spare(cluster, quota, more) {
+            self.usage.refresh(cluster, &quota.measure, Duration::ZERO);
+            if !quota.allows(self.usage.counted(&quota.measure) + more) {
+                return false;
+            }
+        }
+        self.usage.add(&quota.measure, sessions(1));
+        true
+    }
+}
+
+fn sessions(count: u64) -> Amount {
+    Amount { count, bytes: 0 }
+}
+
+fn quota_of_all(limits: &Limits) -> Quota {
+    Quota {
+        measure: Measure::sessions(""),
+        max: sessions(limits.sessions_max.into()),
+    }
+}
+
+fn quota_of(tenant: &Tenant) -> Quota {
+    Quota {
+        measure: Measure::sessions(tenant.name()),
+        max: sessions(tenant.quotas.sessions_max.into()),
     }
 }
 

@@ -37,6 +37,9 @@ const REPLIES_MAX: u8 = 4;
 const CLOSED_PER_BATCH: usize = 16;
 /// Interval between two searches for a silent connection while the limit is reached.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+/// Time for which a CONNECT that waits for the cluster keeps its slot. Until then it slows the
+/// listener down. Later it must not, since other shards may be able to take clients.
+const CLUSTER_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Slowest line to wait for, in bytes per second: a modem with 1,200 baud. Each transferred byte
 /// extends a handshake by the time it takes on such a line.
@@ -59,7 +62,8 @@ pub(crate) struct HandshakeSlot {
     number: u64,
     state: Arc<Mutex<HandshakeState>>,
     taken: Instant,
-    _permit: OwnedSemaphorePermit,
+    /// `None`: the CONNECT has waited long for the cluster.
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 /// State of the handshake on one connection.
@@ -75,6 +79,8 @@ struct HandshakeState {
     /// Waker of the pending read. `None`: the node is not waiting for the client.
     pending_read: Option<Waker>,
     close_if_silent: bool,
+    /// The client has sent all that it has to, so its silence does not count.
+    is_complete: bool,
     /// Scope in which the connection is counted, if `limits.connections_per_address_max` is set.
     of: Option<QuotaScope>,
     /// Bytes transferred in both directions.
@@ -118,7 +124,7 @@ impl Handshakes {
             number,
             state,
             taken: Instant::now(),
-            _permit: permit,
+            permit: Some(permit),
         }
     }
 }
@@ -178,6 +184,18 @@ impl HandshakeSlot {
         }
     }
 
+    /// Waits for the cluster's answer to a complete CONNECT. If that takes long, another connection
+    /// gets the slot: the admission of the CONNECT's shard bounds those that wait.
+    pub(crate) async fn await_cluster<T>(&mut self, mut answer: impl Future<Output = T> + Unpin) -> T {
+        self.state.lock().complete();
+        if let Ok(answer) = timeout(CLUSTER_WAIT_MAX, &mut answer).await {
+            return answer;
+        }
+        self.handshakes.unfinished.lock().remove(&self.number);
+        drop(self.permit.take());
+        answer.await
+    }
+
     /// Releases the slot after CONNECT, and sets the socket options for the client.
     pub(crate) fn arrived(self, probing: TcpProbes) {
         self.state.lock().probing = Some(probing);
@@ -200,6 +218,7 @@ impl HandshakeState {
             replies: 0,
             pending_read: None,
             close_if_silent: false,
+            is_complete: false,
             of: None,
             bytes: 0,
             is_released: false,
@@ -214,7 +233,12 @@ impl HandshakeState {
             true => NEXT_BYTES_TIMEOUT,
         };
         let silent = self.silent_since.elapsed();
-        (self.pending_read.is_some() && !self.close_if_silent && silent >= within).then_some(silent)
+        let is_awaited = self.pending_read.is_some() && !self.is_complete;
+        (is_awaited && !self.close_if_silent && silent >= within).then_some(silent)
+    }
+
+    fn complete(&mut self) {
+        (self.is_complete, self.close_if_silent) = (true, false);
     }
 
     fn received(&mut self) {
@@ -394,6 +418,20 @@ mod tests {
             drop(place);
             read.map(|_| data)
         })
+    }
+
+    #[tokio::test]
+    async fn connect_that_waits_for_the_cluster_passes_its_slot_on_and_stays_open() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let handshakes = Handshakes::new(1);
+        let mut place = handshakes.take().await;
+        let (mut client, mut stream) = pair(&listener, &place).await;
+        let begun = Instant::now();
+        let waiting = tokio::spawn(async move { place.await_cluster(pin!(stream.read_u8())).await });
+        let _second = timeout(Duration::from_secs(10), handshakes.take()).await.unwrap();
+        assert!(begun.elapsed() >= CLUSTER_WAIT_MAX);
+        client.write_u8(7).await.unwrap();
+        assert_eq!(waiting.await.unwrap().unwrap(), 7);
     }
 
     #[tokio::test]

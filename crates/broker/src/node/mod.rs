@@ -167,6 +167,16 @@ impl Node {
         !is_stored || frees_room || !self.cluster.is_short_of_disk()
     }
 
+    /// What other nodes have to count before `may_retain` can decide on these messages.
+    pub(crate) fn unknown_retained(
+        &self,
+        publications: &[&Publication],
+        owner: &Owner,
+    ) -> Vec<cluster::proto::Measure> {
+        let (room, is_short) = (&self.quotas.retained, self.overload.refuses_persistence());
+        room.unknown(&self.cluster, &self.live().limits, publications, owner, is_short)
+    }
+
     /// Checks whether a message may be retained, or names the limit that it exceeds. Deleting a
     /// retained message is always allowed. [MQTT-3.3.1-6]
     pub(crate) fn may_retain(&self, publication: &Publication, owner: &Owner) -> Result<(), Limited> {

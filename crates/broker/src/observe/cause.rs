@@ -92,6 +92,10 @@ impl Cause {
                 "compare the client's credentials and id with the section [tenants]",
             ),
             Rejected::Credentials => (Kind::Login, CHECK_CREDENTIALS),
+            Rejected::Busy => (
+                Kind::Limit,
+                "let clients reconnect with a random back-off; if it lasts, add nodes or use faster disks",
+            ),
             Rejected::Banned => (
                 Kind::Ban,
                 "wait for the end that `flotilla ctl bans` shows, or remove the ban",

@@ -469,6 +469,10 @@ fn describe_connections() {
         "flotilla_connects_rejected_total",
         "Connections refused before or in CONNACK, by reason"
     );
+    describe_gauge!(
+        "flotilla_connects_waiting",
+        "CONNECTs that wait for their turn, because their shard has as many under way as it commits promptly"
+    );
     describe_counter!(
         "flotilla_proxy_headers_rejected_total",
         "Connections closed because their PROXY protocol header was missing, malformed, late, or from an \

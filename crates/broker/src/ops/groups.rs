@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cluster::{STREAMS_MAX, ShareStrategy, StreamError, StreamPolicy};
 use config::{SharedStrategy, WhenFull};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info};
 
 use crate::node::Node;
@@ -42,7 +42,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let rounds = async {
         let mut abandoned = Abandoned::new();
         loop {
-            sleep(INTERVAL).await;
+            sleep_until(cluster::next_tick(INTERVAL)).await;
             let streams = node.cluster.streams();
             if !streams.are_managed_here() || !streams.are_available() {
                 abandoned.clear();

@@ -49,7 +49,8 @@ impl OutboxSignal {
     /// Takes the ready shards among those for which `idle` returns true.
     pub(crate) fn take(&self, idle: impl Fn(ShardId) -> bool) -> Vec<ShardId> {
         let taken = |(shard, ready): (ShardId, &AtomicBool)| {
-            (idle(shard) && ready.swap(false, Ordering::AcqRel)).then_some(shard)
+            (ready.load(Ordering::Acquire) && idle(shard) && ready.swap(false, Ordering::AcqRel))
+                .then_some(shard)
         };
         (0..).map(ShardId).zip(&self.ready).filter_map(taken).collect()
     }

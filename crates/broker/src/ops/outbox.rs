@@ -3,6 +3,7 @@
 //! did not receive. A message is sent to all its destinations before it is marked as done. After a
 //! failure it is sent again, and destinations that already have it ignore it.
 
+use std::iter::Peekable;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use crate::observe::cause::{CHECK_RULES, Cause};
 use crate::observe::refusals::Refused;
 use crate::ops::observer::OutboxSignal;
 use crate::routing::assignment::assign;
-use crate::routing::distribute::{PublishedMessage, REFUSED, RoutingResult, distribute};
+use crate::routing::distribute::{self, PublishedMessage, REFUSED, RoutingResult};
 use crate::routing::message::from_stored;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::retained_order::{self, RetainedPublish};
@@ -86,7 +87,8 @@ async fn send_all(node: &Arc<Node>, shard: ShardId) -> Result<(), ProposeError> 
         // and whenever it reaches the maximum size, since a part is one log entry.
         let mut part = Vec::new();
         let mut bytes = 0;
-        for message in messages {
+        let mut messages = messages.into_iter().peekable();
+        while let Some(message) = messages.next() {
             // Messages for other members of a shared subscription were checked when they were
             // published.
             if message.share.is_none() && !is_allowed(node, &message) {
@@ -101,7 +103,7 @@ async fn send_all(node: &Arc<Node>, shard: ShardId) -> Result<(), ProposeError> 
             }
             if message.publication.retain && message.share.is_none() {
                 send(node, shard, &lane, &mut part).await?;
-                retain(node, shard, message).await?;
+                retain(node, shard, run_of_retained(node, message, &mut messages)).await?;
                 continue;
             }
             part.push(message);
@@ -190,14 +192,39 @@ fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
     is_allowed
 }
 
-/// Stores a retained message in the shard of its topic, and sends it to the subscribers.
-async fn retain(node: &Arc<Node>, shard: ShardId, message: OutboxMessage) -> Result<(), ProposeError> {
-    let stored = message.publication.clone();
-    let Some(published) = published(shard, message) else {
-        return Ok(());
+/// A retained message and the next ones that can be published with it. They have one shard, which
+/// stores all or none, so their numbers arrive in order. They have one QoS, so all or none are
+/// repeated if its leader does not answer.
+fn run_of_retained(
+    node: &Node,
+    first: OutboxMessage,
+    rest: &mut Peekable<impl Iterator<Item = OutboxMessage>>,
+) -> Vec<OutboxMessage> {
+    let kind = |message: &OutboxMessage| {
+        let stored = &message.publication;
+        let shard = node.cluster.shards().shard_of_topic(&stored.topic);
+        (stored.retain && message.share.is_none(), shard, stored.qos)
     };
-    let message = RetainedPublish { stored, published };
-    check_results(&retained_order::publish(&node.dispatcher, vec![message]).await)
+    let size = |message: &OutboxMessage| {
+        let stored = &message.publication;
+        stored.topic.len() + stored.payload.len() + stored.properties.len()
+    };
+    let (wanted, mut bytes, mut run) = (kind(&first), size(&first), vec![first]);
+    while let Some(next) = rest.next_if(|next| kind(next) == wanted && bytes + size(next) <= PART_BYTES_MAX) {
+        bytes += size(&next);
+        run.extend(is_allowed(node, &next).then_some(next));
+    }
+    run
+}
+
+/// Stores retained messages in the shard of their topics, and sends them to the subscribers.
+async fn retain(node: &Arc<Node>, shard: ShardId, run: Vec<OutboxMessage>) -> Result<(), ProposeError> {
+    let to_publish = |message: OutboxMessage| {
+        let stored = message.publication.clone();
+        published(shard, message).map(|published| RetainedPublish { stored, published })
+    };
+    let messages = run.into_iter().filter_map(to_publish).collect();
+    check_results(&retained_order::publish(&node.dispatcher, messages).await)
 }
 
 async fn send(
@@ -207,11 +234,7 @@ async fn send(
     part: &mut Vec<OutboxMessage>,
 ) -> Result<(), ProposeError> {
     let messages = part.drain(..).filter_map(|message| published(shard, message));
-    check_results(
-        &distribute(&node.dispatcher, lane, messages.collect())
-            .results()
-            .await,
-    )
+    check_results(&distribute::publish(&node.dispatcher, lane, messages.collect()).await)
 }
 
 /// Keeps the name of the original publisher, which No Local and the hash strategies of shared

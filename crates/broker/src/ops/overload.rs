@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::{BEAT, next_tick};
 use memory::Use;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
 use crate::limits::overload::MEMORY_CHECK_INTERVAL;
@@ -28,15 +29,18 @@ const CACHED_MAX: u64 = 25;
 /// Checks memory regularly until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
     let (mut accountant, mut shedding) = (Accountant::default(), Shedding::default());
-    let mut ticks = tokio::time::interval(MEMORY_CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut due, mut last_held) = (Instant::now(), None);
     loop {
         tokio::select! {
-            _ = ticks.tick() => {}
+            () = sleep_until(due) => {}
             () = node.stopping.cancelled() => return,
         }
         let held = known_usage(&node);
         let account = accountant.update(node.live().memory_max.get(), held.all);
+        due = next_tick(check_interval(
+            last_held.replace(held.all) == Some(held.all),
+            account,
+        ));
         let memory = &node.quotas.memory;
         if let Some(Account { in_use, budget, .. }) = account {
             memory.account.set_budget(budget);
@@ -55,6 +59,15 @@ pub(crate) async fn run(node: Arc<Node>) {
             .surplus
             .update(account.in_use, held.references, account.budget);
         enter(&node, &account, reserved);
+    }
+}
+
+/// The time until the next check. `is_steady`: the known uses have not changed. An idle node with
+/// much room checks with its heartbeats, which saves it many wake-ups.
+fn check_interval(is_steady: bool, account: Option<Account>) -> Duration {
+    match is_steady && account.is_some_and(|account| account.in_use < account.budget / 4) {
+        true => BEAT,
+        false => MEMORY_CHECK_INTERVAL,
     }
 }
 
@@ -106,11 +119,9 @@ struct KnownUsage {
     all: u64,
 }
 
-/// Measures the known uses of memory, and updates the totals of sessions and retained messages.
+/// Measures the known uses of memory.
 fn known_usage(node: &Node) -> KnownUsage {
     let totals = node.cluster.shards().local_totals();
-    node.quotas.retained.update(&node.cluster, &totals);
-    node.quotas.sessions.update(&node.cluster, &totals);
     let cached = node.cluster.shards().cached_bytes();
     let references = node.cluster.shards().index_bytes();
     let in_transit = [Use::Reads, Use::Uploads, Use::Routing, Use::Deliveries];
@@ -127,11 +138,9 @@ fn known_usage(node: &Node) -> KnownUsage {
 
 /// Shortens the longest queues of disconnected clients while memory is short.
 pub(crate) async fn shorten_queues(node: Arc<Node>) {
-    let mut looks = tokio::time::interval(SHORTEN_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            _ = looks.tick() => {}
+            () = sleep_until(next_tick(SHORTEN_INTERVAL)) => {}
             () = node.stopping.cancelled() => return,
         }
         let excess = node.overload.surplus.excess();
@@ -158,6 +167,7 @@ mod tests {
 
     use super::*;
     use crate::limits::overload::Level;
+    use crate::limits::overload::account::MemoryKind;
     use crate::routing::incoming::receive;
     use crate::testing::{grant, message, node, received, subscribe};
 
@@ -192,5 +202,20 @@ mod tests {
         assert_eq!(received(&above), [("kept".to_owned(), QoS::AtLeastOnce)]);
         assert!(received(&at_0).is_empty());
         assert_eq!(node.metrics.dropped_overload.total(), 3);
+    }
+
+    #[test]
+    fn checks_are_rarer_only_while_memory_is_steady_and_ample() {
+        let account = |mebibytes: u64| {
+            Some(Account {
+                kind: MemoryKind::Resident,
+                in_use: mebibytes << 20,
+                budget: 1000 << 20,
+            })
+        };
+        assert_eq!(check_interval(true, account(50)), BEAT);
+        for (is_steady, account) in [(false, account(50)), (true, account(300)), (true, None)] {
+            assert_eq!(check_interval(is_steady, account), MEMORY_CHECK_INTERVAL);
+        }
     }
 }

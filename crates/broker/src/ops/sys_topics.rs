@@ -49,7 +49,8 @@ pub(crate) async fn run(node: Arc<Node>) {
                 expires_at: None,
             };
             node.sys.replace(&message);
-            publisher.publish(&node.dispatcher, message, (), None);
+            let route = publisher.route(&node.dispatcher, message.publication.topic());
+            publisher.publish(&node.dispatcher, (message, route), (), None);
         }
         // Every node publishes its own values, so only messages for members of shared subscriptions
         // are forwarded to other nodes.
@@ -81,7 +82,7 @@ fn values(node: &Node, started: Instant) -> Vec<(&'static str, String)> {
     let sums = &node.sys.totals;
     let connected = node.registry.len() as u64;
     let of = |sum: &AtomicU64| sum.load(Relaxed).to_string();
-    let disconnected = totals.sessions.saturating_sub(connected);
+    let disconnected = totals.sessions.saturating_sub(totals.connected);
     // Mosquitto also counts retained messages as stored.
     let stored_messages = totals.queued_messages + totals.retained_messages;
     let stored_bytes = totals.queued_bytes + totals.retained_bytes;

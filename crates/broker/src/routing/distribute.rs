@@ -7,15 +7,18 @@ use cluster::ProposeError;
 use cluster::proto::ShardResponse;
 use foldhash::{HashMap, HashMapExt};
 use mqtt_codec::{QoS, ReasonCode};
+use mqtt_topic::TopicName;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward;
+use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::proposal::ProposalResult;
 use crate::routing::publisher::{Outgoing, Publisher};
+use crate::routing::router::Route;
 
 /// A message with what routing has to know about its origin.
 #[derive(Clone, Debug)]
@@ -77,18 +80,46 @@ pub(crate) struct Distribution {
     answers: Vec<oneshot::Receiver<DestinationAnswer>>,
 }
 
+/// The topics whose routes `distribute` needs.
+pub(crate) fn topics_of(messages: &[PublishedMessage]) -> Vec<TopicName> {
+    let routed = messages.iter().filter(|published| published.share.is_none());
+    routed
+        .map(|published| published.message.publication.topic().clone())
+        .collect()
+}
+
+/// Routes messages in order, and waits for their destinations.
+pub(crate) async fn publish(
+    dispatcher: &Arc<Dispatcher>,
+    lane: &Arc<str>,
+    messages: Vec<PublishedMessage>,
+) -> Vec<RoutingResult> {
+    let routes = look_up(dispatcher, topics_of(&messages)).await;
+    distribute(dispatcher, lane, messages, &routes).results().await
+}
+
 /// Routes messages in order. On return they are in the mailboxes of this node and queued for other
 /// destinations. Messages of one lane arrive there in order.
 pub(crate) fn distribute(
     dispatcher: &Arc<Dispatcher>,
     lane: &Arc<str>,
     messages: Vec<PublishedMessage>,
+    routes: &LookedUp,
 ) -> Distribution {
     let mut publishers: HashMap<Arc<str>, Publisher<usize>> = HashMap::new();
     let mut results = Vec::with_capacity(messages.len());
     let mut outgoing = Outgoing::new();
     let mut previous: Option<Arc<str>> = None;
+    let mut is_held_back = false;
     for (index, published) in messages.into_iter().enumerate() {
+        let found = routes.get(published.message.publication.topic());
+        let is_unroutable = found.is_none() && published.share.is_none();
+        // Destinations that got a later message of an outbox would ignore this one's repetition.
+        is_held_back |= is_unroutable && published.source.is_some();
+        if is_unroutable || is_held_back {
+            results.push(RoutingResult::failed(ReasonCode::UnspecifiedError));
+            continue;
+        }
         let name = Arc::clone(&published.publisher);
         // Flush one publisher before the next, which keeps the order between them.
         if let Some(previous) = previous
@@ -101,7 +132,7 @@ pub(crate) fn distribute(
         let publisher = publishers
             .entry(Arc::clone(&name))
             .or_insert_with(|| Publisher::in_lane(name, Arc::clone(lane)).awaiting_qos_0());
-        results.push(route(dispatcher, publisher, index, published));
+        results.push(route(dispatcher, publisher, index, published, found));
     }
     if let Some(publisher) = previous.and_then(|last| publishers.get_mut(&last)) {
         outgoing.append(publisher.flush(dispatcher));
@@ -117,6 +148,7 @@ fn route(
     publisher: &mut Publisher<usize>,
     index: usize,
     published: PublishedMessage,
+    route: Option<Arc<Route>>,
 ) -> RoutingResult {
     let PublishedMessage {
         message,
@@ -132,16 +164,16 @@ fn route(
     let group = share
         .as_ref()
         .map(|share| dispatcher.router.group_route(share, &dispatcher.cluster));
-    let (matched, destinations) = match (group, source) {
-        (Some(Some(group)), Some(source)) => {
+    let (matched, destinations) = match (group, source, route) {
+        (Some(Some(group)), Some(source), _) => {
             publisher.publish_shared(dispatcher, message, index, source, &group);
             (true, 0)
         }
-        (Some(_), _) => (false, 0),
-        (None, _) => {
-            let routed = publisher.publish(dispatcher, message, index, source);
+        (None, _, Some(route)) => {
+            let routed = publisher.publish(dispatcher, (message, route), index, source);
             (routed.matched, routed.destinations)
         }
+        _ => (false, 0),
     };
     if !matched {
         dispatcher.metrics.no_subscribers.increment(1);

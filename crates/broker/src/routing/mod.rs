@@ -8,6 +8,7 @@ pub(crate) mod forward;
 pub(crate) mod handover;
 pub(crate) mod incoming;
 pub(crate) mod local_batch;
+pub(crate) mod lookup;
 pub(crate) mod mailbox;
 pub(crate) mod message;
 pub(crate) mod outbox_dedup;

@@ -145,16 +145,16 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         &self.lane
     }
 
-    /// Routes a message. It reaches its receivers only after the caller has called `flush` and sent
-    /// the result.
+    /// Routes a message by the complete route of its topic. It reaches its receivers only after the
+    /// caller has called `flush` and sent the result.
     pub(crate) fn publish(
         &mut self,
         dispatcher: &Dispatcher,
-        message: LiveMessage,
+        (message, route): (LiveMessage, Arc<Route>),
         ticket: T,
         source: Option<OutboxId>,
     ) -> Routed {
-        let route = self.route(dispatcher, message.publication.topic());
+        debug_assert!(!route.is_partial, "the route was not looked up");
         if route.is_empty() {
             return Routed {
                 destinations: 0,
@@ -203,7 +203,8 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         }
     }
 
-    fn route(&mut self, dispatcher: &Dispatcher, topic: &TopicName) -> Arc<Route> {
+    /// The route of a topic, as far as this node knows it.
+    pub(crate) fn route(&mut self, dispatcher: &Dispatcher, topic: &TopicName) -> Arc<Route> {
         let (router, cluster) = (&dispatcher.router, &dispatcher.cluster);
         self.routes.get(
             topic,
@@ -530,7 +531,8 @@ mod tests {
         };
         let mut publisher = Publisher::<()>::new("p".into());
         for _ in 0..2 {
-            publisher.publish(&node.dispatcher, message.clone(), (), None);
+            let route = publisher.route(&node.dispatcher, message.publication.topic());
+            publisher.publish(&node.dispatcher, (message.clone(), route), (), None);
         }
         publisher.flush(&node.dispatcher);
         drop(message);

@@ -20,8 +20,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::routing::dispatcher::Dispatcher;
-use crate::routing::distribute::{Distribution, PublishedMessage, REFUSED, RoutingResult, distribute};
+use crate::routing::distribute::{
+    Distribution, PublishedMessage, REFUSED, RoutingResult, distribute, topics_of,
+};
 use crate::routing::forward;
+use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::message::from_stored;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::proposal::is_rejected;
@@ -84,11 +87,12 @@ pub(crate) async fn publish(
 ) -> Vec<RoutingResult> {
     let mut results = vec![RoutingResult::failed(ReasonCode::UnspecifiedError); messages.len()];
     let mut by_node: Vec<(Option<NodeId>, Vec<usize>, Vec<RetainedPublish>)> = Vec::new();
+    // One look for each shard, so that a change of its leader cannot split its messages.
+    let (shards, mut leaders) = (dispatcher.cluster.shards(), HashMap::default());
     for (index, message) in messages.into_iter().enumerate() {
-        let node = dispatcher
-            .cluster
-            .shards()
-            .leader_elsewhere(&message.stored.topic);
+        let topic = &message.stored.topic;
+        let leader = leaders.entry(shards.shard_of_topic(topic));
+        let node = *leader.or_insert_with(|| shards.leader_elsewhere(topic));
         match by_node.iter_mut().find(|(known, ..)| *known == node) {
             Some((_, indexes, messages)) => {
                 indexes.push(index);
@@ -333,8 +337,15 @@ pub(crate) async fn run(dispatcher: Arc<Dispatcher>, registry: Arc<Registry>, st
     let serve = async {
         loop {
             dispatcher.retained_order.stored.notified().await;
-            for batch in dispatcher.retained_order.take_stored() {
-                batch.route(&dispatcher, &lane);
+            let batches = dispatcher.retained_order.take_stored();
+            // Routes are looked up after the messages are stored: a later subscriber reads them.
+            let topics = batches
+                .iter()
+                .flat_map(|batch| topics_of(&batch.messages))
+                .collect();
+            let routes = look_up(&dispatcher, topics).await;
+            for batch in batches {
+                batch.route(&dispatcher, &lane, &routes);
             }
         }
     };
@@ -355,7 +366,7 @@ pub(crate) async fn run(dispatcher: Arc<Dispatcher>, registry: Arc<Registry>, st
 }
 
 impl Batch {
-    fn route(self, dispatcher: &Arc<Dispatcher>, lane: &Arc<str>) {
+    fn route(self, dispatcher: &Arc<Dispatcher>, lane: &Arc<str>, routes: &LookedUp) {
         let mut failed = vec![None; self.messages.len()];
         let mut messages = self.messages;
         if !self.failed.is_empty() {
@@ -370,7 +381,7 @@ impl Batch {
             let mut stored = failed.iter().map(Option::is_none);
             messages.retain(|_| stored.next().unwrap_or(false));
         }
-        let distribution = distribute(dispatcher, lane, messages);
+        let distribution = distribute(dispatcher, lane, messages, routes);
         // The publisher may be gone; its messages are routed anyway.
         drop(self.routed.send(Routed { failed, distribution }));
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cluster::proto::Stream;
-use cluster::{Cluster, NodeId, NodeRoute, ShardId};
+use cluster::{Cluster, Destinations, NodeId, NodeRoute, ShardId};
 use foldhash::{HashMap, HashMapExt};
 use mqtt_topic::{FilterTree, TopicFilter, TopicName};
 use parking_lot::RwLock;
@@ -43,6 +43,8 @@ pub(crate) struct Route {
     /// Other nodes with connected subscribers.
     pub(crate) nodes: Vec<NodeRoute>,
     pub(crate) shards: Vec<ShardId>,
+    /// `nodes` and `shards` may lack keyed routes, which have to be looked up for each message.
+    pub(crate) is_partial: bool,
 }
 
 impl Subscriber {
@@ -103,10 +105,20 @@ impl Router {
         route.generation == self.generation(cluster)
     }
 
-    /// Finds all destinations of a topic.
+    /// Finds the destinations of a topic, as far as this node knows them.
     pub(crate) fn route(&self, topic: &str, cluster: &Cluster) -> Route {
+        let generation = self.generation(cluster);
+        let route = self.route_to(topic, cluster.routes().destinations(topic), cluster);
+        Route { generation, ..route }
+    }
+
+    /// Adds this node's subscribers, the groups and the streams to other destinations of a topic.
+    /// The result is never current, so it cannot be cached.
+    pub(crate) fn route_to(&self, topic: &str, others: Destinations, cluster: &Cluster) -> Route {
         let mut route = Route {
-            generation: self.generation(cluster),
+            is_partial: !others.is_complete(),
+            nodes: others.nodes,
+            shards: others.shards,
             ..Route::default()
         };
         self.table.read().for_each_match(topic, |entry| {
@@ -134,9 +146,6 @@ impl Router {
         leave_out_unreadable(&mut route.subscribers, topic);
         merge_overlapping(&mut route.subscribers);
         route.is_live = route.subscribers.iter().any(|subscriber| !subscriber.durable);
-        cluster
-            .routes()
-            .destinations(topic, &mut route.nodes, &mut route.shards);
         route
     }
 

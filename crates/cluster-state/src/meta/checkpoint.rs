@@ -2,12 +2,15 @@
 //! member, `p` placement, `f` route, `g` member of a shared subscription, `t` stream. `access` has
 //! the others.
 
+use std::sync::Arc;
+
 use bytestring::ByteString;
 use cluster_proto::{Member, MetaRecord, PlacementRecord, RouteRecord, ShareMemberRecord};
 use mqtt_topic::TopicFilter;
 use prost::Message;
 
 use super::MetaState;
+use super::patterns::{Pattern, Patterns};
 use super::routes::{Destination, Destinations};
 use super::shares::{Key, VersionedMember};
 use super::streams::STREAM;
@@ -156,6 +159,7 @@ impl MetaState {
             protocol: self.protocol,
             tenants: self.tenants.clone(),
             streams_version: self.streams.version,
+            patterns: self.patterns.all().iter().map(Pattern::encode).collect(),
         }
         .encode_to_vec()
     }
@@ -168,6 +172,9 @@ impl MetaState {
         self.protocol = record.protocol;
         self.tenants = record.tenants;
         self.streams.version = record.streams_version;
+        let patterns: Option<_> = record.patterns.into_iter().map(Pattern::decode).collect();
+        let patterns = patterns.ok_or_else(|| fault(key, "invalid route pattern"))?;
+        self.patterns = Arc::new(Patterns::new(patterns));
         Ok(record.routes_generation)
     }
 

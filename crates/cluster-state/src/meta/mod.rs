@@ -4,19 +4,24 @@
 mod change;
 mod check;
 mod checkpoint;
+mod discovery;
 mod members;
+mod patterns;
 mod routes;
 mod settings;
 mod shares;
 mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use cluster_proto::{
     Found, Member, MetaCommand, MetaResponse, Place, PlacementRecord, RaiseProtocol, RecordVoters,
     ShardVoters, ShareMember, TenantSettings, meta_command::Command,
 };
 
+pub use discovery::{FILTERS_MIN, SAMPLE_MAX};
+pub use patterns::{Pattern, Patterns};
 pub use routes::{Destination, Destinations, RouteTarget};
 pub use settings::SettingDifference;
 pub use streams::{Catalog, NO_SUCH_STREAM, PARTITIONS_MAX, STREAMS_MAX, check_declaration};
@@ -95,6 +100,7 @@ pub struct MetaState {
     /// The tenant settings that all nodes use.
     tenants: Option<TenantSettings>,
     routes: Routes,
+    patterns: Arc<Patterns>,
     shares: Shares,
     streams: Catalog,
     access: AccessState,
@@ -135,6 +141,7 @@ impl MetaState {
             Some(Command::Recover(recover)) => self.recover(recover, effects),
             Some(Command::RaiseProtocol(raise)) => self.raise_protocol(&raise),
             Some(Command::ChangeRoutes(change)) => self.change_routes(change, effects),
+            Some(Command::AddPattern(pattern)) => self.add_pattern(pattern),
             Some(Command::ChangeStream(change)) => self.change_stream(change, effects),
             Some(Command::ChangeAccess(change)) => self
                 .access

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use mqtt_topic::{FilterTree, TopicFilter};
 
@@ -112,6 +112,11 @@ pub(crate) struct Routes {
 impl Routes {
     pub(crate) fn generation(&self) -> u64 {
         self.generation
+    }
+
+    /// Records that a new pattern changes how the destinations of some topics are found.
+    pub(crate) fn note_pattern(&mut self) {
+        self.generation += 1;
     }
 
     /// Completes a restore, after all records of a checkpoint were added.
@@ -371,6 +376,21 @@ impl MetaState {
     /// All filters with their destinations.
     pub fn routes(&self) -> impl Iterator<Item = (String, Cow<'_, Destinations>)> {
         self.routes.iter()
+    }
+
+    /// Number of filters in the route table.
+    pub fn routed_filters(&self) -> usize {
+        self.routes.filters.len()
+    }
+
+    /// Number of slots of the route table, for `filters_in`.
+    pub fn route_slots(&self) -> usize {
+        self.routes.filters.slot_count()
+    }
+
+    /// The filters in a range of slots of the route table.
+    pub fn filters_in(&self, slots: Range<usize>) -> impl Iterator<Item = String> {
+        self.routes.filters.iter_slots(slots).map(|(filter, _)| filter)
     }
 
     /// Number that increases whenever a route changes.

@@ -1,5 +1,5 @@
-//! Announced filters: those with a route to this shard in the meta group. A filter is announced
-//! before its subscription is acknowledged, and withdrawn when no subscription is left.
+//! Announced filters: those with a route to this shard, keyed or in the meta group. A filter is
+//! announced before its subscription is acknowledged, and withdrawn when no subscription is left.
 //!
 //! Versions protect against late messages. A route is added with the index of the entry that
 //! subscribed, and removed with the index of the entry that withdrew the filter.
@@ -67,13 +67,10 @@ impl Announcements {
         }
     }
 
-    /// Filters after `behind` that have a subscription above QoS 0, in order.
-    fn routes_after(&self, behind: &str) -> impl Iterator<Item = &Arc<str>> {
+    /// Filters after `behind` that are announced or have a subscription above QoS 0, in order.
+    fn claimed_after(&self, behind: &str) -> impl Iterator<Item = &Arc<str>> {
         let behind = (Bound::Excluded(behind), Bound::Unbounded);
-        let announced = self.announced.range::<str, _>(behind);
-        let mut announced = announced
-            .filter(|filter| !self.unused.contains(*filter))
-            .peekable();
+        let mut announced = self.announced.range::<str, _>(behind).peekable();
         let mut missing = self.missing.range::<str, _>(behind).peekable();
         std::iter::from_fn(move || {
             let is_announced = match (announced.peek(), missing.peek()) {
@@ -170,7 +167,14 @@ impl ShardState {
 
     /// Filters after `behind` that need a route to this shard, in order.
     pub fn routes_after(&self, behind: &str) -> impl Iterator<Item = &Arc<str>> {
-        self.announcements.routes_after(behind)
+        let claimed = self.claimed_after(behind);
+        claimed.filter(|filter| !self.announcements.unused.contains(*filter))
+    }
+
+    /// Like `routes_after`, with the announced filters that no subscription needs. These must keep
+    /// their routes, because a new subscription would not announce them again.
+    pub fn claimed_after(&self, behind: &str) -> impl Iterator<Item = &Arc<str>> {
+        self.announcements.claimed_after(behind)
     }
 
     pub(super) fn is_route(&self, filter: &str) -> bool {

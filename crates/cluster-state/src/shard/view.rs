@@ -65,6 +65,8 @@ pub struct OwnedSession {
     pub epoch: u64,
     /// Shared subscriptions, as complete filters (`$share/…`).
     pub shares: Vec<Arc<str>>,
+    /// The topic of its will, if that is to be retained.
+    pub retained_will: Option<String>,
 }
 
 impl SessionView {
@@ -227,7 +229,9 @@ impl ShardState {
                 .subscriptions
                 .range::<str, _>((Bound::Included("$share/"), Bound::Unbounded));
             let shares = from_shares.map(|(filter, _)| filter);
+            let will = session.will.as_ref().and_then(|will| will.publication.as_ref());
             Some(OwnedSession {
+                retained_will: will.filter(|will| will.retain).map(|will| will.topic.clone()),
                 client: Arc::clone(client),
                 epoch: session.owner.epoch,
                 shares: shares

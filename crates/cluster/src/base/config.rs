@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cluster_proto::TenantSettings;
 use memory::Account;
-use storage::{Files, LogOptions, OnFatal, Writing};
+use storage::{DataDir, Files, LogOptions, OnFatal, Writing};
 use transport::Net;
 
 use super::fault_injection::FaultInjection;
@@ -32,8 +32,11 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Time that another process has to release the data directory before the start fails.
     pub data_dir_wait: Duration,
-    /// Number of shards, fixed when the data directory is created.
+    /// Number of shards, fixed when the node founds or joins a cluster.
     pub shards: u16,
+    /// `shards` is only a default: the number in the data directory replaces it, and a node without
+    /// a cluster takes that of its seeds.
+    pub adopts_shards: bool,
     /// Memory for message bodies. Older bodies are read from disk when they are fetched.
     pub queue_memory_bytes: u64,
     /// The node's account of memory. Its deliveries count against `queue_memory_bytes`, but bodies
@@ -140,13 +143,30 @@ impl PeerConfig {
     }
 }
 
+impl Config {
+    /// Number of shards of a cluster that is founded without a configured one.
+    pub const DEFAULT_SHARDS: u16 = 16;
+
+    /// Takes the number of shards from the data directory, unless it is configured. An unreadable
+    /// identity is reported when the files are opened.
+    pub(crate) fn with_shards_of(mut self, data_dir: &DataDir) -> Self {
+        if self.adopts_shards
+            && let Ok(Some(identity)) = data_dir.identity()
+        {
+            self.shards = identity.shards;
+        }
+        self
+    }
+}
+
 impl Default for Config {
     fn default() -> Self {
         Self {
             data_dir: PathBuf::from("data"),
             // The usual termination grace period of a container.
             data_dir_wait: Duration::from_secs(30),
-            shards: 16,
+            shards: Self::DEFAULT_SHARDS,
+            adopts_shards: false,
             queue_memory_bytes: 256 << 20,
             memory: Arc::default(),
             checkpoint_interval: Duration::from_secs(10),

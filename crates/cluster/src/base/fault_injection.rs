@@ -45,6 +45,10 @@ pub struct FaultInjection {}
 flags! {
     /// SUBACK does not wait until the other nodes have applied the subscription's route.
     no_route_wait,
+    /// SUBACK does not wait until the holders of a keyed route have it.
+    no_holder_wait,
+    /// A new holder of keyed routes answers without reading the existing ones.
+    holds_without_filling,
     /// Replicas apply entries at a time of their own instead of the leader's timestamp.
     own_time,
     /// A connection that has lost its session may still change it.
@@ -114,6 +118,8 @@ flags! {
     short_deadlines,
     /// A heartbeat is answered only when all earlier entries are synced.
     heartbeats_wait,
+    /// A replica votes although it has answered a heartbeat that openraft has not seen.
+    breaks_promises,
     /// A node does not repair its damaged files.
     ignores_damage,
     /// A node sets its damaged files aside without asking whether the cluster can do without them.
@@ -148,4 +154,12 @@ flags! {
     skips_blocks,
     /// A QoS 0 message does not wait for its publisher's messages in the subscriber's queue.
     overtakes_queues,
+    /// Every CONNECT is proposed at once, however many are under way.
+    admits_all,
+    /// A waiting CONNECT is proposed although its client has closed the connection.
+    admits_gone_clients,
+    /// The CONNECTs for all shards wait in one queue.
+    one_connect_queue,
+    /// The wills of a dead node's clients enter the outbox all at once, in any order.
+    wills_at_once,
 }

@@ -33,6 +33,8 @@ pub(crate) mod since {
     pub(crate) const QUEUE_NOTICES: u32 = 4;
     /// `RewindSource`.
     pub(crate) const REWIND: u32 = 4;
+    /// Route patterns, and requests that cover all groups of a node.
+    pub(crate) const SCALE: u32 = 4;
     /// Segment files, and snapshots in chunks.
     pub(crate) const SEGMENTS: u32 = 4;
     /// `DeclareSettings`.

@@ -38,20 +38,18 @@ pub(crate) fn place(count: usize) -> usize {
     (number() % count as u64) as usize
 }
 
-/// Extends a wait to the next multiple of `step` on a clock shared by the whole process, so that
-/// tasks wake together. In a simulation the wait stays as it is, because each node has a clock of
-/// its own.
-pub(crate) fn align_wait(wait: Duration, step: Duration) -> Duration {
+/// Delays a deadline to the next multiple of `step` on a clock shared by the whole process, so that
+/// tasks wake together. `None` in a simulation, because each node has a clock of its own.
+pub(crate) fn align(deadline: Instant, step: Duration) -> Option<Instant> {
     static BEGAN: OnceLock<Instant> = OnceLock::new();
     if is_simulated() {
-        return wait;
+        return None;
     }
-    let due = BEGAN.get_or_init(Instant::now).elapsed() + wait;
-    let late = (due.as_nanos() % step.as_nanos()) as u64;
-    match late {
-        0 => wait,
-        late => wait + step - Duration::from_nanos(late),
-    }
+    let due = deadline.saturating_duration_since(*BEGAN.get_or_init(Instant::now));
+    Some(match (due.as_nanos() % step.as_nanos().max(1)) as u64 {
+        0 => deadline,
+        late => deadline + step - Duration::from_nanos(late),
+    })
 }
 
 /// Runs work that may wait for a disk, without blocking the runtime.
@@ -71,7 +69,7 @@ mod tests {
     #[test]
     fn similar_waits_end_together_and_not_early() {
         let (step, moment) = (Duration::from_secs(1000), Duration::from_secs(1));
-        let wake = |wait| Instant::now() + align_wait(wait, step);
+        let wake = |wait| align(Instant::now() + wait, step).unwrap();
         let first = wake(moment);
         assert!(first >= Instant::now() + moment);
         assert!(wake(2 * moment).duration_since(first) < moment);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use storage::{GroupId, RaftLog};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 use super::damage::may_repair;
 use crate::base::protocol::since;
@@ -13,6 +13,7 @@ use crate::local::{Disk, LocalNode};
 use crate::meta::{Meta, MetaGroup};
 use crate::raft::Group;
 use crate::shard::{Shard, Shards};
+use crate::time::Ticks;
 
 /// The task that writes checkpoints.
 pub(crate) struct Checkpointer<'a> {
@@ -28,13 +29,12 @@ impl Checkpointer<'_> {
         let mut taken = Instant::now();
         // Groups that prevent old log files from being removed.
         let mut in_the_way: Vec<GroupId> = Vec::new();
-        let mut look = interval(config.checkpoint_interval.min(Duration::from_secs(1)));
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut look = Ticks::new(config.checkpoint_interval.min(Duration::from_secs(1)));
         loop {
             tokio::select! {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return,
-                _ = look.tick() => {}
+                () = look.tick() => {}
             }
             // A group that has failed would keep serving its last state. Stop the node instead.
             if let Some(reason) = self.shards.failure() {

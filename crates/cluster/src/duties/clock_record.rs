@@ -3,26 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::base::simulation_env;
 use crate::local::NodeIdentity;
 use crate::time::ClusterClock;
+use crate::time::Ticks;
 use crate::time::record::FILE;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the record on the disk up to date until the node stops.
 pub(crate) async fn run(clock: Arc<ClusterClock>, identity: Arc<NodeIdentity>, stop: CancellationToken) {
-    let mut look = interval(CHECK_INTERVAL);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut look = Ticks::new(CHECK_INTERVAL);
     loop {
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            _ = look.tick() => {}
+            () = look.tick() => {}
         }
         let Some(record) = clock.record_due() else {
             continue;

@@ -15,7 +15,7 @@ use cluster_proto::{HelloRequest, Introduction};
 use futures_util::future::join_all;
 use metrics::{describe_gauge, gauge};
 use storage::{DataDir, StorageError};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{error, warn};
 use transport::Peers;
 
@@ -25,6 +25,7 @@ use crate::local::LocalNode;
 use crate::membership::Membership;
 use crate::meta::MetaGroup;
 use crate::shard::Shards;
+use crate::time::{Ticks, next_tick};
 
 /// The file with the description of damage that the next start is to repair.
 const REPAIR_FILE: &str = "REPAIR";
@@ -181,10 +182,17 @@ impl Repair<'_> {
     async fn keep_records(&self) {
         let (found, set_aside) = (damage_gauge("found"), damage_gauge("set_aside"));
         let mut recorded = self.membership.recorded_peers.clone();
+        // Files are set aside only before the node starts.
+        let mut may_have_set_aside = true;
+        let mut looks = Ticks::new(PAUSE);
         loop {
+            looks.tick().await;
             found.set(f64::from(u8::from(self.shards.log.damage().is_some())));
             let peers = self.local.links.addresses();
             let should_log = self.local.lease.is_ready() && peers != recorded;
+            if !should_log && !may_have_set_aside {
+                continue;
+            }
             let (data_dir, text, is_short) = (
                 self.local.identity.data_dir.clone(),
                 peers.join("\n"),
@@ -204,8 +212,8 @@ impl Repair<'_> {
             if let Ok(Ok(has_set_aside)) = kept.await {
                 set_aside.set(f64::from(u8::from(has_set_aside)));
                 recorded = if should_log { peers } else { recorded };
+                may_have_set_aside = has_set_aside;
             }
-            sleep(PAUSE).await;
         }
     }
 
@@ -213,7 +221,7 @@ impl Repair<'_> {
         let damage = loop {
             match self.shards.log.damage() {
                 Some(damage) => break damage.to_owned(),
-                None => sleep(PAUSE).await,
+                None => sleep_until(next_tick(PAUSE)).await,
             }
         };
         error!(damage, "this node's files are damaged");

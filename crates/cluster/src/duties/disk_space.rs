@@ -4,15 +4,19 @@ use std::time::Duration;
 
 use metrics::{Gauge, describe_gauge, gauge};
 use storage::{DiskReserve, DiskSpace, SharedKv, StorageError};
-use tokio::time::{MissedTickBehavior, interval};
 
 use crate::base::simulation_env;
 use crate::local::{LocalNode, kept_free};
 use crate::shard::Shards;
+use crate::time::Ticks;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of checks of the disk after which the reserve is checked, too.
 const CHECKS_PER_RESERVE: u64 = 40;
+/// With this much free space, only every `CHECKS_WITH_PLENTY`th check is made. No disk fills it
+/// in that time.
+const PLENTY_BYTES: u64 = 8 << 30;
+const CHECKS_WITH_PLENTY: u64 = 4;
 /// Space that a start needs before it can remove anything, for the state store's page table and new
 /// log files.
 const RESERVE_BYTES: u64 = 16 << 20;
@@ -30,16 +34,20 @@ impl DiskWatch<'_> {
     /// Checks the disk until the node stops.
     pub(crate) async fn run(&self) {
         let gauges = Gauges::new();
-        let mut ticks = interval(CHECK_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = Ticks::new(CHECK_INTERVAL);
         for look in 0_u64.. {
             tokio::select! {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return,
-                _ = ticks.tick() => {}
+                () = ticks.tick() => {}
             }
             let is_alone = self.local.is_alone();
             self.local.disk.reserve.set_waits(is_alone);
+            let space = *self.local.disk.space.lock();
+            let has_plenty = space.is_some_and(|space| space.free_bytes > kept_free(space) + PLENTY_BYTES);
+            if has_plenty && look % CHECKS_WITH_PLENTY != 0 {
+                continue;
+            }
             // A checkpoint that is being written needs the space itself.
             let room = self.local.disk.try_room();
             let sees_to_reserve = look % CHECKS_PER_RESERVE == 0 && room.is_some();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cluster_proto::{NodeId, ShardId};
 use foldhash::HashMap;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::health::Health;
 use crate::local::LocalNode;
@@ -14,6 +14,7 @@ use crate::membership::Membership;
 use crate::meta::MetaGroup;
 use crate::raft::{Group, Machine};
 use crate::shard::{Shard, Shards, Slot};
+use crate::time::next_tick;
 
 /// Pause between two transfers of one shard's leadership.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
@@ -76,7 +77,7 @@ impl Leadership {
                     successors.retain(|node| serving.contains(node) && !self.local.lease.is_held());
                 }
                 self.transfer_all(&successors).await;
-                sleep(CHECK_INTERVAL).await;
+                sleep_until(next_tick(CHECK_INTERVAL)).await;
             }
         };
         self.local.lifecycle.stop.run_until_cancelled(handing_over).await;

@@ -8,18 +8,27 @@ use cluster_proto::{
     Found, Incarnation, Member, NodeDown, NodeId, Place, RaiseProtocol, meta_command::Command,
 };
 use cluster_state::spread_around;
-use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
 
 use crate::health::{Health, symptom_name};
 use crate::local::LocalNode;
 use crate::membership::{Membership, QUORUM_AGE_MAX, wanted_voters};
 use crate::meta::{META_TIMEOUT, MetaGroup};
+use crate::time::Ticks;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of rounds to wait for all founding nodes before shards are placed. Otherwise the shards
 /// would have to move soon.
 const FIRST_PLACEMENT_WAIT: u32 = 40;
+
+/// Everything that the placement of the shards depends on.
+#[derive(PartialEq)]
+struct PlacementInput {
+    placed: Vec<Vec<u64>>,
+    usable: Vec<Member>,
+    absent: Vec<u64>,
+    factor: usize,
+}
 
 /// The task of the meta group's leader.
 pub(crate) struct MetaDuties<'a> {
@@ -32,15 +41,14 @@ pub(crate) struct MetaDuties<'a> {
 impl MetaDuties<'_> {
     /// Carries out the duties while this node leads the meta group.
     pub(crate) async fn run(&self) {
-        let mut look = interval(CHECK_INTERVAL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut waited = 0;
+        let mut look = Ticks::new(CHECK_INTERVAL);
+        let (mut waited, mut settled) = (0, None);
         loop {
             tokio::select! {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return,
                 () = self.meta.group.machine.changed.notified() => {}
-                _ = look.tick() => {}
+                () = look.tick() => {}
             }
             self.membership.refresh_members();
             let leads = self.meta.group.leads();
@@ -61,7 +69,7 @@ impl MetaDuties<'_> {
             self.raise_protocol().await;
             self.meta.group.finish_abandoned_change().await;
             self.reconcile_voters().await;
-            waited = self.place_shards(waited).await;
+            waited = self.place_shards(waited, &mut settled).await;
         }
     }
 
@@ -219,8 +227,9 @@ impl MetaDuties<'_> {
     }
 
     /// Places all shards at first, then moves them one at a time. The shards' leaders carry out the
-    /// changes. Returns the number of rounds spent waiting for founding nodes.
-    async fn place_shards(&self, waited: u32) -> u32 {
+    /// changes. Returns the number of rounds spent waiting for founding nodes. `settled` is the
+    /// last input that needed no move: planning takes long in a large cluster, and is not repeated.
+    async fn place_shards(&self, waited: u32, settled: &mut Option<PlacementInput>) -> u32 {
         let (members, placed, shards) = self.meta.read(|state| {
             let members: Vec<Member> = state.members().cloned().collect();
             let placed: Vec<Vec<u64>> = (0..state.shards())
@@ -245,11 +254,19 @@ impl MetaDuties<'_> {
         let absent = absent
             .iter()
             .filter(|_| !self.local.config.faults.drops_absent_voters());
-        let absent: Vec<u64> = absent.map(|member| member.node).collect();
-        let wanted = spread_around(&placed, &usable, &absent, agreed.replication_factor);
+        let input = PlacementInput {
+            placed,
+            usable,
+            absent: absent.map(|member| member.node).collect(),
+            factor: agreed.replication_factor,
+        };
+        if settled.as_ref() == Some(&input) {
+            return 0;
+        }
+        let wanted = spread_around(&input.placed, &input.usable, &input.absent, input.factor);
         let mut changed = 0;
         for (shard, nodes) in (0u32..).zip(wanted) {
-            let known = &placed[shard as usize];
+            let known = &input.placed[shard as usize];
             if *known == nodes || nodes.is_empty() {
                 continue;
             }
@@ -261,6 +278,7 @@ impl MetaDuties<'_> {
                 break;
             }
         }
+        *settled = (changed == 0).then_some(input);
         0
     }
 }

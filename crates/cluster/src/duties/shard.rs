@@ -1,13 +1,13 @@
 //! Duties of a node for its shards: it hosts the replicas that are placed here. For the shards that
-//! it leads, it also arranges the group's members, ends the connections of dead nodes, handles
-//! deadlines such as the expiry of sessions, and announces routes.
+//! it leads, it also arranges the group's members, ends the connections of dead nodes, and handles
+//! deadlines such as the expiry of sessions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{NodeId, RecordVoters, Retire, ShardId, ShardVoters, meta_command};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::leadership::Leadership;
@@ -18,15 +18,13 @@ use crate::health::Health;
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::Group;
-use crate::routes::{RouteComparison, Routes};
 use crate::sessions::Sessions;
 use crate::shard::{Shard, Shards, Slot};
+use crate::time::Ticks;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause between two rounds while long work is done in pieces.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
-/// Pause between two comparisons of a shard's routes with the table.
-const ROUTES_INTERVAL: Duration = Duration::from_secs(2);
 /// Time limit for the command that ends this node's membership.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Elections until this long after the node first became ready are part of its start.
@@ -40,8 +38,6 @@ struct RoundState {
     removals: Removals,
     led: BTreeSet<ShardId>,
     first_ready: Option<Instant>,
-    routes_seen: Option<Instant>,
-    compared: RouteComparison,
 }
 
 /// The shard's group if this node leads it. Tells the replica when its leadership begins or ends.
@@ -70,7 +66,6 @@ pub(crate) struct ShardDuties<'a> {
     pub(crate) local: &'a LocalNode,
     pub(crate) meta: &'a MetaGroup,
     pub(crate) shards: &'a Arc<Shards>,
-    pub(crate) routes: &'a Routes,
     pub(crate) health: &'a Health,
     pub(crate) sessions: &'a Sessions,
     pub(crate) leadership: &'a Leadership,
@@ -79,15 +74,14 @@ pub(crate) struct ShardDuties<'a> {
 impl ShardDuties<'_> {
     /// Carries out the duties for as long as the node runs.
     pub(crate) async fn run(&self) {
-        let mut look = interval(CHECK_INTERVAL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut look = Ticks::new(CHECK_INTERVAL);
         let mut memory = RoundState::default();
         loop {
             tokio::select! {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return memory.removals.finish().await,
                 () = self.meta.group.machine.changed.notified() => {}
-                _ = look.tick() => {}
+                () = look.tick() => {}
             }
             if self.local.lifecycle.is_stopping() {
                 continue;
@@ -103,12 +97,10 @@ impl ShardDuties<'_> {
             let is_starting = memory
                 .first_ready
                 .is_none_or(|ready| ready.elapsed() < START_PERIOD);
-            let seen = memory.routes_seen;
-            let routes = seen.is_none_or(|seen| seen.elapsed() >= ROUTES_INTERVAL);
             for slot in self.shards.slots.iter() {
                 if let Some(group) = led_group(slot, &mut memory.led, is_starting) {
                     self.shards.notify_of_lead(slot, &group);
-                    is_behind |= self.lead(slot, &group, routes, &mut memory).await;
+                    is_behind |= self.lead(slot, &group, &mut memory).await;
                 }
             }
             if is_behind {
@@ -117,16 +109,12 @@ impl ShardDuties<'_> {
             if memory.removals.are_complete() {
                 self.retire_when_empty().await;
             }
-            if routes {
-                memory.routes_seen = Some(Instant::now());
-                memory.compared.end_round();
-            }
         }
     }
 
     /// Carries out the duties of a shard's leader once. True: some work is unfinished, and the next
     /// round should follow soon.
-    async fn lead(&self, slot: &Slot, group: &Group<Shard>, routes: bool, memory: &mut RoundState) -> bool {
+    async fn lead(&self, slot: &Slot, group: &Group<Shard>, memory: &mut RoundState) -> bool {
         let mut is_behind = self.sessions.end_dead_connections(slot, group);
         is_behind |= self.tick(slot, group).await;
         group.finish_abandoned_change().await;
@@ -135,11 +123,6 @@ impl ShardDuties<'_> {
         self.leadership
             .transfer_to_preferred(slot, group, &mut memory.transfers)
             .await;
-        if routes && !self.local.is_alone() {
-            self.routes
-                .reconcile_routes(slot, group, &mut memory.compared)
-                .await;
-        }
         is_behind
     }
 

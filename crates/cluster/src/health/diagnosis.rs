@@ -76,11 +76,13 @@ impl Observations<'_> {
     /// reached.
     fn worst_connected(&self, found: &BTreeMap<NodeId, Finding>) -> Option<NodeId> {
         let nodes = || self.reports.iter().filter(|(node, _)| !found.contains_key(node));
-        let is_end = |(node, report): &(&NodeId, &HealthReport)| {
-            nodes().any(|(other, theirs)| {
-                report.unreachable_peers.contains(&other.0) || theirs.unreachable_peers.contains(&node.0)
-            })
-        };
+        let mut ends = BTreeSet::new();
+        for (node, report) in nodes() {
+            let others = report.unreachable_peers.iter().copied().map(NodeId);
+            let others =
+                others.filter(|other| self.reports.contains_key(other) && !found.contains_key(other));
+            ends.extend(others.flat_map(|other| [*node, other]));
+        }
         let blame = |(node, report): &(&NodeId, &HealthReport)| {
             let accuses = |theirs: &HealthReport| theirs.late_peers.contains(&node.0);
             let late =
@@ -94,13 +96,14 @@ impl Observations<'_> {
                 accusers.count(),
             )
         };
-        nodes().filter(is_end).max_by_key(blame).map(|(node, _)| *node)
+        let ends = nodes().filter(|(node, _)| ends.contains(node));
+        ends.max_by_key(blame).map(|(node, _)| *node)
     }
 
     fn has_slow_links(&self, report: &HealthReport) -> bool {
         let others = self.reports.values().map(|other| other.round_trip_ms);
         let faster = others.filter(|other_ms| *other_ms > 0 && is_slower(report.round_trip_ms, *other_ms));
-        faster.count() * 2 > self.members
+        report.round_trip_ms >= SLOW_ROUND_TRIP_MS && faster.count() * 2 > self.members
     }
 
     /// Whether the other nodes are a healthy majority. For a new restriction, none of them may be

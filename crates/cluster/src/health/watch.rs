@@ -8,7 +8,7 @@ use cluster_proto::{Barrier, HealthReport, LogIndex, Member, NodeId, Symptom, ca
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 use transport::{Channel, Peers};
 
 use super::Health;
@@ -17,6 +17,7 @@ use super::lag::{INTERVAL, Lag};
 use crate::meta::MetaGroup;
 use crate::raft::{META_GROUP, Machine};
 use crate::shard::Shards;
+use crate::time::Ticks;
 
 /// Time limit for one probe. The peer is late until one is answered.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,14 +53,13 @@ impl Health {
     /// Keeps this node's report up to date until the node stops.
     pub(crate) async fn run_watch(&self, shards: &Shards) {
         let mut watch = Watch::default();
-        let mut ticks = interval(INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = Ticks::new(INTERVAL);
         loop {
             tokio::select! {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return,
                 Some(probed) = watch.probes.next() => watch.record_probe(probed),
-                _ = ticks.tick() => {
+                () = ticks.tick() => {
                     let limit = self.meta.agreed().lease;
                     watch.observe_own(&self.meta, shards, self.committed_meta().unwrap_or_default(), limit);
                     if let Some(peers) = &self.local.links.peers {

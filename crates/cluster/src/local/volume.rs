@@ -5,16 +5,21 @@
 //! leases, and each node stores those of all others. A node whose own mark is lower than another
 //! node remembers runs on an older copy. It neither votes nor campaigns until it has caught up.
 //!
+//! The marks cost a busy node no sync. Its own follows the number of the log's last write. Those of
+//! the others share a write with entries, and get one of their own only if none comes in time.
+//!
 //! One such node catches up from the others. If all volumes are restored from snapshots of
 //! different moments, only the newest may vote, and no group gets a leader. Otherwise the groups
 //! would continue from different moments, and lose later messages between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster_proto::{NodeId, VolumeMark, VolumeRecord};
 use parking_lot::Mutex;
 use storage::{GroupLog, Note, StorageError};
+use tokio::time::Instant;
 
 /// The reason why a node on an older copy does not serve, for operators.
 pub(crate) const OLDER_COPY: &str = "the data directory is an older copy, so this node does not vote until \
@@ -24,6 +29,11 @@ pub(crate) const OLDER_COPY: &str = "the data directory is an older copy, so thi
 pub(crate) const CANNOT_CATCH_UP: &str = "the data directory is an older copy from a time with one or two \
     nodes, and cannot catch up: start this node with an empty data directory. If there are still only two \
     nodes, run `flotilla recover` on the other one first";
+
+/// Other nodes' marks are saved at every second renewal of the lease.
+const SAVE_INTERVAL: Duration = Duration::from_millis(900);
+/// They wait for another write until the next renewal.
+const SHARING_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The marks of all volumes, as this node knows them.
 pub(crate) struct Volume {
@@ -40,36 +50,57 @@ struct State {
     is_older_copy: bool,
     /// This node's mark on its disk. Only this one is told to others.
     durable: u64,
+    /// This node's mark is the number of the log's last write plus this. `None`: it does not grow.
+    offset: Option<i64>,
+    /// The offset on the disk.
+    durable_offset: Option<i64>,
     /// The progress of the log when the mark was last raised.
     progress: Option<u64>,
     is_dirty: bool,
     is_saving: bool,
+    /// A save has found another one under way.
+    is_postponed: bool,
+    /// The record waits for another write of the log.
+    is_waiting: bool,
+    /// The last time at which it began to wait.
+    offered_at: Option<Instant>,
     /// The nodes whose marks were compared with this volume since the start. `None`: no comparison
     /// is needed any more.
     compared: Option<BTreeSet<NodeId>>,
 }
 
 impl Volume {
-    /// Reads the record from the meta group's log.
-    pub(crate) fn open(node: NodeId, log: GroupLog) -> Result<Self, StorageError> {
+    /// Reads the record from the meta group's log. The mark stops growing until it was compared,
+    /// also across restarts: it could hide that the volume is older.
+    pub(crate) fn open(node: NodeId, log: GroupLog) -> Result<Arc<Self>, StorageError> {
         let record: VolumeRecord = log.note(Note::VolumeMarks)?.unwrap_or_default();
-        let marks: BTreeMap<NodeId, u64> = record
+        let mut marks: BTreeMap<NodeId, u64> = record
             .marks
             .iter()
             .map(|mark| (mark.node_id(), mark.count))
             .collect();
+        let durable = marks.get(&node).copied().unwrap_or(0);
+        if let Some(offset) = record.own_offset {
+            marks.insert(
+                node,
+                durable.max(log.opened_at_write().saturating_add_signed(offset)),
+            );
+        }
         let state = State {
-            durable: marks.get(&node).copied().unwrap_or(0),
+            durable,
             marks,
             is_older_copy: record.is_older_copy,
+            is_dirty: record.own_offset.is_some(),
             compared: log.state().last.map(|_| BTreeSet::new()),
             ..State::default()
         };
-        Ok(Self {
+        let volume = Arc::new(Self {
             node,
             log,
             state: Mutex::new(state),
-        })
+        });
+        volume.save();
+        Ok(volume)
     }
 
     /// Whether this volume is an older copy that has not caught up yet.
@@ -113,9 +144,24 @@ impl Volume {
         if let Some(nodes) = &mut state.compared {
             nodes.insert(from);
         }
-        drop(state);
         if is_found_older {
-            self.save();
+            (state.offset, state.durable_offset) = (None, None);
+            drop(state);
+            return self.save();
+        }
+        let is_due = state.offered_at.is_none_or(|at| at.elapsed() >= SAVE_INTERVAL);
+        if state.is_dirty && is_due && !state.is_waiting && !state.is_saving {
+            (state.is_dirty, state.is_waiting, state.offered_at) = (false, true, Some(Instant::now()));
+            let volume = Arc::downgrade(self);
+            let saved = move |_| {
+                volume
+                    .upgrade()
+                    .into_iter()
+                    .for_each(|volume| volume.state.lock().is_waiting = false)
+            };
+            // Under the lock, so that no newer record can be written before it.
+            self.log
+                .save_note_with_next_write(Note::VolumeMarks, &state.record(), Box::new(saved));
         }
     }
 
@@ -134,43 +180,70 @@ impl Volume {
     }
 
     /// Raises this volume's mark if `progress`, a number that changes with the log, has changed.
-    /// Forgets retired nodes, and saves all changes. An idle cluster writes nothing.
+    /// Forgets retired nodes, and saves what cannot wait. An idle cluster writes nothing.
     pub(crate) fn advance(self: &Arc<Self>, progress: u64, is_retired: impl Fn(NodeId) -> bool) {
         let nodes: Vec<NodeId> = self.state.lock().marks.keys().copied().collect();
         let retired: Vec<NodeId> = nodes.into_iter().filter(|node| is_retired(*node)).collect();
         let mut state = self.state.lock();
         state.marks.retain(|node, _| !retired.contains(node));
-        // A mark that grew before the node has caught up could hide that the volume is older.
+        let mut must_save = state.is_postponed
+            || state.is_waiting && state.offered_at.is_some_and(|at| at.elapsed() >= SHARING_TIMEOUT);
         if state.compared.is_none() && state.progress.replace(progress) != Some(progress) {
-            *state.marks.entry(self.node).or_default() += 1;
-            state.is_dirty = true;
+            let (own, write) = (
+                state.marks.get(&self.node).copied().unwrap_or(0),
+                self.log.synced_write(),
+            );
+            let raised = match state.durable_offset {
+                Some(offset) => {
+                    state.durable = own.max(write.saturating_add_signed(offset));
+                    state.durable
+                }
+                None => {
+                    // Entries that are not synced do not count as writes. Then each mark is saved.
+                    state.offset = self.log.syncs_entries().then(|| (own + 1) as i64 - write as i64);
+                    must_save = true;
+                    own + 1
+                }
+            };
+            state.marks.insert(self.node, raised);
         }
+        state.is_dirty |= must_save;
         drop(state);
-        self.save();
+        if must_save {
+            self.save();
+        }
     }
 
     /// Writes the record, unless it is unchanged or being written.
     fn save(self: &Arc<Self>) {
         let mut state = self.state.lock();
+        state.is_postponed = state.is_dirty && state.is_saving;
         if !state.is_dirty || state.is_saving {
             return;
         }
         (state.is_dirty, state.is_saving) = (false, true);
-        let count = state.marks.get(&self.node).copied().unwrap_or(0);
-        let record = VolumeRecord {
-            marks: encode(&state.marks),
-            is_older_copy: state.is_older_copy,
-        };
+        let (count, record) = (state.marks.get(&self.node).copied().unwrap_or(0), state.record());
         drop(state);
-        let volume = Arc::downgrade(self);
+        let (volume, offset) = (Arc::downgrade(self), record.own_offset);
         let saved = move |result: std::io::Result<()>| {
             // A failed write ends the log, and the node with it.
             if let (Ok(()), Some(volume)) = (result, volume.upgrade()) {
                 let mut state = volume.state.lock();
-                (state.durable, state.is_saving) = (count, false);
+                (state.durable, state.is_saving) = (state.durable.max(count), false);
+                state.durable_offset = offset.filter(|_| offset == state.offset);
             }
         };
         self.log.save_note(Note::VolumeMarks, &record, Box::new(saved));
+    }
+}
+
+impl State {
+    fn record(&self) -> VolumeRecord {
+        VolumeRecord {
+            marks: encode(&self.marks),
+            is_older_copy: self.is_older_copy,
+            own_offset: self.offset,
+        }
     }
 }
 
@@ -195,21 +268,72 @@ mod tests {
         };
         let log = RaftLog::open(files.path(), options).unwrap();
         let volume = Volume::open(NodeId(1), log.group(0).unwrap()).unwrap();
-        (log, Arc::new(volume))
+        (log, volume)
     }
 
     fn mark(node: NodeId, count: u64) -> VolumeMark {
         VolumeMark { node: node.0, count }
     }
 
+    /// A write of the log, as for an entry.
+    fn write(log: &RaftLog) {
+        log.group(1)
+            .unwrap()
+            .save_note(Note::RefillIndex, &1, Box::new(drop));
+    }
+
     #[test]
-    fn the_mark_grows_only_with_the_log() {
+    fn the_mark_grows_with_the_log_and_needs_no_write_of_its_own() {
         let files = tempfile::tempdir().unwrap();
-        let (_log, volume) = open(&files);
-        for progress in [10, 10, 11, 11] {
-            volume.advance(progress, |_| false);
+        let (log, volume) = open(&files);
+        volume.advance(10, |_| false);
+        let (first, writes) = (volume.count(), volume.log.synced_write());
+        write(&log);
+        volume.advance(10, |_| false);
+        assert_eq!(volume.count(), first, "no entry was applied");
+        volume.advance(11, |_| false);
+        let told = volume.count();
+        assert!(told > first);
+        assert_eq!(volume.log.synced_write(), writes + 1);
+        drop((volume, log));
+
+        // Writes before the comparison hide nothing, even across restarts.
+        for _ in 0..2 {
+            let (log, volume) = open(&files);
+            assert_eq!(volume.count(), told);
+            write(&log);
         }
-        assert_eq!(volume.count(), 2);
+        let (_log, volume) = open(&files);
+        volume.compare(NodeId(2), &[mark(NodeId(1), told)]);
+        assert!(!volume.is_older_copy());
+        volume.compare(NodeId(2), &[mark(NodeId(1), told + 1)]);
+        assert!(volume.is_older_copy());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn marks_of_others_share_a_write_or_are_saved_at_the_next_renewal() {
+        let files = tempfile::tempdir().unwrap();
+        let (log, volume) = open(&files);
+        volume.advance(10, |_| false);
+        let saved = || {
+            volume
+                .log
+                .note::<VolumeRecord>(Note::VolumeMarks)
+                .unwrap()
+                .unwrap()
+                .marks
+        };
+        for (count, is_busy) in [(5, true), (6, false)] {
+            let writes = volume.log.synced_write();
+            volume.compare(NodeId(2), &[mark(NodeId(2), count)]);
+            if is_busy {
+                write(&log);
+            }
+            tokio::time::advance(SAVE_INTERVAL).await;
+            volume.advance(10, |_| false);
+            assert_eq!(saved()[1], mark(NodeId(2), count));
+            assert_eq!(volume.log.synced_write(), writes + 1);
+        }
     }
 
     #[test]

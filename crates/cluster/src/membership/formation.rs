@@ -6,6 +6,9 @@
 //! that loses its disk afterwards finds nodes with a log and joins them, or finds that the cluster
 //! was never founded. A node that would found a cluster alone first waits for calls from one that
 //! misses it (`other_cluster`).
+//!
+//! A node without a configured number of shards takes that of its seeds. All its parts are built
+//! for one number, so it records the new one and restarts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +19,7 @@ use tracing::{info, warn};
 
 use super::Membership;
 use super::voters::voter_count;
-use crate::base::{StartError, StatusLog, simulation_env};
+use crate::base::{Config, StartError, StatusLog, simulation_env};
 use crate::local::KnowsLeader;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,6 +31,8 @@ enum SeedAnswers {
     Join(Box<HelloResponse>),
     /// All seeds including this node, none of which has a cluster.
     Found(BTreeMap<NodeId, Introduction>),
+    /// A seed has this other number of shards, which this node takes over.
+    Shards(u16),
     /// The reason to ask again later.
     Wait(String),
 }
@@ -93,6 +98,7 @@ impl Membership {
             let formed = match self.ask_seeds().await {
                 SeedAnswers::Join(answer) => self.join_cluster_of(&answer),
                 SeedAnswers::Found(everybody) => self.found_unless_missed(everybody).await,
+                SeedAnswers::Shards(shards) => self.restart_with(shards),
                 SeedAnswers::Wait(reason) => Err(reason),
             };
             let Err(reason) = formed else { return };
@@ -101,6 +107,24 @@ impl Membership {
             }
             sleep(PAUSE).await;
         }
+    }
+
+    /// The number of shards that this node takes from a seed. Before the founding, only the default
+    /// gives way, so that two nodes do not swap their numbers for ever.
+    fn shards_to_adopt(&self, seed: &Introduction) -> Option<u16> {
+        let config = &self.local.config;
+        let is_free = config.adopts_shards && !self.local.identity.has_cluster();
+        let gives_way = is_free && (seed.founded || config.shards == Config::DEFAULT_SHARDS);
+        let shards = u16::try_from(seed.shards).ok()?;
+        (gives_way && shards > 0 && shards != config.shards).then_some(shards)
+    }
+
+    fn restart_with(&self, shards: u16) -> Result<(), String> {
+        let changed = self.local.identity.data_dir.change_shards(shards);
+        changed.map_err(|error| error.to_string())?;
+        info!(shards, "restarting with the number of shards of the seeds");
+        self.local.lifecycle.restart.cancel();
+        Ok(())
     }
 
     /// Adopts the cluster of the node that has answered. The renewals of the lease then join it.
@@ -153,6 +177,9 @@ impl Membership {
                 silent.push(seed.as_str());
                 continue;
             };
+            if let Some(shards) = self.shards_to_adopt(&other) {
+                return SeedAnswers::Shards(shards);
+            }
             if other.founded && !other.cluster_id.is_empty() {
                 return SeedAnswers::Join(Box::new(answer));
             }

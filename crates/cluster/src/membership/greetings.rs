@@ -1,4 +1,4 @@
-//! Greetings between the nodes of a cluster. A node without a lease greets its seeds and all
+//! Greetings between the nodes of a cluster. A node without a lease greets its seeds and the
 //! members, so that the nodes find each other even if all have new addresses.
 
 use std::collections::BTreeSet;
@@ -6,15 +6,19 @@ use std::time::Duration;
 
 use cluster_proto::{HelloRequest, HelloResponse, Incarnation, Introduction};
 use futures_util::future::join_all;
-use tokio::time::sleep;
+use tokio::time::sleep_until;
 use tracing::warn;
 use transport::PeerError;
 
 use super::Membership;
-use crate::base::StatusLog;
+use crate::base::{StatusLog, simulation_env};
+use crate::time::next_tick;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(500);
+/// Greetings in one round. Each opens a connection, and all nodes greet while the meta group has no
+/// leader. An answer has the addresses of all members, so a few suffice.
+const GREETINGS_MAX: usize = 16;
 
 impl Membership {
     /// Greets the other nodes while this node has no lease, and watches for other clusters.
@@ -26,10 +30,10 @@ impl Membership {
                     self.check_other_cluster().await;
                     self.apply_hold(&mut said);
                     if !self.local.lease.is_held() {
-                        self.greet_all().await;
+                        self.greet_some().await;
                     }
                 }
-                sleep(PAUSE).await;
+                sleep_until(next_tick(PAUSE)).await;
             }
         };
         self.local.lifecycle.stop.run_until_cancelled(greeting).await;
@@ -45,7 +49,7 @@ impl Membership {
         }
     }
 
-    async fn greet_all(&self) {
+    async fn greet_some(&self) {
         let Some(config) = self.local.peer_config() else {
             return;
         };
@@ -59,7 +63,7 @@ impl Membership {
                 self.record_hello_response(&answer);
             }
         };
-        join_all(addresses.iter().map(greet)).await;
+        join_all(choose(addresses).iter().map(greet)).await;
     }
 
     /// Asks which node is at an address, and which members it knows.
@@ -100,5 +104,28 @@ impl Membership {
             .links
             .record_own_address(other.node_id(), Incarnation(other.incarnation), &other.address);
         self.compare_volumes(other.node_id(), &other.marks);
+    }
+}
+
+/// The addresses to greet in one round: all, or a random choice of them in a large cluster.
+fn choose(addresses: BTreeSet<String>) -> Vec<String> {
+    let mut chosen = Vec::from_iter(addresses);
+    while chosen.len() > GREETINGS_MAX {
+        chosen.swap_remove(simulation_env::place(chosen.len()));
+    }
+    chosen
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_cluster_is_greeted_in_bounded_rounds_that_reach_every_node() {
+        let addresses = |count: usize| BTreeSet::from_iter((0..count).map(|node| format!("node-{node}:1")));
+        assert_eq!(choose(addresses(8)).len(), 8);
+        assert_eq!(choose(addresses(100)).len(), GREETINGS_MAX);
+        let greeted: BTreeSet<String> = (0..300).flat_map(|_| choose(addresses(100))).collect();
+        assert_eq!(greeted, addresses(100));
     }
 }

@@ -10,13 +10,14 @@ use cluster_proto::{
     Failed, JoinAnswer, JoinCluster, Lease as Granted, LogIndex, Member, NodeId, RenewLease, Restriction,
     call_request, call_response, failed::Reason,
 };
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, sleep_until};
 use tracing::{error, info, warn};
 use transport::Channel;
 
 use super::Membership;
 use crate::base::simulation_env;
 use crate::local::{Delivery, KnowsLeader, first_series};
+use crate::time::{Ticks, next_tick};
 
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after a failed renewal. Short, so that a new leader is found before the lease expires.
@@ -28,13 +29,12 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 impl Membership {
     /// Renews the lease for as long as the node runs.
     pub(crate) async fn run_lease(&self) {
-        let mut renew = interval(RENEW_INTERVAL);
-        renew.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut renew = Ticks::new(RENEW_INTERVAL);
         loop {
             tokio::select! {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return,
-                _ = renew.tick() => {}
+                () = renew.tick() => {}
             }
             if !self.local.identity.has_cluster() || self.is_retired() {
                 continue;
@@ -56,7 +56,7 @@ impl Membership {
             if self.health.apply_lease(&lease, self.local.lease.is_ready()) == Restriction::Service {
                 if self.withdraw_from_service() {
                     // The leader declares this node down when it hears that it has stopped serving.
-                    renew.reset_immediately();
+                    renew.reset_after(Duration::ZERO);
                 }
             } else if self.health.set_out(false) {
                 self.begin_incarnation().await;
@@ -133,11 +133,11 @@ impl Membership {
     /// it.
     pub(crate) async fn run_fence(&self) {
         loop {
-            let pause = self.local.lease.left().clamp(CHECK_INTERVAL, RENEW_INTERVAL);
+            let expiry = Instant::now() + self.local.lease.left().clamp(CHECK_INTERVAL, 2 * RENEW_INTERVAL);
             tokio::select! {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return,
-                () = sleep(pause) => {}
+                () = sleep_until(expiry.min(next_tick(RENEW_INTERVAL))) => {}
             }
             if !self.local.lease.is_held() && self.local.lease.set_ready(false) {
                 self.fence(match self.local.lease.is_barred() {
@@ -199,7 +199,7 @@ impl Membership {
         let Some(peers) = &self.local.links.peers else {
             return;
         };
-        let known: Vec<NodeId> = peers.stats().into_iter().map(|stats| stats.node).collect();
+        let known = peers.nodes();
         if !known.is_empty() {
             let other = known[simulation_env::place(known.len())];
             self.meta.learn_leader(Some(other));

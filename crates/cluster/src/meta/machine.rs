@@ -4,14 +4,14 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cluster_proto::raft as proto;
-use cluster_proto::{LogIndex, MetaCommand, NodeId, ShardId, ShareMember};
-use cluster_state::meta::Destination;
+use cluster_proto::{Incarnation, LogIndex, MetaCommand, NodeId, ShardId, ShareMember, meta_command};
 use cluster_state::{ApplyContext, Changes, MetaEffect, MetaState};
 use foldhash::HashMap;
 use parking_lot::{Mutex, RwLock};
@@ -19,8 +19,8 @@ use prost::Message;
 use storage::{GroupId, Segments, SharedKv, StateStore, StorageError};
 use tokio::sync::{Notify, watch};
 
+use crate::base::Observer;
 use crate::base::protocol::since;
-use crate::base::{NodeRoute, Observer};
 use crate::raft::{Applied, Machine, Responses};
 
 /// Key of the record that says up to which log entry a checkpoint goes.
@@ -63,6 +63,38 @@ pub(crate) struct Meta {
 struct AppliedState {
     state: MetaState,
     applied: proto::Applied,
+    /// The shards whose keyed routes this node holds, and the entry since which it has done so
+    /// without a break.
+    held_since: BTreeMap<u16, u64>,
+}
+
+impl AppliedState {
+    /// A state whose history is not known.
+    fn new(state: MetaState, applied: proto::Applied, node: NodeId) -> Self {
+        let mut memory = Self {
+            state,
+            applied,
+            held_since: BTreeMap::new(),
+        };
+        memory.note_held(node);
+        memory
+    }
+
+    fn note_held(&mut self, node: NodeId) {
+        for shard in 0..self.state.shards() {
+            match self.state.holders(shard).contains(&node.0) {
+                true => drop(self.held_since.entry(shard).or_insert(index_of(&self.applied))),
+                false => drop(self.held_since.remove(&shard)),
+            }
+        }
+    }
+}
+
+/// A period in which this node holds the keyed routes of a shard, and is sent all their changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Tenure {
+    pub(crate) since: LogIndex,
+    pub(crate) incarnation: Incarnation,
 }
 
 impl Meta {
@@ -76,10 +108,7 @@ impl Meta {
     ) -> Result<Self, StorageError> {
         let store = StateStore::open(kv.clone(), group)?;
         let checkpointed = read_applied(&store)?;
-        let memory = AppliedState {
-            state: restore(&store)?,
-            applied: checkpointed.clone().unwrap_or_default(),
-        };
+        let memory = AppliedState::new(restore(&store)?, checkpointed.clone().unwrap_or_default(), node);
         let applied = index_of(&memory.applied);
         for (filter, member) in memory.state.share_members() {
             observer.share_member(filter, &member, true);
@@ -169,24 +198,23 @@ impl Meta {
         (index_of(&memory.applied), memory.state.digest())
     }
 
-    /// Adds the other nodes and the shards to which a topic's messages go, each once.
-    pub(crate) fn destinations(&self, topic: &str, nodes: &mut Vec<NodeRoute>, shards: &mut Vec<ShardId>) {
-        self.read(|state| {
-            state.for_each_destination(topic, |destination| match destination {
-                Destination::Node { node, qos_0_only } if NodeId(node) != self.node => {
-                    match nodes.iter_mut().find(|known| known.node == NodeId(node)) {
-                        Some(known) => known.qos_0_only &= qos_0_only,
-                        None => nodes.push(NodeRoute {
-                            node: NodeId(node),
-                            qos_0_only,
-                        }),
-                    }
-                }
-                Destination::Node { .. } => {}
-                Destination::Shard(shard) if shards.contains(&ShardId(shard)) => {}
-                Destination::Shard(shard) => shards.push(ShardId(shard)),
-            });
+    /// Reads the state together with this node's tenure for a shard. There is none before the state
+    /// has the node's present incarnation.
+    pub(crate) fn read_tenure<T>(
+        &self,
+        shard: ShardId,
+        incarnation: Incarnation,
+        look: impl FnOnce(&MetaState, Option<Tenure>) -> T,
+    ) -> T {
+        let memory = self.memory.read();
+        let me = memory.state.member(self.node.0);
+        let has_joined = me.is_some_and(|me| me.incarnation == incarnation.0);
+        let since = memory.held_since.get(&shard.0).filter(|_| has_joined);
+        let tenure = since.map(|since| Tenure {
+            since: LogIndex(*since),
+            incarnation,
         });
+        look(&memory.state, tenure)
     }
 
     /// Follows the index of the last applied entry.
@@ -284,6 +312,7 @@ impl Machine for Meta {
         let mut effects = Vec::new();
         let in_order = self.telling.lock();
         let mut memory = self.memory.write();
+        let mut may_move_holders = false;
         let meta = match payload {
             None => None,
             Some(payload) => {
@@ -293,6 +322,7 @@ impl Machine for Meta {
                         "the meta group's log has a command that this version of flotilla does not know",
                     ));
                 }
+                may_move_holders = !matches!(command.command, Some(meta_command::Command::ChangeRoutes(_)));
                 let context = ApplyContext {
                     index,
                     command: 0,
@@ -303,6 +333,10 @@ impl Machine for Meta {
             }
         };
         entry.note(&mut memory.applied);
+        if may_move_holders {
+            memory.note_held(self.node);
+            self.routes_generation.fetch_add(1, Ordering::AcqRel);
+        }
         let has_gone = memory.state.has_gone();
         drop(memory);
         if has_gone {
@@ -358,10 +392,7 @@ impl Machine for Meta {
         while self.remove_gone() {}
         let in_order = self.telling.lock();
         let before = self.read(members_of_shares);
-        let memory = AppliedState {
-            state: restore(&store)?,
-            applied: applied.clone(),
-        };
+        let memory = AppliedState::new(restore(&store)?, applied.clone(), self.node);
         // The old state may be large: it is freed at the end, without the lock.
         let _replaced = std::mem::replace(&mut *self.memory.write(), memory);
         let index = index_of(&applied);

@@ -139,7 +139,8 @@ impl Cluster {
         self.0.meta.group.machine.access_changed.notified().await;
     }
 
-    /// Completes when the node has to be stopped and started again, to repair its files.
+    /// Completes when the node has to be stopped and started again: to repair its files, or with
+    /// the number of shards of its seeds.
     pub fn restart_requested(&self) -> impl Future<Output = ()> + use<> {
         self.0.local.lifecycle.restart.clone().cancelled_owned()
     }

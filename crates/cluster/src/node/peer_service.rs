@@ -6,18 +6,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_proto::{
     AdoptRequest, AdoptResponse, AppendEntries, Barrier, BarrierAnswer, Empty, Epoch, Failed, ForwardMessage,
-    HelloRequest, HelloResponse, Introduction, JoinCluster, Kick, Kicked, LogIndex, Member, NodeId, Opening,
-    Proposed, RenewLease, SnapshotAnswer, SnapshotHeader, TransferLeader, TransferLeaderAnswer, call_request,
-    call_response, failed::Reason, kick,
+    HeartbeatsRepeated, HelloRequest, HelloResponse, Introduction, JoinCluster, Kick, Kicked, LogIndex,
+    Member, NodeId, Opening, Proposed, RenewLease, SnapshotAnswer, SnapshotHeader, TransferLeader,
+    TransferLeaderAnswer, call_request, call_response, failed::Reason, kick,
 };
 use cluster_state::MetaState;
 use futures_util::future::BoxFuture;
-use metrics::counter;
+use metrics::{Counter, counter, describe_counter};
 use tracing::{debug, warn};
 use transport::{PeerService, Proof, Reply};
 
 use super::Node;
 use crate::base::KickedBy;
+use crate::base::protocol::since;
 use crate::local::{CANNOT_CATCH_UP, failed};
 use crate::raft::{Group, META_GROUP, Machine, rpc};
 
@@ -29,11 +30,23 @@ const GROWN_PAUSE: Duration = Duration::from_millis(10);
 const KICK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The service for peers. It refuses requests once the node stops.
-pub(super) struct Service(pub(super) Weak<Node>);
+pub(super) struct Service {
+    node: Weak<Node>,
+    calls: Counter,
+}
 
 impl Service {
+    pub(super) fn new(node: Weak<Node>) -> Self {
+        describe_counter!(
+            "flotilla_cluster_calls_received_total",
+            "Calls and batches of forwarded messages that this node has received from other nodes"
+        );
+        let calls = counter!("flotilla_cluster_calls_received_total");
+        Self { node, calls }
+    }
+
     fn node(&self) -> Result<Arc<Node>, Failed> {
-        self.0
+        self.node
             .upgrade()
             .filter(|node| !node.local.lifecycle.stop.is_cancelled())
             .ok_or(Failed {
@@ -225,6 +238,7 @@ impl PeerService for Service {
     }
 
     fn call(&self, from: &Introduction, body: call_request::Body, reply: Reply) {
+        self.calls.increment(1);
         match self.node() {
             Ok(node) => node.answer(from, body, reply),
             Err(stopping) => reply.send(call_response::Body::Failed(stopping)),
@@ -232,6 +246,7 @@ impl PeerService for Service {
     }
 
     fn forward(&self, from: &Introduction, messages: Vec<ForwardMessage>) {
+        self.calls.increment(1);
         if let Ok(node) = self.node() {
             node.local.observer.forwarded(from.node_id(), messages);
         }
@@ -283,7 +298,11 @@ impl Node {
             self.membership.heartbeats.note_leader(from.node_id());
         }
         match body {
-            Body::AppendEntries(request) => self.raft_call(request.group, RaftCall::Append(request), reply),
+            Body::AppendEntries(request) => {
+                let can_repeat = from.protocol_max.min(self.local.config.protocol) >= since::SCALE;
+                self.raft_call(request.group, RaftCall::Append { request, can_repeat }, reply);
+            }
+            Body::RepeatHeartbeats(request) => reply.send(self.answer_heartbeats(from, &request.heartbeats)),
             Body::Vote(request) => self.raft_call(request.group, RaftCall::Vote(request), reply),
             Body::PreVote(request) => self.raft_call(request.group, RaftCall::PreVote(request), reply),
             Body::SnapshotChunk(chunk) => self.raft_call(chunk.group, RaftCall::Snapshot(chunk), reply),
@@ -311,6 +330,7 @@ impl Node {
                 let answer = self.streams.answer(request);
                 tokio::spawn(async move { reply.send(answer.await) });
             }
+            Body::KeyedRoutes(request) => self.routes.answer(request, reply),
             Body::AskStreams(_) => reply.send(call_response::Body::Streams(self.streams.local_facts())),
             Body::AskQueueEnd(ask) => reply.send(self.shards.answer_queue_end(&ask)),
             Body::ShareTicketKeys(keys) => reply.send(self.key_sharing().answer(keys)),
@@ -350,8 +370,11 @@ impl Node {
             },
             Body::ReadIndex(request) => self.shards.answer_read_index(request).await,
             Body::ReadRetained(request) => self.shards.answer_retained(request).await,
+            Body::SurveyRetained(request) => self.shards.answer_survey(request).await,
+            Body::ReadRetainedPages(request) => self.shards.answer_retained_pages(request).await,
             Body::KeepBodies(request) => self.shards.answer_keep_bodies(request).await,
             Body::ReadSessions(request) => self.ops.answer_sessions(request).await,
+            Body::AskCensus(request) => self.ops.answer_census(request).await,
             Body::Inspect(request) => self.ops.answer_inspect(request).await,
             Body::FetchQueue(request) => self.shards.answer_fetch(request).await,
             Body::FlushProposals(flush) => self.shards.answer_flush(flush).await,
@@ -395,6 +418,20 @@ impl Node {
                 false => call_response::Body::Done(Empty {}),
             });
         });
+    }
+
+    fn answer_heartbeats(&self, from: &Introduction, heartbeats: &[AppendEntries]) -> call_response::Body {
+        let repeat = |heartbeat: &AppendEntries| {
+            if heartbeat.group == META_GROUP {
+                self.membership.heartbeats.note_leader(from.node_id());
+                return self.meta.group.repeat_heartbeat(heartbeat);
+            }
+            let slot = self.shards.slot_of_group(heartbeat.group);
+            slot.and_then(|slot| slot.replica())
+                .is_some_and(|replica| replica.repeat_heartbeat(heartbeat))
+        };
+        let accepted = heartbeats.iter().map(repeat).collect();
+        call_response::Body::HeartbeatsRepeated(HeartbeatsRepeated { accepted })
     }
 
     fn answer_lease(&self, from: &Introduction, request: &RenewLease) -> call_response::Body {
@@ -468,13 +505,16 @@ impl Node {
             // log. No vote pause is needed.
             RaftCall::Vote(request) if request.leadership_transfer => !replica.may_vote(request),
             RaftCall::Vote(request) | RaftCall::PreVote(request) => {
-                replica.pauses_votes() || !replica.may_vote(request)
+                replica.pauses_votes() || replica.is_promised() || !replica.may_vote(request)
             }
             RaftCall::Transfer(request) => NodeId(request.to) == self.local.id && replica.is_filling(),
-            RaftCall::Append(_) | RaftCall::Snapshot(_) => false,
+            RaftCall::Append { .. } | RaftCall::Snapshot(_) => false,
         };
         if is_refused {
             return reply.send(failed(Reason::NoReplica, None));
+        }
+        if let RaftCall::Transfer(request) = &call {
+            replica.release(request.from.unwrap_or_default());
         }
         tokio::spawn(async move { reply.send(call.make(&replica).await) });
     }
@@ -482,7 +522,10 @@ impl Node {
 
 /// A request of the Raft protocol.
 enum RaftCall {
-    Append(AppendEntries),
+    Append {
+        request: AppendEntries,
+        can_repeat: bool,
+    },
     Vote(cluster_proto::RequestVote),
     PreVote(cluster_proto::RequestVote),
     Transfer(TransferLeader),
@@ -493,8 +536,8 @@ impl RaftCall {
     async fn make<M: Machine>(self, group: &Group<M>) -> call_response::Body {
         let raft = &group.raft;
         let made = match self {
-            RaftCall::Append(request) => {
-                let appended = group.append(request).await;
+            RaftCall::Append { request, can_repeat } => {
+                let appended = group.append(request, can_repeat).await;
                 appended.map(call_response::Body::AppendEntries)
             }
             RaftCall::Snapshot(chunk) => {

@@ -65,6 +65,7 @@ impl Cluster {
         observer: Arc<dyn Observer>,
     ) -> Result<Cluster, StartError> {
         let data_dir = open_data_dir(&config.files, &config.data_dir, config.data_dir_wait).await?;
+        let config = config.with_shards_of(&data_dir);
         let repaired = damage::repair_if_requested(&data_dir, &config).await;
         let refusal = repaired.map_err(storage_failed)?;
         let data_dir = Arc::new(data_dir);
@@ -211,7 +212,7 @@ async fn assemble(
         faults: config.faults,
     };
     let meta_log = files.log.group(META_GROUP).map_err(storage_failed)?;
-    let volume = Arc::new(Volume::open(node_id, meta_log.clone()).map_err(storage_failed)?);
+    let volume = Volume::open(node_id, meta_log.clone()).map_err(storage_failed)?;
     let meta = open_meta(&shard_context, config.protocol)?;
     let meta = Group::start(
         META_GROUP,
@@ -278,7 +279,7 @@ fn make_slots(config: &Config, node_id: NodeId, series: u64) -> (Vec<Arc<Slot>>,
 
 impl Node {
     fn serve_peers(self: &Arc<Self>, incoming: Box<dyn Incoming>) {
-        let service: Arc<dyn PeerService> = Arc::new(Service(Arc::downgrade(self)));
+        let service: Arc<dyn PeerService> = Arc::new(Service::new(Arc::downgrade(self)));
         let (received, stop) = (
             self.local.links.received.clone(),
             self.local.lifecycle.stop.clone(),

@@ -6,7 +6,7 @@ use tracing::{debug, error};
 
 use super::Node;
 use crate::base::simulation_env;
-use crate::duties::{Checkpointer, DiskWatch, MetaDuties, Repair, ShardDuties, clock_record};
+use crate::duties::{Checkpointer, DiskWatch, MetaDuties, Repair, ShardDuties, clock_record, pulse};
 use crate::local::LocalNode;
 use crate::shard::ShardTarget;
 use crate::ticket_keys::KeySharing;
@@ -38,6 +38,7 @@ impl Node {
             self.spawn(async |node| node.membership.run_greetings().await);
             self.spawn(async |node| node.leadership.run_hand_over().await);
         }
+        self.spawn(async |node| pulse::run(&node.meta, &node.shards, &node.local.lifecycle.stop).await);
         self.spawn(async |node| node.membership.run_lease().await);
         self.spawn(async |node| node.membership.run_fence().await);
         self.spawn(async |node| node.health.run_watch(&node.shards).await);
@@ -56,7 +57,7 @@ impl Node {
         self.spawn(async |node| node.disk_watch().run().await);
         self.spawn(async |node| node.repair().run().await);
         self.spawn(async |node| node.routes.run_announcer().await);
-        self.spawn(async |node| node.routes.run_removals().await);
+        self.spawn(async |node| node.routes.run_upkeep().await);
         self.spawn(async |node| node.shards.run_remote_queues().await);
         self.spawn(async |node| node.streams.run_upkeep().await);
         self.spawn(async |node| node.key_sharing().run().await);
@@ -108,7 +109,6 @@ impl Node {
             local: &self.local,
             meta: &self.meta,
             shards: &self.shards,
-            routes: &self.routes,
             health: &self.health,
             sessions: &self.sessions,
             leadership: &self.leadership,

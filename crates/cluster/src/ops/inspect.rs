@@ -5,6 +5,7 @@
 mod authors;
 mod behind;
 mod connections;
+mod counts;
 mod refusals;
 mod replica;
 mod routes;
@@ -12,18 +13,17 @@ mod share_members;
 
 use std::time::Duration;
 
-use cluster_proto::Totals;
 use cluster_proto::inspect::Question;
 use cluster_proto::{
     AskNumbers, AskToMove, ClientSubscription, Inspect, Inspected, Keepers, KeepersOf, NodeId, NodeNumbers,
-    QueuedFacts, SessionFacts, SessionOf, SessionQuery, ShardId, Subscription, SubscriptionQuery, TotalsOf,
+    QueuedFacts, SessionFacts, SessionOf, SessionQuery, ShardId, Subscription, SubscriptionQuery,
     call_request, call_response,
 };
 use futures_util::future::join_all;
 use transport::Channel;
 
 use super::Ops;
-use crate::base::{NodeRoute, sum};
+use crate::base::NodeRoute;
 
 pub use refusals::ClusterRefusals;
 
@@ -71,16 +71,6 @@ pub struct ShardUnavailable(
 );
 
 impl Ops {
-    /// Totals of all shards that answer, and the number of these shards.
-    pub async fn totals_of_all(&self) -> (Totals, usize) {
-        let asked = self.shards.slots.iter();
-        let asked = asked.map(|slot| self.ask_shard(slot.id, Question::Totals(TotalsOf {})));
-        let answers = join_all(asked).await.into_iter().flatten();
-        let known: Vec<Totals> = answers.filter_map(|answer| answer.totals).collect();
-        let shards = known.len();
-        (sum(known), shards)
-    }
-
     /// A session with its subscriptions and the start of its queue. None: there is no such session.
     ///
     /// # Errors
@@ -214,7 +204,7 @@ impl Ops {
         if let Some(found) = self.inspect(shard, &question).await {
             return Some(found);
         }
-        for node in self.shards.slot(shard)?.others() {
+        for node in self.replica_nodes(shard) {
             let body = call_request::Body::Inspect(Inspect {
                 shard: shard.into(),
                 question: Some(question.clone()),
@@ -224,6 +214,28 @@ impl Ops {
             }
         }
         None
+    }
+
+    /// The other live nodes with a replica of a shard. The presumed leader is first, since it is
+    /// never behind.
+    fn replica_nodes(&self, shard: ShardId) -> Vec<NodeId> {
+        let Some(slot) = self.shards.slot(shard) else {
+            return Vec::new();
+        };
+        // While a replica moves, the voters differ from the placement.
+        let mut nodes = slot.others();
+        let voters = self.meta.read(|state| state.voters(shard.0).cloned());
+        nodes.extend(
+            voters
+                .iter()
+                .flat_map(|voters| &voters.nodes)
+                .map(|node| NodeId(*node)),
+        );
+        nodes.retain(|node| *node != self.local.id && self.meta.is_live(*node));
+        let leader = self.reported_leader(shard).or_else(|| slot.known_leader());
+        nodes.sort_unstable_by_key(|node| (Some(*node) != leader, *node));
+        nodes.dedup();
+        nodes
     }
 
     /// Asks all live members, including this node. Also returns the nodes that did not answer.
@@ -257,6 +269,11 @@ impl Ops {
             call_response::Body::Inspected(found) => Some(found),
             _ => None,
         }
+    }
+
+    /// The number of members, including those that are down.
+    pub fn member_count(&self) -> usize {
+        self.meta.read(|state| state.members().count())
     }
 
     /// The members, and whether they are declared down.

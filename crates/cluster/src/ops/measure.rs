@@ -29,6 +29,9 @@ struct Handles {
     incomplete: Gauge,
     leaderless: Gauge,
     differing_settings: Gauge,
+    route_patterns: Gauge,
+    keyed_filters: Gauge,
+    plain_filters: Gauge,
     lag: Gauge,
     leader_changes: Counter,
     log_bytes: Gauge,
@@ -44,6 +47,9 @@ impl Handles {
             let _ = histogram!("flotilla_snapshot_duration_seconds", "step" => step);
         }
         let _ = counter!("flotilla_route_barrier_timeouts_total");
+        let _ = counter!("flotilla_route_lookups_total");
+        let _ = counter!("flotilla_route_lookups_failed_total");
+        let _ = counter!("flotilla_route_removals_dropped_total");
         let _ = counter!("flotilla_cluster_peers_refused_total");
         let _ = counter!("flotilla_replication_followers_given_up_total");
         let _ = counter!("flotilla_replication_snapshot_sent_bytes_total");
@@ -57,6 +63,9 @@ impl Handles {
             incomplete: gauge!("flotilla_cluster_shards_incomplete"),
             leaderless: gauge!("flotilla_cluster_shards_without_leader"),
             differing_settings: gauge!("flotilla_cluster_settings_differing"),
+            route_patterns: gauge!("flotilla_route_patterns"),
+            plain_filters: gauge!("flotilla_plain_filters"),
+            keyed_filters: gauge!("flotilla_keyed_filters"),
             lag: gauge!("flotilla_replication_lag_entries"),
             leader_changes: counter!("flotilla_replication_leader_changes_total"),
             log_bytes: gauge!("flotilla_storage_log_size_bytes"),
@@ -108,6 +117,11 @@ impl Ops {
             let status = self.status();
             self.measure(&status, &handles, &mut leaders);
             self.measure_agreement(&status, &handles);
+            handles
+                .route_patterns
+                .set(self.routes.patterns().all().len() as f64);
+            handles.plain_filters.set(self.routes.plain_filters() as f64);
+            handles.keyed_filters.set(self.routes.keyed_filters() as f64);
             if look % UPDATES_PER_STORE_SIZE == 0 {
                 self.measure_store(&handles).await;
             }
@@ -115,7 +129,7 @@ impl Ops {
             measure_health(&status.members, &mut symptoms);
             tokio::select! {
                 () = self.local.lifecycle.stop.cancelled() => return,
-                () = tokio::time::sleep(UPDATE_INTERVAL) => {}
+                () = tokio::time::sleep_until(crate::time::next_tick(UPDATE_INTERVAL)) => {}
             }
         }
     }
@@ -247,6 +261,7 @@ fn describe() {
         "flotilla_cluster_shards_without_leader",
         "Shards without a known leader, or without a majority of voters that are up"
     );
+    describe_routes();
     describe_replication();
 }
 
@@ -300,6 +315,33 @@ fn describe_cluster() {
     describe_counter!(
         "flotilla_cluster_peers_refused_total",
         "Connections from peers that were refused because their certificate belongs to another host"
+    );
+}
+
+fn describe_routes() {
+    describe_gauge!(
+        "flotilla_plain_filters",
+        "Filters with routes in the meta group, which every node holds"
+    );
+    describe_gauge!(
+        "flotilla_route_patterns",
+        "Forms of topic filters whose routes are divided among the shards"
+    );
+    describe_gauge!(
+        "flotilla_keyed_filters",
+        "Filters of such a form whose routes this node holds"
+    );
+    describe_counter!(
+        "flotilla_route_lookups_total",
+        "Filters whose routes this node has asked other nodes for"
+    );
+    describe_counter!(
+        "flotilla_route_lookups_failed_total",
+        "Filters whose routes no node has named in time. Their messages are refused, or dropped with QoS 0"
+    );
+    describe_counter!(
+        "flotilla_route_removals_dropped_total",
+        "Removals of routes that were dropped because too many were waiting. The routes cost useless messages"
     );
 }
 

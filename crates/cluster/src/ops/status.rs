@@ -132,10 +132,12 @@ impl Ops {
             !self.meta.read(is_gone)
         };
         let has_majority = voters.iter().filter(is_up).count() * 2 > voters.len();
+        // Without a replica, this node only has a guess, unless it has sent a request lately.
+        let reported = replica.is_none().then(|| self.reported_leader(slot.id)).flatten();
         ShardStatus {
             shard: slot.id.0,
             placed,
-            leader: slot.known_leader().filter(|_| has_majority),
+            leader: reported.or_else(|| slot.known_leader()).filter(|_| has_majority),
             voters: voters.into_iter().collect(),
             is_changing,
             applied: replica.map(|replica| replica.machine.applied_index()),

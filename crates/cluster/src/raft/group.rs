@@ -45,8 +45,11 @@ const CAUGHT_UP_LAG_MAX: u64 = 64;
 
 /// Time for which a heartbeat waits for the disk.
 const HEARTBEAT_WAIT: Duration = Duration::from_millis(100);
-/// Slightly less than two ticks, so that every second tick sends a heartbeat.
-const HEARTBEAT_MS: u64 = 280;
+/// The interval of openraft's own heartbeats, which it sends until `duties::pulse` takes over.
+/// Slightly less than two ticks, so that every second tick sends one.
+const HEARTBEAT_MS: u64 = 240;
+/// The longest time that openraft's timer needs to start again after a rest.
+const TIMER_START_MS: u64 = 50;
 /// A follower waits for the longest election timeout, which is also the leader's lease, then for
 /// its own random one. A new leader is elected 1.3 to 1.6 seconds after the old one has died. For
 /// the meta group this must be shorter than the nodes' leases, or every node would stop serving
@@ -124,7 +127,7 @@ impl<M: Machine> Group<M> {
             true => KeptLog::disabled(id, log.clone()),
             false => KeptLog::new(id, log.clone()),
         });
-        let heartbeats = Arc::new(HeartbeatAnswers::new(Duration::from_millis(ELECTION_MAX_MS)));
+        let heartbeats = Arc::new(heartbeat_answers());
         let network = Network::new(
             id,
             peers,
@@ -206,8 +209,13 @@ impl<M: Machine> Group<M> {
             && ids.any(|id| id.index <= applied.index && term(id.leader) > applied.committed_leader_id().term)
     }
 
-    /// Handles entries or a heartbeat from the group's leader.
-    pub(crate) async fn append(&self, request: AppendEntries) -> Result<AppendEntriesAnswer, String> {
+    /// Handles entries or a heartbeat from the group's leader. `can_repeat`: both nodes know
+    /// `RepeatHeartbeats`.
+    pub(crate) async fn append(
+        &self,
+        request: AppendEntries,
+        can_repeat: bool,
+    ) -> Result<AppendEntriesAnswer, String> {
         if self.is_contradicted_by(&request) {
             self.has_diverged.store(true, Ordering::Release);
         }
@@ -217,24 +225,87 @@ impl<M: Machine> Group<M> {
         let has_all_committed = includes_all_committed(&request);
         let (is_heartbeat, end) = (request.entries.is_empty(), end_of(&request));
         let heartbeats = self.heartbeats.as_ref().zip(end);
+        // Heartbeats end a pause of the votes, so they must pass here until then.
+        let is_repeatable = can_repeat && is_heartbeat && !self.pauses_votes();
+        let mut repeatable = is_repeatable.then(|| request.clone());
         let request = rpc::append(request).map_err(|error| error.to_string())?;
         let mut appending = pin!(self.raft.append_entries(request));
         let appended = match heartbeats.filter(|_| is_heartbeat) {
             None => appending.await,
             Some((heartbeats, end)) => match timeout(HEARTBEAT_WAIT, &mut appending).await {
                 Ok(appended) => appended,
-                Err(_) if heartbeats.promise(end, || self.vote()) => Ok(AppendEntriesResponse::Success),
+                Err(_) if heartbeats.promise(end, || self.vote()) => {
+                    repeatable = None;
+                    Ok(AppendEntriesResponse::Success)
+                }
                 Err(_) => appending.await,
             },
         };
-        let answer = rpc::appended_to_proto(&appended.map_err(|error| error.to_string())?);
+        let mut answer = rpc::appended_to_proto(&appended.map_err(|error| error.to_string())?);
         let is_accepted = matches!(answer.answer, Some(Answer::Success(_)));
         if let Some((heartbeats, end)) = heartbeats.filter(|_| is_accepted) {
             heartbeats.acknowledged(end);
+            if let Some(heartbeat) = repeatable {
+                heartbeats.allow_repetition(heartbeat);
+                answer.is_repeatable = true;
+            }
         }
         self.vote_pause.accepted(is_accepted && has_all_committed);
         self.finish_refill();
         Ok(answer)
+    }
+
+    /// Handles a repeated heartbeat without openraft. False: it had no effect.
+    pub(crate) fn repeat_heartbeat(&self, heartbeat: &AppendEntries) -> bool {
+        let repeats = |heartbeats: &Arc<HeartbeatAnswers>| heartbeats.repeat(heartbeat, || self.vote());
+        self.failure().is_none() && self.heartbeats.as_ref().is_some_and(repeats)
+    }
+
+    /// Stops openraft's timer while this replica leads or rests, and starts it otherwise. Returns
+    /// the end of the rest. The caller must call this again by then, and send a leader's heartbeats.
+    pub(crate) fn pace_timer(&self) -> Option<Instant> {
+        let rests_until = self.heartbeats.as_ref().and_then(|answers| answers.rests_until());
+        let is_needed = rests_until.is_none() && !self.leads();
+        self.raft.runtime_config().tick(is_needed);
+        rests_until
+    }
+
+    /// Leaves heartbeats and elections to openraft's timer again.
+    pub(crate) fn resume_timer(&self) {
+        self.raft.runtime_config().tick(true);
+    }
+
+    /// Sends a heartbeat to each follower, if this replica leads and has any.
+    pub(crate) async fn send_heartbeats(&self) {
+        let has_followers = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let mut replicas = metrics.replication.iter().flat_map(BTreeMap::keys);
+            replicas.any(|node| *node != self.node)
+        };
+        if has_followers {
+            // `failure` reports a group that has ended.
+            let _ = self.raft.trigger().heartbeat().await;
+        }
+    }
+
+    /// Whether this replica has promised its leader to elect no other.
+    pub(crate) fn is_promised(&self) -> bool {
+        self.promises().is_some_and(HeartbeatAnswers::is_promised)
+    }
+
+    /// Ends the promise to a leader that transfers its leadership.
+    pub(crate) fn release(&self, leader: Vote) {
+        if let Some(promises) = self.promises() {
+            promises.release(leader);
+        }
+    }
+
+    /// The promises that this replica keeps: all, except with fault injection.
+    fn promises(&self) -> Option<&HeartbeatAnswers> {
+        self.heartbeats
+            .as_deref()
+            .filter(|_| !self.faults.breaks_promises())
     }
 
     /// Handles a chunk of a snapshot, and installs the snapshot after the last one.
@@ -286,7 +357,7 @@ impl<M: Machine> Group<M> {
 
     /// Handles a candidate's request for this replica's vote. `None`: the vote is promised.
     pub(crate) async fn grant_vote(&self, request: &RequestVote) -> Option<Result<VoteAnswer, String>> {
-        let _ballot = match &self.heartbeats {
+        let _ballot = match self.promises() {
             Some(heartbeats) => Some(heartbeats.ballot(request.leadership_transfer)?),
             None => None,
         };
@@ -311,6 +382,10 @@ impl<M: Machine> Group<M> {
 
     /// Whether this replica has neither log entries nor a vote.
     pub(crate) async fn is_pristine(&self) -> Result<bool, StartError> {
+        // Asking openraft would wake the group.
+        if self.log.state().last.is_some() {
+            return Ok(false);
+        }
         let initialized = self.raft.is_initialized().await;
         initialized.map(|is| !is).map_err(|error| self.failed(error))
     }
@@ -651,6 +726,11 @@ impl<M: Machine> Group<M> {
             tracing::warn!(%error, group = self.id, "stopping the raft group failed");
         }
     }
+}
+
+fn heartbeat_answers() -> HeartbeatAnswers {
+    let [min, max] = [ELECTION_MIN_MS, ELECTION_MAX_MS].map(|ms| Duration::from_millis(ms - TIMER_START_MS));
+    HeartbeatAnswers::new(Duration::from_millis(ELECTION_MAX_MS), min..max)
 }
 
 fn has_index(log: &GroupLog, index: u64) -> bool {

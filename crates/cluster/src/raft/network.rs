@@ -35,6 +35,7 @@ const SIGNAL_TIMEOUT: Duration = Duration::from_millis(800);
 const SMALL_BYTES_MAX: usize = 16 << 10;
 /// Time limit for sending entries. Longer than for heartbeats, because a disk may be slow.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
+const PROMISED: &str = "this replica has promised its leader not to campaign";
 
 /// Creates the connections of one group.
 #[derive(Clone)]
@@ -74,6 +75,8 @@ impl Network {
 pub(crate) struct Replica {
     target: NodeId,
     network: Network,
+    /// The last request, if it was a heartbeat that the replica allows to repeat.
+    repeatable: Option<AppendEntries>,
 }
 
 impl Replica {
@@ -89,6 +92,28 @@ impl Replica {
     fn peers(&self) -> Result<&Peers, Unreachable<TypeConfig>> {
         let peers = self.network.peers.as_ref();
         peers.ok_or_else(|| unreachable("no cluster peers are configured"))
+    }
+
+    /// Sends a heartbeat. If it equals the last one, it travels with those of other groups.
+    async fn heartbeat(
+        &mut self,
+        request: AppendEntries,
+    ) -> Result<call_response::Body, RPCError<TypeConfig>> {
+        let within = self.network.signal_within;
+        if let Some(last) = self.repeatable.take().filter(|last| *last == request) {
+            let repeated = self.peers()?.repeat_heartbeat(self.target, last, within);
+            if repeated.await.map_err(rpc_error)? {
+                self.repeatable = Some(request);
+                let success = rpc::appended_to_proto(&AppendEntriesResponse::Success);
+                return Ok(call_response::Body::AppendEntries(success));
+            }
+        }
+        let body = call_request::Body::AppendEntries(request.clone());
+        let answer = self.call(body, within).await?;
+        if matches!(&answer, call_response::Body::AppendEntries(answer) if answer.is_repeatable) {
+            self.repeatable = Some(request);
+        }
+        Ok(answer)
     }
 
     /// Sends entries in parts that fit the link, until one is not accepted.
@@ -196,6 +221,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         Replica {
             target,
             network: self.clone(),
+            repeatable: None,
         }
     }
 }
@@ -211,10 +237,12 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         self.may_replicate()?;
         let request = rpc::append_to_proto(self.network.group, request);
         let bytes: usize = request.entries.iter().map(Message::encoded_len).sum();
-        let call = |request, within| self.call(call_request::Body::AppendEntries(request), within);
         let answer = match bytes {
-            0 => call(request, self.network.signal_within).await,
-            1..=SMALL_BYTES_MAX => call(request, APPEND_TIMEOUT).await,
+            0 => self.heartbeat(request).await,
+            1..=SMALL_BYTES_MAX => {
+                self.call(call_request::Body::AppendEntries(request), APPEND_TIMEOUT)
+                    .await
+            }
             _ => self.append_in_parts(request).await,
         };
         match answer? {
@@ -234,8 +262,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
             self.may_campaign()?;
         }
         let ballot = self.network.heartbeats.ballot(request.leadership_transfer);
-        let _ballot =
-            ballot.ok_or_else(|| unreachable("this replica has promised its leader not to campaign"))?;
+        let _ballot = ballot.ok_or_else(|| unreachable(PROMISED))?;
         let body = call_request::Body::Vote(rpc::vote_request_to_proto(self.network.group, &request));
         match self.call(body, self.network.signal_within).await? {
             call_response::Body::Vote(answer) => Ok(rpc::voted(&answer)),
@@ -251,6 +278,9 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.may_campaign()?;
+        if self.network.heartbeats.is_promised() {
+            return Err(unreachable(PROMISED).into());
+        }
         let body = call_request::Body::PreVote(rpc::vote_request_to_proto(self.network.group, &request));
         match self.call(body, self.network.signal_within).await? {
             call_response::Body::Vote(answer) => Ok(rpc::voted(&answer)),

@@ -43,7 +43,10 @@ pub(crate) fn appended_to_proto(response: &AppendEntriesResponse<TypeConfig>) ->
         AppendEntriesResponse::PartialSuccess(Some(id)) => Answer::Partial(log_id_to_proto(id)),
         AppendEntriesResponse::HigherVote(higher) => Answer::HigherVote(vote_to_proto(higher)),
     };
-    AppendEntriesAnswer { answer: Some(answer) }
+    AppendEntriesAnswer {
+        answer: Some(answer),
+        is_repeatable: false,
+    }
 }
 
 pub(crate) fn appended(answer: &AppendEntriesAnswer) -> Option<AppendEntriesResponse<TypeConfig>> {

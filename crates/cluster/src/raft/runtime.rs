@@ -10,9 +10,8 @@ use openraft_rand::SeedableRng;
 use openraft_rand::rngs::SmallRng;
 
 use crate::base::simulation_env;
+use crate::time::BEAT;
 
-/// Interval at which groups check whether a heartbeat or an election is due.
-const TICK: Duration = Duration::from_millis(150);
 /// Longer than the deadlines of heartbeats and votes on the slowest link.
 const TIMEOUT_MIN: Duration = Duration::from_secs(3);
 
@@ -49,8 +48,9 @@ impl AsyncRuntime for Runtime {
     /// Delays the ticks of all groups to common times, so that they wake the node once instead of
     /// once for each group.
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        let wait = deadline.saturating_duration_since(Self::Instant::now());
-        TokioRuntime::sleep(simulation_env::align_wait(wait, TICK))
+        let now = tokio::time::Instant::now();
+        let due = now + deadline.saturating_duration_since(Self::Instant::now());
+        TokioRuntime::sleep(simulation_env::align(due, BEAT / 2).unwrap_or(due) - now)
     }
 
     /// openraft uses this for its calls. It would drop the answer to a heartbeat after one

@@ -1,22 +1,27 @@
-//! Keeps this node's routes in the cluster's routing table, which is part of the meta group's
-//! state. A node has a route for each filter that its connected clients subscribe to, so the table
-//! changes only with the first and the last subscriber. Subscribing clients wait until a new route
-//! is committed; removals are delayed and batched.
+//! Keeps this node's routes up to date, in the meta group and at the holders of keyed routes. A node
+//! has a route for each filter that its connected clients subscribe to, so routes change only with
+//! the first and the last subscriber. Subscribing clients wait for a new route; removals are delayed
+//! and batched.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::time::Duration;
 
 use cluster_proto::{LogIndex, NodeId, RouteChange, ShareMember, route_change::Destination};
+use cluster_state::meta::Patterns;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use super::CHANGES_MAX;
+use super::page::page_of;
+
 /// Delay before the route of a filter without subscribers is removed. Clients often reconnect
 /// within this time.
 const LINGER: Duration = Duration::from_secs(3);
-/// Maximum number of route changes in one command to the meta group.
-const CHANGES_MAX: usize = 512;
 /// Maximum number of filters that are checked for changes while the lock is held. Subscribing
 /// clients wait for the lock.
 const CHECKED_MAX: usize = 2048;
@@ -35,7 +40,7 @@ struct SubscriberCounts {
 enum Route {
     AllQos,
     Qos0Only,
-    /// The table may or may not contain a change that was sent to it. Only in `State::announced`.
+    /// The table may or may not contain a change that was sent to it.
     Unknown,
 }
 
@@ -58,8 +63,17 @@ struct State {
     wanted: BTreeMap<String, SubscriberCounts>,
     /// Members of shared subscriptions that are connected here, by filter and client.
     members: BTreeMap<(String, String), ShareMember>,
-    /// This node's routes in the table, as far as known.
+    /// This node's routes in the meta group's table, as far as known.
     announced: BTreeMap<String, Route>,
+    /// This node's keyed routes. They are here before they are sent, so a new holder reads or gets
+    /// each of them.
+    keyed: BTreeMap<String, Route>,
+    /// The version of the latest changes of keyed routes.
+    version: u64,
+    /// Number of patterns when the search in `announced` for keyed filters last began.
+    patterns: usize,
+    /// Progress of that search. `None`: it is over.
+    search_behind: Option<String>,
     /// Number of calls of `announce_all`. The table may have lost the routes of a batch that was
     /// taken before the latest call.
     generation: u64,
@@ -88,6 +102,43 @@ impl State {
         }
     }
 
+    /// Marks the next routes in the meta group that a new pattern has made keyed. Other changes go
+    /// first, since clients wait for them.
+    fn mark_keyed(&mut self, patterns: &Patterns) {
+        if std::mem::replace(&mut self.patterns, patterns.all().len()) != self.patterns {
+            self.search_behind = Some(String::new());
+        }
+        let Some(behind) = self.search_behind.as_deref().filter(|_| self.changed.is_empty()) else {
+            return;
+        };
+        let rest = self
+            .announced
+            .range::<str, _>((Bound::Excluded(behind), Bound::Unbounded));
+        let keyed = |filter: &str| patterns.is_keyed(filter).then(|| filter.to_owned());
+        let (keyed, next) = page_of(rest.map(|(filter, _)| filter.as_str()), CHANGES_MAX / 2, keyed);
+        self.changed.extend(keyed);
+        self.search_behind = next;
+    }
+
+    /// Adds the changes of a filter's route to a batch.
+    fn add_changes(&mut self, node: NodeId, filter: String, is_keyed: bool, batch: &mut Batch) {
+        let wanted = self.wanted.get(&filter).and_then(|wanted| wanted.route());
+        if is_keyed && wanted != self.keyed.get(&filter).copied() {
+            batch.keyed.push(node_route(node, &filter, wanted, self.version));
+            set_route(&mut self.keyed, filter.clone(), wanted);
+        }
+        let in_meta = wanted.filter(|_| !is_keyed);
+        if in_meta == self.announced.get(&filter).copied() {
+            return;
+        }
+        batch.moved.extend((in_meta != wanted).then(|| filter.clone()));
+        batch.changes.push(node_route(node, &filter, in_meta, 0));
+        // If a client subscribes while the route is being removed, this makes the next batch
+        // announce it again.
+        self.announced.insert(filter.clone(), Route::Unknown);
+        batch.routes.push((filter, in_meta));
+    }
+
     /// The next filter whose route may be out of date.
     fn next_changed(&mut self) -> Option<String> {
         if let Some(filter) = self.changed.pop_first() {
@@ -98,6 +149,23 @@ impl State {
         let filter = rest.next()?.0.clone();
         self.all_from = Some(Bound::Excluded(filter.clone()));
         Some(filter)
+    }
+}
+
+fn node_route(node: NodeId, filter: &str, route: Option<Route>, version: u64) -> RouteChange {
+    RouteChange {
+        filter: filter.to_owned(),
+        destination: Some(Destination::Node(node.0)),
+        added: route.is_some(),
+        qos_0_only: route == Some(Route::Qos0Only),
+        version,
+    }
+}
+
+fn set_route(routes: &mut BTreeMap<String, Route>, filter: String, route: Option<Route>) {
+    match route {
+        Some(route) => drop(routes.insert(filter, route)),
+        None => drop(routes.remove(&filter)),
     }
 }
 
@@ -112,9 +180,15 @@ pub(crate) struct Announcer {
     done: watch::Sender<(u64, LogIndex)>,
 }
 
-/// Changes that are being committed to the table.
+/// Changes that are being announced.
+#[derive(Default)]
 pub(crate) struct Batch {
+    /// Changes for the meta group.
     pub(crate) changes: Vec<RouteChange>,
+    /// Changes for the holders of keyed routes.
+    pub(crate) keyed: Vec<RouteChange>,
+    /// Filters whose routes leave the meta group because they have become keyed.
+    pub(crate) moved: Vec<String>,
     /// `State::requested` when the batch was taken.
     requested: u64,
     /// The new routes of the filters in `changes`; `None`: removed.
@@ -169,7 +243,8 @@ impl Announcer {
                 .insert((Instant::now() + LINGER, filter.to_owned()));
             return;
         }
-        let is_sufficient = state.announced.get(filter) == Some(&Route::AllQos);
+        let route = state.announced.get(filter).or(state.keyed.get(filter));
+        let is_sufficient = route == Some(&Route::AllQos);
         if is_sufficient && !state.changed.contains(filter) {
             return;
         }
@@ -258,45 +333,48 @@ impl Announcer {
 
     /// The next changes to commit; `None` if the table is up to date. A batch may be empty while
     /// further filters have to be checked.
-    pub(crate) fn next(&self) -> Option<Batch> {
+    pub(crate) fn next(&self, patterns: &Patterns) -> Option<Batch> {
         let mut state = self.state.lock();
         state.end_lingering(Instant::now());
-        let mut changes: Vec<RouteChange> = Vec::new();
-        let mut routes = Vec::new();
+        state.mark_keyed(patterns);
+        state.version += 1;
+        let mut batch = Batch {
+            requested: state.requested,
+            generation: state.generation,
+            ..Batch::default()
+        };
         let mut checked = 0;
-        while changes.len() < CHANGES_MAX
+        while batch.changes.len().max(batch.keyed.len()) < CHANGES_MAX
             && checked < CHECKED_MAX
             && let Some(filter) = state.next_changed()
         {
             checked += 1;
-            let wanted = state.wanted.get(&filter).and_then(|wanted| wanted.route());
-            if wanted == state.announced.get(&filter).copied() {
-                continue;
-            }
-            changes.push(RouteChange {
-                filter: filter.clone(),
-                destination: Some(Destination::Node(self.node.0)),
-                added: wanted.is_some(),
-                qos_0_only: wanted == Some(Route::Qos0Only),
-                version: 0,
-            });
-            // If a client subscribes while the route is being removed, this makes the next batch
-            // announce it again.
-            state.announced.insert(filter.clone(), Route::Unknown);
-            routes.push((filter, wanted));
+            let is_keyed = patterns.is_keyed(&filter);
+            state.add_changes(self.node, filter, is_keyed, &mut batch);
         }
-        let room = CHANGES_MAX.saturating_sub(changes.len()).min(state.shares.len());
-        changes.extend(state.shares.drain(..room));
-        let complete = state.changed.is_empty() && state.all_from.is_none() && state.shares.is_empty();
-        if complete && changes.is_empty() && *self.done.borrow() >= (state.requested, LogIndex(0)) {
-            return None;
-        }
-        Some(Batch {
-            changes,
-            requested: state.requested,
-            routes,
-            complete,
-            generation: state.generation,
+        let room = CHANGES_MAX
+            .saturating_sub(batch.changes.len())
+            .min(state.shares.len());
+        batch.changes.extend(state.shares.drain(..room));
+        batch.complete = state.changed.is_empty() && state.all_from.is_none() && state.shares.is_empty();
+        let is_empty = batch.changes.is_empty() && batch.keyed.is_empty() && state.search_behind.is_none();
+        let is_done = batch.complete && is_empty && *self.done.borrow() >= (state.requested, LogIndex(0));
+        (!is_done).then_some(batch)
+    }
+
+    /// A page of this node's keyed routes, for a new holder.
+    pub(super) fn keyed_after(
+        &self,
+        behind: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> (Vec<RouteChange>, Option<String>) {
+        let state = self.state.lock();
+        let rest = state
+            .keyed
+            .range::<str, _>((Bound::Excluded(behind), Bound::Unbounded));
+        page_of(rest.map(|(filter, _)| filter.as_str()), usize::MAX, |filter| {
+            is_wanted(filter)
+                .then(|| node_route(self.node, filter, state.keyed.get(filter).copied(), state.version))
         })
     }
 
@@ -310,10 +388,7 @@ impl Announcer {
         let mut state = self.state.lock();
         if state.generation == batch.generation {
             for (filter, route) in batch.routes {
-                match route {
-                    Some(route) => drop(state.announced.insert(filter, route)),
-                    None => drop(state.announced.remove(&filter)),
-                }
+                set_route(&mut state.announced, filter, route);
             }
         }
         drop(state);
@@ -331,6 +406,10 @@ impl Announcer {
         state
             .changed
             .extend(batch.routes.into_iter().map(|(filter, _)| filter));
+        for change in batch.keyed {
+            state.keyed.insert(change.filter.clone(), Route::Unknown);
+            state.changed.insert(change.filter);
+        }
         let shares = batch
             .changes
             .into_iter()
@@ -347,7 +426,10 @@ impl Announcer {
         let mut state = self.state.lock();
         state.is_active = true;
         state.generation += 1;
-        let before = std::mem::take(&mut state.announced);
+        let before = (
+            std::mem::take(&mut state.announced),
+            std::mem::take(&mut state.keyed),
+        );
         state.all_from = Some(Bound::Unbounded);
         let all = state.members.iter().map(|((filter, _), member)| RouteChange {
             filter: filter.clone(),
@@ -361,7 +443,7 @@ impl Announcer {
         state.shares = shares;
         state.requested += 1;
         drop(state);
-        // The map may be large. Drop it without the lock, which subscribing clients wait for.
+        // The maps may be large. Drop them without the lock, which subscribing clients wait for.
         drop(before);
         self.changed.notify_one();
     }
@@ -384,161 +466,5 @@ impl Announcer {
         // The sender lives as long as this node.
         let reached = done.wait_for(|(done, _)| *done >= requested).await;
         reached.map_or(LogIndex(0), |reached| reached.1)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn announcing_after_being_alone_covers_only_present_subscribers() {
-        let announcer = Announcer::new(NodeId(1));
-        for number in 0..100 {
-            let filter = format!("t/{number}");
-            announcer.want(&filter, false);
-            announcer.unwant(&filter, false);
-            announcer.join_share("$share/g/t", ShareMember::default(), LogIndex(0));
-            announcer.leave_share("$share/g/t", "", false, LogIndex(0));
-        }
-        announcer.want("stays", false);
-        {
-            let state = announcer.state.lock();
-            assert!(state.changed.is_empty() && state.lingering.is_empty() && state.shares.is_empty());
-        }
-
-        announcer.announce_all();
-
-        let batch = announcer.next().unwrap();
-        assert_eq!(batch.changes.len(), 1);
-        assert_eq!(batch.changes[0].filter, "stays");
-    }
-
-    /// The routing table's entries for this node (filter, and whether it needs QoS 0 only), and the
-    /// log index of the last change.
-    #[derive(Default)]
-    struct Table(BTreeMap<String, bool>, u64);
-
-    impl Table {
-        fn take(&mut self, batch: &Batch) -> u64 {
-            for change in &batch.changes {
-                match change.added {
-                    true => drop(self.0.insert(change.filter.clone(), change.qos_0_only)),
-                    false => drop(self.0.remove(&change.filter)),
-                }
-            }
-            self.1 += 1;
-            self.1
-        }
-
-        fn take_all(&mut self, announcer: &Announcer) {
-            while let Some(batch) = announcer.next() {
-                let index = self.take(&batch);
-                announcer.committed(batch, LogIndex(index));
-            }
-        }
-    }
-
-    fn announcer_with(table: &mut Table, filter: &str) -> Announcer {
-        let announcer = Announcer::new(NodeId(1));
-        announcer.announce_all();
-        announcer.want(filter, false);
-        table.take_all(&announcer);
-        announcer
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn subscribing_during_a_removal_announces_the_route_again() {
-        let mut table = Table::default();
-        let announcer = announcer_with(&mut table, "t");
-        announcer.unwant("t", false);
-        tokio::time::advance(2 * LINGER).await;
-        let removal = announcer.next().unwrap();
-        assert!(!removal.changes[0].added);
-
-        announcer.want("t", false);
-        let index = table.take(&removal);
-        announcer.committed(removal, LogIndex(index));
-        table.take_all(&announcer);
-
-        assert_eq!(table.0.get("t"), Some(&false));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_removal_with_an_unknown_outcome_is_corrected() {
-        let mut table = Table::default();
-        let announcer = announcer_with(&mut table, "t");
-        announcer.unwant("t", false);
-        tokio::time::advance(2 * LINGER).await;
-        let removal = announcer.next().unwrap();
-        table.take(&removal);
-        announcer.failed(removal);
-
-        announcer.want("t", true);
-        table.take_all(&announcer);
-
-        assert_eq!(table.0.get("t"), Some(&true));
-    }
-
-    #[test]
-    fn announcing_everything_checks_filters_in_batches() {
-        let mut table = Table::default();
-        let announcer = Announcer::new(NodeId(1));
-        announcer.announce_all();
-        for number in 0..2 * CHECKED_MAX {
-            announcer.want(&format!("t/{number}"), false);
-        }
-        table.take_all(&announcer);
-        assert_eq!(table.0.len(), 2 * CHECKED_MAX);
-        announcer.announce_all();
-        assert!(
-            announcer.state.lock().changed.is_empty(),
-            "no filter is checked under this lock"
-        );
-        table.0.clear();
-        table.take_all(&announcer);
-        assert_eq!(table.0.len(), 2 * CHECKED_MAX);
-
-        // Everything is in the table already. Finding that out takes several batches.
-        announcer.state.lock().all_from = Some(Bound::Unbounded);
-        let batch = announcer.next().unwrap();
-        assert!(batch.changes.is_empty() && !batch.complete);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn routes_of_a_departed_client_are_removed_in_batches() {
-        let mut table = Table::default();
-        let announcer = announcer_with(&mut table, "stays");
-        let filters: Vec<String> = (0..3 * CHANGES_MAX).map(|number| format!("t/{number}")).collect();
-        for filter in &filters {
-            announcer.want(filter, false);
-        }
-        table.take_all(&announcer);
-        for filter in &filters {
-            announcer.unwant(filter, false);
-        }
-        tokio::time::advance(2 * LINGER).await;
-        let batch = announcer.next().unwrap();
-        assert_eq!(announcer.state.lock().lingering.len(), 2 * CHANGES_MAX);
-        let index = table.take(&batch);
-        announcer.committed(batch, LogIndex(index));
-        table.take_all(&announcer);
-        assert_eq!(table.0.len(), 1);
-    }
-
-    #[test]
-    fn routes_are_announced_again_after_the_node_was_declared_down() {
-        let mut table = Table::default();
-        let announcer = announcer_with(&mut table, "t");
-        announcer.want("late", false);
-        let batch = announcer.next().unwrap();
-        let index = table.take(&batch);
-
-        table.0.clear();
-        announcer.announce_all();
-        announcer.committed(batch, LogIndex(index));
-        table.take_all(&announcer);
-
-        assert_eq!(table.0.len(), 2);
     }
 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 use cluster_proto::{ChangeRoutes, LogIndex, ShareMember, meta_command};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Routes;
 use super::announcer::Batch;
+use super::{Routes, within};
 use crate::raft::Machine;
+use crate::time::next_tick;
 
 /// Time limit for a change of this node's routes.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,12 +54,16 @@ impl Routes {
     pub(crate) async fn run_announcer(&self) {
         let lease = &self.local.lease;
         loop {
-            if lease.is_growing() && self.announce_shards().await {
-                lease.has_grown();
+            if lease.is_growing() {
+                self.clear_tables();
+                if self.announce_shards().await {
+                    lease.has_grown();
+                    self.invalidate_cached();
+                }
             }
             let batch = match self.local.is_alone() || !self.local.identity.has_cluster() {
                 true => None,
-                false => self.announcer.next(),
+                false => self.announcer.next(&self.patterns()),
             };
             if let Some(batch) = batch {
                 let is_announced = self.announce(batch).await;
@@ -91,13 +96,24 @@ impl Routes {
         if self.local.lease.is_growing() {
             return soon;
         }
-        let latest = Instant::now() + ANNOUNCER_PAUSE_MAX;
+        let latest = next_tick(ANNOUNCER_PAUSE_MAX).max(soon);
         let due = self.announcer.next_due();
         due.map_or(latest, |due| due.clamp(soon, latest))
     }
 
     /// Commits changes of this node's routes. False: they failed and are announced again.
     async fn announce(&self, batch: Batch) -> bool {
+        // A route that has become keyed leaves the meta group only when its holders have it.
+        let is_moved = async |filters: &[String]| {
+            filters.is_empty()
+                || within(ANNOUNCE_TIMEOUT, self.wait_until_used(filters, LogIndex(0)))
+                    .await
+                    .is_ok()
+        };
+        if !self.push(&batch.keyed) || !is_moved(&batch.moved).await {
+            self.announcer.failed(batch);
+            return false;
+        }
         if batch.changes.is_empty() {
             self.announcer.committed(batch, self.meta.applied_index());
             tokio::task::yield_now().await;

@@ -8,109 +8,162 @@ use cluster_proto::{
     route_change::Destination, shard_command::Command, shard_response::Response,
 };
 use cluster_state::meta::RouteTarget;
-use foldhash::HashMap;
 
-use super::Routes;
+use super::{CHANGES_MAX, Routes, Unannounced, within};
 use crate::base::ProposeError;
 use crate::raft::Group;
 use crate::shard::{Shard, Slot, command};
 
-/// Routes changed by one command.
-const ROUTES_MAX: usize = 512;
-/// Announced routes of a shard that are compared with the shard's subscriptions in one round.
+/// Routes of a shard that are compared with its subscriptions in one round.
 const COMPARED_MAX: usize = 2_000;
 /// Time limit for a change of a shard's routes.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The command that marks a shard's routes as announced may wait this long, to share a log entry
 /// with other commands.
-const ANNOUNCE_COMMAND_DELAY_MAX: Duration = Duration::from_millis(50);
+const ANNOUNCE_COMMAND_DELAY_MAX: Duration = Duration::from_millis(500);
 
-/// Progress of comparing the table with the subscriptions of the shards led here.
+/// Progress of comparing the routes to a shard with its subscriptions.
 #[derive(Default)]
-pub(crate) struct RouteComparison {
-    /// The last route of each shard that was compared.
-    last: HashMap<ShardId, String>,
+pub(super) struct Comparison {
+    /// The last route in the meta group that was compared.
+    last: String,
     /// Filters without a subscription in the previous round. Their routes are removed if they have
     /// none in this round either.
-    idle: BTreeSet<(ShardId, String)>,
-    idle_next: BTreeSet<(ShardId, String)>,
-}
-
-impl RouteComparison {
-    pub(crate) fn end_round(&mut self) {
-        self.idle = std::mem::take(&mut self.idle_next);
-    }
+    idle: BTreeSet<String>,
+    /// Filters that were not announced in the previous round.
+    missing: BTreeSet<String>,
 }
 
 impl Routes {
-    /// Announces filters that have gained subscriptions, and removes routes to filters that have
-    /// none left.
-    pub(crate) async fn reconcile_routes(
+    /// Corrects the routes to a shard, if this node leads it.
+    pub(super) async fn reconcile(&self, slot: &Slot, comparison: &mut Comparison) {
+        let Some(group) = slot.led_here() else {
+            *comparison = Comparison::default();
+            return;
+        };
+        self.reconcile_shares(slot, &group).await;
+        let routed = self.next_routes(slot.id, &mut comparison.last);
+        self.remove_idle(slot, &group, &routed, &mut comparison.idle)
+            .await;
+        self.add_missing(slot.id, &group, &mut comparison.missing).await;
+        for filters in routed.chunks(CHANGES_MAX) {
+            self.move_keyed(slot.id, &group, filters).await;
+        }
+    }
+
+    /// The next filters with a route to a shard in the meta group.
+    fn next_routes(&self, shard: ShardId, last: &mut String) -> Vec<String> {
+        let next: Vec<String> = self.meta.read(|state| {
+            let routed = state.routes_to(RouteTarget::Shard(shard.0), last);
+            routed.map(ToString::to_string).take(COMPARED_MAX).collect()
+        });
+        *last = next.get(COMPARED_MAX - 1).cloned().unwrap_or_default();
+        next
+    }
+
+    /// Announces the filters that their subscribers' nodes have failed to announce.
+    async fn add_missing(&self, shard: ShardId, group: &Group<Shard>, before: &mut BTreeSet<String>) {
+        let (version, filters) = group
+            .machine
+            .read_applied(|state, index| (index, state.unannounced_routes(CHANGES_MAX)));
+        let is_overdue = filters.len() == CHANGES_MAX || filters.iter().any(|filter| before.contains(filter));
+        *before = filters.iter().cloned().collect();
+        if is_overdue {
+            // The next round tries again.
+            let _ = self
+                .announce_shard(Unannounced {
+                    shard,
+                    filters,
+                    version,
+                })
+                .await;
+        }
+    }
+
+    /// Removes the routes of filters that have had no subscription for a whole round. A filter that
+    /// has just lost its last one may get another soon.
+    async fn remove_idle(
         &self,
         slot: &Slot,
         group: &Group<Shard>,
-        compared: &mut RouteComparison,
+        routed: &[String],
+        before: &mut BTreeSet<String>,
     ) {
-        let (version, wanting, unused) = group.machine.read_applied(|state, index| {
-            (
-                index,
-                state.unannounced_routes(ROUTES_MAX),
-                state.unused_announcements(ROUTES_MAX),
-            )
-        });
-        if !wanting.is_empty() {
-            let _ = self.announce_shard(slot.id, wanting, version).await;
+        let mut idle = group
+            .machine
+            .read(|state| state.unused_announcements(COMPARED_MAX));
+        let others = [
+            routed,
+            &group.machine.take_ended_routes(),
+            &Vec::from_iter(before.iter().cloned()),
+        ]
+        .concat();
+        for filters in others.chunks(CHANGES_MAX) {
+            group.machine.read(|state| {
+                idle.extend(
+                    filters
+                        .iter()
+                        .filter(|filter| state.has_no_use_for(filter))
+                        .cloned(),
+                );
+            });
         }
-        let routed = self.next_routes(slot.id, compared);
-        let idle = group.machine.read(|state| {
-            let mut idle = routed;
-            idle.retain(|filter| state.has_no_use_for(filter));
-            idle
-        });
-        let mut unused: BTreeSet<String> = unused.into_iter().chain(idle).take(ROUTES_MAX).collect();
-        // A filter that has just lost its last subscription may get another one soon: wait for one
-        // round.
-        unused.retain(|filter| {
-            compared.idle.contains(&(slot.id, filter.clone())) || {
-                compared.idle_next.insert((slot.id, filter.clone()));
-                false
-            }
-        });
-        if !unused.is_empty() {
-            self.unannounce(slot, unused.into_iter().collect()).await;
+        let (due, new): (BTreeSet<String>, _) = idle.into_iter().partition(|filter| before.contains(filter));
+        *before = new;
+        for filters in Vec::from_iter(due).chunks(CHANGES_MAX) {
+            self.unannounce(slot, filters.to_vec()).await;
         }
-        self.reconcile_shares(slot, group).await;
     }
 
-    /// Announced routes to compare with the shard's subscriptions: the ones that were idle in the
-    /// previous round, and the next ones of the table.
-    fn next_routes(&self, shard: ShardId, compared: &mut RouteComparison) -> Vec<String> {
-        let behind = compared.last.remove(&shard).unwrap_or_default();
-        let next: Vec<String> = self.meta.read(|state| {
-            let routed = state.routes_to(RouteTarget::Shard(shard.0), &behind);
-            routed.map(ToString::to_string).take(COMPARED_MAX).collect()
+    /// Moves the routes of filters that have become keyed from the meta group to their holders.
+    async fn move_keyed(&self, shard: ShardId, group: &Group<Shard>, routed: &[String]) {
+        let patterns = self.patterns();
+        let mut filters: Vec<String> = routed
+            .iter()
+            .filter(|filter| patterns.is_keyed(filter))
+            .cloned()
+            .collect();
+        let version = group.machine.read_applied(|state, index| {
+            filters.retain(|filter| !state.has_no_use_for(filter));
+            index
         });
-        if next.len() == COMPARED_MAX {
-            let last = next.last().map(|last| (shard, last.clone()));
-            compared.last.extend(last);
+        let removed = |filter: &String| shard_route(shard.into(), filter, false, LogIndex(version.0 + 1));
+        let removals: Vec<RouteChange> = filters.iter().map(removed).collect();
+        if !removals.is_empty()
+            && self
+                .announce_shard(Unannounced {
+                    shard,
+                    filters,
+                    version,
+                })
+                .await
+                .is_ok()
+        {
+            // A later round tries again.
+            let _ = self.change_routes(removals).await;
         }
-        let idle = compared.idle.range((shard, String::new())..);
-        let idle = idle.take_while(|(of, _)| *of == shard);
-        idle.map(|(_, filter)| filter.clone()).chain(next).collect()
     }
 
-    /// Announces all routes to this node's shards. While the node was alone, nobody needed them in
-    /// the table. False: some are missing.
+    /// Announces all routes to this node's shards. While the node was alone, nobody needed them.
+    /// False: some are missing.
     pub(super) async fn announce_shards(&self) -> bool {
         for slot in self.shards.slots.iter() {
             let Some(group) = slot.replica() else { continue };
             let (version, wanting) = group
                 .machine
                 .read_applied(|state, index| (index, state.unannounced_routes(usize::MAX)));
-            for filters in wanting.chunks(ROUTES_MAX) {
-                match self.announce_shard(slot.id, filters.to_vec(), version).await {
-                    Ok(index) if self.meta.wait_applied(index, CHANGE_TIMEOUT).await => {}
-                    _ => return false,
+            for filters in wanting.chunks(CHANGES_MAX) {
+                let (shard, filters) = (slot.id, filters.to_vec());
+                if self
+                    .announce_shard(Unannounced {
+                        shard,
+                        filters,
+                        version,
+                    })
+                    .await
+                    .is_err()
+                {
+                    return false;
                 }
             }
             self.reconcile_shares(slot, &group).await;
@@ -118,30 +171,47 @@ impl Routes {
         true
     }
 
-    /// Adds routes to a shard, then notes in the shard that they are announced. Returns the index
-    /// of the change in the meta group's log.
-    pub(crate) async fn announce_shard(
-        &self,
-        shard: ShardId,
-        filters: Vec<String>,
-        version: LogIndex,
-    ) -> Result<LogIndex, ProposeError> {
-        let changes = filters
+    async fn announce_shard(&self, routes: Unannounced) -> Result<(), ProposeError> {
+        let index = self.add_shard_routes(&routes).await?;
+        within(CHANGE_TIMEOUT, self.wait_until_used(&routes.filters, index)).await?;
+        self.mark_announced(routes);
+        Ok(())
+    }
+
+    /// Adds routes to a shard: keyed ones are sent to their holders, and the others are committed.
+    /// Returns their index in the meta group's log.
+    pub(super) async fn add_shard_routes(&self, routes: &Unannounced) -> Result<LogIndex, ProposeError> {
+        let patterns = self.patterns();
+        let added = |filter: &String| shard_route(routes.shard.into(), filter, true, routes.version);
+        let (keyed, plain): (Vec<_>, Vec<_>) = routes
+            .filters
             .iter()
-            .map(|filter| shard_route(shard, filter, true, version));
-        let (index, accepted) = self.change_routes(changes.collect()).await?;
-        if !accepted {
-            return Err(ProposeError::NoQuorum);
+            .map(added)
+            .partition(|route| patterns.is_keyed(&route.filter));
+        match self.push(&keyed) {
+            true => self.change_routes(plain).await,
+            false => Err(ProposeError::NoQuorum),
         }
-        let announce = Command::Announce(Announce {
+    }
+
+    /// Notes in a shard that all nodes use its routes, so that further subscribers need not
+    /// announce them.
+    pub(super) fn mark_announced(
+        &self,
+        Unannounced {
+            shard,
             filters,
-            version: version.0,
-        });
-        if let Some(slot) = self.shards.slot(shard) {
-            slot.proposer
-                .propose_soon(command(announce), ANNOUNCE_COMMAND_DELAY_MAX);
+            version,
+        }: Unannounced,
+    ) {
+        if !filters.is_empty() {
+            let announce = Command::Announce(Announce {
+                filters,
+                version: version.0,
+            });
+            self.shards
+                .propose_soon(shard, command(announce), ANNOUNCE_COMMAND_DELAY_MAX);
         }
-        Ok(index)
     }
 
     async fn unannounce(&self, slot: &Slot, filters: Vec<String>) {
@@ -152,11 +222,23 @@ impl Routes {
         let Some(Response::Unannounced(taken)) = response.response else {
             return;
         };
-        let filters = taken.filters.iter();
-        let changes = filters.map(|filter| shard_route(slot.id, filter, false, LogIndex(taken.index)));
-        // If this fails, the route stays for now. It costs useless messages, and the next round
-        // removes it.
-        let _ = self.change_routes(changes.collect()).await;
+        let patterns = self.patterns();
+        let removed = |filter: &String| shard_route(slot.id.into(), filter, false, LogIndex(taken.index));
+        let (keyed, mut plain): (Vec<_>, Vec<_>) = taken
+            .filters
+            .iter()
+            .map(removed)
+            .partition(|route| patterns.is_keyed(&route.filter));
+        self.meta.read(|state| {
+            let unmoved = keyed
+                .iter()
+                .filter(|route| state.destinations(&route.filter).is_some());
+            plain.extend(unmoved.cloned());
+        });
+        // After a failure a route stays, and costs useless messages. A later round removes it from
+        // the meta group. A holder has it until it fills its table again.
+        self.push(&keyed);
+        let _ = self.change_routes(plain).await;
     }
 
     /// Corrects the table where it differs from the members of shared subscriptions that this shard
@@ -186,14 +268,16 @@ impl Routes {
             };
             changes.push(share_route(&filter, member, false, version));
         }
-        changes.truncate(ROUTES_MAX);
-        if !changes.is_empty() {
-            let _ = self.change_routes(changes).await;
-        }
+        changes.truncate(CHANGES_MAX);
+        let _ = self.change_routes(changes).await;
     }
 
-    /// Changes routes that belong to shards, not to a node's connections.
-    async fn change_routes(&self, changes: Vec<RouteChange>) -> Result<(LogIndex, bool), ProposeError> {
+    /// Changes routes in the meta group that belong to shards, not to a node's connections. Returns
+    /// the index of the entry, or 0 without changes.
+    async fn change_routes(&self, changes: Vec<RouteChange>) -> Result<LogIndex, ProposeError> {
+        if changes.is_empty() {
+            return Ok(LogIndex(0));
+        }
         let change = ChangeRoutes {
             changes,
             node: 0,
@@ -201,14 +285,14 @@ impl Routes {
         };
         let change = meta_command::Command::ChangeRoutes(change);
         let (index, response) = self.meta.propose(change, CHANGE_TIMEOUT).await?;
-        Ok((index, response.accepted))
+        response.accepted.then_some(index).ok_or(ProposeError::NoQuorum)
     }
 }
 
-fn shard_route(shard: ShardId, filter: &str, added: bool, version: LogIndex) -> RouteChange {
+pub(super) fn shard_route(shard: u32, filter: &str, added: bool, version: LogIndex) -> RouteChange {
     RouteChange {
         filter: filter.to_owned(),
-        destination: Some(Destination::Shard(u32::from(shard))),
+        destination: Some(Destination::Shard(shard)),
         added,
         qos_0_only: false,
         version: version.0,

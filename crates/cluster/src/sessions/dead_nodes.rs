@@ -1,17 +1,27 @@
 //! Ends the connections of nodes that have restarted, failed or left, in short log entries.
+//!
+//! Their wills share the outbox with QoS 2 messages of connected clients. Retained wills take a
+//! commit for each run that goes to one shard, so they are sorted, and each part waits for the
+//! wills of the previous one.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use cluster_proto::{Disconnect, DisconnectReason, NodeDown, NodeId, ShardCommand, shard_command::Command};
+use cluster_proto::{
+    Disconnect, DisconnectReason, NodeDown, NodeId, ShardCommand, ShardId, shard_command::Command,
+};
 use cluster_state::OwnedSession;
+use tokio::sync::oneshot;
 
 use super::Sessions;
 use crate::raft::Group;
-use crate::shard::{Shard, Slot, command};
+use crate::shard::{Shard, Shards, Slot, command};
 
 /// Number of sessions that expire or lose their connection in one entry. Applying it takes about
 /// two milliseconds.
 pub(crate) const SESSIONS_PER_BATCH: usize = 256;
+/// Maximum number of retained wills that a `NodeDown` publishes, in the order of their clients.
+const UNSORTED_WILLS_MAX: usize = 8;
 
 impl Sessions {
     /// Proposes to end connections to nodes that have restarted, failed or left. False: there are
@@ -24,10 +34,22 @@ impl Sessions {
         else {
             return false;
         };
-        if let Some(piece) = slot.try_catch_up_permit() {
-            let commands = self.disconnect_commands(slot, group, over);
-            slot.proposer.propose(commands, Box::new(move |_| drop(piece)));
-        }
+        let Some(piece) = slot.try_catch_up_permit() else {
+            return true;
+        };
+        let commands = self.disconnect_commands(slot, group, over);
+        let is_paced = commands.len() > 1 && !self.local.config.faults.wills_at_once();
+        let (done, is_done) = oneshot::channel::<()>();
+        slot.proposer.propose(commands, Box::new(move |_| drop(done)));
+        let (shards, shard) = (Arc::clone(&self.shards), slot.id);
+        tokio::spawn(async move {
+            // The sender is dropped without a value.
+            let _ = is_done.await;
+            if is_paced {
+                await_outbox(&shards, shard).await;
+            }
+            drop(piece);
+        });
         true
     }
 
@@ -54,10 +76,17 @@ impl Sessions {
         over: NodeDown,
     ) -> Vec<ShardCommand> {
         let (node, incarnation) = (over.node, over.incarnation);
-        let connections = group
+        let mut connections = group
             .machine
             .read(|state| state.connections_of(node, incarnation, SESSIONS_PER_BATCH));
-        let is_rest = connections.len() < SESSIONS_PER_BATCH;
+        let retained = connections
+            .iter()
+            .filter(|session| session.retained_will.is_some());
+        let is_rest = connections.len() < SESSIONS_PER_BATCH && retained.count() <= UNSORTED_WILLS_MAX;
+        if !self.local.config.faults.wills_at_once() {
+            let shard_of = |topic: &String| self.shards.shard_of_topic(topic).0;
+            connections.sort_by_cached_key(|session| session.retained_will.as_ref().map(shard_of));
+        }
         // Looking for these shares goes through all filters on this node, so do it only if
         // necessary.
         let hand_over = match is_rest || connections.iter().any(|session| !session.shares.is_empty()) {
@@ -90,5 +119,19 @@ impl Sessions {
             }))
         };
         connections.into_iter().map(lost).collect()
+    }
+}
+
+/// Waits until a shard's outbox has delivered the wills of one part, or makes no progress.
+async fn await_outbox(shards: &Shards, shard: ShardId) {
+    let Some(replica) = shards.slot(shard).and_then(|slot| slot.replica()) else {
+        return;
+    };
+    let last = replica
+        .machine
+        .read(|state| state.outbox().take(SESSIONS_PER_BATCH).last());
+    drop(replica);
+    if let Some(last) = last {
+        shards.outbox_passed(shard, last.number).await;
     }
 }

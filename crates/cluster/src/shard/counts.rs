@@ -1,15 +1,30 @@
 //! Counts of sessions and messages in this node's replicas, for quotas and metrics.
 
-use cluster_proto::Totals;
-use cluster_state::ShardState;
+use std::ops::Range;
+use std::sync::Arc;
 
-use super::Shards;
+use cluster_proto::measure::Kind;
+use cluster_proto::{Amount, Counts, CountsOf, Measure, PartitionBacklog, ShardCounts, ShardId, Totals};
+use cluster_state::{Partition, ShardState};
+
+use super::{Shard, Shards};
 use crate::base::sum;
+use crate::raft::Group;
+use crate::time::Clock;
 
 impl Shards {
-    /// Number of shards with a replica on this node.
-    pub fn local_replica_count(&self) -> usize {
-        self.slots.iter().filter(|slot| slot.replica().is_some()).count()
+    /// This node's replica of a shard, unless it is still being filled or has left its group.
+    pub(crate) fn complete_replica(&self, shard: ShardId) -> Option<Arc<Group<Shard>>> {
+        let replica = self.slot(shard)?.replica()?;
+        let is_complete = !replica.is_filling() && replica.members().voters.contains(&self.local.id);
+        is_complete.then_some(replica)
+    }
+
+    /// Whether this node has a complete replica of every shard.
+    pub fn are_all_here(&self) -> bool {
+        self.slots
+            .iter()
+            .all(|slot| self.complete_replica(slot.id).is_some())
     }
 
     /// Totals of the shards with a replica on this node.
@@ -18,27 +33,67 @@ impl Shards {
         sum(held.map(|replica| replica.machine.totals()))
     }
 
-    /// Extrapolates a count from the shards with a replica on this node to all shards.
-    pub fn extrapolate(&self, counted: u64) -> u64 {
-        let (held, shards) = (self.local_replica_count() as u64, u64::from(self.count()));
-        counted.saturating_mul(shards) / held.max(1)
+    /// The shards that contribute to a measure.
+    pub(crate) fn shards_of_measure(&self, measure: &Measure) -> Range<u16> {
+        match measure.topic.as_str() {
+            "" => 0..self.count(),
+            topic => self.shards_of_filter(topic),
+        }
     }
 
-    /// Number of a tenant's sessions in the shards with a replica on this node. `tenant` is the
-    /// prefix of its client ids.
-    pub fn local_sessions(&self, tenant: &str) -> u64 {
-        let replicas = self.replicas();
-        let sessions = replicas.map(|replica| replica.machine.read(|state| state.sessions_in(tenant)));
-        sessions.sum()
-    }
-
-    /// Number and bytes of an owner's retained messages in the shards with a replica on this node.
-    pub fn local_retained(&self, owner: &str) -> (u64, u64) {
-        let replicas = self.replicas();
-        replicas.fold((0, 0), |(messages, bytes), replica| {
-            let (more, larger) = replica.machine.read(|state| state.retained_of(owner));
-            (messages + more, bytes + larger)
+    /// The amount in the whole cluster. `None`: this node lacks one of the shards.
+    pub fn amount_here(&self, measure: &Measure) -> Option<Amount> {
+        let mut shards = self.shards_of_measure(measure).map(ShardId);
+        shards.try_fold(Amount::default(), |sum, shard| {
+            let replica = self.complete_replica(shard)?;
+            Some(sum + self.amount_in(shard, &replica.machine, measure))
         })
+    }
+
+    /// Counts in those of the requested shards of which this node has a complete replica.
+    pub(crate) fn count_here(&self, question: &CountsOf) -> Counts {
+        let mut counts = Counts {
+            shards: Vec::new(),
+            amounts: vec![Amount::default(); question.measures.len()],
+        };
+        for shard in question.shards.iter().copied().filter_map(ShardId::decode) {
+            let Some(replica) = self.complete_replica(shard) else {
+                continue;
+            };
+            for (sum, measure) in counts.amounts.iter_mut().zip(&question.measures) {
+                *sum = *sum + self.amount_in(shard, &replica.machine, measure);
+            }
+            counts.shards.push(ShardCounts {
+                shard: shard.into(),
+                totals: Some(replica.machine.totals()),
+                leader: replica.leader().map_or(0, |leader| leader.0),
+                backlogs: match question.with_backlogs {
+                    true => replica.machine.read(backlogs),
+                    false => Vec::new(),
+                },
+            });
+        }
+        counts
+    }
+
+    fn amount_in(&self, shard: ShardId, machine: &Shard, measure: &Measure) -> Amount {
+        let (count, bytes) = match (measure.kind(), measure.owner.as_str(), measure.topic.as_str()) {
+            (_, "", "") => return measure.of_totals(&machine.totals()),
+            (Kind::Sessions, tenant, _) => (machine.read(|state| state.sessions_in(tenant)), 0),
+            (Kind::Retained, owner, "") => machine.read(|state| state.retained_of(owner)),
+            (Kind::Retained, _, topic) if self.shard_of_topic(topic) != shard => (0, 0),
+            (Kind::Retained, owner, topic) => {
+                let mut found = (0, 0);
+                machine.retained(topic, self.local.clock.now_ms(), &mut 1, &mut |known| {
+                    if owner.is_empty() || known.owner == owner {
+                        let bytes = known.topic.len() + known.properties.len() + known.payload.len();
+                        found = (1, bytes as u64);
+                    }
+                });
+                found
+            }
+        };
+        Amount { count, bytes }
     }
 
     /// Number of shards that this node leads.
@@ -59,4 +114,13 @@ impl Shards {
         led.map(|group| group.machine.read(ShardState::queues_near_limit))
             .sum()
     }
+}
+
+fn backlogs(state: &ShardState) -> Vec<PartitionBacklog> {
+    let partitions = state.partitions().map(Partition::facts);
+    let backlogs = partitions.map(|facts| PartitionBacklog {
+        stream: facts.stream,
+        messages: facts.backlog,
+    });
+    backlogs.filter(|backlog| backlog.messages > 0).collect()
 }

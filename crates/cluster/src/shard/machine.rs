@@ -97,6 +97,9 @@ pub(crate) struct Shard {
     ticked_ms: AtomicU64,
     /// The number up to which the outbox has delivered its messages.
     outbox_passed: watch::Sender<u64>,
+    /// Filters that have lost their last subscription while this node leads. One that was not marked
+    /// as announced yet may have a keyed route, which no comparison would find.
+    ended_routes: Mutex<Vec<String>>,
 }
 
 /// Notified by a shard's leader when queues grow whose sessions are connected to nodes without a
@@ -111,6 +114,8 @@ pub(crate) trait RemoteOwners: Send + Sync {
 
 /// Number of retained topics checked while the state is locked, which takes half a millisecond.
 const TOPICS_PER_BATCH: usize = 1_000;
+/// Ended routes that are remembered between two comparisons.
+const ENDED_ROUTES_MAX: usize = 10_000;
 /// A refused tick is proposed again after this time.
 const TICK_RETRY_DELAY_MS: u64 = 1000;
 
@@ -156,6 +161,7 @@ impl Shard {
             leads: AtomicBool::new(false),
             ticked_ms: AtomicU64::new(0),
             outbox_passed,
+            ended_routes: Mutex::default(),
         })
     }
 
@@ -374,9 +380,7 @@ impl Shard {
                 Effect::MessageReleased { id } => released.push(id),
                 Effect::QueueGrew { client, .. } => drop(grown.insert(client)),
                 Effect::OutboxReady => outbox = true,
-                Effect::RoutesChanged { .. } => {
-                    self.node.routes_generation.fetch_add(1, Ordering::AcqRel);
-                }
+                Effect::RoutesChanged { filter, added } => self.route_changed(&filter, added),
                 Effect::PartitionChanged { stream } => self.signal_partition(stream),
                 Effect::MessageStored { .. } | Effect::MessagesJoined { .. } => {}
                 notice => notices.push(notice),
@@ -402,6 +406,26 @@ impl Shard {
         if outbox && self.leads() {
             self.node.observer.outbox_ready(self.id);
         }
+    }
+
+    fn route_changed(&self, filter: &str, added: bool) {
+        self.node.routes_generation.fetch_add(1, Ordering::AcqRel);
+        if !added
+            && self.leads()
+            && !self.node.far.is_alone()
+            && self.read(|state| state.has_no_use_for(filter))
+        {
+            let mut ended = self.ended_routes.lock();
+            match ended.len() < ENDED_ROUTES_MAX {
+                true => ended.push(filter.to_owned()),
+                false => metrics::counter!("flotilla_route_removals_dropped_total").increment(1),
+            }
+        }
+    }
+
+    /// Takes the filters that have lost their last subscription since the last call.
+    pub(crate) fn take_ended_routes(&self) -> Vec<String> {
+        std::mem::take(&mut *self.ended_routes.lock())
     }
 
     fn notify_remote_owners(&self, clients: Vec<Arc<str>>) {

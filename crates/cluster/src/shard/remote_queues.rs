@@ -141,7 +141,7 @@ impl Shards {
             tokio::select! {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return,
-                () = sleep(WAKE_INTERVAL) => {}
+                () = tokio::time::sleep_until(crate::time::next_tick(WAKE_INTERVAL)) => {}
             }
             if self.meta.protocol() < since::QUEUE_NOTICES {
                 self.remote_queues

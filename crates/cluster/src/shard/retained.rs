@@ -55,18 +55,6 @@ impl Shards {
         Ok(found)
     }
 
-    /// Visits matching retained messages in this node's replicas. Complete only on a node that is
-    /// alone.
-    pub fn retained_local(&self, filter: &str, limit: usize, visit: &mut dyn FnMut(&Publication)) {
-        let now_ms = self.local.clock.now_ms();
-        let mut left = limit;
-        for shard in self.shards_of_filter(filter).map(ShardId) {
-            if let Some(replica) = self.slot(shard).and_then(|slot| slot.replica()) {
-                replica.machine.retained(filter, now_ms, &mut left, visit);
-            }
-        }
-    }
-
     pub(super) fn shards_of_filter(&self, filter: &str) -> Range<u16> {
         if filter.contains(['+', '#']) {
             return 0..self.count();

@@ -1,30 +1,32 @@
 //! Reads the retained messages of new subscriptions page by page, so that a client's share of
 //! memory does not depend on how many there are.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
-use cluster_proto::{LogIndex, Publication, ReadRetained, Retained, RetainedPosition, ShardId};
+use cluster_proto::{
+    NodeId, Publication, ReadRetained, ReadRetainedPages, Retained, RetainedPage, RetainedPages,
+    RetainedPosition, ShardId, call_request, call_response,
+};
 use futures_util::future::{join_all, try_join_all};
 use memory::SESSION_READ_BYTES;
 use prost::Message;
 
 use super::Shards;
 use super::machine::Shard;
-use super::reads::READ_TIMEOUT;
+use super::reads::READ;
 use super::retained::{answer_bytes, topic_after};
+use super::retained_barrier::RetainedBarrier;
 use crate::base::ProposeError;
+use crate::base::protocol::since;
 use crate::raft::{Group, Machine};
 use crate::time::Clock;
 
 /// Number of look-ups before other tasks may run.
 const LOOKS_PER_BATCH: usize = 1000;
-/// Number of requests to other nodes at the same time. Most find nothing.
+/// Number of pages that other nodes are asked for at the same time.
 const REQUESTS_MAX: usize = 32;
-
-/// The log index of each shard that covers all retained messages acknowledged before a SUBSCRIBE.
-/// The default has no indexes, because a single node is always up to date.
-#[derive(Clone, Debug, Default)]
-pub struct RetainedBarrier(Option<Arc<[Result<LogIndex, ProposeError>]>>);
 
 /// How far the retained messages of a filter have been read.
 #[derive(Clone, Debug)]
@@ -52,22 +54,6 @@ pub struct RetainedRoom {
 /// Messages, each with the number of the read that found it.
 type Page = Vec<(usize, Publication)>;
 
-impl RetainedBarrier {
-    /// Checks that all shards of a read have answered.
-    ///
-    /// # Errors
-    /// A shard has no leader with a quorum.
-    pub fn check(&self, read: &RetainedRead) -> Result<(), ProposeError> {
-        (read.shard..read.end).try_for_each(|shard| self.index(shard).map(drop))
-    }
-
-    fn index(&self, shard: u16) -> Result<LogIndex, ProposeError> {
-        self.0
-            .as_ref()
-            .map_or(Ok(LogIndex(0)), |indexes| indexes[usize::from(shard)].clone())
-    }
-}
-
 impl RetainedRead {
     /// The position of the first unread message. `None`: all were read.
     pub fn position(&self) -> Option<RetainedPosition> {
@@ -80,6 +66,15 @@ impl RetainedRead {
     /// Whether all messages were read.
     pub fn is_done(&self) -> bool {
         self.shard >= self.end
+    }
+
+    pub(super) fn filter(&self) -> &str {
+        &self.filter
+    }
+
+    /// The shards that are left.
+    pub(super) fn shards(&self) -> Range<u16> {
+        self.shard..self.end
     }
 
     fn next_shard(&mut self) {
@@ -130,31 +125,6 @@ impl Shards {
         }
     }
 
-    /// Waits until this node's replicas have the retained messages that were acknowledged so far,
-    /// for the shards of these reads.
-    pub async fn retained_barrier(&self, reads: &[RetainedRead]) -> RetainedBarrier {
-        if self.local.is_alone() || reads.is_empty() {
-            return RetainedBarrier::default();
-        }
-        let mut is_read = vec![false; self.slots.len()];
-        for read in reads {
-            is_read[usize::from(read.shard)..usize::from(read.end)].fill(true);
-        }
-        let indexes = self.slots.iter().zip(is_read).map(|(slot, is_read)| async move {
-            if !is_read {
-                return Ok(LogIndex(0));
-            }
-            let index = self.read_index(slot.id, READ_TIMEOUT).await?;
-            match slot.replica() {
-                Some(replica) if !replica.wait_applied(index, READ_TIMEOUT).await => {
-                    Err(ProposeError::NoQuorum)
-                }
-                _ => Ok(index),
-            }
-        });
-        RetainedBarrier(Some(join_all(indexes).await.into()))
-    }
-
     /// Reads the next messages of these reads, one read after the other, and advances them.
     ///
     /// # Errors
@@ -167,7 +137,12 @@ impl Shards {
     ) -> Result<Page, ProposeError> {
         let (mut page, mut looks, mut answers) = (Page::new(), 0, Vec::new());
         for number in 0..reads.len() {
+            let is_empty = barrier.empty_shards(&reads[number].filter);
             while !reads[number].is_done() {
+                if is_empty(reads[number].shard) {
+                    reads[number].next_shard();
+                    continue;
+                }
                 if room.is_full() {
                     return Ok(page);
                 }
@@ -197,7 +172,7 @@ impl Shards {
 
     /// This node's replica of a shard, if it has passed the barrier.
     fn current_replica(&self, barrier: &RetainedBarrier, shard: u16) -> Option<Arc<Group<Shard>>> {
-        let (replica, index) = (self.slot(ShardId(shard))?.replica()?, barrier.index(shard).ok()?);
+        let (replica, index) = (self.slot(ShardId(shard))?.replica()?, barrier.index(shard)?);
         (index.0 == 0 || replica.machine.applied_index() >= index).then_some(replica)
     }
 
@@ -246,16 +221,78 @@ impl Shards {
         } else {
             1
         };
-        let later = reads.iter().enumerate().skip(first).take(LOOKS_PER_BATCH);
-        let parts = later.flat_map(|(number, read)| (read.shard..read.end).map(move |shard| (number, shard)));
-        let is_first = |part: &(usize, u16)| *part == (first, reads[first].shard);
-        let parts = parts.filter(|part| is_first(part) || self.current_replica(barrier, part.1).is_none());
-        let parts: Vec<_> = parts.take(count).collect();
-        let asking = parts.iter().rev().map(|&(number, shard)| async move {
-            let request = request(&reads[number], shard, limit, SESSION_READ_BYTES);
-            Ok::<_, ProposeError>(((number, shard), self.ask_retained(request).await?))
+        let mut parts = vec![(first, reads[first].shard)];
+        for (number, read) in reads.iter().enumerate().skip(first).take(LOOKS_PER_BATCH) {
+            let is_empty = barrier.empty_shards(&read.filter);
+            let shards = read.shards().skip(usize::from(number == first));
+            let remote =
+                shards.filter(|shard| !is_empty(*shard) && self.current_replica(barrier, *shard).is_none());
+            parts.extend(remote.take(count - parts.len()).map(|shard| (number, shard)));
+        }
+        parts.reverse();
+        let request =
+            |&(number, shard): &(usize, u16)| request(&reads[number], shard, limit, SESSION_READ_BYTES);
+        let pages = self.ask_pages(parts.iter().map(request).collect()).await?;
+        Ok(parts.into_iter().zip(pages).collect())
+    }
+
+    /// Asks each leader once for all its pages. Those that it does not send are asked for one by
+    /// one, which follows a change of leader.
+    async fn ask_pages(&self, requests: Vec<ReadRetained>) -> Result<Vec<Retained>, ProposeError> {
+        let mut by_leader: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+        if self.meta.protocol() >= since::SCALE {
+            for (position, request) in requests.iter().enumerate() {
+                let leader = self
+                    .slot_of_number(request.shard)
+                    .and_then(|slot| self.leader_to_ask(slot));
+                if let Some(leader) = leader.filter(|leader| *leader != self.local.id) {
+                    by_leader.entry(leader).or_default().push(position);
+                }
+            }
+        }
+        let mut asking = Vec::new();
+        for (leader, positions) in &by_leader {
+            let reads = positions.iter().map(|position| requests[*position].clone());
+            asking.push(self.ask_node_for_pages(*leader, reads.collect()));
+        }
+        let mut pages = vec![None; requests.len()];
+        for (positions, answers) in by_leader.values().zip(join_all(asking).await) {
+            for (position, page) in positions.iter().zip(answers) {
+                pages[*position] = page.retained;
+            }
+        }
+        let completing = pages.into_iter().zip(requests).map(|(page, request)| async move {
+            match page {
+                Some(page) => Ok(page),
+                None => self.ask_retained(request).await,
+            }
         });
-        try_join_all(asking).await
+        try_join_all(completing).await
+    }
+
+    /// Empty: the node has not answered.
+    async fn ask_node_for_pages(&self, node: NodeId, reads: Vec<ReadRetained>) -> Vec<RetainedPage> {
+        let Some(peers) = &self.local.links.peers else {
+            return Vec::new();
+        };
+        let body = call_request::Body::ReadRetainedPages(ReadRetainedPages { reads });
+        match peers.call(node, READ.channel, body, READ.within).await {
+            Ok(call_response::Body::RetainedPages(answer)) => answer.pages,
+            _ => Vec::new(),
+        }
+    }
+
+    /// Answers another node's request for pages of several shards.
+    pub(crate) async fn answer_retained_pages(&self, request: ReadRetainedPages) -> call_response::Body {
+        let reading = request.reads.into_iter().map(|read| async move {
+            let retained = match self.answer_retained(read).await {
+                call_response::Body::Retained(page) => Some(page),
+                _ => None,
+            };
+            RetainedPage { retained }
+        });
+        let pages = join_all(reading).await;
+        call_response::Body::RetainedPages(RetainedPages { pages })
     }
 
     /// Asks again with enough memory, if an answer has left out a large message. None: there is no

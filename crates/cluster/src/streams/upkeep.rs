@@ -10,12 +10,13 @@ use cluster_proto::{
     partition_command::Action, shard_command::Command,
 };
 use futures_util::future::join_all;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 
 use super::Streams;
 use super::budget::{Limits, Usage, divide};
 use crate::shard::{Slot, command};
 use crate::time::Clock;
+use crate::time::Ticks;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A full group refuses messages for this long after it was last found full.
@@ -27,8 +28,7 @@ const OVERDRAFT_PART: u64 = 4;
 impl Streams {
     /// Runs until the node stops.
     pub(crate) async fn run_upkeep(&self) {
-        let mut ticks = interval(INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = Ticks::new(INTERVAL);
         let upkeep = async {
             loop {
                 let (generation, streams) = (self.generation(), self.all());
@@ -40,7 +40,7 @@ impl Streams {
                 self.propose_all(commands).await;
                 tokio::select! {
                     biased;
-                    _ = ticks.tick() => {
+                    () = ticks.tick() => {
                         self.sample().await;
                         self.limit_sizes().await;
                     }

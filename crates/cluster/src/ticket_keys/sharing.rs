@@ -11,7 +11,7 @@ use super::TicketKeys;
 use crate::base::protocol::since;
 use crate::local::{LocalNode, failed};
 use crate::meta::MetaGroup;
-use crate::time::Clock;
+use crate::time::{Clock, next_tick};
 
 /// Interval for noticing restarted members, repeating failed calls and dropping keys.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,7 +35,8 @@ impl KeySharing<'_> {
             loop {
                 self.prune();
                 self.send(&mut confirmed).await;
-                let _ = tokio::time::timeout(CHECK_INTERVAL, self.keys.created.notified()).await;
+                let _ =
+                    tokio::time::timeout_at(next_tick(CHECK_INTERVAL), self.keys.created.notified()).await;
             }
         };
         self.local.lifecycle.stop.run_until_cancelled(sharing).await;

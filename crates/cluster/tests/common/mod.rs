@@ -241,9 +241,9 @@ pub(crate) async fn subscribe(cluster: &Cluster, client: &str, epoch: Epoch, fil
 }
 
 pub(crate) fn destinations(cluster: &Cluster, topic: &str) -> (Vec<NodeRoute>, Vec<ShardId>) {
-    let (mut nodes, mut shards) = (Vec::new(), Vec::new());
-    cluster.routes().destinations(topic, &mut nodes, &mut shards);
-    (nodes, shards)
+    let found = cluster.routes().destinations(topic);
+    assert!(found.is_complete());
+    (found.nodes, found.shards)
 }
 
 pub(crate) fn publication(topic: &str, payload: &str) -> Publication {

@@ -134,6 +134,24 @@ impl GroupLog {
         );
     }
 
+    /// Saves a note with the next write of any group, which costs no sync of its own. There is room
+    /// for one such note in the whole log: another one replaces it, and `flushed` is dropped.
+    pub fn save_note_with_next_write(&self, note: Note, value: &impl Message, flushed: Flushed) {
+        let (group, key, value) = (self.group.id, note.key(), value.encode_to_vec());
+        let kind = Kind::Put { group, key, value };
+        self.writer.push_passenger(Operation { kind, flushed });
+    }
+
+    /// The number of the whole log's last write before it was opened.
+    pub fn opened_at_write(&self) -> u64 {
+        self.writer.opened_at
+    }
+
+    /// The number of the whole log's last durable write. It never waits for the disk.
+    pub fn synced_write(&self) -> u64 {
+        self.writer.synced()
+    }
+
     fn put(&self, memory: MutexGuard<'_, GroupState>, key: &'static [u8], value: Vec<u8>, flushed: Flushed) {
         let group = self.group.id;
         self.push(memory, Kind::Put { group, key, value }, flushed);

@@ -5,12 +5,17 @@ use std::time::Instant;
 use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram, histogram};
 
 pub(super) struct Measure {
+    entries: Counter,
     bytes: Counter,
     syncs: Histogram,
 }
 
 impl Measure {
     pub(super) fn new() -> Self {
+        describe_counter!(
+            "flotilla_storage_log_entries_total",
+            "Entries written to the Raft log"
+        );
         describe_counter!(
             "flotilla_storage_log_bytes_total",
             "Bytes written to the Raft log"
@@ -20,9 +25,14 @@ impl Measure {
             "Duration of a write to the Raft log with its sync"
         );
         Self {
+            entries: counter!("flotilla_storage_log_entries_total"),
             bytes: counter!("flotilla_storage_log_bytes_total"),
             syncs: histogram!("flotilla_storage_sync_duration_seconds"),
         }
+    }
+
+    pub(super) fn appended(&self, entries: usize) {
+        self.entries.increment(entries as u64);
     }
 
     pub(super) fn wrote(&self, bytes: usize, synced_since: Option<Instant>) {

@@ -132,6 +132,11 @@ impl Watermark {
         batch.put(NODE, WRITTEN.to_vec(), words)
     }
 
+    /// The number of the last write.
+    pub(super) fn written(&self) -> u64 {
+        self.written
+    }
+
     /// The number of the last write that is certainly durable.
     pub(super) fn synced(&self) -> u64 {
         self.synced

@@ -74,6 +74,8 @@ struct Queue {
     /// Bounded by the callers: a group has only a few entries in flight, and waits for all other
     /// operations.
     waiting: Vec<Operation>,
+    /// An operation that waits for the next other one, to share its write.
+    passenger: Option<Operation>,
     /// Number of operations that were ever queued.
     queued: u64,
     /// The reason why new operations are refused.
@@ -93,6 +95,10 @@ pub(super) struct Writer {
     on_fatal: OnFatal,
     writing: Writing,
     watermark: Mutex<Watermark>,
+    /// The number of the last write before the log was opened.
+    pub(super) opened_at: u64,
+    /// The watermark's last durable write. Its lock is held during a sync.
+    synced: AtomicU64,
     queue: Mutex<Queue>,
     /// Number of operations that were ever written.
     written: AtomicU64,
@@ -137,6 +143,8 @@ impl Writer {
             forced_sync: AtomicBool::new(false),
             on_fatal: options.on_fatal.clone(),
             writing: options.writing.clone(),
+            opened_at: watermark.written(),
+            synced: AtomicU64::new(watermark.synced()),
             watermark: Mutex::new(watermark),
             queue: Mutex::default(),
             written: AtomicU64::new(0),
@@ -154,8 +162,10 @@ impl Writer {
         if let Some(reason) = queue.ended {
             return Queued::Refused(operation.flushed, reason);
         }
-        queue.waiting.push(operation);
-        queue.queued += 1;
+        for operation in queue.passenger.take().into_iter().chain([operation]) {
+            queue.waiting.push(operation);
+            queue.queued += 1;
+        }
         match self.writing {
             Writing::Thread => {
                 // Release the lock before waking the thread. Otherwise the thread may be given the
@@ -169,6 +179,11 @@ impl Writer {
                 false => Queued::GiveTurn,
             },
         }
+    }
+
+    /// Lets an operation wait for the next other one. It replaces one that waits already.
+    pub(super) fn push_passenger(&self, operation: Operation) {
+        self.queue.lock().passenger = Some(operation);
     }
 
     /// Completes the queueing of an operation. To be called without locks.
@@ -219,7 +234,7 @@ impl Writer {
 
     /// The number of the last write that is certainly durable.
     pub(super) fn synced(&self) -> u64 {
-        self.watermark.lock().synced()
+        self.synced.load(Ordering::Acquire)
     }
 
     /// Records an error if it reveals damage.
@@ -378,6 +393,7 @@ impl Writer {
         group: GroupId,
         entries: &[Entry],
     ) -> raft_engine::Result<()> {
+        self.measure.appended(entries.len());
         let mut rest = entries;
         while let Some(first) = rest.first() {
             if *batch_bytes > 0 && *batch_bytes + first.encoded_len() > BATCH_BYTES_MAX {
@@ -400,6 +416,7 @@ impl Writer {
         let begun = sync.then(Instant::now);
         let bytes = self.engine.write(&mut batch, sync)?;
         watermark.wrote(sync);
+        self.synced.store(watermark.synced(), Ordering::Release);
         self.measure.wrote(bytes, begun);
         Ok(())
     }

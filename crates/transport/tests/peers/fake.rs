@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_proto::{
-    AdoptRequest, AdoptResponse, Failed, ForwardMessage, HelloRequest, HelloResponse, Introduction, NodeId,
-    Opening, Proposed, ReadIndex, ReadIndexAnswer, SnapshotAnswer, SnapshotHeader, call_request,
-    call_response, failed,
+    AdoptRequest, AdoptResponse, Failed, ForwardMessage, HeartbeatsRepeated, HelloRequest, HelloResponse,
+    Introduction, NodeId, Opening, Proposed, ReadIndex, ReadIndexAnswer, SnapshotAnswer, SnapshotHeader,
+    call_request, call_response, failed,
 };
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -146,6 +146,19 @@ impl PeerService for Fake {
                     more: false,
                     withheld_bytes: 0,
                 }));
+            }
+            // Counts as a call with the number of its heartbeats. Accepts those of even groups.
+            call_request::Body::RepeatHeartbeats(repeated) => {
+                let count = repeated.heartbeats.len() as u64;
+                self.calls.lock().push(count);
+                let accepted = repeated.heartbeats.iter().map(|one| one.group % 2 == 0).collect();
+                if self.holds.load(Ordering::SeqCst) {
+                    self.held.lock().push((count, reply));
+                } else {
+                    reply.send(call_response::Body::HeartbeatsRepeated(HeartbeatsRepeated {
+                        accepted,
+                    }));
+                }
             }
             call_request::Body::Barrier(_) => drop(reply),
             _ => reply.send(call_response::Body::Proposed(Proposed::default())),

@@ -2,6 +2,7 @@
 
 mod calls;
 mod fake;
+mod heartbeats;
 mod hostile;
 mod lanes;
 mod moved;

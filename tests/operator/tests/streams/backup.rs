@@ -6,7 +6,9 @@ use harness::{Broker, Cluster, ClusterOptions, Message};
 use operator::Api;
 use serde_json::{Value, json};
 
-use super::{GROUP, connect, ctl, ctl_json, poison, publish, receive, start, subscriber, wait_until};
+use super::{
+    GROUP, connect, ctl, ctl_json, poison, publish, receive, start, start_alone, subscriber, wait_until,
+};
 
 fn restore(admin: SocketAddr, backup: &str) -> anyhow::Result<Value> {
     let results = harness::ctl(admin, "sessions restore --output json", backup)?;
@@ -44,7 +46,7 @@ fn publish_numbers(broker: &Broker, count: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn declared_group_is_restored_with_history_backlog_and_dead_letters() {
-    let old = start();
+    let old = start_alone();
     ctl(
         &old,
         "shares declare GROUP --keep-for 1h --deliveries-max 3 --partitions 2 --key topic",
@@ -59,7 +61,7 @@ async fn declared_group_is_restored_with_history_backlog_and_dead_letters() {
     publish(old.mqtt_addr(), &["1", "2"]).await;
     let backup = ctl(&old, "sessions backup");
 
-    let new = start();
+    let new = start_alone();
     let restored = restore(new.admin_addr(), &backup).unwrap();
     assert_eq!(restored["restored"], json!({"streams": 1, "messages": 5}));
     let again = restore(new.admin_addr(), &backup).unwrap();
@@ -124,11 +126,11 @@ async fn reader_of_a_restored_stream_starts_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn existing_declaration_keeps_its_settings_and_gets_all_messages() {
-    let old = start();
+    let old = start_alone();
     ctl(&old, "streams declare audit orders/# --partitions 8 --key topic");
     publish_numbers(&old, 100);
     let backup = ctl(&old, "sessions backup");
-    let new = start();
+    let new = start_alone();
     ctl(
         &new,
         "streams declare audit orders/# --partitions 3 --key topic --keep-for 2d",

@@ -4,7 +4,9 @@ use harness::{Broker, Message};
 use operator::Api;
 use serde_json::{Value, json};
 
-use super::{GROUP, assert_fails, ctl, ctl_json, poison, receive, start, subscriber, wait_until};
+use super::{
+    GROUP, assert_fails, ctl, ctl_json, poison, receive, start, start_alone, subscriber, wait_until,
+};
 
 fn listed(broker: &Broker) -> Vec<Value> {
     ctl_json(broker, "shares dead-letters list GROUP")["items"]
@@ -55,7 +57,7 @@ async fn poison_message_is_listed_read_and_requeued() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letters_of_all_partitions_are_paged_and_discarded() {
-    let broker = start();
+    let broker = start_alone();
     ctl(&broker, "shares declare GROUP --deliveries-max 3 --partitions 2");
     for shop in ["a", "b", "c", "d", "e"] {
         poison(&broker, shop, Message::new("orders/7", shop)).await;

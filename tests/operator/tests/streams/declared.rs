@@ -4,7 +4,9 @@ use harness::{Broker, BrokerOptions, Cluster, ClusterOptions};
 use operator::Api;
 use serde_json::json;
 
-use super::{GROUP, assert_fails, ctl, ctl_json, publish, receive, start, subscriber, wait_until};
+use super::{
+    GROUP, assert_fails, ctl, ctl_json, publish, receive, start, start_alone, subscriber, wait_until,
+};
 
 /// The lines of a table, with single blanks between the cells.
 fn rows(table: &str) -> Vec<String> {
@@ -14,7 +16,7 @@ fn rows(table: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn declared_stream_collects_until_it_is_deleted() {
-    let broker = start();
+    let broker = start_alone();
     ctl(
         &broker,
         "streams declare audit orders/# returns/+ --keep-for 7d --bytes-max 1GiB --partitions 2 --key topic",
@@ -115,7 +117,7 @@ async fn group_shows_its_backlog_and_the_unfinished_messages_of_each_member() {
 
 #[test]
 fn invalid_declarations_are_refused_with_the_wrong_value() {
-    let broker = start();
+    let broker = start_alone();
     ctl(&broker, "streams declare audit orders/#");
     for (line, code, reason) in [
         ("streams declare s a/#/b", 1, "\"a/#/b\" is invalid"),

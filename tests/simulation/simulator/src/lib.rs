@@ -23,9 +23,9 @@ mod world;
 
 pub use dial::{connect, connect_at_last, dial_any, look, open};
 pub use faults::{Damage, Fault, trouble};
-pub use load::{Features, Load};
+pub use load::{Features, Load, patterns_are_found, subscribe_to_many};
 pub use machine::Setup;
 pub use operator::{Procedure, Sickness, operate};
-pub use seeds::{for_seeds, is_caught};
-pub use simulation::{Options, run, run_and_tell};
+pub use seeds::{for_seeds, is_caught, print_logs};
+pub use simulation::{Options, run, run_and_end_nodes, run_and_tell};
 pub use world::{World, wait_until};

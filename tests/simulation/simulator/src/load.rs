@@ -5,6 +5,7 @@ mod expiry;
 mod group;
 mod mistake;
 mod order;
+mod patterns;
 mod rollout;
 mod streams;
 mod twins;
@@ -26,6 +27,8 @@ use expiry::Expiry;
 use group::Group;
 use mistake::Mistake;
 use order::Order;
+use patterns::Patterns;
+pub use patterns::{patterns_are_found, subscribe_to_many};
 use rollout::Rollout;
 use streams::Streams;
 use twins::Twins;
@@ -61,6 +64,8 @@ pub struct Features {
     pub order: bool,
     /// Wrong access rules deny a device its subscription until the end.
     pub mistake: bool,
+    /// Route patterns are found, so that the routes of the other features become keyed.
+    pub patterns: bool,
 }
 
 impl Features {
@@ -77,6 +82,7 @@ impl Features {
         streams: true,
         order: true,
         mistake: true,
+        patterns: true,
     };
 }
 
@@ -95,6 +101,7 @@ pub struct Load {
     streams: Option<Streams>,
     order: Option<Order>,
     mistake: Option<Mistake>,
+    patterns: Option<Patterns>,
 }
 
 /// A run behind the load balancer, and the sender that ends it.
@@ -155,6 +162,9 @@ impl Load {
             mistake: start_if(features.mistake, Mistake::start(world, name))
                 .await
                 .context("setting the wrong rules")?,
+            patterns: start_if(features.patterns, Patterns::start(world, name))
+                .await
+                .context("subscribing the gateway")?,
             visits: features.visits.then(|| Visits::start(world)),
             twins: features.twins.then(|| Twins::start(world, name)),
         })
@@ -194,6 +204,7 @@ impl Load {
             async { OptionFuture::from(self.streams.map(Streams::judge)).await.transpose() },
             async { OptionFuture::from(self.order.map(Order::judge)).await.transpose() },
             async { OptionFuture::from(self.mistake.map(Mistake::judge)).await.transpose() },
+            async { OptionFuture::from(self.patterns.map(Patterns::judge)).await.transpose() },
         )?;
         let (acknowledged, received) = run.history().totals();
         self.world

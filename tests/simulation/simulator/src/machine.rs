@@ -270,7 +270,7 @@ impl Machine {
         config.listeners.clear();
         config.node.name = name(self.number);
         config.node.data_dir = PathBuf::from(DATA_DIR);
-        config.storage.shards = self.options.shards;
+        config.storage.shards = self.options.shards.into();
         config.durability.ack = self.options.ack;
         config.mqtt.shared_prefer_connected = self.options.prefers_connected;
         if self.setup.lock().has_tenants {

@@ -46,9 +46,9 @@ impl FormatTime for SimulatedTime {
     }
 }
 
-fn listen() {
-    // Prints the nodes' logs if RUST_LOG is set; `turmoil=info` adds the name of each node. Another
-    // test may have done this already.
+/// Prints the nodes' logs if RUST_LOG is set; `turmoil=info` adds the name of each node.
+pub fn print_logs() {
+    // Another test may have done this already.
     let _ = tracing_subscriber::fmt()
         .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
         .with_timer(SimulatedTime)
@@ -66,7 +66,7 @@ fn listen() {
     reason = "how long a test may take is measured outside of the simulation"
 )]
 pub fn for_seeds(name: &str, run: impl Fn(u64) -> Result<()> + Sync) {
-    listen();
+    print_logs();
     let begun = Instant::now();
     let alone = number("SIMULATION_SEED");
     let wanted = alone.map(|_| 1).or_else(|| number("SIMULATION_SEEDS"));
@@ -132,7 +132,7 @@ impl Outcome {
 /// # Panics
 /// No seed failed in this way.
 pub fn is_caught(expected: &str, run: impl Fn(u64) -> Result<()>) {
-    listen();
+    print_logs();
     let mut others = Vec::new();
     for seed in 1..=TO_CATCH {
         let Err(error) = run(seed) else { continue };

@@ -1,6 +1,7 @@
-//! Runs the simulation in steps of a millisecond, and applies the faults that a test requests.
+//! Runs the simulation in steps, usually of a millisecond, and applies the faults that a test requests.
 
 use std::future::Future;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,8 +21,12 @@ use crate::{Fault, Features, World, seeds};
 pub(crate) const CLIENTS: &str = "clients";
 /// A test that takes longer is stuck.
 const STORY_MAX: Duration = Duration::from_secs(1800);
+/// The usual step, and the only one with which latencies vary.
+const STEP: Duration = Duration::from_millis(1);
 /// Segments that a simulated connection buffers. Each holds up to one write.
 const TCP_CAPACITY: usize = 65_536;
+/// Local ports of outgoing connections. They limit the number of clients.
+const CLIENT_PORTS: RangeInclusive<u16> = 10_000..=u16::MAX;
 
 /// Options of a simulation.
 #[derive(Clone)]
@@ -34,6 +39,8 @@ pub struct Options {
     pub spare: usize,
     /// Number of shards.
     pub shards: u16,
+    /// Simulated time of one step. With more than a millisecond, every message takes one step.
+    pub step: Duration,
     /// The latest protocol that the nodes know until they are upgraded.
     pub protocol: u32,
     /// Durability of acknowledged messages.
@@ -73,6 +80,7 @@ impl Options {
             nodes: if seed % 4 == 2 { 5 } else { 3 },
             spare: 0,
             shards: 4,
+            step: STEP,
             protocol: cluster::PROTOCOL,
             ack: AckLevel::QuorumSynced,
             lease: Duration::from_secs(3),
@@ -96,12 +104,35 @@ pub fn run<F>(options: &Options, story: impl FnOnce(Arc<World>) -> F) -> Result<
 where
     F: Future<Output = Result<()>> + 'static,
 {
-    let (judged, log) = run_and_tell(options, story);
+    run_and_end_nodes(options, story, |end_node| end_node())
+}
+
+/// Like `run`. After the test, `around` gets a function for each node that drops its tasks.
+pub fn run_and_end_nodes<F>(
+    options: &Options,
+    story: impl FnOnce(Arc<World>) -> F,
+    around: impl FnMut(&mut dyn FnMut()),
+) -> Result<()>
+where
+    F: Future<Output = Result<()>> + 'static,
+{
+    let (judged, log) = simulate(options, story, around);
     judged.map_err(|error| error.context(format!("log of the run:\n{}", log.join("\n"))))
 }
 
 /// Like `run`. Returns the log in any case.
 pub fn run_and_tell<F>(options: &Options, story: impl FnOnce(Arc<World>) -> F) -> (Result<()>, Vec<String>)
+where
+    F: Future<Output = Result<()>> + 'static,
+{
+    simulate(options, story, |end_node| end_node())
+}
+
+fn simulate<F>(
+    options: &Options,
+    story: impl FnOnce(Arc<World>) -> F,
+    mut around: impl FnMut(&mut dyn FnMut()),
+) -> (Result<()>, Vec<String>)
 where
     F: Future<Output = Result<()>> + 'static,
 {
@@ -111,6 +142,8 @@ where
     let mut sim = turmoil::Builder::new()
         .rng_seed(options.seed)
         .simulation_duration(STORY_MAX)
+        .tick_duration(options.step)
+        .ephemeral_ports(CLIENT_PORTS)
         .tcp_capacity(TCP_CAPACITY)
         .build();
     for machine in &world.machines {
@@ -133,6 +166,9 @@ where
     };
     // The machines lose their power, because further writes would have no effect.
     world.machines.iter().for_each(|machine| machine.lose_power());
+    for node in world.nodes() {
+        around(&mut || sim.crash(name(node)));
+    }
     drop(sim);
     cluster::simulate(None);
     let log = std::mem::take(&mut *world.log.lock());
@@ -141,8 +177,8 @@ where
 
 fn step_to_the_end(sim: &mut Sim<'_>, world: &World) -> Result<()> {
     let mut links = Links::new(world.options.seed, world.options.nodes, sim);
+    links.draw(sim);
     loop {
-        links.draw(sim);
         let finished = sim.step().map_err(|error| anyhow!("{error}"))?;
         if let Some(broken) = world.machines.iter().find_map(failure) {
             return Err(anyhow!(broken));
@@ -162,6 +198,9 @@ fn step_to_the_end(sim: &mut Sim<'_>, world: &World) -> Result<()> {
         let faults = std::mem::take(&mut *world.faults.lock());
         for fault in faults {
             happen(sim, &mut links, world, fault);
+        }
+        if world.options.step == STEP {
+            links.draw(sim);
         }
     }
 }

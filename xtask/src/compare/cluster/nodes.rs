@@ -35,6 +35,11 @@ pub(crate) struct Nodes {
 
 impl Nodes {
     pub(crate) fn start(flotilla: &Path, count: usize) -> Result<Self> {
+        Self::start_with(flotilla, count, "")
+    }
+
+    /// Like `start`, with further sections for the configuration of each node.
+    pub(crate) fn start_with(flotilla: &Path, count: usize, sections: &str) -> Result<Self> {
         let directory = step::target_dir().join("compare/cluster");
         // An interrupted run may have left the directory. Usually it does not exist.
         let _ = fs::remove_dir_all(&directory);
@@ -53,7 +58,7 @@ impl Nodes {
             formed_in: Duration::ZERO,
         };
         for (number, ports) in ports.iter().enumerate() {
-            let node = nodes.start_node(number + 1, *ports, seeds.as_deref())?;
+            let node = nodes.start_node(number + 1, *ports, seeds.as_deref(), sections)?;
             nodes.nodes.push(node);
         }
         nodes.wait_until_ready()?;
@@ -62,7 +67,13 @@ impl Nodes {
         Ok(nodes)
     }
 
-    fn start_node(&self, number: usize, [mqtt, admin, peer]: [u16; 3], seeds: Option<&str>) -> Result<Node> {
+    fn start_node(
+        &self,
+        number: usize,
+        [mqtt, admin, peer]: [u16; 3],
+        seeds: Option<&str>,
+        sections: &str,
+    ) -> Result<Node> {
         let cluster = seeds.map_or(String::new(), |seeds| {
             format!("[cluster]\nlisten = \"127.0.0.1:{peer}\"\nseeds = [{seeds}]\n")
         });
@@ -71,7 +82,7 @@ impl Nodes {
             format!(
                 "[node]\nname = \"node-{number}\"\ndata_dir = \"data-{number}\"\n\n\
                  [[listeners]]\nname = \"mqtt\"\nbind = \"127.0.0.1:{mqtt}\"\n\n[admin]\nbind = \"127.0.0.1:{admin}\"\n\n\
-                 {cluster}"
+                 {cluster}{sections}"
             ),
         )?;
         let child = self.spawn(number)?;
@@ -113,6 +124,11 @@ impl Nodes {
     /// MQTT addresses, for `flotilla bench --address`.
     pub(crate) fn addresses(&self) -> String {
         self.joined(|node| format!("127.0.0.1:{}", node.mqtt))
+    }
+
+    /// Addresses of the admin listeners, separated by commas.
+    pub(crate) fn admin_addresses(&self) -> String {
+        self.joined(|node| format!("127.0.0.1:{}", node.admin))
     }
 
     /// Process ids, for `flotilla bench --pid`.

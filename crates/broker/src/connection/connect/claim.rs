@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use bytestring::ByteString;
 use cluster::proto::{self, Connected, rejected::Reason, shard_response::Response};
-use cluster::{Ending, Epoch, KickedBy, NodeId, PreviousConnection, is_other_user};
-use config::ClientIds;
+use cluster::{
+    ConnectTicket, ConnectTurn, Ending, Epoch, KickedBy, NodeId, PreviousConnection, is_other_user,
+};
+use config::{ClientIds, Limits};
 use mqtt_codec::{DecodeLimits, Decoder, PacketId, ProtocolVersion, ReasonCode, Will, WriteQueue};
 use mqtt_session::{ResumedSession, Session};
 use tokio::time::Instant;
@@ -17,6 +19,7 @@ use tracing::{debug, info};
 use crate::auth::author;
 use crate::auth::client_access::ClientAccess;
 use crate::limits::refusal::{Rejected, SHORT_OF_DISK};
+use crate::limits::session_quota::PendingSession;
 use crate::net::Stream;
 use crate::node::{Node, ReloadableSettings};
 use crate::observe::trace::Event;
@@ -25,7 +28,8 @@ use crate::routing::message::to_owned;
 use crate::routing::registry::{Claim, Connected as Registered, ConnectionInfo};
 
 use super::super::attachment::Attachment;
-use super::{Accepted, CheckedConnect, PendingConnection, Refusal, SHORT_OF_MEMORY};
+use super::waiting::not_admitted;
+use super::{Accepted, CheckedConnect, NO_SHARD, PendingConnection, Refusal, SHORT_OF_MEMORY};
 
 /// Time for the client's previous connection on this node to end.
 const TAKEOVER_WAIT: Duration = Duration::from_secs(1);
@@ -40,7 +44,6 @@ const NOTIFY_PAUSE: Duration = Duration::from_millis(250);
 /// session is taken over without asking.
 const KICKS_MAX: usize = 3;
 
-const NO_SHARD: &str = "the session's shard is not available";
 const STILL_OWNED: &str = "the node of the previous connection cannot be reached";
 const OVERTAKEN: &str = "another connection with the same client id was opened meanwhile";
 
@@ -55,10 +58,14 @@ impl<S: Stream> PendingConnection<'_, S> {
     /// Takes the client id and its session over from the connection that has them.
     pub(super) async fn claim(&mut self, mut connect: CheckedConnect) -> Result<Box<Accepted<S>>, Refusal> {
         let node = self.node;
+        let ticket = node.cluster.sessions().connect_ticket(&connect.client);
+        let ticket = ticket.map_err(|why| not_admitted(why, connect.handshake.version))?;
+        // The login may have taken long. A client that has given up must not close a connection.
+        self.unless_gone(std::future::ready(())).await?;
         self.check_user(&connect).await?;
         let takes_over = self.close_previous(&connect).await;
         let claim = node.registry.claim(connect.client.clone());
-        let connected = self.take_session(&connect, &claim, takes_over).await?;
+        let connected = self.take_session(&connect, &ticket, &claim, takes_over).await?;
         // A resumed session stays in its shard, even if it is to end with this connection.
         let durable = connected.session_present || connect.handshake.session_expiry_interval > 0;
         let (mut attachment, facts) = self.register(claim, &mut connect, Epoch(connected.epoch), durable)?;
@@ -100,7 +107,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             None if cluster.sessions().knows_users() => None,
             None => {
                 let session = cluster.ops().session(&connect.client, 0).await;
-                let session = session.map_err(|_| unavailable(version, NO_SHARD))?;
+                let session = session.map_err(|_| Refusal::unavailable(version, NO_SHARD))?;
                 session.map(|session| session.facts.user)
             }
         };
@@ -284,25 +291,15 @@ impl<S: Stream> PendingConnection<'_, S> {
     /// close first, so that its last acknowledgements are committed before this one reads the
     /// session. If that node loses its lease instead, a message may be repeated.
     async fn take_session(
-        &self,
+        &mut self,
         connect: &CheckedConnect,
+        ticket: &ConnectTicket,
         claim: &Claim<'_>,
         mut takes_over: bool,
     ) -> Result<Connected, Refusal> {
-        let CheckedConnect {
-            access, handshake, ..
-        } = connect;
-        let cluster = &self.node.cluster;
-        let (limits, tenant) = (&self.live.limits, access.tenant.as_deref());
-        // `coming` counts towards the quota until the shard has answered.
-        let is_kept = handshake.session_expiry_interval > 0;
-        let room = &self.node.quotas.sessions;
-        let coming = room.ask(
-            cluster,
-            limits,
-            tenant,
-            self.node.refuses_persistence().filter(|_| is_kept),
-        );
+        let handshake = &connect.handshake;
+        // Counts towards the quota of sessions until the shard has answered.
+        let mut coming = None;
         let mut owner = self.known_owner(connect);
         // Epoch of the latest connection whose node has answered.
         let (mut answered, begun) = (0, Instant::now());
@@ -314,15 +311,22 @@ impl<S: Stream> PendingConnection<'_, S> {
                 (answered, takes_over) = (owner.epoch, true);
             }
             let has_waited = begun.elapsed() > OVERTAKEN_AFTER;
-            if has_waited && claim.is_overtaken() {
-                return Err(unavailable(handshake.version, OVERTAKEN));
+            let turn = self.await_turn(ticket, handshake.version).await?;
+            if begun.elapsed() > OVERTAKEN_AFTER && claim.is_overtaken() {
+                return Err(Refusal::unavailable(handshake.version, OVERTAKEN));
+            }
+            if coming.is_none() {
+                coming = Some(ask_for_session(self.node, &self.live.limits, connect).await);
             }
             let asked = owner.as_ref().map_or(0, |owner| owner.epoch);
             let closed_epoch = (tried < KICKS_MAX).then_some(asked);
             // The session of a closed connection may have ended with it, which frees its place in
             // the quota.
-            let refused = coming.as_ref().err().filter(|_| !takes_over);
-            let claimed = self.request(connect, closed_epoch, refused.copied());
+            let refused = coming
+                .as_ref()
+                .and_then(|coming| coming.as_ref().err())
+                .filter(|_| !takes_over);
+            let claimed = self.request(connect, turn, closed_epoch, refused.copied());
             match claimed.await? {
                 Claimed::Taken(connected) => {
                     let unheard = connected.previous.filter(|previous| previous.epoch > answered);
@@ -331,7 +335,9 @@ impl<S: Stream> PendingConnection<'_, S> {
                     }
                     return Ok(connected);
                 }
-                Claimed::OwnedBy(_) if has_waited => return Err(unavailable(handshake.version, OVERTAKEN)),
+                Claimed::OwnedBy(_) if has_waited => {
+                    return Err(Refusal::unavailable(handshake.version, OVERTAKEN));
+                }
                 Claimed::OwnedBy(later) => owner = Some(later),
             }
         }
@@ -340,15 +346,15 @@ impl<S: Stream> PendingConnection<'_, S> {
 
     /// Closes the client's connection on another node. False: that node has not answered, but has
     /// lost its lease.
-    async fn close_remote(&self, connect: &CheckedConnect, owner: &proto::Owner) -> Result<bool, Refusal> {
+    async fn close_remote(
+        &mut self,
+        connect: &CheckedConnect,
+        owner: &proto::Owner,
+    ) -> Result<bool, Refusal> {
         let CheckedConnect { client, access, .. } = connect;
-        match self
-            .node
-            .cluster
-            .sessions()
-            .kick(owner, client, self.kicks())
-            .await
-        {
+        let node = self.node;
+        let kick = node.cluster.sessions().kick(owner, client, self.kicks());
+        match self.unless_gone(kick).await? {
             PreviousConnection::Closed(address) => {
                 if !address.is_empty() {
                     self.audit_takeover(client, access, Some(&address), Some(owner.node_id()));
@@ -356,7 +362,9 @@ impl<S: Stream> PendingConnection<'_, S> {
                 Ok(true)
             }
             PreviousConnection::LeaseExpired => Ok(false),
-            PreviousConnection::MayBeOpen => Err(unavailable(connect.handshake.version, STILL_OWNED)),
+            PreviousConnection::MayBeOpen => {
+                Err(Refusal::unavailable(connect.handshake.version, STILL_OWNED))
+            }
         }
     }
 
@@ -399,12 +407,17 @@ impl<S: Stream> PendingConnection<'_, S> {
     async fn request(
         &self,
         connect: &CheckedConnect,
+        turn: ConnectTurn<'_>,
         closed_epoch: Option<u64>,
         refused: Option<Rejected>,
     ) -> Result<Claimed, Refusal> {
         let client = &connect.client;
         let command = self.connect_command(connect, closed_epoch, refused.is_some());
         let answer = self.node.cluster.sessions().connect(command).await;
+        match answer {
+            Ok(_) => turn.committed(),
+            Err(_) => turn.failed(),
+        }
         let version = connect.handshake.version;
         match answer.map(|answer| answer.response) {
             Ok(Some(Response::Connected(connected))) => Ok(Claimed::Taken(connected)),
@@ -425,7 +438,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             }),
             Err(error) => {
                 info!(client_id = ?client, %error, "connection refused: the session's shard is not available");
-                Err(unavailable(version, NO_SHARD))
+                Err(Refusal::unavailable(version, NO_SHARD))
             }
         }
     }
@@ -465,6 +478,23 @@ impl<S: Stream> PendingConnection<'_, S> {
     }
 }
 
+/// Checks whether the quotas have room for a new session of this client.
+async fn ask_for_session<'a>(
+    node: &'a Node,
+    limits: &Limits,
+    connect: &'a CheckedConnect,
+) -> Result<PendingSession<'a>, Rejected> {
+    let (room, tenant) = (&node.quotas.sessions, connect.access.tenant.as_deref());
+    room.count(&node.cluster, limits, tenant).await;
+    let is_kept = connect.handshake.session_expiry_interval > 0;
+    room.ask(
+        &node.cluster,
+        limits,
+        tenant,
+        node.refuses_persistence().filter(|_| is_kept),
+    )
+}
+
 /// Notifies an unreachable node that its connection has lost its session. Epochs already fence that
 /// connection, so the attempts end after `NOTIFY_TIMEOUT`.
 async fn notify(node: Arc<Node>, previous: proto::Owner, client: ByteString, by: KickedBy) {
@@ -477,15 +507,6 @@ async fn notify(node: Arc<Node>, previous: proto::Owner, client: ByteString, by:
             () = tokio::time::sleep(NOTIFY_PAUSE) => {}
         }
     }
-}
-
-fn unavailable(version: ProtocolVersion, detail: &'static str) -> Refusal {
-    Refusal::new(
-        Rejected::Unavailable,
-        version,
-        ReasonCode::ServerUnavailable,
-        detail,
-    )
 }
 
 fn of_other_user(version: ProtocolVersion) -> Refusal {

@@ -15,7 +15,7 @@ use mqtt_topic::TopicName;
 use super::Operator;
 use crate::limits::retained_quota::Owner;
 use crate::observe::cause::Cause;
-use crate::routing::distribute::{PublishedMessage, REFUSED, RoutingResult, distribute};
+use crate::routing::distribute::{self, PublishedMessage, REFUSED, RoutingResult};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::{expires_at, qos_of, to_stored};
 use crate::routing::retained_order::{self, RetainedPublish};
@@ -59,7 +59,7 @@ impl Operator {
     /// Publishes messages in order, and returns once all destinations have answered. Retained
     /// messages are stored before they are delivered.
     pub async fn publish(&self, messages: Vec<NewMessage>) -> Vec<Outcome> {
-        let (live, mut outcomes) = self.validate(messages);
+        let (live, mut outcomes) = self.validate(messages).await;
         let mut live = live.into_iter().enumerate().peekable();
         while let Some(retain) = live.peek().map(|(_, message)| is_retained(message)) {
             let (mut indexes, mut batch) = (Vec::new(), Vec::new());
@@ -92,9 +92,7 @@ impl Operator {
             follows: false,
         });
         if !retain {
-            return distribute(&self.node.dispatcher, &publisher, messages.collect())
-                .results()
-                .await;
+            return distribute::publish(&self.node.dispatcher, &publisher, messages.collect()).await;
         }
         let messages = messages.map(|published| RetainedPublish {
             stored: to_stored(&published.message, PUBLISHER),
@@ -109,14 +107,25 @@ impl Operator {
             retain: true,
             ..message
         });
-        let (live, mut outcomes) = self.validate(retained.collect());
+        let (live, mut outcomes) = self.validate(retained.collect()).await;
         self.store(&live, &mut outcomes).await;
         self.fail_without_lease(&mut outcomes);
         outcomes
     }
 
-    fn validate(&self, messages: Vec<NewMessage>) -> (Vec<Option<LiveMessage>>, Vec<Outcome>) {
-        let validated = messages.into_iter().map(|message| match self.live(message) {
+    async fn validate(&self, messages: Vec<NewMessage>) -> (Vec<Option<LiveMessage>>, Vec<Outcome>) {
+        let node = &self.node;
+        let messages: Vec<_> = messages.into_iter().map(|message| self.live(message)).collect();
+        let retained = messages.iter().flatten().filter(|message| message.retain);
+        let retained: Vec<_> = retained.map(|message| &message.publication).collect();
+        let unknown = node.unknown_retained(&retained, &Owner::NOBODY);
+        node.quotas.retained.count(&node.cluster, &unknown).await;
+        let admit = |message: LiveMessage| {
+            let room = node.may_store(&message, message.retain.then_some(Owner::NOBODY).as_ref());
+            room.map(|()| message)
+                .map_err(|limited| Cause::limited(limited).to_string())
+        };
+        let validated = messages.into_iter().map(|message| match message.and_then(admit) {
             Ok(live) => (Some(live), Outcome::Done(true)),
             Err(reason) => (None, Outcome::Refused(reason)),
         });
@@ -147,19 +156,12 @@ impl Operator {
         };
         let checked = live.session.check_message((publication, qos, retain), limits);
         let publication = checked.map_err(|error| explain(&error))?;
-        let message = LiveMessage {
+        Ok(LiveMessage {
             expires_at: expires_at(&publication, self.now_ms()),
             publication,
             qos,
             retain,
-        };
-        match self
-            .node
-            .may_store(&message, retain.then_some(Owner::NOBODY).as_ref())
-        {
-            Ok(()) => Ok(message),
-            Err(limited) => Err(Cause::limited(limited).to_string()),
-        }
+        })
     }
 
     /// Stores retained messages in the shards of their topics.

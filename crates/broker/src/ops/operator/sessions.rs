@@ -119,7 +119,7 @@ impl Operator {
             .map(|response| outcome_of(response, entry.shard, &mut unannounced))
             .collect();
         if unannounced.is_some() {
-            cluster.routes().announced(unannounced).await?;
+            cluster.routes().announced(&[], unannounced).await?;
         }
         Ok(outcomes)
     }

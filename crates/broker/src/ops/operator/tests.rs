@@ -116,8 +116,9 @@ async fn subscriptions_of_connections_are_paged() {
         operator
             .cluster()
             .ops()
-            .route_table("", 10, |_| true)
+            .route_table("", 10, "")
             .await
+            .0
             .into_iter()
             .map(|(filter, route)| (filter, route.connections_here))
             .collect::<Vec<_>>(),

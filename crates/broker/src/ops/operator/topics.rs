@@ -13,6 +13,7 @@ use mqtt_topic::TopicName;
 
 use super::Operator;
 use crate::auth::bans;
+use crate::routing::lookup::look_up;
 
 /// Maximum number of names listed of each kind; all of them are counted.
 const LISTED_MAX: usize = 100;
@@ -211,7 +212,9 @@ impl Operator {
             ));
         }
         let node = &self.node;
-        let route = node.dispatcher.router.route(name.as_str(), &node.cluster);
+        let route = look_up(&node.dispatcher, vec![name.clone()]).await.get(&name);
+        let route = route
+            .ok_or("no node that holds the routes of this topic has answered: check `flotilla ctl status`")?;
         let is_stored = qos > 0;
         let direct = |durable: bool, granted: QoS| !(durable && is_stored && granted > QoS::AtMostOnce);
         let receivers = route

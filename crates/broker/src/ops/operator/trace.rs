@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::NodeId;
+use cluster::{NodeId, ShardUnavailable};
+use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use mqtt_topic::TopicFilter;
 use tokio::sync::mpsc;
-use tokio::time::{Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
@@ -33,12 +33,11 @@ pub enum TraceError {
 /// A running trace. It ends when its time is over or when it is dropped. Lines are dropped and
 /// counted if the reader is too slow.
 pub struct Trace {
-    node: Arc<Node>,
     tracer: Arc<Tracer>,
     lines: mpsc::Receiver<Line>,
     is_over: CancellationToken,
-    place_checks: Interval,
-    place: Option<Option<NodeId>>,
+    /// The changes of the traced client's node.
+    moves: BoxStream<'static, Line>,
 }
 
 impl Subject {
@@ -65,15 +64,15 @@ impl Operator {
         let permit = permit.map_err(|_| TraceError::Busy)?;
         let (tracer, lines) = node.audit.traces.begin(subject);
         let is_over = CancellationToken::new();
-        let mut place_checks = tokio::time::interval(PLACE_CHECK_INTERVAL);
-        place_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let moves = match &tracer.subject {
+            Subject::Client(client) => moves(Arc::clone(&node), client.clone()).boxed(),
+            Subject::Topic(_) => stream::pending().boxed(),
+        };
         let trace = Trace {
-            node: Arc::clone(&node),
             tracer: Arc::clone(&tracer),
             lines,
             is_over: is_over.clone(),
-            place_checks,
-            place: None,
+            moves,
         };
         // End the trace on time, whether or not it is being read.
         tokio::spawn(async move {
@@ -101,11 +100,7 @@ impl Trace {
                 line = self.lines.recv() => return line,
                 // Close the channel, but still return the lines that are already in it.
                 () = self.is_over.cancelled(), if !self.lines.is_closed() => self.lines.close(),
-                _ = self.place_checks.tick(), if !self.lines.is_closed() => {
-                    if let Some(line) = self.moved() {
-                        return Some(line);
-                    }
-                }
+                line = self.moves.next(), if !self.lines.is_closed() => return line,
             }
         }
     }
@@ -114,29 +109,36 @@ impl Trace {
     pub fn dropped_since_last(&self) -> u64 {
         self.tracer.dropped_since_last()
     }
-
-    /// A line with the client's current node, if it has changed.
-    fn moved(&mut self) -> Option<Line> {
-        let Subject::Client(client) = &self.tracer.subject else {
-            return None;
-        };
-        let place = place(&self.node, client);
-        if self.place.replace(place) == Some(place) {
-            return None;
-        }
-        Some(Line {
-            at_ms: self.node.clock.now_ms(),
-            lost: 0,
-            client_id: client.clone(),
-            event: Event::Place(place),
-        })
-    }
 }
 
-/// The node that a client is connected to, as far as this node knows.
-fn place(node: &Node, client: &str) -> Option<NodeId> {
+/// A line with the client's node at once, and after each change. The stream never ends.
+fn moves(node: Arc<Node>, client: String) -> impl Stream<Item = Line> {
+    stream::unfold(None, move |last| {
+        let (node, client_id) = (Arc::clone(&node), client.clone());
+        async move {
+            let place = loop {
+                match place(&node, &client_id).await {
+                    Ok(place) if last != Some(place) => break place,
+                    _ => tokio::time::sleep(PLACE_CHECK_INTERVAL).await,
+                }
+            };
+            let line = Line {
+                at_ms: node.clock.now_ms(),
+                lost: 0,
+                client_id,
+                event: Event::Place(place),
+            };
+            Some((line, Some(place)))
+        }
+    })
+}
+
+/// The node that a client is connected to.
+async fn place(node: &Node, client: &str) -> Result<Option<NodeId>, ShardUnavailable> {
     if node.registry.get(client).is_some() {
-        return Some(node.cluster.node_id());
+        return Ok(Some(node.cluster.node_id()));
     }
-    Some(node.cluster.sessions().owner(client)?.node_id())
+    let session = node.cluster.ops().session(client, 0).await?;
+    let connected = session.filter(|session| session.facts.connected);
+    Ok(connected.and_then(|session| Some(session.facts.owner?.node_id())))
 }

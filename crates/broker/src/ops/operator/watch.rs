@@ -101,7 +101,12 @@ impl Operator {
             pending: VecDeque::new(),
             _permit: permit,
         };
-        watch.node.cluster.routes().announced(None).await?;
+        watch
+            .node
+            .cluster
+            .routes()
+            .announced(&[watch.filter.as_str()], None)
+            .await?;
         Ok(watch)
     }
 }

@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 
 use cluster_proto::inspect::Question;
-use cluster_proto::{AddressesOf, Author, NodeId, SessionFacts};
+use cluster_proto::{AddressesOf, Author, SessionFacts};
 use futures_util::future::join_all;
 
 use super::super::Ops;
+use super::connections::clients_by_node;
 
 /// Clients in one question. An identity has up to 4 KiB.
 const CLIENTS_PER_QUESTION: usize = 250;
@@ -15,24 +16,21 @@ impl Ops {
     /// The identities of the connected ones among these sessions, by client id. The clients of a
     /// node that does not answer, or runs an older version, are missing.
     pub async fn authors(&self, sessions: &[SessionFacts]) -> HashMap<String, Author> {
-        let mut by_node: HashMap<NodeId, Vec<String>> = HashMap::new();
-        for session in sessions.iter().filter(|session| session.connected) {
-            let node = NodeId(session.owner.unwrap_or_default().node);
-            by_node.entry(node).or_default().push(session.client.clone());
-        }
-        let asked = by_node.into_iter().map(async |(node, clients)| {
-            let mut found = Vec::new();
-            for clients in clients.chunks(CLIENTS_PER_QUESTION) {
-                let question = Question::Authors(AddressesOf {
-                    clients: clients.to_vec(),
-                });
-                let Some(answer) = self.ask_node(node, &question).await else {
-                    break;
-                };
-                found.extend(clients.iter().cloned().zip(answer.authors));
-            }
-            found
-        });
+        let asked = clients_by_node(sessions)
+            .into_iter()
+            .map(async |(node, clients)| {
+                let mut found = Vec::new();
+                for clients in clients.chunks(CLIENTS_PER_QUESTION) {
+                    let question = Question::Authors(AddressesOf {
+                        clients: clients.to_vec(),
+                    });
+                    let Some(answer) = self.ask_node(node, &question).await else {
+                        break;
+                    };
+                    found.extend(clients.iter().cloned().zip(answer.authors));
+                }
+                found
+            });
         let found = join_all(asked).await.into_iter().flatten();
         found.filter(|(_, author)| !author.address.is_empty()).collect()
     }

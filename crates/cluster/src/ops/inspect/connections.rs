@@ -79,15 +79,7 @@ impl Ops {
         &self,
         sessions: &[SessionFacts],
     ) -> (HashMap<String, ConnectionSummary>, Vec<NodeId>) {
-        let mut by_node: HashMap<NodeId, Vec<String>> = HashMap::new();
-        for session in sessions.iter().filter(|session| session.connected) {
-            let node = session.owner.unwrap_or_default().node;
-            by_node
-                .entry(NodeId(node))
-                .or_default()
-                .push(session.client.clone());
-        }
-        let asked = by_node
+        let asked = clients_by_node(sessions)
             .into_iter()
             .map(async |(node, clients)| self.summaries_at(node, clients).await.ok_or(node));
         let (mut found, mut silent) = (HashMap::new(), Vec::new());
@@ -162,4 +154,14 @@ impl Ops {
         }
         found
     }
+}
+
+/// The client ids of the connected ones among these sessions, by the node of their connection.
+pub(super) fn clients_by_node(sessions: &[SessionFacts]) -> HashMap<NodeId, Vec<String>> {
+    let mut by_node: HashMap<NodeId, Vec<String>> = HashMap::new();
+    for session in sessions.iter().filter(|session| session.connected) {
+        let node = session.owner.unwrap_or_default().node_id();
+        by_node.entry(node).or_default().push(session.client.clone());
+    }
+    by_node
 }

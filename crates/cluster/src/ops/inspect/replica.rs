@@ -68,7 +68,7 @@ impl Ops {
         }
     }
 
-    /// Answers from this node's connections. None: the question is about a shard.
+    /// Answers a question to this node as a whole. None: the question is about one shard.
     pub(super) async fn inspect_node(&self, question: &Question) -> Option<Inspected> {
         let known = Inspected {
             detailed: true,
@@ -121,6 +121,10 @@ impl Ops {
                     ..known
                 }
             }
+            Question::Counts(of) => Inspected {
+                counts: Some(self.shards.count_here(of)),
+                ..known
+            },
             _ => return None,
         })
     }
@@ -141,8 +145,9 @@ impl Ops {
         looked.unwrap_or_default()
     }
 
-    /// Answers from this node's replica of a shard. None: there is no replica here.
+    /// Answers from this node's replica of a shard. None: there is no complete replica here.
     pub(super) async fn inspect(&self, shard: ShardId, question: &Question) -> Option<Inspected> {
+        self.shards.complete_replica(shard)?;
         let slot = self.shards.slot(shard)?;
         match question {
             Question::Sessions(query) => sessions(slot, query).await,
@@ -154,6 +159,7 @@ impl Ops {
             Question::Connected(_)
             | Question::Addresses(_)
             | Question::Authors(_)
+            | Question::Counts(_)
             | Question::Refusals(_)
             | Question::Slowest(_) => None,
         }

@@ -4,25 +4,31 @@
 
 use std::collections::BTreeMap;
 
-use cluster_proto::{NodeId, ShardId, ShareMember};
+use cluster_proto::{FoundRoute, ListRoutes, NodeId, ShardId, ShareMember};
 use cluster_state::meta::Destination;
+use futures_util::future::join_all;
 
 use super::super::Ops;
 use super::RouteView;
 use super::share_members::ShareMembers;
 use crate::base::NodeRoute;
+use crate::routes::Destinations;
 
 /// Number of routes read before other tasks may run.
 const NAMES_PER_BATCH: usize = 1_000;
 
+/// Number of shards whose keyed routes are read at the same time.
+const SHARDS_PER_BATCH: usize = 16;
+
 /// A page of a sorted list of filters.
-struct Page<'a, F> {
+struct Page<'a> {
     behind: &'a str,
     limit: usize,
-    wanted: F,
+    /// Only filters that contain this text are wanted.
+    part: &'a str,
 }
 
-impl<F: Fn(&str) -> bool> Page<'_, F> {
+impl Page<'_> {
     /// The first entries of a sorted list. `read` returns the next entries after a name; fewer than
     /// `NAMES_PER_BATCH` mean the end.
     async fn first_of<T>(&self, read: impl Fn(&str) -> Vec<(String, T)>) -> Vec<(String, T)> {
@@ -33,7 +39,7 @@ impl<F: Fn(&str) -> bool> Page<'_, F> {
             if let Some((last, _)) = names.last() {
                 behind.clone_from(last);
             }
-            let wanted = names.into_iter().filter(|(name, _)| (self.wanted)(name));
+            let wanted = names.into_iter().filter(|(name, _)| name.contains(self.part));
             found.extend(wanted.take(self.limit - found.len()));
             if is_last {
                 break;
@@ -70,22 +76,23 @@ impl RouteView {
 }
 
 impl Ops {
-    /// Up to `limit` filters after `behind`, with the destinations of their messages.
+    /// Up to `limit` filters after `behind` that contain `part`, with the destinations of their
+    /// messages. Also the shards whose keyed routes are missing, because no holder has answered.
     pub async fn route_table(
         &self,
         behind: &str,
         limit: usize,
-        wanted: impl Fn(&str) -> bool,
-    ) -> BTreeMap<String, RouteView> {
-        let page = Page {
-            behind,
-            limit,
-            wanted,
-        };
+        part: &str,
+    ) -> (BTreeMap<String, RouteView>, Vec<ShardId>) {
+        let page = Page { behind, limit, part };
         let alone = self.local.is_alone();
         let mut found = match alone {
             true => self.kept_routes(&page).await,
             false => self.announced_routes(&page).await,
+        };
+        let silent = match alone || self.routes.patterns().all().is_empty() {
+            true => Vec::new(),
+            false => self.add_keyed(&page, &mut found).await,
         };
         self.add_shares(&page, &mut found).await;
         self.add_connections(&page, &mut found).await;
@@ -95,15 +102,49 @@ impl Ops {
         if !alone {
             self.add_destinations(&mut found);
         }
-        found
+        (found, silent)
+    }
+
+    /// Adds the keyed routes of a page. Returns the shards whose holders have not answered.
+    async fn add_keyed(&self, page: &Page<'_>, routes: &mut BTreeMap<String, RouteView>) -> Vec<ShardId> {
+        let mut silent = Vec::new();
+        for slots in self.shards.slots.chunks(SHARDS_PER_BATCH) {
+            let pages = join_all(slots.iter().map(|slot| self.keyed_routes(page, slot.id))).await;
+            for (slot, found) in slots.iter().zip(pages) {
+                silent.extend(found.is_none().then_some(slot.id));
+                for found in found.unwrap_or_default() {
+                    let mut all = Destinations::default();
+                    all.add_found(&found);
+                    let route = routes.entry(found.filter).or_default();
+                    (route.nodes, route.shards) = (all.nodes, all.shards);
+                }
+            }
+            while routes.len() > page.limit {
+                routes.pop_last();
+            }
+        }
+        silent
+    }
+
+    async fn keyed_routes(&self, page: &Page<'_>, shard: ShardId) -> Option<Vec<FoundRoute>> {
+        let (mut found, mut next) = (Vec::new(), Some(page.behind.to_owned()));
+        while let Some(behind) = next.filter(|_| found.len() < page.limit) {
+            let list = ListRoutes {
+                shard: shard.into(),
+                behind,
+                part: page.part.to_owned(),
+                limit: (page.limit - found.len()) as u32,
+            };
+            let listed = self.routes.list(&list).await?;
+            found.extend(listed.routes);
+            next = listed.next;
+            tokio::task::yield_now().await;
+        }
+        Some(found)
     }
 
     /// Adds the filters that this node's clients subscribe to.
-    async fn add_connections(
-        &self,
-        page: &Page<'_, impl Fn(&str) -> bool>,
-        routes: &mut BTreeMap<String, RouteView>,
-    ) {
+    async fn add_connections(&self, page: &Page<'_>, routes: &mut BTreeMap<String, RouteView>) {
         let announcer = &self.routes.announcer;
         let found = page.first_of(|behind| announcer.wanted_after(behind, NAMES_PER_BATCH));
         for (filter, connections) in found.await {
@@ -118,7 +159,7 @@ impl Ops {
         }
     }
 
-    async fn kept_routes(&self, page: &Page<'_, impl Fn(&str) -> bool>) -> BTreeMap<String, RouteView> {
+    async fn kept_routes(&self, page: &Page<'_>) -> BTreeMap<String, RouteView> {
         let mut found: BTreeMap<String, RouteView> = BTreeMap::new();
         for slot in self.shards.slots.iter() {
             let Some(replica) = slot.replica() else { continue };
@@ -140,7 +181,7 @@ impl Ops {
     }
 
     /// The routes of a page in the cluster's routing table, without their destinations.
-    async fn announced_routes(&self, page: &Page<'_, impl Fn(&str) -> bool>) -> BTreeMap<String, RouteView> {
+    async fn announced_routes(&self, page: &Page<'_>) -> BTreeMap<String, RouteView> {
         let meta = &self.meta.group.machine;
         let targets: Vec<_> = meta.read(|state| state.targets().collect());
         let mut found = BTreeMap::new();
@@ -155,16 +196,12 @@ impl Ops {
     }
 
     /// Adds the shared subscriptions of a page, with the nodes and shards of their members.
-    async fn add_shares(
-        &self,
-        page: &Page<'_, impl Fn(&str) -> bool>,
-        routes: &mut BTreeMap<String, RouteView>,
-    ) {
+    async fn add_shares(&self, page: &Page<'_>, routes: &mut BTreeMap<String, RouteView>) {
         let alone = self.local.is_alone();
         let mut members = ShareMembers::after(self, page.behind);
         let (mut filters, mut last) = (0, String::new());
         while let Some((filter, member)) = members.next().await {
-            if !(page.wanted)(&filter) {
+            if !filter.contains(page.part) {
                 continue;
             }
             filters += usize::from(filter != last);
@@ -186,6 +223,10 @@ impl Ops {
                 let destinations = state.destinations(filter);
                 for destination in destinations.iter().flat_map(|destinations| destinations.iter()) {
                     match destination {
+                        // A route that becomes keyed is in both places for a moment.
+                        Destination::Node { node, .. }
+                            if route.nodes.iter().any(|known| known.node.0 == node) => {}
+                        Destination::Shard(shard) if route.shards.contains(&ShardId(shard)) => {}
                         Destination::Node { node, qos_0_only } => {
                             route.nodes.push(NodeRoute {
                                 node: NodeId(node),

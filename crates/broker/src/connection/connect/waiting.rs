@@ -1,0 +1,77 @@
+//! The waits of a CONNECT for its shard, and for the node of its previous connection. They end if
+//! the client gives up, so that nothing is committed for it.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use cluster::{ConnectTicket, ConnectTurn, NotAdmitted};
+use mqtt_codec::{PacketType, ProtocolVersion, ReasonCode};
+use tokio::io::AsyncReadExt;
+use tokio::time::sleep_until;
+
+use super::{NO_SHARD, PendingConnection, Refusal};
+use crate::limits::refusal::Rejected;
+use crate::net::Stream;
+
+/// A client that closes its connection does not count as gone until the connection is this old.
+/// Some close their side right after CONNECT, and still read the answer.
+const GONE_FROM: Duration = Duration::from_millis(500);
+/// Bytes that are read behind a waiting CONNECT.
+const READ_AHEAD: usize = 64;
+
+const BUSY: &str = "too many clients are connecting: try again later";
+const GAVE_UP: Refusal = Refusal::Silent(Rejected::Closed, "the client gave up while its CONNECT waited");
+
+impl<S: Stream> PendingConnection<'_, S> {
+    /// Waits until the CONNECT may be proposed.
+    pub(super) async fn await_turn<'t>(
+        &mut self,
+        ticket: &'t ConnectTicket,
+        version: ProtocolVersion,
+    ) -> Result<ConnectTurn<'t>, Refusal> {
+        let turn = self.unless_gone(ticket.turn()).await?;
+        turn.map_err(|why| not_admitted(why, version))
+    }
+
+    /// Waits for a step that can be cancelled, unless the client gives up first.
+    pub(super) async fn unless_gone<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Refusal> {
+        if self.node.cluster.sessions().admits_gone_clients() {
+            return Ok(step.await);
+        }
+        let (mut step, gone_from) = (pin!(step), self.opened + GONE_FROM);
+        if self.opened.elapsed() < GONE_FROM {
+            tokio::select! {
+                biased;
+                done = &mut step => return Ok(done),
+                () = sleep_until(gone_from) => {}
+            }
+        }
+        tokio::select! {
+            biased;
+            true = self.gives_up() => Err(GAVE_UP),
+            done = step => Ok(done),
+        }
+    }
+
+    /// Waits for the first thing behind the CONNECT. True: it is the end of the stream or a
+    /// DISCONNECT. Other packets have to be handled, even if the client does not wait for an answer.
+    async fn gives_up(&mut self) -> bool {
+        if let Some(stream) = self.stream.as_mut().filter(|_| self.input.is_empty()) {
+            let mut buffer = BytesMut::with_capacity(READ_AHEAD);
+            let Ok(read @ 1..) = panics::contained_future(pin!(stream.read_buf(&mut buffer))).await else {
+                return true;
+            };
+            self.read.bytes += read as u64;
+            self.input = buffer.freeze();
+        }
+        self.input.first() == Some(&((PacketType::Disconnect as u8) << 4))
+    }
+}
+
+pub(super) fn not_admitted(why: NotAdmitted, version: ProtocolVersion) -> Refusal {
+    match why {
+        NotAdmitted::Busy => Refusal::new(Rejected::Busy, version, ReasonCode::ServerBusy, BUSY),
+        NotAdmitted::Unavailable => Refusal::unavailable(version, NO_SHARD),
+    }
+}

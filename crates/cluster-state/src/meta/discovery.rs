@@ -1,0 +1,104 @@
+//! Finds route patterns in a sample of topic filters.
+//!
+//! Filters with wildcards in the same places are compared level by level. A text that many of them
+//! share is a constant. The remaining filters have a key there, if their texts differ enough.
+//! Constants matter: each publish that matches a pattern may cost a call.
+
+use std::collections::BTreeMap;
+
+use super::patterns::{LEVELS_MAX, Pattern, Patterns, is_wildcard};
+
+/// Filters of one form that make a pattern.
+pub const FILTERS_MIN: usize = 64;
+/// Different texts that make a level a key.
+const TEXTS_MIN: usize = 16;
+/// Filters in a full sample.
+pub const SAMPLE_MAX: usize = 4096;
+
+/// Filters with the same number of levels, split into these.
+type Group<'a> = Vec<&'a [&'a str]>;
+
+impl Patterns {
+    /// The next pattern to add, for a sample of filters that are not keyed.
+    pub fn discover(&self, sample: &[String]) -> Option<Pattern> {
+        let split = sample
+            .iter()
+            .map(|filter| filter.split('/').take(LEVELS_MAX + 1).collect());
+        let split: Vec<Vec<&str>> = split.collect();
+        let mut shapes: BTreeMap<Vec<&str>, Group<'_>> = BTreeMap::new();
+        for levels in split.iter().filter(|levels| levels.len() <= LEVELS_MAX) {
+            shapes.entry(shape_of(levels)).or_default().push(levels);
+        }
+        let find = |texts_min| {
+            let mut found = Vec::new();
+            for group in shapes.values() {
+                descend(group, &[], texts_min, &mut found);
+            }
+            let mut patterns = found
+                .into_iter()
+                .filter_map(|levels| Pattern::of(&self.widen(levels)));
+            patterns.find(|pattern| self.admits(pattern))
+        };
+        // Several levels with few texts each can divide a full sample into groups that are too small.
+        find(TEXTS_MIN).or_else(|| (sample.len() >= SAMPLE_MAX).then(|| find(2))?)
+    }
+
+    /// Turns a constant into a key if many patterns differ only there. A fleet may come online site
+    /// by site, so that no sample has many sites.
+    fn widen<'a>(&self, mut levels: Vec<Option<&'a str>>) -> Vec<Option<&'a str>> {
+        let known: Vec<Vec<_>> = self.all().iter().map(|known| known.levels().collect()).collect();
+        for place in 0..levels.len() {
+            let is_sibling = |known: &&Vec<Option<&str>>| {
+                known.len() == levels.len()
+                    && known[..place] == levels[..place]
+                    && known[place + 1..] == levels[place + 1..]
+            };
+            if levels[place].is_some_and(|text| may_be_key(place, text))
+                && known.iter().filter(is_sibling).count() + 1 >= TEXTS_MIN
+            {
+                levels[place] = None;
+            }
+        }
+        levels
+    }
+}
+
+/// A leading key is like a leading wildcard: it matches no topic that begins with `$`.
+fn may_be_key(place: usize, text: &str) -> bool {
+    !(is_wildcard(text) || place == 0 && text.starts_with('$'))
+}
+
+/// The levels that cannot be keys. The others are empty.
+fn shape_of<'a>(levels: &[&'a str]) -> Vec<&'a str> {
+    let fixed = |(place, text): (usize, &&'a str)| if may_be_key(place, text) { "" } else { *text };
+    levels.iter().enumerate().map(fixed).collect()
+}
+
+/// Adds the patterns of filters whose first levels fit `before`.
+fn descend<'a>(
+    group: &Group<'a>,
+    before: &[Option<&'a str>],
+    texts_min: usize,
+    found: &mut Vec<Vec<Option<&'a str>>>,
+) {
+    if group.len() < FILTERS_MIN {
+        return;
+    }
+    if before.len() == group[0].len() {
+        return found.push(before.to_vec());
+    }
+    let mut by_text: BTreeMap<&str, Group<'a>> = BTreeMap::new();
+    for levels in group {
+        by_text.entry(levels[before.len()]).or_default().push(levels);
+    }
+    let (common, rare): (Vec<_>, Vec<_>) = by_text
+        .into_iter()
+        .partition(|(_, group)| group.len() >= FILTERS_MIN);
+    for (text, group) in common {
+        descend(&group, &[before, &[Some(text)]].concat(), texts_min, found);
+    }
+    if rare.len() >= texts_min {
+        let group = rare.into_iter().flat_map(|(_, group)| group).collect();
+        descend(&group, &[before, &[None]].concat(), texts_min, found);
+    }
+}

@@ -1,0 +1,193 @@
+//! Route patterns: forms that many topic filters have, such as `devices/{key}/command`. The routes
+//! of filters that fit one are keyed. They are held by the nodes of one shard, not by all nodes.
+//!
+//! A topic that matches a pattern determines the one filter of that form which matches it. So the
+//! publisher's node knows which filters to ask for, and needs no tree of them.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use cluster_proto::RoutePattern;
+use mqtt_topic::{FilterTree, TopicFilter};
+
+use super::MetaState;
+
+/// Patterns in a cluster.
+const PATTERNS_MAX: usize = 1024;
+/// Patterns with the same first level. That level is the name of a tenant, if there are tenants.
+const PATTERNS_PER_ROOT_MAX: usize = 64;
+/// Levels of a pattern: one for each bit of `Pattern::keys`.
+pub(super) const LEVELS_MAX: usize = u32::BITS as usize;
+/// Size of a pattern without its keys.
+const BYTES_MAX: usize = 512;
+
+/// A topic filter in which some levels are keys. A key stands for any level but a wildcard.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Pattern {
+    /// `+` is in place of each key.
+    filter: TopicFilter,
+    /// Bit n is set if level n is a key.
+    keys: u32,
+}
+
+pub(super) fn is_wildcard(level: &str) -> bool {
+    matches!(level, "+" | "#")
+}
+
+impl Pattern {
+    /// A pattern from its levels; `None` is a key. Fails if it is too long, or has no key.
+    pub(super) fn of(levels: &[Option<&str>]) -> Option<Self> {
+        let texts: Vec<&str> = levels.iter().map(|level| level.unwrap_or("+")).collect();
+        let keys = levels.iter().rev();
+        Self::decode(RoutePattern {
+            filter: texts.join("/"),
+            keys: keys.fold(0, |keys, level| keys << 1 | u32::from(level.is_none())),
+        })
+    }
+
+    /// Checks a pattern. Each node publishes its own `$SYS` topics, so these have none.
+    pub(super) fn decode(RoutePattern { filter, keys }: RoutePattern) -> Option<Self> {
+        let levels = filter.split('/');
+        if keys == 0 || filter.len() > BYTES_MAX || levels.clone().count() > LEVELS_MAX {
+            return None;
+        }
+        let pluses = levels
+            .rev()
+            .fold(0, |pluses, level| pluses << 1 | u32::from(level == "+"));
+        let filter = TopicFilter::parse(filter.into()).ok()?;
+        (keys & !pluses == 0 && !filter.is_reserved()).then_some(Self { filter, keys })
+    }
+
+    /// The pattern as the log and checkpoints have it.
+    pub fn encode(&self) -> RoutePattern {
+        RoutePattern {
+            filter: self.filter.as_str().to_owned(),
+            keys: self.keys,
+        }
+    }
+
+    /// The levels; `None` is a key.
+    pub(super) fn levels(&self) -> impl Iterator<Item = Option<&str>> {
+        let levels = self.filter.as_str().split('/').enumerate();
+        levels.map(|(place, level)| (self.keys >> place & 1 == 0).then_some(level))
+    }
+
+    fn fits(&self, filter: &str) -> bool {
+        let mut levels = filter.split('/');
+        let fits = |own: Option<&str>| {
+            let level = levels.next();
+            level.is_some_and(|level| own.map_or(!is_wildcard(level), |own| own == level))
+        };
+        self.levels().all(fits) && levels.next().is_none()
+    }
+
+    /// The filter with the keys of a topic that matches the pattern.
+    fn filter_for(&self, topic: &str) -> String {
+        let mut filter = String::with_capacity(topic.len() + 2);
+        let mut levels = topic.split('/');
+        for own in self.levels() {
+            let level = levels.next().unwrap_or_default();
+            filter.push_str(own.unwrap_or(level));
+            filter.push('/');
+        }
+        filter.pop();
+        filter
+    }
+}
+
+impl fmt::Display for Pattern {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let levels: Vec<&str> = self.levels().map(|level| level.unwrap_or("{key}")).collect();
+        out.write_str(&levels.join("/"))
+    }
+}
+
+/// The patterns of a cluster. None is ever removed.
+#[derive(Default, Debug)]
+pub struct Patterns {
+    list: Vec<Pattern>,
+    /// Places in `list`.
+    tree: FilterTree<Vec<usize>>,
+}
+
+impl Patterns {
+    pub(super) fn new(list: Vec<Pattern>) -> Self {
+        let mut tree = FilterTree::new();
+        for (place, pattern) in list.iter().enumerate() {
+            tree.get_or_insert_with(&pattern.filter, Vec::new).push(place);
+        }
+        Self { list, tree }
+    }
+
+    /// All patterns, oldest first.
+    pub fn all(&self) -> &[Pattern] {
+        &self.list
+    }
+
+    fn for_each_match<'a>(&'a self, topic: &str, mut visit: impl FnMut(&'a Pattern)) {
+        if !self.list.is_empty() {
+            let visit_all = |places: &Vec<usize>| places.iter().for_each(|place| visit(&self.list[*place]));
+            self.tree.for_each_match(topic, visit_all);
+        }
+    }
+
+    /// A pattern that a filter fits. With one, the filter's routes are keyed.
+    pub fn of_filter(&self, filter: &str) -> Option<&Pattern> {
+        let mut found = None;
+        self.for_each_match(filter, |pattern| {
+            found = found.or_else(|| pattern.fits(filter).then_some(pattern));
+        });
+        found
+    }
+
+    /// Whether a filter's routes are keyed.
+    pub fn is_keyed(&self, filter: &str) -> bool {
+        self.of_filter(filter).is_some()
+    }
+
+    /// All keyed filters that match a topic, each once.
+    pub fn filters_for(&self, topic: &str) -> Vec<String> {
+        let mut filters = Vec::new();
+        self.for_each_match(topic, |pattern| filters.push(pattern.filter_for(topic)));
+        filters.sort_unstable();
+        filters.dedup();
+        filters
+    }
+
+    /// Whether a pattern is new, and within the limits.
+    pub(super) fn admits(&self, pattern: &Pattern) -> bool {
+        let root = pattern.levels().next();
+        let same_root = self.list.iter().filter(|known| known.levels().next() == root);
+        self.list.len() < PATTERNS_MAX
+            && same_root.count() < PATTERNS_PER_ROOT_MAX
+            && !self.list.contains(pattern)
+    }
+}
+
+impl MetaState {
+    pub(super) fn add_pattern(&mut self, pattern: RoutePattern) -> Result<(), &'static str> {
+        let pattern = Pattern::decode(pattern).ok_or("invalid route pattern")?;
+        if !self.patterns.admits(&pattern) {
+            return Err("the route pattern exists, or there are too many");
+        }
+        let mut list = self.patterns.list.clone();
+        list.push(pattern);
+        self.patterns = Arc::new(Patterns::new(list));
+        self.routes.note_pattern();
+        Ok(())
+    }
+
+    /// The route patterns.
+    pub fn patterns(&self) -> &Arc<Patterns> {
+        &self.patterns
+    }
+
+    /// The live nodes that hold the keyed routes of a shard: those of its placement, and its voters.
+    /// A replica that moves away is a voter until its successor is complete.
+    pub fn holders(&self, shard: u16) -> BTreeSet<u64> {
+        let voters = self.voters(shard).map_or(&[][..], |voters| &voters.nodes);
+        let nodes = self.replicas(shard).iter().chain(voters).copied();
+        nodes.filter(|node| self.is_live(*node)).collect()
+    }
+}

@@ -1,0 +1,125 @@
+//! Counts over all shards. This node counts in its own replicas, and asks each other node at most
+//! once for the rest, unless one fails.
+
+use std::collections::BTreeMap;
+
+use cluster_proto::inspect::Question;
+use cluster_proto::{Amount, Counts, CountsOf, Measure, NodeId, ShardCounts, ShardId, TotalsOf};
+use futures_util::future::join_all;
+
+use super::super::Ops;
+use crate::base::protocol::since;
+use crate::base::sum;
+
+/// The result of counting in several shards.
+pub(in crate::ops) struct Counted {
+    /// The shards that answered.
+    pub(in crate::ops) shards: Vec<ShardCounts>,
+    /// One for each measure.
+    amounts: Vec<Amount>,
+    /// The first so many of `shards` are in `amounts`. Before protocol 4, other nodes report only
+    /// totals.
+    measured: usize,
+}
+
+impl Ops {
+    /// The amounts of these measures in the whole cluster. The shards that answer stand in for
+    /// those that do not. `None`: none of the measure's shards has answered.
+    pub async fn amounts(&self, measures: &[Measure]) -> Vec<Option<Amount>> {
+        let shards = measures
+            .iter()
+            .flat_map(|measure| self.shards.shards_of_measure(measure));
+        let mut question = CountsOf {
+            shards: shards.map(u32::from).collect(),
+            measures: measures.to_vec(),
+            with_backlogs: false,
+        };
+        question.shards.sort_unstable();
+        question.shards.dedup();
+        let counted = self.count(question).await;
+        let totals = sum(counted.shards.iter().filter_map(|shard| shard.totals));
+        let amounts = measures.iter().zip(&counted.amounts).map(|(measure, amount)| {
+            let (amount, answered) = match measure.is_total() {
+                true => (measure.of_totals(&totals), &counted.shards[..]),
+                false => (*amount, &counted.shards[..counted.measured]),
+            };
+            let needed = self.shards.shards_of_measure(measure);
+            let answered = answered.iter().filter(|one| needed.contains(&(one.shard as u16)));
+            extrapolate(amount, answered.count() as u64, needed.len() as u64)
+        });
+        amounts.collect()
+    }
+
+    /// Counts in each of the requested shards once.
+    pub(in crate::ops) async fn count(&self, question: CountsOf) -> Counted {
+        let Counts { shards, amounts } = self.shards.count_here(&question);
+        let mut counted = Counted {
+            measured: shards.len(),
+            shards,
+            amounts,
+        };
+        if self.meta.protocol() < since::SCALE {
+            let missing = counted.missing(&question.shards);
+            let totals = join_all(missing.map(|shard| self.totals_of(shard))).await;
+            counted.shards.extend(totals.into_iter().flatten());
+            return counted;
+        }
+        let mut tried = Vec::new();
+        loop {
+            let mut by_node: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
+            for shard in counted.missing(&question.shards) {
+                let mut nodes = self.replica_nodes(shard).into_iter();
+                if let Some(node) = nodes.find(|node| !tried.contains(&(*node, shard.into()))) {
+                    by_node.entry(node).or_default().push(shard.into());
+                    tried.push((node, u32::from(shard)));
+                }
+            }
+            if by_node.is_empty() {
+                return counted;
+            }
+            let asked = by_node.into_iter().map(async |(node, shards)| {
+                let question = Question::Counts(CountsOf {
+                    shards,
+                    ..question.clone()
+                });
+                self.ask_node(node, &question).await?.counts
+            });
+            for counts in join_all(asked).await.into_iter().flatten() {
+                counted.add(counts);
+            }
+        }
+    }
+
+    async fn totals_of(&self, shard: ShardId) -> Option<ShardCounts> {
+        let answer = self.ask_shard(shard, Question::Totals(TotalsOf {})).await?;
+        Some(ShardCounts {
+            shard: shard.into(),
+            totals: answer.totals,
+            ..ShardCounts::default()
+        })
+    }
+}
+
+impl Counted {
+    fn missing<'a>(&'a self, wanted: &'a [u32]) -> impl Iterator<Item = ShardId> + 'a {
+        let is_missing = |shard: &u32| self.shards.iter().all(|known| known.shard != *shard);
+        let missing = wanted.iter().copied().filter(is_missing);
+        missing.filter_map(ShardId::decode)
+    }
+
+    fn add(&mut self, counts: Counts) {
+        self.shards.extend(counts.shards);
+        self.measured = self.shards.len();
+        for (sum, more) in self.amounts.iter_mut().zip(counts.amounts) {
+            *sum = *sum + more;
+        }
+    }
+}
+
+/// Scales the amount in `answered` shards to `needed` shards.
+fn extrapolate(amount: Amount, answered: u64, needed: u64) -> Option<Amount> {
+    Some(Amount {
+        count: amount.count.saturating_mul(needed).checked_div(answered)?,
+        bytes: amount.bytes.saturating_mul(needed).checked_div(answered)?,
+    })
+}

@@ -1,0 +1,106 @@
+//! This node as a holder of keyed routes: its answers from its tables.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use cluster_proto::keyed_routes_request::Request;
+use cluster_proto::{
+    ChangeRoutes, Empty, FoundRoute, FoundRoutes, KeyedRoutesRequest, ListRoutes, ShardId, call_response,
+    failed::Reason,
+};
+use cluster_state::MetaState;
+use transport::Reply;
+
+use super::Routes;
+use super::page::page_of;
+use crate::local::failed;
+
+impl Routes {
+    /// Answers another node's request. Changes are applied in the order of their arrival.
+    pub(crate) fn answer(self: &Arc<Self>, request: KeyedRoutesRequest, reply: Reply) {
+        use call_response::Body;
+        let answer = match request.request {
+            Some(Request::Change(batch)) => {
+                self.change_tables(&batch);
+                Some(Body::Done(Empty {}))
+            }
+            Some(Request::Find(find)) => Some(Body::FoundRoutes(FoundRoutes {
+                routes: find.filters.iter().map(|filter| self.find_here(filter)).collect(),
+                next: None,
+            })),
+            Some(Request::List(list)) => self.list_here(&list).map(Body::FoundRoutes),
+            Some(Request::ReadOwn(read)) => {
+                let routes = self.clone();
+                return drop(tokio::spawn(async move {
+                    reply.send(routes.answer_read_own(read).await)
+                }));
+            }
+            None => None,
+        };
+        reply.send(answer.unwrap_or_else(|| failed(Reason::NoReplica, None)));
+    }
+
+    /// The shard whose nodes hold a filter's keyed routes.
+    pub(super) fn shard_of_filter(&self, filter: &str) -> ShardId {
+        self.shards.shard_of_topic(filter)
+    }
+
+    /// Applies changes to the tables that this node holds. A later fill finds the others.
+    pub(super) fn change_tables(&self, batch: &ChangeRoutes) {
+        for change in &batch.changes {
+            let table = &self.tables[usize::from(self.shard_of_filter(&change.filter))];
+            table.write().change(change, batch);
+        }
+        self.invalidate_cached();
+    }
+
+    /// Makes publishers find the destinations of their topics again.
+    pub(super) fn invalidate_cached(&self) {
+        self.shards
+            .context
+            .routes_generation
+            .fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// The routes of a keyed filter, as far as this node holds them. Without a lease it may have
+    /// been declared down, and is then no longer told of changes.
+    pub(super) fn find_here(&self, filter: &str) -> FoundRoute {
+        let (shard, incarnation) = (self.shard_of_filter(filter), self.local.identity.incarnation());
+        let found = self
+            .meta
+            .group
+            .machine
+            .read_tenure(shard, incarnation, |state, tenure| {
+                let table = self.tables[usize::from(shard)].read();
+                (tenure.is_some() && table.tenure == tenure).then(|| table.find(filter, state))
+            });
+        found.filter(|_| self.local.lease.serves()).unwrap_or_default()
+    }
+
+    /// A page of a table. `None`: this node does not hold all of it.
+    pub(super) fn list_here(&self, list: &ListRoutes) -> Option<FoundRoutes> {
+        let table = self.tables.get(list.shard as usize)?.read();
+        if table.tenure.is_none() || !table.unread.is_empty() {
+            return None;
+        }
+        let wanted = |filter: &str| filter.contains(&list.part).then(|| filter.to_owned());
+        let (filters, next) = page_of(table.filters_after(&list.behind), list.limit as usize, wanted);
+        drop(table);
+        let route = |filter: String| {
+            let found = self.find_here(&filter);
+            FoundRoute { filter, ..found }
+        };
+        let routes = filters.into_iter().map(route).collect();
+        Some(FoundRoutes { routes, next })
+    }
+
+    /// Number of filters with routes in the meta group, which every node holds.
+    pub fn plain_filters(&self) -> usize {
+        self.meta.read(MetaState::routed_filters)
+    }
+
+    /// Number of keyed filters whose routes this node holds.
+    pub fn keyed_filters(&self) -> usize {
+        self.tables.iter().map(|table| table.read().len()).sum()
+    }
+}

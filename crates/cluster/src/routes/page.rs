@@ -1,0 +1,24 @@
+//! Pages of sorted filters. A page is read under a lock and sent in one call, so it is bounded.
+
+/// Filters that are looked at for one page, which takes well under a millisecond.
+const SEEN_MAX: usize = 4096;
+/// Size of these filters.
+const BYTES_MAX: usize = 1 << 20;
+
+/// The results of `wanted` for the next filters, at most `limit`, and the filter after which the
+/// next page starts. Without that, this page is the last.
+pub(super) fn page_of<'a, T>(
+    filters: impl Iterator<Item = &'a str>,
+    limit: usize,
+    mut wanted: impl FnMut(&str) -> Option<T>,
+) -> (Vec<T>, Option<String>) {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    for (seen, filter) in (1..).zip(filters) {
+        page.extend(wanted(filter));
+        bytes += filter.len();
+        if seen >= SEEN_MAX || bytes >= BYTES_MAX || page.len() >= limit {
+            return (page, Some(filter.to_owned()));
+        }
+    }
+    (page, None)
+}

@@ -1,0 +1,65 @@
+//! The counted metrics, and the rows of the result.
+
+use serde::Serialize;
+
+/// Entries, syncs, calls and log bytes. Of the histogram, the number of samples counts.
+pub(crate) const METRICS: [&str; 4] = [
+    "flotilla_storage_log_entries_total",
+    "flotilla_storage_sync_duration_seconds",
+    "flotilla_cluster_calls_received_total",
+    "flotilla_storage_log_bytes_total",
+];
+
+/// One node's values of [`METRICS`].
+pub(crate) type Counts = [f64; METRICS.len()];
+
+/// The cost of one operation.
+#[derive(Serialize)]
+pub(crate) struct Row {
+    name: &'static str,
+    /// In the order of [`METRICS`]. The row of the fleet also has the memory.
+    figures: Vec<Figure>,
+}
+
+#[derive(Serialize)]
+struct Figure {
+    /// Sum of all nodes.
+    cluster: f64,
+    /// Highest value of a node.
+    busiest: f64,
+}
+
+impl Row {
+    /// Divides the work of each node by the number of operations.
+    pub(crate) fn new(name: &'static str, work: &[Counts], operations: usize) -> Self {
+        let mut row = Self {
+            name,
+            figures: Vec::new(),
+        };
+        for metric in 0..METRICS.len() {
+            row.push(work.iter().map(|node| node[metric]), operations);
+        }
+        row
+    }
+
+    /// Adds the growth of each node's memory.
+    pub(crate) fn with_memory(mut self, before: &[f64], after: &[f64], devices: usize) -> Self {
+        let growth = after.iter().zip(before).map(|(after, before)| after - before);
+        self.push(growth, devices);
+        self
+    }
+
+    fn push(&mut self, nodes: impl Iterator<Item = f64> + Clone, operations: usize) {
+        self.figures.push(Figure {
+            cluster: nodes.clone().sum::<f64>() / operations as f64,
+            busiest: nodes.fold(0.0, f64::max) / operations as f64,
+        });
+    }
+}
+
+/// Subtracts `factor` times `part` from the counts of each node.
+pub(crate) fn subtract(counts: &mut [Counts], part: &[Counts], factor: f64) {
+    for (count, part) in counts.iter_mut().flatten().zip(part.iter().flatten()) {
+        *count -= part * factor;
+    }
+}
