@@ -2767,6 +2767,9 @@ pub struct NodeNumbers {
     /// The most urgent ones. Older versions do not report them.
     #[prost(message, repeated, tag = "14")]
     pub certificate_notices: ::prost::alloc::vec::Vec<CertificateNotice>,
+    /// The node has found damage in its files. Since protocol 4.
+    #[prost(bool, tag = "15")]
+    pub is_damaged: bool,
 }
 /// Asks the collecting node for the numbers of all members and shards. Since protocol 4.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

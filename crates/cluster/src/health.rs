@@ -10,7 +10,7 @@ mod lag;
 mod probation;
 mod watch;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -177,16 +177,6 @@ impl Health {
         state.findings.iter().any(restricts)
             || state.observed.late_peers.contains(&node.0)
             || state.is_deaf && node == self.local.id
-    }
-
-    /// The nodes with damaged files.
-    pub(crate) fn damaged(&self) -> BTreeSet<NodeId> {
-        let state = self.state.lock();
-        let damaged = state
-            .findings
-            .iter()
-            .filter(|finding| finding.symptom() == Symptom::Damage);
-        damaged.map(Finding::node_id).collect()
     }
 
     /// The peers that answer promptly and serve clients.

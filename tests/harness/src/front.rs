@@ -1,14 +1,24 @@
 //! Helpers for tests with a proxy in front of the broker.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Result, ensure};
 
 use crate::{Broker, Client, ConnectOptions, LIMIT, Message, wait_for};
 
-/// A loopback address with a port that was free a moment ago.
+/// A loopback address with a port that was free a moment ago. No port is returned twice: HAProxy
+/// would let two frontends share it.
 pub fn free_address() -> Result<SocketAddr> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
+    static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    loop {
+        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        let mut returned = RETURNED.lock().unwrap_or_else(PoisonError::into_inner);
+        if returned.insert(address.port()) {
+            return Ok(address);
+        }
+    }
 }
 
 /// Waits until clients can connect through a proxy. Then checks that the broker's log has a client

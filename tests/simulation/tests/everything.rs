@@ -25,6 +25,8 @@ fn three(seed: u64) -> Options {
             group: false,
             streams: false,
             mistake: false,
+            // With them, visits pass a sick node even if a safeguard is missing.
+            patterns: false,
             ..Features::ALL
         },
         ..sound(seed, 22_000)
@@ -108,9 +110,13 @@ fn power_failures_during_the_migration_lose_nothing() {
 fn the_others_serve_beside_each_kind_of_sick_node() {
     for_seeds("the_others_serve_beside_each_kind_of_sick_node", |seed| {
         let mut half = Sickness::ALL.into_iter().skip(seed as usize % 2).step_by(2);
-        half.try_for_each(|sickness| match sickness {
-            Damaged(Damage::LostBodies) | TwoDamaged => follow(&spilling(seed), &[Suffer(sickness)]),
-            _ => follow(&three(seed), &[Suffer(sickness)]),
+        half.try_for_each(|sickness| {
+            let mut options = match sickness {
+                Damaged(Damage::LostBodies) | TwoDamaged => spilling(seed),
+                _ => three(seed),
+            };
+            options.features.patterns = true;
+            follow(&options, &[Suffer(sickness)])
         })
     });
 }

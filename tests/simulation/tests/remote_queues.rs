@@ -79,7 +79,8 @@ async fn face(world: &World, danger: Danger) -> Result<()> {
     let mut scene = Scene::start(world).await?;
     let (leader, far) = (scene.leader, scene.far);
     if let Danger::NoticeDuringRead = danger {
-        world.fault(Fault::FarLink(leader, far, Duration::from_millis(10)));
+        // Delays vary, so that a notice can overtake an answer.
+        world.fault(Fault::SlowLink(leader, far, Duration::from_millis(20)));
         // The second command meets each moment of the reads that the first one causes.
         for pause_ms in 0..80 {
             scene.publish().await?;

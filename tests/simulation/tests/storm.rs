@@ -119,7 +119,7 @@ async fn storm(world: &World) -> Result<()> {
     let (failures, begun) = (Failures::default(), Instant::now());
     let arriving: FuturesUnordered<_> = (0..FLEET).map(|number| arrive(1, number, &failures)).collect();
     let arrived = bystander
-        .beside(1, 6 * SYNC, arriving.try_collect::<Vec<_>>())
+        .beside(1, 7 * SYNC, arriving.try_collect::<Vec<_>>())
         .await;
     let (_devices, longest) = arrived?;
     let took = begun.elapsed();

@@ -248,6 +248,7 @@ pub(crate) fn numbers(node: &Node) -> NodeNumbers {
         subscriptions: Some(totals.subscriptions.load(Ordering::Relaxed)),
         admin_address: node.config.admin.bind.to_string(),
         unready: !node.cluster.is_ready(),
+        is_damaged: node.cluster.is_damaged(),
         resources: Some(resources(node)),
         is_admin_encrypted: node.config.admin.cert.is_some(),
         certificate_notices: node.certificates.notices(),

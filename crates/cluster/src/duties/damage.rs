@@ -20,7 +20,6 @@ use tracing::{error, warn};
 use transport::Peers;
 
 use crate::base::{Config, StartError, StatusLog, protocol, simulation_env, storage_failed};
-use crate::health::Health;
 use crate::local::LocalNode;
 use crate::membership::Membership;
 use crate::meta::MetaGroup;
@@ -38,8 +37,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for one peer's answer. It asks the leaders of all groups.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 const PAUSE: Duration = Duration::from_secs(1);
-/// Time in which all nodes hear of a node's damage.
-const DAMAGE_REPORT_DELAY: Duration = Duration::from_secs(2);
+/// Time in which the node gives up its leaderships, and an earlier repair of another node begins.
+const RESTART_DELAY: Duration = Duration::from_secs(2);
 
 /// The addresses that the other members had when this node last ran.
 pub(crate) fn recorded_peers(data_dir: &DataDir) -> Result<Vec<String>, StorageError> {
@@ -167,7 +166,6 @@ pub(crate) struct Repair<'a> {
     pub(crate) local: &'a LocalNode,
     pub(crate) meta: &'a MetaGroup,
     pub(crate) shards: &'a Shards,
-    pub(crate) health: &'a Health,
     pub(crate) membership: &'a Membership,
 }
 
@@ -225,7 +223,7 @@ impl Repair<'_> {
             }
         };
         error!(damage, "this node's files are damaged");
-        sleep(DAMAGE_REPORT_DELAY).await;
+        sleep(RESTART_DELAY).await;
         let mut said = StatusLog::default();
         while let Err(reason) = self.may_restart().await {
             if said.should_log(&reason) {
@@ -255,14 +253,6 @@ impl Repair<'_> {
         };
         if self.shards.failure().is_some() || self.local.config.faults.repairs_unasked() {
             return Ok(());
-        }
-        if self
-            .health
-            .damaged()
-            .first()
-            .is_some_and(|first| *first != self.local.id)
-        {
-            return Err("another damaged node is repaired first".to_owned());
         }
         confirm(
             peers,

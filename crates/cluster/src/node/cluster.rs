@@ -73,6 +73,11 @@ impl Cluster {
         self.0.local.is_ready()
     }
 
+    /// Whether this node has found damage in its files.
+    pub fn is_damaged(&self) -> bool {
+        self.0.shards.log.damage().is_some()
+    }
+
     /// Whether this node holds its lease. Without it, messages above QoS 0 must not be
     /// acknowledged.
     pub fn may_acknowledge(&self) -> bool {

@@ -90,7 +90,6 @@ impl Node {
             local: &self.local,
             meta: &self.meta,
             shards: &self.shards,
-            health: &self.health,
             membership: &self.membership,
         }
     }

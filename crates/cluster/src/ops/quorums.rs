@@ -1,10 +1,10 @@
 //! Whether the groups keep their majorities without a node. The answer comes from the voters that
 //! each leader names now, not from the placement, which is only the goal.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_proto::NodeId;
+use cluster_proto::{NodeId, NodeNumbers};
 use futures_util::future::join_all;
 
 use super::Ops;
@@ -15,6 +15,9 @@ use crate::shard::{Slot, voters_in};
 /// Time for a group to finish an election or a change of its voters.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// The nodes that serve clients, with their answers.
+type ReadyNodes = BTreeMap<NodeId, NodeNumbers>;
 
 /// The voters of one group.
 struct Quorum {
@@ -42,20 +45,20 @@ impl Ops {
         self.can_refill(node).await.err().unwrap_or_default()
     }
 
-    /// Checks that a node can stop, and that each of its groups has an undamaged copy to refill it.
+    /// Checks that a node can stop, that it is its turn, and that each of its groups has an
+    /// undamaged copy to refill it. Every node is asked now: the leader's findings come late.
     async fn can_refill(&self, node: NodeId) -> Result<(), String> {
-        let (quorums, mut ready) = self.check_stop(node).await?;
-        let damaged = self.health.damaged();
-        ready.retain(|other| *other != node && !damaged.contains(other));
+        let (quorums, ready) = self.check_stop(node).await?;
+        check_turn(node, &ready)?;
         check_sources(&quorums, node, &ready)
     }
 
     /// Checks that a node can stop. Returns the groups' voters and the ready nodes.
-    async fn check_stop(&self, node: NodeId) -> Result<(Vec<Quorum>, BTreeSet<NodeId>), String> {
+    async fn check_stop(&self, node: NodeId) -> Result<(Vec<Quorum>, ReadyNodes), String> {
         let status = self.status();
         let quorums = self.quorums(&status).await;
         let numbers = self.numbers().await.into_iter();
-        let ready = numbers.filter_map(|(node, numbers)| (!numbers?.unready).then_some(node));
+        let ready = numbers.filter_map(|(node, numbers)| Some((node, numbers.filter(|own| !own.unready)?)));
         let ready = ready.collect();
         check(&status, &quorums, node, &ready)?;
         Ok((quorums, ready))
@@ -115,7 +118,7 @@ impl Quorum {
     }
 }
 
-fn check(status: &Status, quorums: &[Quorum], node: NodeId, ready: &BTreeSet<NodeId>) -> Result<(), String> {
+fn check(status: &Status, quorums: &[Quorum], node: NodeId, ready: &ReadyNodes) -> Result<(), String> {
     let name = |node: &NodeId| {
         let member = status.members.iter().find(|member| member.node == *node);
         member.map_or_else(
@@ -126,7 +129,8 @@ fn check(status: &Status, quorums: &[Quorum], node: NodeId, ready: &BTreeSet<Nod
     for quorum in quorums.iter().filter(|quorum| quorum.voters.contains(&node)) {
         quorum.check_confirmed()?;
         let others = quorum.voters.iter().filter(|voter| **voter != node);
-        let (left, missing): (Vec<&NodeId>, Vec<&NodeId>) = others.partition(|voter| ready.contains(voter));
+        let (left, missing): (Vec<&NodeId>, Vec<&NodeId>) =
+            others.partition(|voter| ready.contains_key(voter));
         if left.len() * 2 > quorum.voters.len() {
             continue;
         }
@@ -145,9 +149,18 @@ fn check(status: &Status, quorums: &[Quorum], node: NodeId, ready: &BTreeSet<Nod
     Ok(())
 }
 
-fn check_sources(quorums: &[Quorum], node: NodeId, sources: &BTreeSet<NodeId>) -> Result<(), String> {
+/// Of the damaged nodes that still serve, the one with the smallest id stops first.
+fn check_turn(node: NodeId, ready: &ReadyNodes) -> Result<(), String> {
+    match ready.contains_key(&node) && ready.range(..node).any(|(_, other)| other.is_damaged) {
+        true => Err("another damaged node is repaired first".to_owned()),
+        false => Ok(()),
+    }
+}
+
+fn check_sources(quorums: &[Quorum], node: NodeId, ready: &ReadyNodes) -> Result<(), String> {
+    let is_source = |voter: &NodeId| *voter != node && ready.get(voter).is_some_and(|own| !own.is_damaged);
     let mut concerned = quorums.iter().filter(|quorum| quorum.voters.contains(&node));
-    match concerned.find(|quorum| !quorum.voters.iter().any(|voter| sources.contains(voter))) {
+    match concerned.find(|quorum| !quorum.voters.iter().any(is_source)) {
         Some(quorum) => Err(format!(
             "all copies of {} are on damaged nodes: restore a backup",
             quorum.group
@@ -160,6 +173,16 @@ fn check_sources(quorums: &[Quorum], node: NodeId, sources: &BTreeSet<NodeId>) -
 mod tests {
     use super::*;
 
+    /// Ready nodes, of which some are damaged.
+    fn ready(healthy: &[u64], damaged: &[u64]) -> ReadyNodes {
+        let numbers = |node: &u64| NodeNumbers {
+            is_damaged: damaged.contains(node),
+            ..NodeNumbers::default()
+        };
+        let all = healthy.iter().chain(damaged);
+        all.map(|node| (NodeId(*node), numbers(node))).collect()
+    }
+
     #[test]
     fn a_refill_needs_an_undamaged_voter_in_each_group() {
         let quorums = [Quorum {
@@ -167,13 +190,19 @@ mod tests {
             voters: vec![NodeId(1), NodeId(2), NodeId(3)],
             is_confirmed: true,
         }];
+        assert_eq!(check_sources(&quorums, NodeId(1), &ready(&[3], &[1, 2])), Ok(()));
+        let refused = check_sources(&quorums, NodeId(1), &ready(&[1, 4, 5], &[2, 3]));
+        assert!(refused.is_err_and(|reason| reason.contains("shard 7")));
+    }
+
+    #[test]
+    fn damaged_nodes_stop_one_at_a_time() {
+        assert_eq!(check_turn(NodeId(2), &ready(&[1], &[2, 3])), Ok(()));
+        assert!(check_turn(NodeId(3), &ready(&[1], &[2, 3])).is_err());
         assert_eq!(
-            check_sources(&quorums, NodeId(1), &[3].map(NodeId).into()),
-            Ok(())
-        );
-        assert!(
-            check_sources(&quorums, NodeId(1), &[4, 5].map(NodeId).into())
-                .is_err_and(|reason| reason.contains("shard 7"))
+            check_turn(NodeId(3), &ready(&[1], &[2])),
+            Ok(()),
+            "it has stopped already"
         );
     }
 
@@ -187,7 +216,7 @@ mod tests {
             &Status::default(),
             &[quorum],
             node,
-            &ready.iter().copied().collect(),
+            &ready.iter().map(|node| (*node, NodeNumbers::default())).collect(),
         )
     }
 

@@ -1,3 +1,5 @@
+//! Tests of the admission of CONNECTs.
+
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::time::sleep;
