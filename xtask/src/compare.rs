@@ -4,7 +4,10 @@
 mod broker;
 mod cases;
 mod cluster;
+mod files;
+mod peer;
 pub(crate) mod report;
+mod results;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -13,66 +16,62 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::{flags, step};
-pub(crate) use broker::Kind;
 use broker::Running;
 use cases::{CASES, Case};
 pub(crate) use cluster::nodes::{Nodes, three_ports};
-use report::{Results, Section};
+use peer::Peer;
+use report::Section;
+use results::Results;
 
-const FLAGS: [&str; 5] = ["--seconds", "--rounds", "--peers", "--only", "--flotilla"];
+const FLAGS: [&str; 5] = ["--seconds", "--rounds", "--peer", "--only", "--flotilla"];
 
-/// Options of the command line.
-struct Options {
-    seconds: u64,
-    rounds: u64,
-    kinds: Vec<Kind>,
-    cases: Vec<&'static Case>,
-    is_complete: bool,
-    flotilla: PathBuf,
-    line: String,
-}
-
-/// Runs the comparison. Writes the page unless only one case was selected.
+/// Runs the comparison. Writes the page unless only some cases were selected.
 pub(crate) fn run(args: &[String]) -> Result<()> {
     let (args, on_cluster) = without(args, "--cluster");
-    let options = options(&args)?;
+    let seconds = flags::number(&args, &FLAGS, "--seconds", 3)?;
+    let rounds = flags::number(&args, &FLAGS, "--rounds", 3)?.max(1);
+    let only = flags::value(&args, &FLAGS, "--only")?;
+    let cases = only.map_or_else(|| Ok(CASES.iter().collect()), chosen)?;
+    let flotilla = flotilla(flags::value(&args, &FLAGS, "--flotilla")?)?;
     if on_cluster {
-        let line = options.line.replace("compare", "compare --cluster");
-        return cluster::run(&options.flotilla, options.seconds, options.rounds, &line);
+        return cluster::run(
+            &flotilla,
+            seconds,
+            rounds,
+            &line("cargo xtask compare --cluster", &args),
+        );
     }
-    for kind in &options.kinds {
-        kind.install()?;
+    let mut brokers = vec![Peer::flotilla(&flotilla)];
+    for peer in flags::values(&args, &FLAGS, "--peer")? {
+        brokers.push(Peer::parse(peer)?);
     }
-    let mut results = Results::default();
-    for round in 1..=options.rounds {
-        for case in &options.cases {
-            for &kind in &options.kinds {
-                println!(
-                    "round {round}/{}: {} on {}",
-                    options.rounds,
-                    case.name,
-                    kind.name()
-                );
-                match measure(&options, case, kind) {
-                    Ok(measured) => results.add(case, kind, &measured),
-                    Err(error) => {
-                        println!("    {error:#}");
-                        results.add_failure(case, kind, &error);
-                    }
-                }
-            }
+    let mut results = Results::new(&brokers);
+    for (round, case) in (1..=rounds).flat_map(|round| cases.iter().map(move |case| (round, case))) {
+        for (number, peer) in brokers.iter().enumerate() {
+            let result = results.add(case, number, measure(&flotilla, seconds, case, peer));
+            println!("round {round}/{rounds}: {} on {}: {result}", case.name, peer.name);
         }
     }
-    let text = report::generated(&options.cases, &options.kinds, &results, &options.line);
+    let peers: String = brokers[1..]
+        .iter()
+        .map(|peer| format!(" \\\n  {}", peer.flag()))
+        .collect();
+    let text = format!(
+        "Measured on {}. {}. {}.\n\n```text\ncargo xtask compare --seconds {seconds} --rounds {rounds}{peers}\n```\n{}",
+        report::today(),
+        report::machine(),
+        report::version(),
+        results.tables(&cases)
+    );
     println!("\n{text}");
-    if !options.is_complete {
-        println!("docs/benchmarks.md is unchanged, because only one case was measured.");
+    ensure!(
+        !results.has_own_failure(),
+        "Flotilla has failed, so docs/benchmarks.md is unchanged"
+    );
+    if only.is_some() {
+        println!("docs/benchmarks.md is unchanged, because only a part was measured.");
         return Ok(());
     }
-    ensure!(
-        results.has_flotilla(),
-        "there is no result for Flotilla, so docs/benchmarks.md is unchanged"
-    );
     report::write(Path::new("docs/benchmarks.md"), Section::Single, &text)
 }
 
@@ -83,28 +82,12 @@ fn without(args: &[String], flag: &str) -> (Vec<String>, bool) {
     (rest, found)
 }
 
-fn options(args: &[String]) -> Result<Options> {
-    let only = flags::value(args, &FLAGS, "--only")?;
-    let cases: Vec<_> = CASES
-        .iter()
-        .filter(|case| only.is_none_or(|only| only == case.name))
-        .collect();
-    let names = CASES.iter().map(|case| case.name).collect::<Vec<_>>().join(", ");
-    ensure!(!cases.is_empty(), "--only must be one of {names}");
-    let peers = flags::value(args, &FLAGS, "--peers")?.unwrap_or("mosquitto");
-    let mut kinds = vec![Kind::Flotilla];
-    for name in peers.split(',').filter(|name| !name.is_empty()) {
-        kinds.push(Kind::parse(name)?);
-    }
-    Ok(Options {
-        seconds: flags::number(args, &FLAGS, "--seconds", 10)?,
-        rounds: flags::number(args, &FLAGS, "--rounds", 3)?.max(1),
-        kinds,
-        cases,
-        is_complete: only.is_none(),
-        flotilla: flotilla(flags::value(args, &FLAGS, "--flotilla")?)?,
-        line: line("cargo xtask compare", args),
-    })
+/// The cases with these names, which are separated by commas.
+fn chosen(names: &str) -> Result<Vec<&'static Case>> {
+    let find = |name| CASES.iter().find(|case| case.name == name);
+    let cases: Option<_> = names.split(',').map(find).collect();
+    let known: Vec<_> = CASES.iter().map(|case| case.name).collect();
+    cases.with_context(|| format!("--only {names}: expected some of {}", known.join(",")))
 }
 
 /// The command as others would repeat it, without the path of a local binary.
@@ -131,19 +114,20 @@ pub(crate) fn flotilla(given: Option<&str>) -> Result<PathBuf> {
 }
 
 /// Measures one case on a newly started broker.
-fn measure(options: &Options, case: &Case, kind: Kind) -> Result<Value> {
-    let mut broker = Running::start(kind, &options.flotilla, case.tls)?;
+fn measure(flotilla: &Path, seconds: u64, case: &Case, peer: &Peer) -> Result<Value> {
+    let mut broker = Running::start(peer, case.is_secured)?;
+    let load = case.arguments().chain(["--warm-up", "1"]);
     let report = bench(
-        &options.flotilla,
-        options.seconds,
-        case.arguments(kind),
+        flotilla,
+        seconds,
+        load,
         broker.address(),
         &broker.pid().to_string(),
     );
     let is_alive = broker.is_alive();
     broker.stop();
     let report = report?;
-    ensure!(is_alive, "{} ended under the load", kind.name());
+    ensure!(is_alive, "{} ended under the load", peer.name);
     Ok(report)
 }
 

@@ -4,7 +4,12 @@ use anyhow::{Context, Result, bail};
 
 /// Value of `--name`, if given. An unknown name is an error.
 pub(crate) fn value<'a>(args: &'a [String], known: &[&str], name: &str) -> Result<Option<&'a str>> {
-    let mut found = None;
+    Ok(values(args, known, name)?.pop())
+}
+
+/// Values of a flag that may be repeated.
+pub(crate) fn values<'a>(args: &'a [String], known: &[&str], name: &str) -> Result<Vec<&'a str>> {
+    let mut found = Vec::new();
     let mut rest = args.iter();
     while let Some(flag) = rest.next() {
         if !known.contains(&flag.as_str()) {
@@ -12,7 +17,7 @@ pub(crate) fn value<'a>(args: &'a [String], known: &[&str], name: &str) -> Resul
         }
         let value = rest.next().with_context(|| format!("{flag} needs a value"))?;
         if flag == name {
-            found = Some(value.as_str());
+            found.push(value.as_str());
         }
     }
     Ok(found)

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::compare::Kind;
 use crate::compare::report::{self, Section, one_line};
 use crate::{compare, flags, step};
 use bystander::Bystanders;
@@ -153,6 +152,6 @@ fn table(line: &str, rows: &str) -> String {
          |---|---|---|---|---|---|---|---|---|\n{rows}",
         report::today(),
         report::machine(),
-        report::versions(&[Kind::Flotilla]),
+        report::version(),
     )
 }

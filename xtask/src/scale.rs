@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::compare::report::{self, Section};
-use crate::compare::{self, Kind, Nodes};
+use crate::compare::{self, Nodes};
 use crate::{flags, step};
 use tables::Run;
 
@@ -34,6 +34,10 @@ const PROCESS_DEVICES: u64 = 10_000;
 /// The fleet of simulated nodes. With fewer devices, the connections between nodes dominate the
 /// memory.
 const SIMULATED_DEVICES: u64 = 50_000;
+/// Larger simulated clusters get a fraction of the fleet and of the operations, because a step
+/// costs the cube of the number of nodes.
+const FULL_LOAD_NODES_MAX: u64 = 27;
+const FRACTION: u64 = 5;
 /// The default of `storage.shards`, which the real nodes use.
 const DEFAULT_SHARDS: u16 = 16;
 /// The shards of a large cluster.
@@ -66,7 +70,7 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
     if is_chosen("simulation") {
         let load = Load::new(args, SIMULATED_DEVICES)?;
         for nodes in sizes(args, &SIMULATED_NODES)? {
-            runs.push(load.in_simulation(nodes)?);
+            runs.push(load.for_nodes(nodes).in_simulation(nodes)?);
         }
     }
     let goals = goals::judge(&runs, idle.as_ref());
@@ -75,7 +79,7 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
         report::today(),
         command_line(args),
         report::machine(),
-        report::versions(&[Kind::Flotilla]),
+        report::version(),
         goals::table(&goals),
         tables::of(&runs),
         idle.map(|idle| idle.table()).unwrap_or_default(),
@@ -137,6 +141,15 @@ impl Load {
         })
     }
 
+    fn for_nodes(&self, nodes: u64) -> Self {
+        let divisor = if nodes > FULL_LOAD_NODES_MAX { FRACTION } else { 1 };
+        Self {
+            program: self.program.clone(),
+            devices: self.devices.div_ceil(divisor),
+            operations: self.operations.div_ceil(divisor),
+        }
+    }
+
     fn on_processes(&self, flotilla: &Path, count: u64) -> Result<Run> {
         println!("{count} processes");
         let nodes = Nodes::start(flotilla, count as usize)?;
@@ -168,6 +181,9 @@ impl Load {
         command.args(["--operations", &self.operations.to_string()]);
         // The logs of simulated nodes would be mixed with the result.
         command.args(cluster).env_remove("RUST_LOG");
-        step::output_of(command.stdin(Stdio::null()))
+        let output = step::output_of(command.stdin(Stdio::null()))?;
+        // A later run may fail, or take long.
+        println!("{}", output.trim());
+        Ok(output)
     }
 }

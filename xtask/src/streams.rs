@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 
+use crate::compare;
 use crate::compare::report::{self, Section};
-use crate::compare::{self, Kind};
 use crate::flags;
 
 const FLAGS: [&str; 4] = ["--messages", "--seconds", "--only", "--flotilla"];
@@ -70,7 +70,7 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
         report::today(),
         compare::line("cargo xtask streams", args),
         report::machine(),
-        report::versions(&[Kind::Flotilla]),
+        report::version(),
         tables.text()
     );
     println!("\n{text}");

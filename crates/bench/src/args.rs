@@ -9,6 +9,9 @@ use mqtt_codec::{ProtocolVersion, QoS};
 
 use crate::payload;
 
+/// Most topics of all publishers that use several. The generator keeps each in memory.
+const TOPICS_MAX: usize = 10_000_000;
+
 /// Command line of `flotilla bench`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
@@ -23,6 +26,17 @@ pub struct Args {
     /// of retained messages.
     #[arg(long, default_value_t = 10)]
     pub pairs: usize,
+    /// Number of subscribers that each publisher addresses in turn (pairs, offline).
+    #[arg(long, default_value_t = 1)]
+    pub devices: usize,
+    /// Number of topics of each subscriber, which its publisher uses in turn. Each has a filter of
+    /// its own (pairs, offline).
+    #[arg(long, default_value_t = 1)]
+    pub topics: usize,
+    /// Let one more client subscribe to this many new filters per second, and unsubscribe again
+    /// (pairs, fan-in, fan-out, wildcards, workers).
+    #[arg(long)]
+    pub churn: Option<f64>,
     /// Number of publishers (fan-in, workers, backlog).
     #[arg(long, default_value_t = 100)]
     pub publishers: usize,
@@ -168,6 +182,16 @@ pub enum BacklogPhase {
     Read,
 }
 
+impl Scenario {
+    /// Whether the same clients publish and receive for the whole run.
+    fn is_steady(self) -> bool {
+        matches!(
+            self,
+            Self::Pairs | Self::FanIn | Self::FanOut | Self::Wildcards | Self::Workers
+        )
+    }
+}
+
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -227,8 +251,8 @@ impl Args {
             "--window must be between 1 and 65535"
         );
         ensure!(
-            self.rate.is_none_or(|rate| rate > 0.0),
-            "--rate must be more than 0"
+            self.rate.into_iter().chain(self.churn).all(|rate| rate > 0.0),
+            "--rate and --churn must be more than 0"
         );
         ensure!(
             self.seconds > 0.0 && self.warm_up >= 0.0 && self.loss_timeout > 0.0,
@@ -240,6 +264,8 @@ impl Args {
                 .min(self.subscribers)
                 .min(self.workers)
                 .min(self.threads)
+                .min(self.devices)
+                .min(self.topics)
                 > 0,
             "counts must be at least 1"
         );
@@ -281,6 +307,19 @@ impl Args {
         ensure!(
             !self.unshared || matches!(scenario, Scenario::Workers | Scenario::Backlog),
             "--unshared applies only to the workers and backlog scenarios"
+        );
+        let topics = self.devices.saturating_mul(self.topics);
+        ensure!(
+            topics == 1 || matches!(scenario, Scenario::Pairs | Scenario::Offline),
+            "--devices and --topics apply only to the pairs and offline scenarios"
+        );
+        ensure!(
+            topics == 1 || self.pairs.saturating_mul(topics) <= TOPICS_MAX,
+            "--pairs × --devices × --topics must be at most {TOPICS_MAX}"
+        );
+        ensure!(
+            self.churn.is_none() || scenario.is_steady(),
+            "--churn does not apply to the {scenario} scenario"
         );
         Ok(())
     }

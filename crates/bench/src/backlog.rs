@@ -76,8 +76,7 @@ async fn observe(
     let bystanders = Bystanders::start(context).await?;
     let before = context.sample_broker()?;
     let mut phase = work.await?;
-    let used = |(before, after)| Context::process_use(before, after, phase.count);
-    phase.broker = before.zip(context.sample_broker()?).map(used);
+    phase.broker = context.broker_use(before, phase.count)?;
     phase.pause_ms = Some(bystanders.stop(context).await?.as_secs_f64() * 1e3);
     Ok(phase)
 }

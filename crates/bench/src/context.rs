@@ -101,6 +101,16 @@ impl Context {
         Ok(together)
     }
 
+    /// Resource use of the broker's processes since a sample, if --pid is given.
+    pub(crate) fn broker_use(
+        &self,
+        before: Option<ProcessSample>,
+        messages: u64,
+    ) -> anyhow::Result<Option<ProcessUse>> {
+        let samples = before.zip(self.sample_broker()?);
+        Ok(samples.map(|(before, after)| Self::process_use(before, after, messages)))
+    }
+
     /// Resource use between two samples.
     pub(crate) fn process_use(before: ProcessSample, after: ProcessSample, messages: u64) -> ProcessUse {
         let cpu_seconds = after.cpu_seconds - before.cpu_seconds;

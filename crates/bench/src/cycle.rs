@@ -1,9 +1,12 @@
 //! Scenarios in which clients repeat a cycle: connecting and disconnecting, taking over a session,
 //! or subscribing.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
 
 use crate::context::Context;
 use crate::process;
@@ -53,6 +56,20 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
         context.forget_sessions(rounds::ROLE, count).await;
     }
     Ok(report)
+}
+
+/// Subscribes to new filters and unsubscribes again, at the rate of `--churn`. Ends only with an
+/// error.
+pub(crate) async fn churn(context: &Context) -> anyhow::Result<Infallible> {
+    if context.args.churn.is_none() {
+        return std::future::pending().await;
+    }
+    let mut rounds = Rounds::churning(context);
+    let mut schedule = CycleSchedule::new(context.args.churn, 0, 1);
+    loop {
+        schedule.wait().await;
+        rounds.next().await.context("the client of --churn failed")?;
+    }
 }
 
 /// Spaces the cycles of all clients evenly, if a rate is given.

@@ -32,7 +32,7 @@ pub(crate) struct Fleet {
     publishers: Vec<JoinHandle<Outcome>>,
     flows: Vec<Arc<Flow>>,
     receivers: u16,
-    /// Set if the subscribers are the members of a shared subscription.
+    /// Set if the subscribers share the messages of a publisher.
     group: Option<GroupTrackers>,
     /// Messages of each publisher, if limited. Another fleet may have published them.
     limit: Option<u64>,
@@ -248,13 +248,17 @@ impl PublisherTemplate {
         flow: Arc<Flow>,
     ) -> anyhow::Result<Self> {
         let topic = &plan.topics[number];
-        let topics = if options.numbered_topics {
-            Topics::Numbered(format!("{topic}/"))
-        } else {
+        let parse = |topic: String| {
             let parsed = TopicName::parse(ByteString::from(topic.as_str()));
-            Topics::Fixed(
-                parsed.map_err(|error| anyhow::anyhow!("invalid topic {topic}, check --prefix: {error}"))?,
-            )
+            parsed.map_err(|error| anyhow::anyhow!("invalid topic {topic}, check --prefix: {error}"))
+        };
+        let topics = match plan.turns {
+            _ if options.numbered_topics => Topics::Numbered(format!("{topic}/")),
+            1 => Topics::Fixed(vec![parse(topic.clone())?]),
+            turns => {
+                let topics = (0..turns).map(|turn| parse(format!("{topic}/{turn}")));
+                Topics::Fixed(topics.collect::<Result<_, _>>()?)
+            }
         };
         let publishers = plan.topics.len() as f64;
         // Stagger the publishers, so that the messages of all together are evenly spaced.

@@ -23,9 +23,9 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     let clients = connect_all(context, 'i', false, filters).await?;
     let mut report = Report::new(&context.args);
     report.connections = clients.len();
-    report
-        .phases
-        .push(Phase::new("opened", clients.len() as u64, opening.elapsed()));
+    let mut opened = Phase::new("opened", clients.len() as u64, opening.elapsed());
+    opened.broker = context.broker_use(broker_before, opened.count)?;
+    report.phases.push(opened);
     context.progress(|| format!("{} connections are open", clients.len()));
 
     let (stage, _) = watch::channel(Stage::Drain);

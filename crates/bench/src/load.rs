@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 
 use crate::context::Context;
+use crate::cycle;
 use crate::driver::Stage;
 use crate::fleet::{Fleet, PublishOptions};
 use crate::plan::Plan;
@@ -23,14 +24,15 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     let mut fleet = Fleet::new(context, &plan, options);
     fleet.start_subscribers(context, &plan, options).await?;
     fleet.start_publishers(context, &plan, options).await?;
-    watch_load(
-        context,
-        &fleet,
-        Duration::from_secs_f64(context.args.warm_up),
-        "warm-up",
-    )
-    .await?;
-    let measured = measure(context, &fleet).await?;
+    let load = async {
+        let warm_up = Duration::from_secs_f64(context.args.warm_up);
+        watch_load(context, &fleet, warm_up, "warm-up").await?;
+        measure(context, &fleet).await
+    };
+    let measured = tokio::select! {
+        measured = load => measured?,
+        Err(error) = cycle::churn(context) => return Err(error),
+    };
     // Sending fails only if all connections have ended; their outcomes contain the reasons.
     let _ = fleet.stage.send(Stage::Drain);
     wait_until(context, || fleet.has_all(&context.stats)).await;

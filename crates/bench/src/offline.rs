@@ -27,7 +27,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
 
     let mut report = Report::new(&context.args);
     report.persistent = true;
-    report.connections = plan.subscribers.len() * 2;
+    report.connections = plan.subscribers.len() + plan.topics.len();
     report.set_throughput(queueing.elapsed(), fleet.published(), delivered);
     report.phases = vec![queued, drained];
     report.broker = broker_before
@@ -54,10 +54,11 @@ pub(crate) async fn fill(
     fleet: &mut Fleet,
     name: &str,
 ) -> anyhow::Result<Phase> {
-    let began = Instant::now();
+    let (began, before) = (Instant::now(), context.sample_broker()?);
     fleet.start_publishers(context, plan, options(context)).await?;
     let is_queued = wait_until(context, || fleet.has_published(context.args.messages)).await;
-    let phase = Phase::new(name, fleet.published(), began.elapsed());
+    let mut phase = Phase::new(name, fleet.published(), began.elapsed());
+    phase.broker = context.broker_use(before, phase.count)?;
     ensure!(
         is_queued,
         "the broker stopped acknowledging after {} messages",

@@ -9,10 +9,12 @@ use crate::args::{Args, Scenario};
 pub(crate) struct Plan {
     /// Topic of each publisher.
     pub(crate) topics: Vec<String>,
+    /// The publishers use this many numbered topics below their own in turn, if it is more than 1.
+    pub(crate) turns: usize,
     pub(crate) subscribers: Vec<SubscriberPlan>,
     /// Number of subscribers that receive each message.
     pub(crate) receivers: u16,
-    /// The subscribers are the members of one shared subscription.
+    /// The subscribers share a publisher's messages among them, as the members of a group do.
     pub(crate) is_shared: bool,
 }
 
@@ -33,6 +35,7 @@ impl Plan {
             Scenario::FanOut => fan_out(args, root),
             Scenario::Wildcards => wildcards(args, root),
             Scenario::Workers | Scenario::Backlog => workers(args, root),
+            _ if args.devices * args.topics > 1 => devices(args, root),
             _ => pairs(args, root),
         }
     }
@@ -47,8 +50,28 @@ fn pairs(args: &Args, root: &str) -> Plan {
     Plan {
         subscribers: subscribers.collect(),
         topics,
+        turns: 1,
         receivers: 1,
         is_shared: false,
+    }
+}
+
+/// Like `pairs`, with the numbered topics of each publisher dealt to its subscribers.
+fn devices(args: &Args, root: &str) -> Plan {
+    let turns = args.devices * args.topics;
+    let subscriber = |number: usize| {
+        let (publisher, device) = (number / args.devices, number % args.devices);
+        let own = (device..turns).step_by(args.devices);
+        SubscriberPlan {
+            filters: own.map(|turn| format!("{root}/{publisher}/{turn}")).collect(),
+            sources: 0..args.pairs,
+        }
+    };
+    Plan {
+        subscribers: (0..args.pairs * args.devices).map(subscriber).collect(),
+        turns,
+        is_shared: true,
+        ..pairs(args, root)
     }
 }
 
@@ -61,6 +84,7 @@ fn fan_in(args: &Args, root: &str) -> Plan {
     Plan {
         topics: vec![topic; args.publishers],
         subscribers: vec![subscriber],
+        turns: 1,
         receivers: 1,
         is_shared: false,
     }
@@ -76,6 +100,7 @@ fn fan_out(args: &Args, root: &str) -> Plan {
     Plan {
         topics: vec![topic],
         subscribers: vec![subscriber; args.subscribers],
+        turns: 1,
         receivers,
         is_shared: false,
     }
@@ -108,6 +133,7 @@ fn wildcards(args: &Args, root: &str) -> Plan {
     Plan {
         topics,
         subscribers: (0..args.pairs).map(subscriber).collect(),
+        turns: 1,
         receivers: 1,
         is_shared: false,
     }
@@ -133,6 +159,7 @@ fn workers(args: &Args, root: &str) -> Plan {
     Plan {
         topics: (0..args.workers).flat_map(topics).collect(),
         subscribers: (0..args.workers).map(subscriber).collect(),
+        turns: 1,
         receivers: 1,
         is_shared: !args.unshared,
     }
@@ -152,6 +179,14 @@ mod tests {
 
     fn plan(line: &str) -> Plan {
         Plan::new(&Line::parse_from(line.split(' ')).args, "root")
+    }
+
+    #[test]
+    fn each_topic_of_a_publisher_has_one_device() {
+        let plan = plan("bench pairs --pairs 2 --devices 3 --topics 2");
+        assert_eq!((plan.topics.len(), plan.turns, plan.subscribers.len()), (2, 6, 6));
+        assert_eq!(plan.subscribers[0].filters, ["root/0/0", "root/0/3"]);
+        assert_eq!(plan.subscribers[5].filters, ["root/1/2", "root/1/5"]);
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! CPU time and resident memory of a process on this machine, from `/proc`.
+//! CPU time and resident memory of a process on this machine.
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::Context;
-
-/// Clock ticks per second in `/proc/PID/stat`; Linux always reports 100 to user space.
-const TICKS_PER_SECOND: f64 = 100.0;
+use nix::time::ClockId;
+use nix::unistd::Pid;
 
 /// Resource use of a process at one time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,13 +22,11 @@ pub(crate) struct ProcessSample {
 
 /// Reads the resource use of a process.
 pub(crate) fn sample(pid: u32) -> anyhow::Result<ProcessSample> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))
-        .with_context(|| format!("cannot read the CPU time of process {pid}"))?;
+    let cpu = cpu_time(pid).with_context(|| format!("cannot read the CPU time of process {pid}"))?;
     let status = fs::read_to_string(format!("/proc/{pid}/status"))
         .with_context(|| format!("cannot read the memory of process {pid}"))?;
-    let cpu_seconds = cpu_seconds(&stat).with_context(|| format!("cannot parse /proc/{pid}/stat"))?;
     Ok(ProcessSample {
-        cpu_seconds,
+        cpu_seconds: cpu.as_secs_f64(),
         resident_bytes: number(&status, "VmRSS:").unwrap_or(0) * 1024,
         resident_bytes_peak: number(&status, "VmHWM:").unwrap_or(0) * 1024,
         written_bytes: fs::read_to_string(format!("/proc/{pid}/io"))
@@ -37,12 +35,10 @@ pub(crate) fn sample(pid: u32) -> anyhow::Result<ProcessSample> {
     })
 }
 
-fn cpu_seconds(stat: &str) -> Option<f64> {
-    // The process name is in brackets and may itself contain brackets and spaces. `utime` and
-    // `stime` are the 12th and 13th fields after it.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let (user, system): (f64, f64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-    Some((user + system) / TICKS_PER_SECOND)
+/// The process's CPU clock. `/proc` counts in steps of 10 ms, which is too coarse for short phases.
+fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
+    let clock = ClockId::pid_cpu_clock_id(Pid::from_raw(pid.try_into()?))?;
+    Ok(clock.now()?.into())
 }
 
 /// The number in the line with this name.
@@ -56,13 +52,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_time_is_parsed_after_any_process_name() {
-        let stat = "42 (a) b (c) S 1 42 42 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 4 0 100 1 1";
-        assert_eq!(cpu_seconds(stat), Some(3.0));
+    fn a_missing_process_is_named() {
+        let error = sample(5_000_000).unwrap_err();
+        assert!(error.to_string().contains("process 5000000"), "{error}");
     }
 
     #[test]
-    fn this_process_has_resident_memory() {
-        assert!(sample(std::process::id()).unwrap().resident_bytes > 0);
+    fn this_process_has_cpu_time_and_resident_memory() {
+        let own = sample(std::process::id()).unwrap();
+        assert!(own.cpu_seconds > 0.0 && own.resident_bytes > 0, "{own:?}");
     }
 }

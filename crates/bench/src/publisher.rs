@@ -25,8 +25,8 @@ const UNWRITTEN_MAX: usize = 256 * 1024;
 /// Topics of a publisher.
 #[derive(Clone, Debug)]
 pub(crate) enum Topics {
-    /// The same topic for all messages.
-    Fixed(TopicName),
+    /// These topics in turn.
+    Fixed(Vec<TopicName>),
     /// A separate topic for each message: this prefix and the sequence number.
     Numbered(String),
 }
@@ -100,7 +100,7 @@ impl Publisher {
 
     fn topic(&self, sequence: u64) -> TopicName {
         match &self.topics {
-            Topics::Fixed(topic) => topic.clone(),
+            Topics::Fixed(topics) => topics[(sequence % topics.len() as u64) as usize].clone(),
             Topics::Numbered(prefix) => TopicName::parse(ByteString::from(format!("{prefix}{sequence}")))
                 .expect("digits after a valid topic make a valid topic"),
         }

@@ -31,7 +31,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     let storing = Instant::now();
     fleet.start_publishers(context, &plan, options).await?;
     let is_stored = wait_until(context, || fleet.has_published(context.args.messages)).await;
-    let stored = Phase::new("stored", fleet.published(), storing.elapsed());
+    let mut stored = Phase::new("stored", fleet.published(), storing.elapsed());
     ensure!(
         is_stored,
         "the broker stopped accepting messages after {}",
@@ -41,6 +41,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     if context.args.qos() == QoS::AtMostOnce {
         await_last_stored(context, &plan).await?;
     }
+    stored.broker = context.broker_use(broker_before, stored.count)?;
 
     let reading = Instant::now();
     let mut clients = connect_all(context, 's', false, vec![Vec::new(); plan.subscribers.len()]).await?;
@@ -80,6 +81,7 @@ fn plan(context: &Context) -> Plan {
     Plan {
         topics,
         subscribers: vec![subscriber; context.args.subscribers],
+        turns: 1,
         receivers,
         is_shared: false,
     }

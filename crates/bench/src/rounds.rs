@@ -71,6 +71,15 @@ impl Rounds {
         }
     }
 
+    /// Creates a client that changes its subscriptions beside another load.
+    pub(crate) fn churning(context: &Context) -> Self {
+        let mut rounds = Self::new(context, 0);
+        let topic = ByteString::from(format!("{}/churn", context.root()));
+        rounds.topic = TopicName::parse(topic).expect("--prefix was checked with the arguments");
+        (rounds.kind, rounds.identity.persistent) = (Kind::Subscribe, false);
+        rounds
+    }
+
     /// Runs one cycle and returns the duration of its measured part.
     pub(crate) async fn next(&mut self) -> anyhow::Result<Duration> {
         self.turn += 1;

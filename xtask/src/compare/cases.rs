@@ -1,147 +1,182 @@
-//! The loads of the comparison, and the targets for Flotilla.
+//! The loads of the comparison, and Flotilla's goals.
 
-use super::broker::Kind;
+use super::files::LOGIN;
+
+/// The goals refer to the peer whose name begins with this.
+pub(super) const RIVAL: &str = "FlashMQ";
 
 /// One load.
-pub(crate) struct Case {
-    pub(crate) name: &'static str,
+pub(super) struct Case {
+    pub(super) name: &'static str,
     /// Title in the document.
-    pub(crate) title: &'static str,
-    load: &'static str,
-    /// Additional arguments for Flotilla, if it has to do more than the other brokers.
-    flotilla_only: &'static str,
-    pub(crate) tls: bool,
-    pub(crate) yardsticks: &'static [Yardstick],
+    pub(super) title: &'static str,
+    /// Arguments of `flotilla bench`.
+    pub(super) load: &'static str,
+    pub(super) cost: Cost,
+    /// The broker has TLS, users and rules.
+    pub(super) is_secured: bool,
+    /// Most CPU time, as a multiple of the rival's.
+    pub(super) goal: Option<f64>,
 }
 
-/// A target for Flotilla's median: a maximum, or a minimum.
+/// The part of a run whose CPU time counts.
 #[derive(Clone, Copy)]
-pub(crate) enum Yardstick {
-    /// Most CPU time per message, as a multiple of mosquitto's.
-    CpuRatio(f64),
-    /// Highest median latency, as a multiple of mosquitto's.
-    P50Ratio(f64),
-    /// Highest 99th percentile of the latency, as a multiple of mosquitto's.
-    P99Ratio(f64),
-    /// Least messages per second.
-    PerSecond(f64),
-    /// Most resident bytes per connection.
-    BytesPerConnection(f64),
+pub(super) enum Cost {
+    Whole,
+    FirstPhase,
 }
 
 impl Case {
-    pub(crate) fn arguments(&self, kind: Kind) -> impl Iterator<Item = &'static str> {
-        let more = if kind == Kind::Flotilla {
-            self.flotilla_only
-        } else {
-            ""
-        };
-        let tls = if self.tls { "--insecure-tls" } else { "" };
-        self.load
-            .split_whitespace()
-            .chain(more.split_whitespace())
-            .chain(tls.split_whitespace())
-    }
-
-    /// The load as arguments of `flotilla bench`.
-    pub(crate) fn line(&self) -> String {
-        let more = if self.flotilla_only.is_empty() {
-            String::new()
-        } else {
-            format!(" (Flotilla: {})", self.flotilla_only)
-        };
-        format!("{}{more}", self.load)
-    }
-
-    pub(crate) fn is_idle(&self) -> bool {
-        self.load.starts_with("idle")
+    pub(super) fn arguments(&self) -> impl Iterator<Item = &'static str> {
+        let login = if self.is_secured { LOGIN } else { "" };
+        self.load.split_whitespace().chain(login.split_whitespace())
     }
 }
 
 /// All cases, in the order of the document.
-pub(crate) const CASES: [Case; 10] = [
+pub(super) const CASES: &[Case] = &[
     Case {
-        name: "qos0",
-        title: "QoS 0, ten pairs, saturating",
-        load: "pairs --pairs 10 --qos 0 --window 200",
-        flotilla_only: "",
-        tls: false,
-        yardsticks: &[Yardstick::CpuRatio(0.10)],
+        name: "offline",
+        title: "Queue 50,000 messages for 100 absent clients",
+        load: "offline --pairs 4 --devices 25 --messages 12500 --qos 1 --window 16",
+        cost: Cost::FirstPhase,
+        is_secured: false,
+        goal: Some(3.0),
     },
     Case {
-        name: "qos1",
-        title: "QoS 1, ten pairs, window 16",
-        load: "pairs --pairs 10 --qos 1 --window 16",
-        flotilla_only: "",
-        tls: false,
-        yardsticks: &[Yardstick::CpuRatio(0.14)],
+        name: "retained",
+        title: "Store 10,000 retained messages",
+        load: "retained --pairs 4 --messages 2500 --subscribers 1 --qos 1 --window 16",
+        cost: Cost::FirstPhase,
+        is_secured: false,
+        goal: Some(2.5),
     },
     Case {
-        name: "qos2",
-        title: "QoS 2, ten pairs, window 16",
-        load: "pairs --pairs 10 --qos 2 --window 16",
-        flotilla_only: "",
-        tls: false,
-        yardsticks: &[Yardstick::CpuRatio(0.15)],
+        name: "connects",
+        title: "10,000 connects",
+        load: "idle --connections 10000",
+        cost: Cost::FirstPhase,
+        is_secured: false,
+        goal: Some(1.2),
     },
     Case {
-        name: "fan-out",
-        title: "Fan-out 1:100, QoS 0",
-        load: "fan-out --subscribers 100 --qos 0 --window 200",
-        flotilla_only: "",
-        tls: false,
-        yardsticks: &[Yardstick::CpuRatio(0.08)],
+        name: "visits",
+        title: "Connect, subscribe, publish, disconnect",
+        load: "connect-cycle --connections 10",
+        cost: Cost::Whole,
+        is_secured: false,
+        goal: Some(1.2),
     },
     Case {
-        name: "fan-in",
-        title: "Fan-in 100:1, QoS 0",
-        load: "fan-in --publishers 100 --qos 0 --window 20",
-        flotilla_only: "",
-        tls: false,
-        yardsticks: &[Yardstick::CpuRatio(0.10)],
+        name: "filters",
+        title: "Changing topics among 100,000 filters",
+        load: "pairs --pairs 10 --devices 10 --topics 1000 --window 200",
+        cost: Cost::Whole,
+        is_secured: false,
+        goal: Some(0.8),
+    },
+    Case {
+        name: "large",
+        title: "QoS 1 with 64 KiB",
+        load: "pairs --pairs 10 --qos 1 --window 4 --payload 65536",
+        cost: Cost::Whole,
+        is_secured: false,
+        goal: Some(0.8),
     },
     Case {
         name: "rate",
-        title: "5,000 messages/s, ten pairs, QoS 0",
-        load: "pairs --pairs 10 --qos 0 --rate 5000",
-        flotilla_only: "",
-        tls: false,
-        yardsticks: &[
-            Yardstick::CpuRatio(1.3),
-            Yardstick::P50Ratio(1.3),
-            Yardstick::P99Ratio(1.3),
-        ],
+        title: "5,000 messages/s, QoS 1",
+        load: "pairs --pairs 10 --qos 1 --rate 5000",
+        cost: Cost::Whole,
+        is_secured: false,
+        goal: Some(0.8),
+    },
+    Case {
+        name: "many-pairs",
+        title: "2,000 pairs, QoS 1, one message in flight each",
+        load: "pairs --pairs 2000 --qos 1 --window 1",
+        cost: Cost::Whole,
+        is_secured: false,
+        goal: Some(0.7),
+    },
+    Case {
+        name: "fleet",
+        title: "10,000 devices, a message a second each, to 8 workers",
+        load: "workers --publishers 10000 --workers 8 --qos 1 --rate 10000",
+        cost: Cost::Whole,
+        is_secured: false,
+        goal: Some(0.6),
+    },
+    Case {
+        name: "workers",
+        title: "10 publishers to 10 workers, QoS 1",
+        load: "workers --publishers 10 --workers 10 --qos 1 --window 16",
+        cost: Cost::Whole,
+        is_secured: false,
+        goal: Some(0.6),
+    },
+    Case {
+        name: "qos1",
+        title: "Ten pairs, QoS 1",
+        load: "pairs --pairs 10 --qos 1 --window 16",
+        cost: Cost::Whole,
+        is_secured: false,
+        goal: Some(0.5),
+    },
+    Case {
+        name: "qos0",
+        title: "Ten pairs, QoS 0",
+        load: "pairs --pairs 10 --window 200",
+        cost: Cost::Whole,
+        is_secured: false,
+        goal: Some(0.4),
+    },
+    Case {
+        name: "fan-in",
+        title: "Fan-in 100:1",
+        load: "fan-in --publishers 100 --window 20",
+        cost: Cost::Whole,
+        is_secured: false,
+        goal: Some(0.4),
+    },
+    Case {
+        name: "fan-out",
+        title: "Fan-out 1:100",
+        load: "fan-out --subscribers 100 --window 200",
+        cost: Cost::Whole,
+        is_secured: false,
+        goal: Some(0.1),
+    },
+    Case {
+        name: "churn",
+        title: "Ten publishers to 100 topics each, while subscriptions change",
+        load: "pairs --pairs 10 --topics 100 --window 200 --churn 1000",
+        cost: Cost::Whole,
+        is_secured: false,
+        goal: None,
     },
     Case {
         name: "persistent",
-        title: "QoS 1, 64 pairs, window 16; Flotilla with persistent sessions synced to disk, the others without persistence",
-        load: "pairs --pairs 64 --qos 1 --window 16",
-        flotilla_only: "--persistent",
-        tls: false,
-        yardsticks: &[Yardstick::CpuRatio(0.75), Yardstick::PerSecond(20_000.0)],
+        title: "64 pairs with persistent sessions, QoS 1",
+        load: "pairs --pairs 64 --qos 1 --window 16 --persistent",
+        cost: Cost::Whole,
+        is_secured: false,
+        goal: None,
     },
     Case {
-        name: "connect-cycle",
-        title: "Connect, subscribe, publish QoS 1, disconnect; ten clients at a time",
-        load: "connect-cycle --connections 10",
-        flotilla_only: "",
-        tls: false,
-        yardsticks: &[Yardstick::CpuRatio(2.0)],
-    },
-    Case {
-        name: "idle",
-        title: "2,000 idle TCP connections",
+        name: "secured-connects",
+        title: "2,000 connects with TLS and passwords",
         load: "idle --connections 2000",
-        flotilla_only: "",
-        tls: false,
-        yardsticks: &[Yardstick::BytesPerConnection(6.0 * 1024.0)],
+        cost: Cost::FirstPhase,
+        is_secured: true,
+        goal: None,
     },
     Case {
-        name: "idle-tls",
-        title: "1,000 idle TLS connections",
-        load: "idle --connections 1000",
-        flotilla_only: "",
-        tls: true,
-        yardsticks: &[Yardstick::BytesPerConnection(30.0 * 1024.0)],
+        name: "secured-fleet",
+        title: "2,000 devices with TLS and rules, five messages a second each, to 8 workers",
+        load: "workers --publishers 2000 --workers 8 --qos 1 --rate 10000",
+        cost: Cost::Whole,
+        is_secured: true,
+        goal: None,
     },
 ];

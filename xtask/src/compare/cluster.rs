@@ -11,7 +11,8 @@ use anyhow::Result;
 use serde_json::Value;
 
 use super::bench;
-use super::broker::{Kind, Running};
+use super::broker::Running;
+use super::peer::Peer;
 use super::report::{self, Section};
 use nodes::Nodes;
 
@@ -156,7 +157,7 @@ fn while_one_is_killed(flotilla: &Path, seconds: u64) -> Result<Value> {
 }
 
 fn on_one_node(flotilla: &Path, seconds: u64, load: &str) -> Result<Value> {
-    let broker = Running::start(Kind::Flotilla, flotilla, false)?;
+    let broker = Running::start(&Peer::flotilla(flotilla), false)?;
     let report = bench(
         flotilla,
         seconds,
@@ -297,7 +298,7 @@ fn generated(measured: &[Measured], forming: &[f64], line: &str) -> String {
         text,
         "{}, by all nodes. {}. Replication factor 3, default durability (acknowledged once synced by a quorum).\n",
         report::machine(),
-        report::versions(&[Kind::Flotilla])
+        report::version()
     );
     let _ = writeln!(
         text,

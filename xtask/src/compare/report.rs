@@ -1,17 +1,10 @@
-//! Medians over all rounds, tables with the targets, and the generated parts of
-//! `docs/benchmarks.md`.
+//! The generated parts of `docs/benchmarks.md`, and how figures are shown in them.
 
-use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use serde_json::Value;
-
-use super::broker::Kind;
-use super::cases::{Case, Yardstick};
 
 /// A generated part of the document.
 #[derive(Clone, Copy, Debug)]
@@ -54,247 +47,6 @@ impl Section {
             ),
         }
     }
-}
-
-/// A measured figure. A result may lack it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Figure {
-    CpuPerMessage,
-    PerSecond,
-    P50,
-    P99,
-    BytesPerConnection,
-    Lost,
-    GeneratorCpuPerMessage,
-}
-
-const FIGURES: [Figure; 7] = [
-    Figure::CpuPerMessage,
-    Figure::PerSecond,
-    Figure::P50,
-    Figure::P99,
-    Figure::BytesPerConnection,
-    Figure::Lost,
-    Figure::GeneratorCpuPerMessage,
-];
-
-impl Figure {
-    fn of(self, report: &Value) -> Option<f64> {
-        let number = |pointer: &str| report.pointer(pointer).and_then(Value::as_f64);
-        match self {
-            Self::CpuPerMessage => number("/broker/cpu_us_per_message"),
-            Self::PerSecond => number("/delivered_per_second"),
-            Self::P50 => number("/latency_us/p50"),
-            Self::P99 => number("/latency_us/p99"),
-            Self::BytesPerConnection => number("/resident_bytes_per_connection"),
-            Self::Lost => number("/lost"),
-            Self::GeneratorCpuPerMessage => number("/generator/cpu_us_per_message"),
-        }
-    }
-}
-
-/// Results of all rounds so far.
-#[derive(Default)]
-pub(crate) struct Results {
-    figures: BTreeMap<(&'static str, Kind, Figure), Vec<f64>>,
-    failures: BTreeMap<(&'static str, Kind), String>,
-}
-
-impl Results {
-    /// Adds the result of a run.
-    pub(crate) fn add(&mut self, case: &Case, kind: Kind, report: &Value) {
-        for figure in FIGURES {
-            if let Some(value) = figure.of(report) {
-                self.figures
-                    .entry((case.name, kind, figure))
-                    .or_default()
-                    .push(value);
-            }
-        }
-        if let Some(failure) = report.pointer("/failures/0").and_then(Value::as_str) {
-            self.failures.insert((case.name, kind), failure.to_owned());
-        }
-        println!("    {}", self.last(case, kind));
-    }
-
-    /// Adds a run that failed.
-    pub(crate) fn add_failure(&mut self, case: &Case, kind: Kind, error: &anyhow::Error) {
-        self.failures.insert((case.name, kind), format!("{error:#}"));
-    }
-
-    /// Whether there is any result for Flotilla.
-    pub(crate) fn has_flotilla(&self) -> bool {
-        self.figures.keys().any(|(_, kind, _)| *kind == Kind::Flotilla)
-    }
-
-    fn last(&self, case: &Case, kind: Kind) -> String {
-        let of = |figure| {
-            self.figures
-                .get(&(case.name, kind, figure))
-                .and_then(|values| values.last())
-                .copied()
-        };
-        if case.is_idle() {
-            return format!(
-                "{} bytes per connection",
-                shown(of(Figure::BytesPerConnection), 0)
-            );
-        }
-        format!(
-            "{} µs CPU per message, {} messages/s, p50 {} µs, p99 {} µs, lost {}; generator {} µs CPU per message",
-            shown(of(Figure::CpuPerMessage), 3),
-            shown(of(Figure::PerSecond), 0),
-            shown(of(Figure::P50), 0),
-            shown(of(Figure::P99), 0),
-            shown(of(Figure::Lost), 0),
-            shown(of(Figure::GeneratorCpuPerMessage), 3)
-        )
-    }
-
-    fn median(&self, case: &Case, kind: Kind, figure: Figure) -> Option<f64> {
-        self.figures
-            .get(&(case.name, kind, figure))
-            .and_then(|values| median(values))
-    }
-
-    fn ratio(&self, case: &Case, kind: Kind, figure: Figure) -> Option<f64> {
-        let of_mosquitto = self
-            .median(case, Kind::Mosquitto, figure)
-            .filter(|value| *value > 0.0)?;
-        Some(self.median(case, kind, figure)? / of_mosquitto)
-    }
-
-    /// Flotilla's figure for a target.
-    fn reached(&self, case: &Case, yardstick: Yardstick) -> Option<f64> {
-        let ratio = |figure| self.ratio(case, Kind::Flotilla, figure);
-        match yardstick {
-            Yardstick::CpuRatio(_) => ratio(Figure::CpuPerMessage),
-            Yardstick::P50Ratio(_) => ratio(Figure::P50),
-            Yardstick::P99Ratio(_) => ratio(Figure::P99),
-            Yardstick::PerSecond(_) => self.median(case, Kind::Flotilla, Figure::PerSecond),
-            Yardstick::BytesPerConnection(_) => self.median(case, Kind::Flotilla, Figure::BytesPerConnection),
-        }
-    }
-}
-
-/// Text of the generated part: date and command, targets, and all figures.
-pub(crate) fn generated(cases: &[&Case], kinds: &[Kind], results: &Results, line: &str) -> String {
-    let mut text = String::new();
-    // Writing to a String cannot fail.
-    let _ = writeln!(text, "Measured on {} with `{line}`.\n", today());
-    let _ = writeln!(text, "{}. {}.\n", machine(), versions(kinds));
-    let _ = writeln!(
-        text,
-        "### Targets\n\n| load | target | reached | |\n|---|---|---|---|"
-    );
-    for case in cases {
-        for &yardstick in case.yardsticks {
-            let _ = writeln!(text, "{}", yardstick_row(case, yardstick, results));
-        }
-    }
-    let heads = "| broker | CPU per message | of mosquitto's | messages/s | p50 | p99 | lost | per connection | generator CPU |";
-    let _ = writeln!(text, "\n### Figures\n");
-    let _ = writeln!(
-        text,
-        "CPU in µs of the broker's process per delivered message (per cycle where clients come and go), latency in ms.\n"
-    );
-    for case in cases {
-        let _ = writeln!(
-            text,
-            "**{}**: `flotilla bench {}`\n\n{heads}\n|---|---|---|---|---|---|---|---|---|",
-            case.title,
-            case.line()
-        );
-        for &kind in kinds {
-            let _ = writeln!(text, "{}", figure_row(case, kind, results));
-        }
-        let _ = writeln!(text);
-    }
-    text
-}
-
-fn yardstick_row(case: &Case, yardstick: Yardstick, results: &Results) -> String {
-    let reached = results.reached(case, yardstick);
-    let (wanted, shown_reached, is_reached) = match yardstick {
-        Yardstick::CpuRatio(most) => (
-            format!("CPU ≤ {most} × mosquitto"),
-            times(reached),
-            reached.map(|value| value <= most),
-        ),
-        Yardstick::P50Ratio(most) => (
-            format!("p50 ≤ {most} × mosquitto"),
-            times(reached),
-            reached.map(|value| value <= most),
-        ),
-        Yardstick::P99Ratio(most) => (
-            format!("p99 ≤ {most} × mosquitto"),
-            times(reached),
-            reached.map(|value| value <= most),
-        ),
-        Yardstick::PerSecond(least) => (
-            format!("≥ {least} messages/s"),
-            shown(reached, 0),
-            reached.map(|value| value >= least),
-        ),
-        Yardstick::BytesPerConnection(most) => {
-            let kibibytes = |bytes: f64| bytes / 1024.0;
-            (
-                format!("≤ {} KiB", kibibytes(most)),
-                with_unit(reached.map(kibibytes), "KiB"),
-                reached.map(|value| value <= most),
-            )
-        }
-    };
-    let verdict = match is_reached {
-        Some(true) => "yes",
-        Some(false) => "no",
-        None => "not measured",
-    };
-    format!("| {} | {wanted} | {shown_reached} | {verdict} |", case.title)
-}
-
-fn figure_row(case: &Case, kind: Kind, results: &Results) -> String {
-    let median = |figure| results.median(case, kind, figure);
-    let millis = |figure| shown(median(figure).map(|micros| micros / 1e3), 3);
-    let failure = results
-        .failures
-        .get(&(case.name, kind))
-        .map_or(String::new(), |failure| format!(" ({})", one_line(failure)));
-    let per_connection = if case.is_idle() {
-        median(Figure::BytesPerConnection)
-    } else {
-        None
-    };
-    let cells = if case.is_idle() {
-        [
-            "-".to_owned(),
-            "-".to_owned(),
-            "-".to_owned(),
-            "-".to_owned(),
-            "-".to_owned(),
-            "-".to_owned(),
-        ]
-    } else {
-        [
-            shown(median(Figure::CpuPerMessage), 3),
-            times(results.ratio(case, kind, Figure::CpuPerMessage)),
-            shown(median(Figure::PerSecond), 0),
-            millis(Figure::P50),
-            millis(Figure::P99),
-            shown(median(Figure::Lost), 0),
-        ]
-    };
-    let memory = per_connection.map_or("-".to_owned(), |bytes| format!("{:.1} KiB", bytes / 1024.0));
-    let generator = if case.is_idle() {
-        "-".to_owned()
-    } else {
-        shown(median(Figure::GeneratorCpuPerMessage), 3)
-    };
-    format!(
-        "| {}{failure} | {} | {memory} | {generator} |",
-        kind.name(),
-        cells.join(" | ")
-    )
 }
 
 /// Replaces a generated part of the document, or adds it.
@@ -365,12 +117,9 @@ pub(crate) fn machine() -> String {
     )
 }
 
-pub(crate) fn versions(kinds: &[Kind]) -> String {
-    kinds
-        .iter()
-        .map(|kind| format!("{} {}", kind.name(), kind.version()))
-        .collect::<Vec<_>>()
-        .join(", ")
+/// The name and the commit of the program that is measured.
+pub(crate) fn version() -> String {
+    format!("Flotilla {}", printed("git", &["rev-parse", "--short", "HEAD"]))
 }
 
 fn printed(program: &str, arguments: &[&str]) -> String {
@@ -382,44 +131,12 @@ fn printed(program: &str, arguments: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::cases::CASES;
     use super::*;
-
-    fn report(cpu: f64) -> Value {
-        serde_json::json!({
-            "broker": {"cpu_us_per_message": cpu},
-            "delivered_per_second": 1000.0, "latency_us": {"p50": 10.0, "p99": 20.0}, "lost": 0, "connections": 2,
-            "generator": {"cpu_us_per_message": 0.5}, "failures": [],
-        })
-    }
-
-    #[test]
-    fn ratios_use_medians_over_all_rounds() {
-        let mut results = Results::default();
-        for cpu in [1.0, 9.0, 2.0] {
-            results.add(&CASES[0], Kind::Flotilla, &report(cpu));
-            results.add(&CASES[0], Kind::Mosquitto, &report(cpu * 10.0));
-        }
-        assert_eq!(
-            results.ratio(&CASES[0], Kind::Flotilla, Figure::CpuPerMessage),
-            Some(0.1)
-        );
-        assert!(yardstick_row(&CASES[0], Yardstick::CpuRatio(0.1), &results).ends_with("| 0.10 × | yes |"));
-        assert!(yardstick_row(&CASES[0], Yardstick::CpuRatio(0.09), &results).ends_with("| no |"));
-    }
 
     #[test]
     fn the_median_of_an_even_number_is_between_the_middle_two() {
         assert_eq!(median(&[4.0, 1.0, 2.0, 3.0]), Some(2.5));
         assert_eq!(median(&[]), None);
-    }
-
-    #[test]
-    fn missing_results_are_shown_as_not_measured() {
-        assert!(
-            yardstick_row(&CASES[0], Yardstick::CpuRatio(0.1), &Results::default())
-                .ends_with("| - | not measured |")
-        );
     }
 
     #[test]

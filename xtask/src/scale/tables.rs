@@ -68,10 +68,11 @@ pub(super) fn of(runs: &[Run]) -> String {
             .filter(|run| run.is_simulated == is_simulated)
             .collect();
         let Some(first) = runs.first() else { continue };
-        let devices = first.devices;
+        let fleets = runs.iter().map(|run| format!("{} on {}", run.devices, run.nodes));
+        let fleets = fleets.collect::<Vec<_>>().join(", ");
         let _ = writeln!(
             text,
-            "\n{title}, {shards} shards, a fleet of {devices} devices. Each cell has the whole cluster / the busiest node.\n\n\
+            "\n{title}, {shards} shards. Devices of the fleet: {fleets} nodes. Each cell has the whole cluster / the busiest node.\n\n\
              | for one | nodes | entries | syncs | calls | log bytes | bytes of memory |\n|---|--:|--:|--:|--:|--:|--:|"
         );
         for row in first.rows.iter().filter_map(|row| row["name"].as_str()) {
