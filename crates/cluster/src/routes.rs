@@ -16,12 +16,12 @@ mod shard_routes;
 mod table;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_proto::{KeyedRoutesRequest, LogIndex, ShardId, call_request, keyed_routes_request};
 use cluster_state::meta::Patterns;
 use futures_util::future::join_all;
+use mqtt_topic::FilterChanges;
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout};
@@ -94,9 +94,9 @@ impl Routes {
         self.meta.read(|state| state.patterns().clone())
     }
 
-    /// A number that changes whenever the result of `destinations` may have changed.
-    pub fn generation(&self) -> u64 {
-        self.shards.context.routes_generation.load(Ordering::Acquire)
+    /// Counts what may change the result of `destinations`.
+    pub fn changes(&self) -> &FilterChanges {
+        &self.shards.context.route_changes
     }
 
     /// Returns when every live node routes by this node's subscriptions to some filters, and by the

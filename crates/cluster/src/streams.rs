@@ -97,8 +97,8 @@ impl Streams {
         self.meta.read(|state| state.streams().iter().cloned().collect())
     }
 
-    /// The declared streams and groups that store the messages of a topic. A change increases
-    /// [`Routes::generation`].
+    /// The declared streams and groups that store the messages of a topic. A change counts in
+    /// [`Routes::changes`].
     pub fn declared_for(&self, topic: &str) -> Vec<Arc<Stream>> {
         self.meta.read(|state| state.streams().declared_for(topic))
     }

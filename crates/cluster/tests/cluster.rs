@@ -549,7 +549,7 @@ async fn a_takeover_fences_the_earlier_connection() {
 async fn a_durable_subscription_routes_its_topics_to_its_shard() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start(config(dir.path())).await;
-    let before = cluster.routes().generation();
+    let mut before = cluster.routes().changes().stamp("a/b");
     let epoch = connect(&cluster, "durable").await.epoch;
     subscribe(&cluster, "durable", Epoch(epoch), "a/+").await;
 
@@ -559,7 +559,7 @@ async fn a_durable_subscription_routes_its_topics_to_its_shard() {
         shards,
         [vec![cluster.shards().shard_of_client("durable")], vec![]]
     );
-    assert!(cluster.routes().generation() > before);
+    assert!(!cluster.routes().changes().renew(&mut before, "a/b"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

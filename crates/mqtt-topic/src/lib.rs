@@ -1,6 +1,7 @@
 //! Topic names, topic filters, share names and topic spaces, and a tree that matches a topic
 //! against a million filters.
 
+mod changes;
 mod error;
 mod levels;
 mod share;
@@ -9,6 +10,7 @@ mod topic_filter;
 mod topic_name;
 mod tree;
 
+pub use changes::{ChangeStamp, FilterChanges};
 pub use error::TopicError;
 pub use share::{ShareName, SubscriptionFilter, expand_queue, queue_as_share};
 pub use space::{SPACE_NAME_BYTES_MAX, TopicSpace};

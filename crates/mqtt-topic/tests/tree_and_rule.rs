@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use mqtt_topic::{FilterTree, TopicFilter, TopicName};
+use mqtt_topic::{FilterChanges, FilterTree, TopicFilter, TopicName};
 use proptest::prelude::*;
 
 fn level() -> impl Strategy<Value = &'static str> {
@@ -62,6 +62,19 @@ fn replay(
 }
 
 proptest! {
+    #[test]
+    fn a_change_outdates_every_topic_that_its_filter_matches(
+        filters in prop::collection::vec(any_filter(), 1..20),
+        topic in any_topic(),
+    ) {
+        let changes = FilterChanges::default();
+        for filter in filters {
+            let mut stamp = changes.stamp(topic.as_str());
+            changes.note(filter.as_str());
+            prop_assert!(!(filter.matches(&topic) && changes.renew(&mut stamp, topic.as_str())), "{filter:?}");
+        }
+    }
+
     #[test]
     fn the_tree_finds_the_filters_that_match(
         changes in any_changes(),

@@ -48,7 +48,7 @@ impl Default for Incoming {
 
 #[derive(Debug)]
 struct Lane {
-    routes: RouteCache,
+    routes: RouteCache<1>,
     local: LocalBatch,
 }
 
@@ -135,11 +135,8 @@ impl Lane {
 
     fn route(&mut self, dispatcher: &Dispatcher, topic: &TopicName) -> Arc<Route> {
         let router = &dispatcher.router;
-        self.routes.get(
-            topic,
-            |route| router.is_current_here(route),
-            || router.route_here(topic.as_str()),
-        )
+        self.routes
+            .get(topic, [&router.changes], || router.route_here(topic.as_str()))
     }
 
     /// Delivers a message of a shared subscription to the member that the publisher's node has

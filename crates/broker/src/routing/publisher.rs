@@ -88,7 +88,7 @@ pub(crate) struct Publisher<T> {
     client: Arc<str>,
     /// Chooses the lane to each node. Messages of one lane stay in order.
     lane: Arc<str>,
-    routes: RouteCache,
+    routes: RouteCache<2>,
     local: LocalBatch,
     outgoing: Outgoing<T>,
     /// Other nodes have to confirm QoS 0 messages, too, because the next message may take another
@@ -206,11 +206,10 @@ impl<T: Copy + Send + 'static> Publisher<T> {
     /// The route of a topic, as far as this node knows it.
     pub(crate) fn route(&mut self, dispatcher: &Dispatcher, topic: &TopicName) -> Arc<Route> {
         let (router, cluster) = (&dispatcher.router, &dispatcher.cluster);
-        self.routes.get(
-            topic,
-            |route| router.is_current(route, cluster),
-            || router.route(topic.as_str(), cluster),
-        )
+        self.routes
+            .get(topic, [&router.changes, cluster.routes().changes()], || {
+                router.route(topic.as_str(), cluster)
+            })
     }
 
     fn append(&self, pending: &PendingRoute<T>) -> proto::Append {

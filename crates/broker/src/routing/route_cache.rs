@@ -1,62 +1,113 @@
-//! Routes that one publisher or lane has looked up, by topic. They are looked up again when
-//! subscriptions have changed.
+//! Routes that one publisher or lane has looked up, by topic. A route is looked up again when a
+//! filter that may match its topic has changed.
 
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use mqtt_topic::TopicName;
+use mqtt_topic::{ChangeStamp, FilterChanges, TopicName};
 
 use crate::routing::router::Route;
 
+/// Routes that are made from this many tables.
 #[derive(Debug)]
-pub(crate) struct RouteCache {
-    /// The topics are copies: a topic that shares its packet's read buffer would keep all of that.
-    routes: HashMap<TopicName, Arc<Route>>,
+pub(crate) struct RouteCache<const TABLES: usize> {
+    /// The route that was added last. Most devices need no other. Topics are copies: one that shares
+    /// its packet's read buffer would keep all of that.
+    last: Option<Box<(TopicName, Cached<TABLES>)>>,
+    others: HashMap<TopicName, Cached<TABLES>>,
     routes_max: usize,
-    /// The route that was used last.
-    last: Option<(TopicName, Arc<Route>)>,
 }
 
-impl RouteCache {
+#[derive(Debug)]
+struct Cached<const TABLES: usize> {
+    route: Arc<Route>,
+    stamps: [ChangeStamp; TABLES],
+}
+
+impl<const TABLES: usize> RouteCache<TABLES> {
     /// A cache that is emptied when it has `routes_max` topics.
     pub(crate) fn new(routes_max: usize) -> Self {
         Self {
-            routes: HashMap::default(),
-            routes_max,
             last: None,
+            others: HashMap::default(),
+            routes_max,
         }
     }
 
     pub(crate) fn get(
         &mut self,
         topic: &TopicName,
-        is_current: impl Fn(&Route) -> bool,
+        tables: [&FilterChanges; TABLES],
         look_up: impl FnOnce() -> Route,
     ) -> Arc<Route> {
-        if let Some((known, route)) = &self.last
-            && known == topic
-            && is_current(route)
-        {
-            return Arc::clone(route);
+        let fresh = || {
+            // Stamps come first, so that a change during the look-up outdates its result.
+            let stamps = tables.map(|table| table.stamp(topic.as_str()));
+            let route = Arc::new(look_up());
+            Cached { route, stamps }
+        };
+        let cached = match &mut self.last {
+            Some(last) if last.0 == *topic => Some(&mut last.1),
+            _ => self.others.get_mut(topic),
+        };
+        if let Some(cached) = cached {
+            let mut stamps = tables.iter().zip(&mut cached.stamps);
+            if !stamps.all(|(table, stamp)| table.renew(stamp, topic.as_str())) {
+                *cached = fresh();
+            }
+            return Arc::clone(&cached.route);
         }
-        if let Some((known, route)) = self.routes.get_key_value(topic)
-            && is_current(route)
-        {
-            self.last = Some((known.clone(), Arc::clone(route)));
-            return Arc::clone(route);
-        }
-        let route = Arc::new(look_up());
-        if self.routes.len() >= self.routes_max {
-            self.routes.clear();
-        }
-        let topic = topic.compact();
-        self.routes.insert(topic.clone(), Arc::clone(&route));
-        self.last = Some((topic, Arc::clone(&route)));
+        let cached = fresh();
+        let route = Arc::clone(&cached.route);
+        self.insert(topic.compact(), cached);
         route
+    }
+
+    fn insert(&mut self, topic: TopicName, cached: Cached<TABLES>) {
+        let Some(last) = &mut self.last else {
+            self.last = Some(Box::new((topic, cached)));
+            return;
+        };
+        if self.others.len() + 1 >= self.routes_max {
+            self.others.clear();
+        }
+        let (topic, cached) = std::mem::replace(&mut **last, (topic, cached));
+        self.others.insert(topic, cached);
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.routes.len()
+        self.others.len() + usize::from(self.last.is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_routes_of_changed_filters_are_looked_up_again() {
+        let (mut cache, tables) = (RouteCache::new(8), [(); 2].map(|()| FilterChanges::default()));
+        let mut looked_up = || {
+            let mut topics = Vec::new();
+            for topic in ["a/1", "a/2", "b/1"] {
+                cache.get(
+                    &TopicName::parse(topic.into()).unwrap(),
+                    tables.each_ref(),
+                    || {
+                        topics.push(topic);
+                        Route::default()
+                    },
+                );
+            }
+            topics
+        };
+        assert_eq!(looked_up(), ["a/1", "a/2", "b/1"]);
+        tables[0].note("c/#");
+        assert_eq!(looked_up(), [""; 0]);
+        tables[0].note("a/2");
+        tables[1].note("b/+");
+        assert_eq!(looked_up(), ["a/2", "b/1"]);
+        assert_eq!(looked_up(), [""; 0]);
     }
 }

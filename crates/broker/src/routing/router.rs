@@ -1,14 +1,13 @@
 //! The router: which connections of this node, other nodes and shards get messages of a topic.
-//! Publishers cache the answers, which are valid until the generation changes.
+//! Publishers cache the answers, which are valid until a related filter changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use cluster::proto::Stream;
 use cluster::{Cluster, Destinations, NodeId, NodeRoute, ShardId};
 use foldhash::{HashMap, HashMapExt};
-use mqtt_topic::{FilterTree, TopicFilter, TopicName};
+use mqtt_topic::{FilterChanges, FilterTree, TopicFilter, TopicName};
 use parking_lot::RwLock;
 
 use crate::routing::backlog::GroupRoute;
@@ -33,7 +32,6 @@ pub(crate) struct Subscriber {
 /// Destinations of a topic.
 #[derive(Default, Debug)]
 pub(crate) struct Route {
-    generation: (u64, u64),
     pub(crate) subscribers: Vec<Subscriber>,
     /// There is a subscriber without a queue in a shard.
     pub(crate) is_live: bool,
@@ -79,7 +77,7 @@ struct Entry {
 #[derive(Debug)]
 pub(crate) struct Router {
     table: RwLock<FilterTree<Entry>>,
-    generation: AtomicU64,
+    pub(crate) changes: FilterChanges,
     /// Shared subscriptions with members, by name. Changed while `table` is locked.
     groups: RwLock<BTreeMap<Arc<str>, Arc<ShareGroup>>>,
 }
@@ -88,32 +86,17 @@ impl Router {
     pub(crate) fn new() -> Self {
         Self {
             table: RwLock::new(FilterTree::new()),
-            generation: AtomicU64::new(1),
+            changes: FilterChanges::default(),
             groups: RwLock::default(),
         }
     }
 
-    fn generation(&self, cluster: &Cluster) -> (u64, u64) {
-        (
-            self.generation.load(Ordering::Acquire),
-            cluster.routes().generation(),
-        )
-    }
-
-    /// Whether a route is still valid.
-    pub(crate) fn is_current(&self, route: &Route, cluster: &Cluster) -> bool {
-        route.generation == self.generation(cluster)
-    }
-
     /// Finds the destinations of a topic, as far as this node knows them.
     pub(crate) fn route(&self, topic: &str, cluster: &Cluster) -> Route {
-        let generation = self.generation(cluster);
-        let route = self.route_to(topic, cluster.routes().destinations(topic), cluster);
-        Route { generation, ..route }
+        self.route_to(topic, cluster.routes().destinations(topic), cluster)
     }
 
     /// Adds this node's subscribers, the groups and the streams to other destinations of a topic.
-    /// The result is never current, so it cannot be cached.
     pub(crate) fn route_to(&self, topic: &str, others: Destinations, cluster: &Cluster) -> Route {
         let mut route = Route {
             is_partial: !others.is_complete(),
@@ -151,10 +134,7 @@ impl Router {
 
     /// Finds only the connections of this node that subscribe to a topic.
     pub(crate) fn route_here(&self, topic: &str) -> Route {
-        let mut route = Route {
-            generation: (self.generation.load(Ordering::Acquire), 0),
-            ..Route::default()
-        };
+        let mut route = Route::default();
         self.table.read().for_each_match(topic, |entry| {
             route.subscribers.extend_from_slice(&entry.subscribers);
         });
@@ -163,14 +143,9 @@ impl Router {
         route
     }
 
-    /// Whether a result of `route_here` is still valid.
-    pub(crate) fn is_current_here(&self, route: &Route) -> bool {
-        route.generation.0 == self.generation.load(Ordering::Acquire)
-    }
-
     /// Invalidates all routes, because rules have changed.
     pub(crate) fn renew_routes(&self) {
-        self.generation.fetch_add(1, Ordering::Release);
+        self.changes.note_all();
     }
 
     /// Adds or replaces a connection's subscription. True: it is new.
@@ -182,7 +157,7 @@ impl Router {
             Ok(found) => subscribers[found] = subscriber,
             Err(place) => subscribers.insert(place, subscriber),
         }
-        self.generation.fetch_add(1, Ordering::Release);
+        self.changes.note(filter.as_str());
         position.is_err()
     }
 
@@ -202,7 +177,7 @@ impl Router {
         if entry.subscribers.is_empty() && entry.groups.is_empty() {
             table.remove(filter);
         }
-        self.generation.fetch_add(1, Ordering::Release);
+        self.changes.note(filter.as_str());
         true
     }
 
@@ -249,7 +224,7 @@ impl Router {
                     .write()
                     .insert(Arc::clone(&group.name), Arc::clone(&group));
                 groups.push(group);
-                self.generation.fetch_add(1, Ordering::Release);
+                self.changes.note(filter.as_str());
                 groups.last().expect("one was pushed above")
             }
         };
@@ -274,7 +249,7 @@ impl Router {
         if entry.subscribers.is_empty() && entry.groups.is_empty() {
             table.remove(filter);
         }
-        self.generation.fetch_add(1, Ordering::Release);
+        self.changes.note(filter.as_str());
     }
 
     /// Finds the group of a shared subscription.

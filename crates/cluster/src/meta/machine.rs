@@ -14,6 +14,7 @@ use cluster_proto::raft as proto;
 use cluster_proto::{Incarnation, LogIndex, MetaCommand, NodeId, ShardId, ShareMember, meta_command};
 use cluster_state::{ApplyContext, Changes, MetaEffect, MetaState};
 use foldhash::HashMap;
+use mqtt_topic::FilterChanges;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use storage::{GroupId, Segments, SharedKv, StateStore, StorageError};
@@ -40,7 +41,7 @@ pub(crate) struct Meta {
     kv: SharedKv,
     observer: Arc<dyn Observer>,
     /// Counts changes that may affect `destinations`. Shared with the shards.
-    routes_generation: Arc<AtomicU64>,
+    route_changes: Arc<FilterChanges>,
     /// Index of the last applied entry.
     applied: watch::Sender<u64>,
     /// Notified when the members or the placement change.
@@ -104,7 +105,7 @@ impl Meta {
         group: GroupId,
         node: NodeId,
         observer: Arc<dyn Observer>,
-        routes_generation: Arc<AtomicU64>,
+        route_changes: Arc<FilterChanges>,
     ) -> Result<Self, StorageError> {
         let store = StateStore::open(kv.clone(), group)?;
         let checkpointed = read_applied(&store)?;
@@ -120,7 +121,7 @@ impl Meta {
             store: Mutex::new(store),
             kv,
             observer,
-            routes_generation,
+            route_changes,
             applied: watch::Sender::new(applied),
             changed: Notify::new(),
             access_generation: AtomicU64::new(0),
@@ -227,7 +228,7 @@ impl Meta {
         for effect in effects {
             match effect {
                 MetaEffect::RoutesChanged { .. } => {
-                    self.routes_generation.fetch_add(1, Ordering::AcqRel);
+                    self.route_changes.note_all();
                 }
                 MetaEffect::StreamsChanged => self.notify_streams_changed(),
                 MetaEffect::AccessChanged => self.notify_access_changed(),
@@ -249,7 +250,7 @@ impl Meta {
     }
 
     fn notify_streams_changed(&self) {
-        self.routes_generation.fetch_add(1, Ordering::AcqRel);
+        self.route_changes.note_all();
         self.streams_generation.fetch_add(1, Ordering::AcqRel);
         self.streams_changed.notify_waiters();
     }
@@ -335,7 +336,7 @@ impl Machine for Meta {
         entry.note(&mut memory.applied);
         if may_move_holders {
             memory.note_held(self.node);
-            self.routes_generation.fetch_add(1, Ordering::AcqRel);
+            self.route_changes.note_all();
         }
         let has_gone = memory.state.has_gone();
         drop(memory);

@@ -204,7 +204,7 @@ async fn assemble(
         born: incarnation,
         bodies: Arc::new(Bodies::new(config.queue_memory_bytes, config.memory.clone())),
         observer: observer.clone(),
-        routes_generation: Arc::default(),
+        route_changes: Arc::default(),
         kv: files.kv,
         segments: files.segments,
         far: late.clone(),
@@ -258,7 +258,7 @@ fn open_meta(context: &ShardContext, protocol: u32) -> Result<Arc<Meta>, StartEr
         META_GROUP,
         context.node_id,
         context.observer.clone(),
-        context.routes_generation.clone(),
+        context.route_changes.clone(),
     );
     let machine = Arc::new(machine.map_err(storage_failed)?);
     protocol::check(machine.read(MetaState::protocol), protocol)?;

@@ -87,7 +87,7 @@ impl Routes {
                     if table.tenure != tenure {
                         let fills = tenure.is_some() && !self.local.config.faults.holds_without_filling();
                         let unread = if fills { sources(state) } else { BTreeSet::new() };
-                        self.invalidate_cached();
+                        self.changes().note_all();
                         return Some(std::mem::replace(&mut *table, Table::new(tenure, unread)));
                     }
                     table.unread.retain(|source| match source {
@@ -120,7 +120,7 @@ impl Routes {
                 for shard in held_by {
                     self.tables[shard as usize].write().unread.remove(&source);
                 }
-                self.invalidate_cached();
+                self.changes().note_all();
             }
         };
         stream::iter(wanted).for_each_concurrent(READS_MAX, read).await;

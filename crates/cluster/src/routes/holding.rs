@@ -1,7 +1,6 @@
 //! This node as a holder of keyed routes: its answers from its tables.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use cluster_proto::keyed_routes_request::Request;
 use cluster_proto::{
@@ -50,16 +49,8 @@ impl Routes {
         for change in &batch.changes {
             let table = &self.tables[usize::from(self.shard_of_filter(&change.filter))];
             table.write().change(change, batch);
+            self.changes().note(&change.filter);
         }
-        self.invalidate_cached();
-    }
-
-    /// Makes publishers find the destinations of their topics again.
-    pub(super) fn invalidate_cached(&self) {
-        self.shards
-            .context
-            .routes_generation
-            .fetch_add(1, Ordering::AcqRel);
     }
 
     /// The routes of a keyed filter, as far as this node holds them. Without a lease it may have

@@ -58,7 +58,7 @@ impl Routes {
                 self.clear_tables();
                 if self.announce_shards().await {
                     lease.has_grown();
-                    self.invalidate_cached();
+                    self.changes().note_all();
                 }
             }
             let batch = match self.local.is_alone() || !self.local.identity.has_cluster() {

@@ -30,6 +30,7 @@ use cluster_proto::{
 use cluster_state::{ApplyContext, Effect, EntryKind, ShardState};
 use foldhash::HashMap;
 use memory::SESSION_READ_BYTES;
+use mqtt_topic::FilterChanges;
 use parking_lot::Mutex;
 use prost::Message;
 use storage::{GroupId, GroupLog, SegmentDir, SegmentKey, Segments, SharedKv, StorageError};
@@ -56,7 +57,7 @@ pub(crate) struct ShardContext {
     pub(crate) bodies: Arc<Bodies>,
     pub(crate) observer: Arc<dyn Observer>,
     /// Counts changes of routes to shards.
-    pub(crate) routes_generation: Arc<AtomicU64>,
+    pub(crate) route_changes: Arc<FilterChanges>,
     pub(crate) kv: SharedKv,
     pub(crate) segments: SegmentDir,
     /// Receives notices for sessions that are connected to nodes without a replica.
@@ -219,7 +220,7 @@ impl Shard {
                 self.node.observer.share_member(&filter, &member, true);
             }
         }
-        self.node.routes_generation.fetch_add(1, Ordering::AcqRel);
+        self.node.route_changes.note_all();
     }
 
     pub(crate) fn has_effects(&self) -> bool {
@@ -409,7 +410,7 @@ impl Shard {
     }
 
     fn route_changed(&self, filter: &str, added: bool) {
-        self.node.routes_generation.fetch_add(1, Ordering::AcqRel);
+        self.node.route_changes.note(filter);
         if !added
             && self.leads()
             && !self.node.far.is_alone()

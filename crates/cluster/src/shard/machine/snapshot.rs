@@ -145,7 +145,7 @@ impl Shard {
         *self.checkpointed.lock() = Some(applied);
         drop(disk);
         self.node.bodies.clear(self.id);
-        self.node.routes_generation.fetch_add(1, Ordering::AcqRel);
+        self.node.route_changes.note_all();
         self.wake_all();
         Ok(())
     }
