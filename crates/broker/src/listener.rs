@@ -8,7 +8,7 @@ use access::Certificate;
 use cluster::{Clock, RefusalKind};
 use config::{ClientCertificate, Listener, Protocol, ProxyProtocol};
 use rustls::HandshakeKind;
-use socket2::{Domain, Protocol as SocketProtocol, Socket, Type};
+use socket2::{Domain, Protocol as SocketProtocol, SockRef, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 use tokio_rustls::server::TlsStream;
@@ -56,6 +56,7 @@ pub(crate) fn bind(listener: &Listener, all: &[Listener]) -> Result<Bound, Liste
         error,
     };
     let socket = listen(listener.bind, is_ipv6_only(listener.bind, all)).map_err(wrong)?;
+    configure(&socket, listener);
     let address = socket.local_addr().map_err(wrong)?;
     Ok(Bound {
         listener: listener.clone(),
@@ -132,7 +133,6 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
             place = handshakes.take() => place,
             () = node.stopping.cancelled() => return,
         };
-        configure(&stream, &listener);
         let task = AcceptedSocket {
             node: Arc::clone(&node),
             listener: Arc::clone(&listener),
@@ -174,10 +174,11 @@ async fn pace(node: &Node) {
     }
 }
 
-/// Sets socket options. The keep alive is not known before CONNECT.
-fn configure(stream: &TcpStream, listener: &Listener) {
-    let probing = TcpProbes::new(listener, 0).apply(stream);
-    if let Err(error) = stream.set_nodelay(true).and(probing) {
+/// Sets the socket options that accepted connections inherit. Their keep alive is not known before
+/// CONNECT.
+fn configure(socket: &TcpListener, listener: &Listener) {
+    let probing = TcpProbes::new(listener, 0).apply(socket);
+    if let Err(error) = SockRef::from(socket).set_tcp_nodelay(true).and(probing) {
         debug!(%error, "socket options were refused");
     }
 }
@@ -433,5 +434,25 @@ impl AcceptedSocket {
             // A new task, because this one is large and the connection may be idle for years.
             tokio::spawn(connection::serve(node, accepted));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn accepted_sockets_have_the_options_of_their_listener() {
+        let listener = Listener {
+            bind: "127.0.0.1:0".parse().unwrap(),
+            ..Listener::default()
+        };
+        let bound = bind(&listener, &[]).unwrap();
+        let _client = TcpStream::connect(bound.address).await.unwrap();
+        let (stream, _) = bound.socket.accept().await.unwrap();
+        let options = SockRef::from(&stream);
+        assert!(options.tcp_nodelay().unwrap() && options.keepalive().unwrap());
+        assert_eq!(options.tcp_keepalive_time().unwrap(), Duration::from_secs(60));
+        assert!(options.tcp_user_timeout().unwrap().is_some());
     }
 }

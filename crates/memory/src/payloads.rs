@@ -13,6 +13,8 @@ use crate::pool::{Pool, Reservation};
 
 /// Smaller payloads are not looked up, which would cost more than it saves.
 const SHARED_BYTES_MIN: usize = 32 << 10;
+/// Bytes at each end of a payload that are hashed first.
+const END_BYTES: usize = 256;
 
 /// The large payloads in memory, by the hash of their content.
 #[derive(Debug, Default)]
@@ -47,7 +49,21 @@ impl Payloads {
         if payload.len() < SHARED_BYTES_MIN {
             return pool.count(payload);
         }
-        let hash = self.hasher.hash_one(&payload[..]);
+        // Most payloads differ at their ends. One that is alike only there is hashed as a whole.
+        let ends = (
+            payload.len(),
+            &payload[..END_BYTES],
+            &payload[payload.len() - END_BYTES..],
+        );
+        let mut hash = self.hasher.hash_one(ends);
+        let first = self
+            .known
+            .lock()
+            .get(&hash)
+            .and_then(|list| list.iter().find_map(Weak::upgrade));
+        if first.is_some_and(|first| first.counted.bytes != payload) {
+            hash = self.hasher.hash_one(&payload[..]);
+        }
         // Declared before the lock, because dropping a payload takes the lock.
         let candidates: Vec<Arc<Known>>;
         let mut known = self.known.lock();
@@ -128,6 +144,20 @@ mod tests {
         assert_eq!((pool.used(), &elsewhere), (0, &large(1)));
         drop(elsewhere);
         assert!(table.known.lock().is_empty());
+    }
+
+    #[test]
+    fn payloads_with_the_same_ends_are_told_apart() {
+        let (table, pool) = (Arc::<Payloads>::default(), Pool::new(0));
+        let payload = |middle: u8| {
+            let mut bytes = vec![0; SHARED_BYTES_MIN];
+            bytes[END_BYTES] = middle;
+            Bytes::from(bytes)
+        };
+        let shared = [1, 2, 3, 2, 1].map(|middle| table.share(&pool, payload(middle)));
+        assert_eq!(shared, [1, 2, 3, 2, 1].map(payload));
+        assert_eq!(pool.used(), 3 * SHARED_BYTES_MIN as u64);
+        assert!(table.known.lock().values().all(|list| list.len() == 1));
     }
 
     #[test]

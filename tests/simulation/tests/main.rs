@@ -1,6 +1,7 @@
 //! Guarantees of a cluster under random faults. One module for each guarantee.
 
 mod checkpoints;
+mod clean_starts;
 mod clocks;
 mod common;
 mod determinism;

@@ -3,11 +3,11 @@
 //! switch off its radio between two PINGREQs.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use config::Listener;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
 
 /// Idle time before the first probe, unless the listener has `tcp_keepalive`.
 const PROBE_AFTER: Duration = Duration::from_secs(60);
@@ -72,8 +72,8 @@ impl TcpProbes {
         }
     }
 
-    pub(crate) fn apply(&self, stream: &TcpStream) -> io::Result<()> {
-        let socket = SockRef::from(stream);
+    pub(crate) fn apply(&self, socket: &impl AsFd) -> io::Result<()> {
+        let socket = SockRef::from(socket);
         match self.after {
             None => socket.set_keepalive(false)?,
             Some(after) => socket.set_tcp_keepalive(
@@ -89,7 +89,7 @@ impl TcpProbes {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use config::TimeSpan;

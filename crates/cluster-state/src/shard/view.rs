@@ -250,6 +250,23 @@ impl ShardState {
             .filter(move |(node, _)| last.replace(*node) != Some(*node))
     }
 
+    /// Whether a client has no session that would outlast its connection, and no will.
+    pub fn keeps_nothing_for(&self, client: &str) -> bool {
+        let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
+        session.is_none_or(|session| {
+            session.connected
+                && session.expiry_s == 0
+                && session.will.is_none()
+                && session.subscriptions.is_empty()
+                && session.queue.len() == 0
+        })
+    }
+
+    /// Whether any session has a subscription.
+    pub fn has_filters(&self) -> bool {
+        !self.filters.is_empty()
+    }
+
     /// Whether the shard has a plain subscription above QoS 0 that matches this topic.
     pub fn has_route_for(&self, topic: &str) -> bool {
         let mut found = false;

@@ -72,6 +72,8 @@ flags! {
     own_clocks,
     /// A node founds a group that it has no log of, even if its replica was removed earlier.
     founds_again,
+    /// A single node does not sync a clean CONNECT that replaces a session or a will.
+    syncs_no_clean_start,
     /// A checkpoint is written before the log entries that it refers to are synced.
     early_checkpoints,
     /// An entry that was sent to a leader has no timeout.

@@ -8,7 +8,7 @@ use cluster_proto::{ShardEntry, Tick, shard_command::Command};
 use prost::Message;
 
 use super::shard::ShardDuties;
-use crate::raft::Group;
+use crate::raft::{Group, stamped};
 use crate::sessions::SESSIONS_PER_BATCH;
 use crate::shard::{Shard, Slot, command, propose_here};
 use crate::time::Clock;
@@ -55,7 +55,7 @@ impl ShardDuties<'_> {
                 ..ShardEntry::default()
             };
             let entry = Bytes::from(entry.encode_to_vec());
-            propose_here(group, &entry, until_ms, move |_| drop(piece)).await;
+            propose_here(group, stamped(&entry, until_ms).into(), move |_| drop(piece)).await;
         }
         true
     }

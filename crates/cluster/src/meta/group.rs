@@ -197,7 +197,7 @@ impl MetaGroup {
 
     /// Commits an encoded command if this node leads the meta group.
     pub(crate) async fn write(&self, entry: Bytes) -> Result<(LogIndex, MetaResponse), Failed> {
-        let write = self.group.raft.client_write(Payload(entry));
+        let write = self.group.raft.client_write(Payload::from(entry));
         let refused = |reason: Reason, leader: Option<NodeId>| Failed {
             reason: reason.into(),
             leader: leader.map_or(0, |leader| leader.0),

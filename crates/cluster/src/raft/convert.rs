@@ -98,7 +98,7 @@ pub(crate) fn entry(entry: proto::Entry) -> io::Result<Entry> {
         .map(log_id)
         .ok_or_else(|| io::Error::other("a log entry has no id"))?;
     let payload = match entry.payload {
-        Some(proto::entry::Payload::Normal(bytes)) => EntryPayload::Normal(Payload(bytes)),
+        Some(proto::entry::Payload::Normal(bytes)) => EntryPayload::Normal(bytes.into()),
         Some(proto::entry::Payload::Membership(members)) => EntryPayload::Membership(membership(&members)),
         Some(proto::entry::Payload::Blank(_)) => EntryPayload::Blank,
         // Stop the group at an unknown kind of entry. If it were skipped, replicas would differ.
@@ -115,7 +115,7 @@ pub(crate) fn entry(entry: proto::Entry) -> io::Result<Entry> {
 pub(crate) fn entry_to_proto(entry: Entry) -> proto::Entry {
     let payload = match entry.payload {
         EntryPayload::Blank => proto::entry::Payload::Blank(proto::Blank {}),
-        EntryPayload::Normal(Payload(bytes)) => proto::entry::Payload::Normal(bytes),
+        EntryPayload::Normal(Payload { bytes, .. }) => proto::entry::Payload::Normal(bytes),
         EntryPayload::Membership(members) => proto::entry::Payload::Membership(membership_to_proto(&members)),
     };
     proto::Entry {

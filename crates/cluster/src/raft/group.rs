@@ -593,6 +593,9 @@ impl<M: Machine> Group<M> {
 
     /// Adds a replica without a vote, which starts to catch up.
     pub(crate) async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), String> {
+        let log = LogStore::new(self.log.clone());
+        let synced = log.flushed(|log, flushed| log.end_transient(flushed));
+        finished(synced).await?;
         let adding = self.raft.add_learner(node, BasicNode::new(address), false);
         finished(adding).await
     }

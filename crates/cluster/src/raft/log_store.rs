@@ -7,7 +7,7 @@ use std::ops::{Bound, Range, RangeBounds};
 
 use futures_util::stream::{Stream, TryStreamExt, iter, try_unfold};
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{LogState, OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use storage::{Flushed, GroupLog};
 
 use super::convert;
@@ -141,9 +141,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(convert::entry_to_proto).collect();
-        self.0
-            .append(entries, Box::new(move |result| callback.io_completed(result)));
+        let mut are_transient = true;
+        let convert = |entry: Entry| {
+            are_transient &= matches!(&entry.payload, EntryPayload::Normal(payload) if payload.is_transient);
+            convert::entry_to_proto(entry)
+        };
+        let entries = entries.into_iter().map(convert).collect();
+        let flushed = Box::new(move |result| callback.io_completed(result));
+        match are_transient {
+            true => self.0.append_transient(entries, flushed),
+            false => self.0.append(entries, flushed),
+        }
         Ok(())
     }
 
@@ -181,7 +189,6 @@ mod tests {
 
     use cluster_proto::raft as proto;
     use futures_util::{FutureExt, StreamExt};
-    use openraft::EntryPayload;
     use storage::{LogOptions, RaftLog};
 
     use super::*;
@@ -239,7 +246,7 @@ mod tests {
 
     fn payload_bytes(entry: &Entry) -> usize {
         match &entry.payload {
-            EntryPayload::Normal(payload) => payload.0.len(),
+            EntryPayload::Normal(payload) => payload.bytes.len(),
             _ => 0,
         }
     }

@@ -221,7 +221,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let log_id = convert::log_id_to_proto(&entry.log_id);
             let (membership, payload) = match entry.payload {
                 EntryPayload::Blank => (None, None),
-                EntryPayload::Normal(Payload(bytes)) => (None, Some(bytes)),
+                EntryPayload::Normal(Payload { bytes, .. }) => (None, Some(bytes)),
                 EntryPayload::Membership(members) => (Some(convert::membership_to_proto(&members)), None),
             };
             let responses = self.machine.apply(Applied { log_id, membership }, payload)?;

@@ -64,6 +64,9 @@ pub(crate) struct EntryNumber {
     /// A connection reads the effect of this entry from the local replica right after the answer,
     /// so the replica has to apply the entry first.
     pub(crate) is_read_back: bool,
+    /// This entry and those in flight before it only begin and end connections that ask the shard
+    /// to keep nothing.
+    pub(crate) is_about_connections: bool,
 }
 
 struct Proposal {
@@ -400,6 +403,11 @@ impl Proposer {
             series: queue.series,
             sequence: queue.sequence,
             is_read_back: commands.iter().any(is_read_back),
+            is_about_connections: commands.iter().all(is_about_connection)
+                && queue
+                    .flights
+                    .iter()
+                    .all(|flight| flight.number.is_about_connections),
         };
         let origin = Origin {
             node: self.node.0,
@@ -471,6 +479,15 @@ impl Proposer {
 /// Whether a command ends a connection.
 fn is_end(command: &ShardCommand) -> bool {
     matches!(command.command, Some(Command::Disconnect(_)))
+}
+
+/// Whether a command begins a clean session without a will, or ends a connection.
+fn is_about_connection(command: &ShardCommand) -> bool {
+    match &command.command {
+        Some(Command::Connect(connect)) => connect.session_expiry_s == 0 && connect.will.is_none(),
+        Some(Command::Disconnect(disconnect)) => disconnect.session_expiry_s.unwrap_or(0) == 0,
+        _ => false,
+    }
 }
 
 /// Whether a command's effect is read from this node's replica: a CONNECT, a body that is named

@@ -46,7 +46,20 @@ pub(crate) type VoteOf = openraft::type_config::alias::VoteOf<TypeConfig>;
 
 /// Content of an entry: an encoded command of the group.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Payload(pub(crate) Bytes);
+pub(crate) struct Payload {
+    pub(crate) bytes: Bytes,
+    /// The entry needs no sync. This is not stored or sent.
+    pub(crate) is_transient: bool,
+}
+
+impl From<Bytes> for Payload {
+    fn from(bytes: Bytes) -> Self {
+        Self {
+            bytes,
+            is_transient: false,
+        }
+    }
+}
 
 impl fmt::Debug for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -56,7 +69,7 @@ impl fmt::Debug for Payload {
 
 impl fmt::Display for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
+        write!(f, "{} bytes", self.bytes.len())
     }
 }
 

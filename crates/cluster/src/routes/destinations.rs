@@ -4,7 +4,6 @@
 //! has every route whose SUBACK came before.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use cluster_proto::found_route::Certainty;
 use cluster_proto::{FoundRoute, NodeId, ShardId};
@@ -12,8 +11,6 @@ use cluster_state::meta::Destination;
 
 use super::Routes;
 use crate::base::NodeRoute;
-use crate::raft::Group;
-use crate::shard::Shard;
 
 /// The other nodes and the shards to which a topic's messages go, each once.
 #[derive(Clone, Debug, Default)]
@@ -91,8 +88,7 @@ impl Routes {
             });
         }
         for slot in self.shards.slots.iter().take_while(|_| from_replicas) {
-            let has_route = |group: Arc<Group<Shard>>| group.machine.read(|state| state.has_route_for(topic));
-            if slot.replica().is_some_and(has_route) {
+            if slot.has_route_for(topic) {
                 found.add(Destination::Shard(slot.id.0));
             }
         }

@@ -96,6 +96,8 @@ pub(crate) struct Shard {
     leads: AtomicBool,
     /// Time at which the last tick was proposed.
     ticked_ms: AtomicU64,
+    /// The state has subscriptions. Changed while it is locked.
+    has_filters: AtomicBool,
     /// The number up to which the outbox has delivered its messages.
     outbox_passed: watch::Sender<u64>,
     /// Filters that have lost their last subscription while this node leads. One that was not marked
@@ -148,6 +150,7 @@ impl Shard {
             saved_pinned_bytes: AtomicU64::new(memory.state.pinned_bytes()),
             unspilled_bytes: AtomicU64::new(memory.state.live_bytes_after(disk.spilled.up_to)),
             purgeable: AtomicU64::new(disk.spilled.purgeable()),
+            has_filters: AtomicBool::new(memory.state.has_filters()),
             memory: Mutex::new(memory),
             disk: Mutex::new(disk),
             checkpointed: Mutex::new(checkpointed),
@@ -164,6 +167,33 @@ impl Shard {
             outbox_passed,
             ended_routes: Mutex::default(),
         })
+    }
+
+    /// Whether an entry of CONNECTs and DISCONNECTs needs no sync: the node is alone, and the entry
+    /// replaces nothing that a restart would keep. A restart ends all connections anyway.
+    pub(crate) fn is_transient(&self, entry: &Bytes) -> bool {
+        if !self.node.far.is_alone() {
+            return false;
+        }
+        let replaces_nothing = |command: &ShardCommand, state: &ShardState| match &command.command {
+            _ if self.node.faults.syncs_no_clean_start() => true,
+            Some(shard_command::Command::Connect(connect)) => state.keeps_nothing_for(&connect.client),
+            Some(shard_command::Command::Disconnect(end)) => state.keeps_nothing_for(&end.client),
+            _ => false,
+        };
+        ShardEntry::decode(entry.clone()).is_ok_and(|entry| {
+            self.read(|state| {
+                entry
+                    .commands
+                    .iter()
+                    .all(|command| replaces_nothing(command, state))
+            })
+        })
+    }
+
+    /// Whether the shard has a route for a topic. Shards without filters take no lock.
+    pub(crate) fn has_route_for(&self, topic: &str) -> bool {
+        self.has_filters.load(Ordering::Acquire) && self.read(|state| state.has_route_for(topic))
     }
 
     /// Reads the state. Keep it short: entries cannot be applied meanwhile.
@@ -520,6 +550,8 @@ impl Machine for Shard {
         entry.note(&mut memory.applied);
         // Store the bodies before the lock is released: readers of the queues need them.
         self.keep_bodies(&mut effects, bytes);
+        self.has_filters
+            .store(memory.state.has_filters(), Ordering::Release);
         let outbox_passed = memory.state.outbox_passed();
         drop(memory);
         self.note_outbox(outbox_passed);

@@ -105,6 +105,14 @@ impl Slot {
         self.replica.load_full()
     }
 
+    /// Whether this node's replica has a route for a topic.
+    pub(crate) fn has_route_for(&self, topic: &str) -> bool {
+        let replica = self.replica.load();
+        replica
+            .as_ref()
+            .is_some_and(|group| group.machine.has_route_for(topic))
+    }
+
     pub(crate) fn set_replica(&self, replica: Option<Arc<Group<Shard>>>) {
         self.replica.store(replica);
     }
@@ -214,7 +222,7 @@ pub(crate) async fn run_forwarded(
             continue;
         }
         let slot = slot.clone();
-        propose_here(&group, &entry, clock.now_ms(), move |result| {
+        propose_here(&group, stamped(&entry, clock.now_ms()).into(), move |result| {
             reply.send(match result {
                 Ok(responses) if responses.is_gap => failed(Reason::Unknown, None),
                 Ok(responses) => call_response::Body::Proposed(Proposed {
@@ -232,15 +240,13 @@ pub(crate) async fn run_forwarded(
 /// Proposes an entry to this node's replica. `ended` is called exactly once in any case.
 pub(crate) async fn propose_here(
     group: &Group<Shard>,
-    entry: &Bytes,
-    now_ms: u64,
+    payload: Payload,
     ended: impl FnOnce(Result<Responses, ()>) + Send + 'static,
 ) {
     let ending = Ending(Some(Box::new(ended)));
     let callback = Callback(Box::new(move |result: ClientWriteResult<TypeConfig>| {
         ending.end(result.map(|response| response.data).map_err(drop));
     }));
-    let payload = Payload(stamped(entry, now_ms));
     if let Err(error) = group.raft.client_write_ff(payload, Some(callback)).await {
         // openraft has dropped the callback, which has reported the failure.
         tracing::warn!(%error, group = group.id, "the shard's raft group refuses proposals");
@@ -284,8 +290,11 @@ impl Target for ShardTarget {
             if !self.clock.is_known() || self.reserve.is_waited_for() {
                 return proposer.finished(number, Err(()));
             }
-            let now_ms = self.clock.now_ms();
-            return propose_here(&group, &entry, now_ms, move |result| {
+            let payload = Payload {
+                is_transient: number.is_about_connections && group.machine.is_transient(&entry),
+                bytes: stamped(&entry, self.clock.now_ms()),
+            };
+            return propose_here(&group, payload, move |result| {
                 let applied = result.ok().filter(|responses| !responses.is_gap);
                 proposer.finished(number, applied.map(|responses| responses.shard).ok_or(()));
             })

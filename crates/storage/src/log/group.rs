@@ -79,6 +79,8 @@ struct GroupState {
     generation: u64,
     /// The group was removed from this node, so nothing may be written for it.
     removed: bool,
+    /// Other nodes may copy the entries, so none is transient any more.
+    is_copied: bool,
 }
 
 impl GroupLog {
@@ -173,6 +175,23 @@ impl GroupLog {
 
     /// Appends entries. The first one must directly follow the last entry of the log.
     pub fn append(&self, entries: Vec<Entry>, flushed: Flushed) {
+        self.append_as(entries, false, flushed);
+    }
+
+    /// Like `append`, for entries that nobody misses after a power failure. They are durable only
+    /// with the next sync of any group.
+    pub fn append_transient(&self, entries: Vec<Entry>, flushed: Flushed) {
+        self.append_as(entries, true, flushed);
+    }
+
+    /// Syncs the log, and treats later transient entries like all others. Call it before another
+    /// node copies the log: that node must not have a committed entry that this one can lose.
+    pub fn end_transient(&self, flushed: Flushed) {
+        self.group.memory.lock().is_copied = true;
+        self.sync(flushed);
+    }
+
+    fn append_as(&self, entries: Vec<Entry>, are_transient: bool, flushed: Flushed) {
         let mut memory = self.group.memory.lock();
         let Some(last) = entries.last().and_then(|entry| entry.log_id) else {
             drop(memory);
@@ -192,6 +211,7 @@ impl GroupLog {
             group: self.group.clone(),
             entries,
             generation: memory.generation,
+            are_transient: are_transient && !memory.is_copied,
         };
         self.push(memory, kind, flushed);
     }

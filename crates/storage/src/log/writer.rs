@@ -50,6 +50,8 @@ pub(super) enum Kind {
         group: Arc<Group>,
         entries: Vec<Entry>,
         generation: u64,
+        /// A power failure may take them.
+        are_transient: bool,
     },
     /// Stores a small value of a group, such as its vote.
     Put {
@@ -323,6 +325,7 @@ impl Writer {
                 group,
                 entries,
                 generation,
+                ..
             } = kind
                 && let Some(last) = entries.last()
             {
@@ -350,9 +353,14 @@ impl Writer {
         let (mut sync, mut batch_bytes) = (false, 0);
         for operation in operations {
             match &operation.kind {
-                Kind::Append { group, entries, .. } => {
+                Kind::Append {
+                    group,
+                    entries,
+                    are_transient,
+                    ..
+                } => {
                     self.append(&mut batch, &mut batch_bytes, group.id(), entries)?;
-                    sync |= self.sync || self.forced_sync.load(Ordering::Acquire);
+                    sync |= !are_transient && (self.sync || self.forced_sync.load(Ordering::Acquire));
                 }
                 Kind::Put { group, key, value } => {
                     batch.put(*group, key.to_vec(), value.clone())?;
