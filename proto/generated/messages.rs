@@ -882,6 +882,9 @@ pub struct Origin {
     /// again.
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
+    /// The shard may remember the entries of more than 64 nodes. Since protocol 4.
+    #[prost(bool, tag = "4")]
+    pub allows_many_nodes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardCommand {

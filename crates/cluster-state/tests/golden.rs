@@ -218,6 +218,7 @@ fn with_many_nodes() -> Shard {
             node,
             series: 1 << 60,
             sequence,
+            ..Origin::default()
         })
     };
     let connect = Command::Connect(persistent("away"));

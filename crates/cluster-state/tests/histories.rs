@@ -447,6 +447,7 @@ fn run(steps: &[Step], restarts: bool) -> Shard {
             node: number as u64 % 3,
             series: 1,
             sequence: number as u64 + 1,
+            ..Origin::default()
         };
         let responses = shard.entry(Some(origin), vec![command.clone()]);
         if let (Some(Response::Connected(connected)), Some(client)) = (responses.first(), client) {

@@ -15,6 +15,7 @@ fn origin(node: u64, sequence: u64) -> Origin {
         node,
         series: 70 + node,
         sequence,
+        ..Origin::default()
     }
 }
 
@@ -285,6 +286,25 @@ fn only_the_most_recent_nodes_are_remembered() {
     assert_eq!(known, EntryKind::Repeated);
     let forgotten = shard.state.begin_entry(Some(&origin(100, 1)));
     assert_eq!(forgotten, EntryKind::New, "the node was forgotten");
+}
+
+#[test]
+fn all_nodes_of_a_large_cluster_are_remembered() {
+    let mut shard = Shard::new();
+    let of_many = |node, sequence| Origin {
+        allows_many_nodes: true,
+        ..origin(node, sequence)
+    };
+    for node in 0..200 {
+        shard.entry(Some(of_many(node, 1)), vec![]);
+    }
+    // This node has not learnt of the new protocol yet.
+    shard.entry(Some(origin(200, 1)), vec![]);
+    shard.restart();
+    for node in 0..200 {
+        let kinds = [1, 2].map(|sequence| shard.state.begin_entry(Some(&of_many(node, sequence))));
+        assert_eq!(kinds, [EntryKind::Repeated, EntryKind::New], "node {node}");
+    }
 }
 
 #[test]

@@ -11,8 +11,11 @@ use cluster_proto::{
 use super::connect::connected;
 use super::{ApplyContext, ShardState, answer};
 
-/// Number of nodes to remember, far more than a cluster has.
-const NODES_MAX: usize = 64;
+/// Number of nodes to remember, far more than a cluster has. The next entry of a forgotten node
+/// would be taken for a gap.
+const NODES_MAX: usize = 512;
+/// The same before protocol 4. All replicas must forget the same nodes.
+const FEW_NODES_MAX: usize = 64;
 /// Number of recent entries of a node whose answers are kept. A node never waits for more.
 const ANSWERED_MAX: u64 = 4;
 
@@ -69,6 +72,10 @@ impl Origins {
         if self.is_gap(place, origin) {
             return EntryKind::Gap;
         }
+        let nodes_max = match origin.allows_many_nodes || self.nodes.len() > FEW_NODES_MAX {
+            true => NODES_MAX,
+            false => FEW_NODES_MAX,
+        };
         let known = place.map(|place| self.nodes.remove(place));
         let same_series = known.filter(|applied| applied.series == origin.series);
         let repeated = same_series
@@ -84,7 +91,7 @@ impl Origins {
             applied.answers = applied.answers.split_off(&oldest);
         }
         self.nodes.push(applied);
-        if self.nodes.len() > NODES_MAX {
+        if self.nodes.len() > nodes_max {
             self.nodes.remove(0);
         }
         match repeated {
