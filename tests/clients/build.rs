@@ -7,10 +7,12 @@ fn main() {
         "mbedtls",
         "mosquitto",
         "mosquitto_pub",
+        "mount",
         "mqttjs",
         "namespaces",
         "node-red",
         "paho",
         "paho-1.6",
+        "strace",
     ]);
 }

@@ -45,7 +45,7 @@ const MOSQUITTO: Program = Program {
     packages: &["mosquitto"],
 };
 
-const PROGRAMS: [Program; 8] = [
+const PROGRAMS: [Program; 9] = [
     HAPROXY,
     MOSQUITTO,
     Program {
@@ -72,6 +72,11 @@ const PROGRAMS: [Program; 8] = [
         name: "npm",
         probe: "--version",
         packages: &["npm"],
+    },
+    Program {
+        name: "strace",
+        probe: "--version",
+        packages: &["strace"],
     },
     Program {
         name: "c++",

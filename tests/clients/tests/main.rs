@@ -15,3 +15,4 @@ mod pub_sub_mosquitto;
 mod reach;
 mod rumqttc_v4;
 mod rumqttc_v5;
+mod system_calls;

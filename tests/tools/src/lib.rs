@@ -21,7 +21,7 @@ const NAMESPACES: &str = "namespaces";
 const IPV6: &str = "ipv6";
 
 /// Programs of the system, by their names in the `PATH`.
-const SYSTEM: [&str; 14] = [
+const SYSTEM: [&str; 15] = [
     "chromium",
     "docker-compose",
     "dockerd",
@@ -35,6 +35,7 @@ const SYSTEM: [&str; 14] = [
     "openssl",
     "prometheus",
     "promtool",
+    "strace",
     "systemd-analyze",
 ];
 

@@ -1,6 +1,8 @@
 //! A connection after its CONNACK: one task reads, publishes, delivers and writes until either side
 //! ends it.
 
+#[cfg(test)]
+mod allocation_tests;
 mod attachment;
 mod behind;
 mod borrowing;

@@ -1,0 +1,119 @@
+//! The system calls of a node for one message or one visit, as strace counts them. A feature that
+//! adds one to these paths has to raise a limit here.
+
+use std::collections::BTreeMap;
+use std::process::{Child, Command};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message, wait_for};
+
+const OPERATIONS: usize = 300;
+const LIMIT: Duration = Duration::from_secs(20);
+/// Calls with which threads wait and wake each other. Their number depends on the scheduler.
+const UNCOUNTED: &str = "trace=!futex,epoll_wait,epoll_pwait,sched_yield,write";
+
+/// A running strace. It leaves the node when it is dropped.
+struct Tracer(Child);
+
+impl Drop for Tracer {
+    fn drop(&mut self) {
+        // Both fail only if it has ended already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn is_traced(pid: u32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten();
+    let mut states = threads
+        .flatten()
+        .flat_map(|thread| std::fs::read_to_string(thread.path().join("status")));
+    states.all(|status| !status.contains("TracerPid:\t0\n"))
+}
+
+/// The calls for one operation, by name. Rounding removes those of periodic tasks.
+async fn count(
+    broker: &Broker,
+    mut operation: impl AsyncFnMut() -> Result<()>,
+) -> Result<BTreeMap<String, usize>> {
+    let (pid, summary) = (
+        broker.pid().context("the node runs")?,
+        tempfile::NamedTempFile::new()?,
+    );
+    operation().await?;
+    let mut strace = Command::new("strace");
+    strace.args([
+        "-f",
+        "-qq",
+        "-c",
+        "-U",
+        "name,calls",
+        "-e",
+        UNCOUNTED,
+        "-p",
+        &pid.to_string(),
+        "-o",
+    ]);
+    let mut tracer = Tracer(strace.arg(summary.path()).spawn()?);
+    wait_for(async || is_traced(pid), LIMIT).await?;
+    for _ in 0..OPERATIONS {
+        operation().await?;
+    }
+    Command::new("kill").arg(tracer.0.id().to_string()).status()?;
+    wait_for(async || matches!(tracer.0.try_wait(), Ok(Some(_))), LIMIT).await?;
+    let row = |line: &str| {
+        let (name, calls) = line.trim().split_once(' ')?;
+        let each = (calls.trim().parse::<usize>().ok()? + OPERATIONS / 4) / OPERATIONS;
+        (name != "total" && each > 0).then(|| (name.to_owned(), each))
+    };
+    Ok(std::fs::read_to_string(summary.path())?
+        .lines()
+        .filter_map(row)
+        .collect())
+}
+
+fn check(path: &str, calls: &BTreeMap<String, usize>, limit: usize) -> Result<()> {
+    println!("{path}: {calls:?}");
+    let all: usize = calls.values().sum();
+    ensure!(
+        (1..=limit).contains(&all),
+        "{path} takes {all} calls, not 1 to {limit}: {calls:?}"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+#[cfg_attr(any(missing = "strace", missing = "mount"), ignore = "needs strace and root")]
+async fn the_main_paths_take_few_system_calls() -> Result<()> {
+    let broker = Broker::start(BrokerOptions::alone())?;
+    let address = broker.mqtt_addr();
+    let mut publisher = Client::connect(address, ConnectOptions::v5("publisher")).await?;
+    for (topic, qos, is_persistent, limit) in [
+        ("QoS 0", 0, false, 2),
+        ("QoS 1", 1, false, 4),
+        ("persistent", 1, true, 6),
+    ] {
+        let mut subscriber =
+            Client::connect(address, ConnectOptions::v5(topic).persistent_if(is_persistent)).await?;
+        subscriber.subscribe(topic, qos).await?;
+        let message = async || {
+            publisher.publish(Message::new(topic, "x").qos(qos)).await?;
+            subscriber.receive().await.map(drop)
+        };
+        check(topic, &count(&broker, message).await?, limit)?;
+    }
+    let visit = async || {
+        let mut client = Client::connect(address, ConnectOptions::v5("visitor").keep_alive(60)).await?;
+        client.subscribe("visitor", 1).await?;
+        client.disconnect().await
+    };
+    let calls = count(&broker, visit).await?;
+    ensure!(
+        !calls.contains_key("fdatasync"),
+        "a clean visit is synced: {calls:?}"
+    );
+    check("a visit", &calls, 19)
+}
