@@ -19,8 +19,9 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     leave_sessions(context, &plan).await?;
 
     let mut fleet = Fleet::new(context, &plan, options(context));
-    let queueing = Instant::now();
-    let queued = fill(context, &plan, &mut fleet, "queued").await?;
+    let (queueing, before_queueing) = (Instant::now(), context.sample_broker()?);
+    let mut queued = fill(context, &plan, &mut fleet, "queued").await?;
+    queued.broker = context.broker_use(before_queueing, queued.count)?;
     let drained = drain(context, &plan, &mut fleet, "drained").await?;
     let delivered = drained.count;
     let (broker_after, own_after) = (context.sample_broker()?, process::sample(std::process::id())?);
@@ -54,11 +55,10 @@ pub(crate) async fn fill(
     fleet: &mut Fleet,
     name: &str,
 ) -> anyhow::Result<Phase> {
-    let (began, before) = (Instant::now(), context.sample_broker()?);
+    let began = Instant::now();
     fleet.start_publishers(context, plan, options(context)).await?;
     let is_queued = wait_until(context, || fleet.has_published(context.args.messages)).await;
-    let mut phase = Phase::new(name, fleet.published(), began.elapsed());
-    phase.broker = context.broker_use(before, phase.count)?;
+    let phase = Phase::new(name, fleet.published(), began.elapsed());
     ensure!(
         is_queued,
         "the broker stopped acknowledging after {} messages",

@@ -210,7 +210,7 @@ impl Broker {
         let node = Arc::clone(&self.node);
         tokio::spawn(async move {
             let within = node.live().limits.connect_timeout.get();
-            if let Some(accepted) = connection::accept(&node, stream, origin, within).await {
+            if let Some(accepted) = connection::accept(&node, stream, origin, within, None).await {
                 connection::serve(node, accepted).await;
             }
         });

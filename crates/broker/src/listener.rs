@@ -428,7 +428,7 @@ impl AcceptedSocket {
             ..
         } = self;
         let within = deadline.saturating_duration_since(Instant::now());
-        let accepting = connection::accept_in_slot(&node, stream, origin, within, Some(&mut place));
+        let accepting = connection::accept(&node, stream, origin, within, Some(&mut place));
         if let Some(accepted) = Box::pin(accepting).await {
             place.arrived(TcpProbes::new(&listener, accepted.keep_alive_s()));
             // A new task, because this one is large and the connection may be idle for years.

@@ -54,6 +54,11 @@ impl LocalNode {
         self.lease.is_alone()
     }
 
+    /// The links for a request to a node. `None`: this node answers the request itself.
+    pub(crate) fn peers_for(&self, node: NodeId) -> Option<&transport::Peers> {
+        self.links.peers.as_ref().filter(|_| node != self.id)
+    }
+
     /// Whether the node refuses new data because its disk is nearly full.
     pub(crate) fn is_short_of_disk(&self) -> bool {
         self.is_alone() && self.disk.is_short()

@@ -25,7 +25,7 @@ use cluster_proto::ShardId;
 use cluster_state::shard_of;
 use storage::{GroupId, GroupLog, RaftLog};
 
-use crate::base::{StartError, simulation_env, storage_failed};
+use crate::base::{NodeQueues, StartError, simulation_env, storage_failed};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::{Group, Machine, group_of};
@@ -54,7 +54,7 @@ pub struct Shards {
     pub(crate) remote_queues: RemoteQueues,
     queue_notices: queue_notices::QueueNotices,
     named_bodies: named_bodies::NamedBodies,
-    retained_questions: retained_questions::Questions,
+    retained_questions: NodeQueues<retained_questions::Question>,
 }
 
 impl Shards {
@@ -74,7 +74,7 @@ impl Shards {
             remote_queues: RemoteQueues::default(),
             queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),
-            retained_questions: retained_questions::Questions::default(),
+            retained_questions: NodeQueues::default(),
         }
     }
 

@@ -1,11 +1,11 @@
 //! The brokers in a comparison. Each is a command, with placeholders for its port and its files.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
-use crate::step;
+use crate::tools;
 
 /// A broker, and how to start it.
 #[derive(Clone, Debug, PartialEq)]
@@ -24,7 +24,9 @@ impl Peer {
     /// Reads the value of `--peer`. Installs Mosquitto if it is named and missing.
     pub(super) fn parse(text: &str) -> Result<Self> {
         if text == "mosquitto" {
-            install_mosquitto()?;
+            if mosquitto().is_relative() {
+                tools::mosquitto()?;
+            }
             let help = Command::new(mosquitto()).arg("-h").output()?.stdout;
             let help = String::from_utf8_lossy(&help);
             let name = format!("Mosquitto {}", help.split_whitespace().nth(2).unwrap_or_default());
@@ -62,30 +64,6 @@ fn mosquitto() -> PathBuf {
     } else {
         PathBuf::from("mosquitto")
     }
-}
-
-fn install_mosquitto() -> Result<()> {
-    if Command::new(mosquitto())
-        .arg("-h")
-        .stdout(Stdio::null())
-        .status()
-        .is_ok()
-    {
-        return Ok(());
-    }
-    let advice = "mosquitto is missing; run as root: apt-get update && apt-get install mosquitto";
-    let id = Command::new("id").arg("-u").output()?;
-    ensure!(id.stdout.starts_with(b"0\n"), "{advice}");
-    let apt = |arguments: &[&str]| {
-        step::run(
-            "apt-get",
-            Command::new("apt-get")
-                .args(arguments)
-                .env("DEBIAN_FRONTEND", "noninteractive"),
-        )
-    };
-    apt(&["update", "-qq"]).context(advice)?;
-    apt(&["install", "-y", "-qq", "--no-install-recommends", "mosquitto"]).context(advice)
 }
 
 #[cfg(test)]

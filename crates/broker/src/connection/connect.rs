@@ -81,17 +81,8 @@ pub(super) struct Read {
 }
 
 /// Reads and answers the CONNECT. `None`: it was refused, or did not arrive in time.
+/// `slot` is present if the connection holds one of its listener's slots for handshakes.
 pub(crate) async fn accept<S: Stream>(
-    node: &Arc<Node>,
-    stream: S,
-    origin: Origin,
-    within: Duration,
-) -> Option<Box<Accepted<S>>> {
-    accept_in_slot(node, stream, origin, within, None).await
-}
-
-/// Like `accept`, for a connection that holds one of its listener's slots for handshakes.
-pub(crate) async fn accept_in_slot<S: Stream>(
     node: &Arc<Node>,
     stream: S,
     origin: Origin,
@@ -421,23 +412,19 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             will.publication =
                 entered.map_err(|error| Refusal::Answer(self.why(&error, Rejected::Will), version, error))?;
         }
-        let owner = will.retain.then(|| access.owner(&self.live.limits));
-        if let Some(owner) = &owner {
-            let (room, cluster) = (&self.node.quotas.retained, &self.node.cluster);
-            let is_short = self.node.overload.refuses_persistence();
-            let unknown = room.unknown(cluster, &self.live.limits, &[&will.publication], owner, is_short);
-            room.count(cluster, &unknown).await;
-        }
-        if let Some(owner) = &owner
-            && let Err(limited) = self.node.may_retain(&will.publication, owner)
-        {
-            self.node.metrics.limited(limited);
-            return Err(Refusal::new(
-                Rejected::Will,
-                version,
-                ReasonCode::QuotaExceeded,
-                "no more retained messages can be stored",
-            ));
+        if will.retain {
+            let (node, owner) = (&self.node, access.owner(&self.live.limits));
+            let unknown = node.unknown_retained(&[&will.publication], &owner);
+            node.quotas.retained.count(&node.cluster, &unknown).await;
+            if let Err(limited) = node.may_retain(&will.publication, &owner) {
+                node.metrics.limited(limited);
+                return Err(Refusal::new(
+                    Rejected::Will,
+                    version,
+                    ReasonCode::QuotaExceeded,
+                    "no more retained messages can be stored",
+                ));
+            }
         }
         let is_kept = handshake.session_expiry_interval > 0;
         if is_kept

@@ -61,7 +61,7 @@ use crate::routing::publisher::Publisher;
 use crate::routing::registry::ConnectionInfo;
 
 use attachment::Attachment;
-pub(crate) use connect::{Accepted, accept, accept_in_slot};
+pub(crate) use connect::{Accepted, accept};
 use ending::End;
 use first_page::AnnounceResult;
 use live_order::LiveOrder;

@@ -33,7 +33,7 @@ pub(super) async fn connect(
         .await
         .expect("the node is ready");
     let origin = Origin::new("127.0.0.1:1".parse().unwrap(), "test".into(), Protocol::Tcp, true);
-    let accepted = accept(node, stream, origin, Duration::from_secs(30)).await;
+    let accepted = accept(node, stream, origin, Duration::from_secs(30), None).await;
     let accepted = accepted.expect("the client is let in");
     (Connection::new(Arc::clone(node), accepted), client)
 }

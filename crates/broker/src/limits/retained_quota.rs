@@ -47,8 +47,8 @@ pub(crate) struct RetainedQuota {
 }
 
 impl RetainedQuota {
-    /// What other nodes have to `count` before `admits` and `replaces` can decide on these
-    /// messages. Empty far below the limits, unless `only_replaces`: no message may be added.
+    /// The measures that other nodes have to `count` before `admits` and `replaces` can decide on
+    /// these messages. Empty far below the limits, unless `only_replaces`: no message may be added.
     pub(crate) fn unknown(
         &self,
         cluster: &Cluster,
@@ -82,7 +82,7 @@ impl RetainedQuota {
         unknown
     }
 
-    /// Counts what `unknown` has returned.
+    /// Counts the measures that `unknown` has returned.
     pub(crate) async fn count(&self, cluster: &Cluster, unknown: &[Measure]) {
         if !unknown.is_empty() {
             self.usage.count(cluster, unknown).await;

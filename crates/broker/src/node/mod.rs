@@ -167,7 +167,8 @@ impl Node {
         !is_stored || frees_room || !self.cluster.is_short_of_disk()
     }
 
-    /// What other nodes have to count before `may_retain` can decide on these messages.
+    /// The measures that other nodes have to count before `may_retain` can decide on these
+    /// messages.
     pub(crate) fn unknown_retained(
         &self,
         publications: &[&Publication],

@@ -8,9 +8,8 @@ use tracing::warn;
 
 use crate::base::simulation_env;
 use crate::local::NodeIdentity;
-use crate::time::ClusterClock;
-use crate::time::Ticks;
 use crate::time::record::FILE;
+use crate::time::{ClusterClock, Ticks};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -87,8 +87,8 @@ impl Routes {
                 Some(self.find_here(filter)).filter(|found| found.certainty() == Certainty::Exact)
             });
         }
-        for slot in self.shards.slots.iter().take_while(|_| from_replicas) {
-            if slot.has_route_for(topic) {
+        if from_replicas {
+            for slot in self.shards.slots.iter().filter(|slot| slot.has_route_for(topic)) {
                 found.add(Destination::Shard(slot.id.0));
             }
         }

@@ -1,7 +1,7 @@
 //! Asks the holders of keyed routes for the routes of filters. Any holder can answer, so a shard
 //! without a leader does not matter.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use transport::{Channel, Peers};
 
 use super::{CHANGES_MAX, Routes, keyed_request};
+use crate::base::NodeQueues;
 
 /// Time after which the next holder is asked. It doubles each time that none has answered.
 const PATIENCE_MIN: Duration = Duration::from_millis(250);
@@ -36,30 +37,15 @@ struct Question {
 /// The questions of all publishers. A holder gets one call at a time, with all that has waited.
 #[derive(Default)]
 pub(super) struct Lookups {
-    /// Each entry has a task. A connection waits for its look-up, which bounds the questions.
-    waiting: Mutex<BTreeMap<NodeId, VecDeque<Question>>>,
+    waiting: NodeQueues<Question>,
     /// When holders last failed to answer.
     silent: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl Lookups {
-    /// The questions for the next call. `None`: none are left, and the task ends.
-    fn take(&self, holder: NodeId) -> Option<Vec<Question>> {
-        let mut waiting = self.waiting.lock();
-        let questions = waiting.get_mut(&holder)?;
-        let mut filters = 0;
-        let fits = |question: &&Question| {
-            filters += question.filters.len();
-            filters <= CHANGES_MAX
-        };
-        match questions.iter().take_while(fits).count() {
-            0 => waiting.remove(&holder).and(None),
-            count => Some(questions.drain(..count).collect()),
-        }
-    }
-
     async fn send(self: Arc<Self>, peers: Peers, holder: NodeId) {
-        while let Some(questions) = self.take(holder) {
+        let size = |question: &Question| question.filters.len();
+        while let Some(questions) = self.waiting.take(holder, CHANGES_MAX, size) {
             let filters = questions
                 .iter()
                 .flat_map(|question| question.filters.clone())
@@ -68,9 +54,7 @@ impl Lookups {
             let request = Request::Find(FindRoutes { filters });
             let Some(found) = ask(&peers, holder, request, patience.unwrap_or(PATIENCE_MIN)).await else {
                 self.silent.lock().insert(holder, Instant::now());
-                // The questions that have waited go to other holders, too.
-                self.waiting.lock().remove(&holder);
-                return;
+                return self.waiting.abandon(holder);
             };
             let mut routes = found.routes.into_iter();
             for Question { filters, answer, .. } in questions {
@@ -98,7 +82,7 @@ impl Routes {
         let (mut found, mut patience) = (BTreeMap::new(), PATIENCE_MIN);
         loop {
             self.ask_in_turn(&mut open, patience, &mut found).await;
-            // Without an exact answer, one with too many shards will do.
+            // An answer with too many shards is accepted if no holder has an exact one.
             open.retain(|filter| {
                 !found.contains_key(filter) && !self.holders_in_turn(self.shard_of_filter(filter)).is_empty()
             });
@@ -153,8 +137,8 @@ impl Routes {
         }
     }
 
-    /// The holders of a shard's keyed routes: this node first, and silent ones last. Nodes differ in
-    /// their first choice, which spreads the load.
+    /// The holders of a shard's keyed routes: this node first, and silent ones last. Nodes differ
+    /// in their first choice, which spreads the load.
     fn holders_in_turn(&self, shard: ShardId) -> Vec<NodeId> {
         let holders = self.meta.read(|state| state.holders(shard.0));
         let mut holders: Vec<NodeId> = holders.into_iter().map(NodeId).collect();
@@ -168,13 +152,7 @@ impl Routes {
 
     /// A holder's answer for each filter. Empty if it does not answer.
     async fn ask_holder(&self, holder: NodeId, filters: &[String], patience: Duration) -> Vec<FoundRoute> {
-        let Some(peers) = self
-            .local
-            .links
-            .peers
-            .as_ref()
-            .filter(|_| holder != self.local.id)
-        else {
+        let Some(peers) = self.local.peers_for(holder) else {
             return filters.iter().map(|filter| self.find_here(filter)).collect();
         };
         let (answer, answered) = oneshot::channel();
@@ -183,29 +161,16 @@ impl Routes {
             patience,
             answer,
         };
-        let start = || {
+        if self.lookups.waiting.add(holder, question) {
             tokio::spawn(self.lookups.clone().send(peers.clone(), holder));
-            VecDeque::new()
-        };
-        self.lookups
-            .waiting
-            .lock()
-            .entry(holder)
-            .or_insert_with(start)
-            .push_back(question);
+        }
         answered.await.unwrap_or_default()
     }
 
     /// A page of a shard's keyed routes, from the first holder that has all of them.
     pub(crate) async fn list(&self, list: &ListRoutes) -> Option<FoundRoutes> {
         for holder in self.holders_in_turn(ShardId::decode(list.shard)?) {
-            let page = match self
-                .local
-                .links
-                .peers
-                .as_ref()
-                .filter(|_| holder != self.local.id)
-            {
+            let page = match self.local.peers_for(holder) {
                 Some(peers) => ask(peers, holder, Request::List(list.clone()), PATIENCE_MIN).await,
                 None => self.list_here(list),
             };

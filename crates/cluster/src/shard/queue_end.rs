@@ -62,7 +62,7 @@ impl Shards {
         let flush = FlushProposals {
             shard: slot.id.into(),
         };
-        match self.local.links.peers.as_ref().filter(|_| node != self.local.id) {
+        match self.local.peers_for(node) {
             Some(peers) => {
                 let body = call_request::Body::FlushProposals(flush);
                 drop(peers.call(node, Channel::Waiting, body, STEP_TIMEOUT).await);

@@ -28,6 +28,8 @@ use crate::time::Clock;
 const FILTERS_MAX: usize = u32::BITS as usize;
 /// Maximum length of such a filter.
 const FILTER_BYTES_MAX: usize = 1024;
+/// Maximum number of filters in a request.
+const REQUEST_FILTERS_MAX: usize = 512;
 /// A search that has looked at this many topics ends with "may match".
 const LOOKS_MAX: usize = 64;
 /// Number of searches before other tasks may run.
@@ -38,8 +40,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// it does not delay the node's other shards.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// What covers all retained messages that were acknowledged before a SUBSCRIBE. The default is
-/// empty, because a single node is always up to date.
+/// The read indexes that cover all retained messages acknowledged before a SUBSCRIBE. The default
+/// is empty, because a single node is always up to date.
 #[derive(Clone, Debug, Default)]
 pub struct RetainedBarrier(Option<Arc<Answers>>);
 
@@ -201,7 +203,8 @@ impl Shards {
 
     /// Sends a node's questions until none is left.
     async fn send_questions(self: Arc<Self>, node: NodeId) {
-        while let Some(questions) = self.retained_questions.take(node) {
+        let size = |question: &Question| question.filters.len().max(1);
+        while let Some(questions) = self.retained_questions.take(node, REQUEST_FILTERS_MAX, size) {
             let shards: BTreeSet<u16> = questions.iter().flat_map(|one| &one.shards).copied().collect();
             let request = SurveyRetained {
                 shards: shards.iter().copied().map(u32::from).collect(),

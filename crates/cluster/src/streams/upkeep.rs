@@ -15,8 +15,7 @@ use tokio::time::timeout;
 use super::Streams;
 use super::budget::{Limits, Usage, divide};
 use crate::shard::{Slot, command};
-use crate::time::Clock;
-use crate::time::Ticks;
+use crate::time::{Clock, Ticks};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A full group refuses messages for this long after it was last found full.
