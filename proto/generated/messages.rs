@@ -692,8 +692,8 @@ pub struct Place {
     #[prost(uint64, repeated, tag = "2")]
     pub nodes: ::prost::alloc::vec::Vec<u64>,
 }
-/// A form that many topic filters have. Their routes are keyed: they are not in the meta group. Since
-/// protocol 4.
+/// A form that many topic filters have. Their routes are keyed: they are not in the meta group.
+/// Since protocol 4.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RoutePattern {
     /// A topic filter with `+` in place of each key.
@@ -2163,7 +2163,7 @@ pub struct ReadOwnRoutes {
 pub struct OwnRoutes {
     #[prost(message, optional, tag = "1")]
     pub routes: ::core::option::Option<ChangeRoutes>,
-    /// `behind` for the next page. Absent after the last one.
+    /// The value of `behind` that asks for the next page. Absent on the last page.
     #[prost(string, optional, tag = "2")]
     pub next: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -2190,7 +2190,7 @@ pub struct ListRoutes {
 pub struct FoundRoutes {
     #[prost(message, repeated, tag = "1")]
     pub routes: ::prost::alloc::vec::Vec<FoundRoute>,
-    /// For `ListRoutes`: `behind` for the next page. Absent after the last one.
+    /// The value of `ListRoutes.behind` that asks for the next page. Absent on the last page.
     #[prost(string, optional, tag = "2")]
     pub next: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -3230,7 +3230,7 @@ pub struct ShardSurvey {
     /// Absent: the node does not lead the shard with a quorum.
     #[prost(uint64, optional, tag = "1")]
     pub index: ::core::option::Option<u64>,
-    /// Without an index: the node that may lead the shard. 0: unknown.
+    /// The node that may lead the shard, if `index` is absent. 0: unknown.
     #[prost(uint64, tag = "2")]
     pub leader: u64,
     /// The positions of the filters that may match a message of the shard, in ascending order.

@@ -70,7 +70,7 @@ fn conformance_over(nodes: usize) -> Command {
     command
 }
 
-/// For tests that mostly wait, for example for a keep alive or an expiry, and load no node.
+/// Runs two tests on each core. This suits tests that mostly wait, for example for an expiry.
 fn two_tests_per_core(command: &mut Command) -> &mut Command {
     at_a_time(
         command,

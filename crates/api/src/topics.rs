@@ -62,8 +62,8 @@ pub struct RouteView {
     pub connections_here: u64,
     /// Number of members in the cluster, for a shared subscription.
     pub members: u64,
-    /// The pattern that the filter fits, such as `devices/{key}/command`. Only the nodes of one shard
-    /// hold the routes of such a filter. Without a pattern, every node does.
+    /// The pattern that the filter fits, such as `devices/{key}/command`. Only the nodes of one
+    /// shard hold the routes of such a filter. Without a pattern, every node does.
     #[serde(default)]
     pub pattern: Option<String>,
 }

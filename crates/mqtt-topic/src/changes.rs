@@ -7,7 +7,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// With a thousand changes a second, a counter is hit every eight seconds.
+/// Number of counters. A thousand changes a second hit each one about every eight seconds.
 const COUNTERS: usize = 8192;
 /// The constants of FNV-1a. The hash has no seed, so that simulations can be repeated.
 const HASH_START: u64 = 0xcbf2_9ce4_8422_2325;

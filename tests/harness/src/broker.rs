@@ -36,7 +36,7 @@ pub struct BrokerOptions {
     pub data_dir: Option<PathBuf>,
     /// Environment variables added to the inherited ones.
     pub env: Vec<(String, String)>,
-    /// The test depends on a single process or on several shards, so `FLOTILLA_BROKER_NODES` does not apply.
+    /// Ignores `FLOTILLA_BROKER_NODES`. The test depends on a single process or on several shards.
     pub alone: bool,
 }
 

@@ -25,7 +25,7 @@ fn three(seed: u64) -> Options {
             group: false,
             streams: false,
             mistake: false,
-            // With them, visits pass a sick node even if a safeguard is missing.
+            // Patterns would let visits bypass a sick node even if a safeguard is missing.
             patterns: false,
             ..Features::ALL
         },

@@ -90,7 +90,7 @@ async fn arrive(node: usize, number: u64, failures: &Failures) -> Result<Client>
     let filter = format!("devices/device-{number}/#");
     loop {
         let options = ConnectOptions::v5(format!("device-{number}")).persistent();
-        // With such wills, fewer devices fill the entries of the log.
+        // Large wills let a small fleet fill the entries of the log.
         let will = Message::new("wills", [0; 2048]);
         let mut client = send_connect(node, options.delayed_will(will, 600)).await?;
         let count = match timeout(PATIENCE, client.expect_connack()).await {

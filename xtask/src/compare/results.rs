@@ -47,7 +47,7 @@ impl Figures {
 /// The runs so far. Broker 0 is Flotilla.
 pub(super) struct Results<'a> {
     brokers: &'a [Peer],
-    /// For a case and a broker: the figures of each round. Those of a failed run are empty.
+    /// The figures of each round, by case and broker. Those of a failed run are empty.
     rounds: BTreeMap<(&'static str, usize), Vec<Figures>>,
     failures: BTreeMap<(&'static str, usize), String>,
 }
@@ -187,7 +187,8 @@ mod tests {
         goal: Some(0.5),
     };
 
-    /// The tables for rounds with the CPU time of Flotilla and of the rival, and the rival's losses.
+    /// The tables for rounds with the CPU time of Flotilla and of the rival, and the rival's
+    /// losses.
     fn tables(rounds: &[(f64, f64, u64)]) -> String {
         let brokers = ["Flotilla=a b", "FlashMQ 1=a b"].map(|text| Peer::parse(text).unwrap());
         let mut results = Results::new(&brokers);

@@ -15,7 +15,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 /// Percent of a core for each node, with the default number of shards and with many.
 pub(super) struct IdleCpu {
     pub(super) own: [f64; 2],
-    /// Of the program that was given for comparison.
+    /// The figures of the program that `--beside` names.
     pub(super) beside: Option<[f64; 2]>,
 }
 

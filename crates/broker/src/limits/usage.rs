@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 pub(super) const FRESH: Duration = Duration::from_millis(100);
 /// Age up to which a count from other nodes serves far below the limit.
 const AGE_MAX: Duration = Duration::from_secs(10);
-/// Without a new count, all nodes together may use one in so many parts of the remaining room.
+/// Divisor of the remaining room. All nodes together may use that fraction before the next count.
 const ROOM_PARTS: u64 = 10;
 /// Pause between the starts of two counts. Requests that arrive meanwhile share the next one.
 const PAUSE: Duration = Duration::from_millis(5);

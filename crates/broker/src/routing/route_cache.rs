@@ -11,8 +11,8 @@ use crate::routing::router::Route;
 /// Routes that are made from this many tables.
 #[derive(Debug)]
 pub(crate) struct RouteCache<const TABLES: usize> {
-    /// The route that was added last. Most devices need no other. Topics are copies: one that shares
-    /// its packet's read buffer would keep all of that.
+    /// The route that was added last. Most devices need no other. Topics are copies: one that
+    /// shares its packet's read buffer would keep all of that.
     last: Option<Box<(TopicName, Cached<TABLES>)>>,
     others: HashMap<TopicName, Cached<TABLES>>,
     routes_max: usize,

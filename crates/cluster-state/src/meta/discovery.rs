@@ -39,7 +39,8 @@ impl Patterns {
                 .filter_map(|levels| Pattern::of(&self.widen(levels)));
             patterns.find(|pattern| self.admits(pattern))
         };
-        // Several levels with few texts each can divide a full sample into groups that are too small.
+        // Several levels with few texts each can divide a full sample into groups that are too
+        // small.
         find(TEXTS_MIN).or_else(|| (sample.len() >= SAMPLE_MAX).then(|| find(2))?)
     }
 

@@ -183,8 +183,8 @@ impl MetaState {
         &self.patterns
     }
 
-    /// The live nodes that hold the keyed routes of a shard: those of its placement, and its voters.
-    /// A replica that moves away is a voter until its successor is complete.
+    /// The live nodes that hold the keyed routes of a shard: those of its placement, and its
+    /// voters. A replica that moves away is a voter until its successor is complete.
     pub fn holders(&self, shard: u16) -> BTreeSet<u64> {
         let voters = self.voters(shard).map_or(&[][..], |voters| &voters.nodes);
         let nodes = self.replicas(shard).iter().chain(voters).copied();

@@ -13,8 +13,8 @@ use crate::time::Ticks;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of checks of the disk after which the reserve is checked, too.
 const CHECKS_PER_RESERVE: u64 = 40;
-/// With this much free space, only every `CHECKS_WITH_PLENTY`th check is made. No disk fills it
-/// in that time.
+/// Free space above which only every `CHECKS_WITH_PLENTY`th check is made. No disk writes this much
+/// between two such checks.
 const PLENTY_BYTES: u64 = 8 << 30;
 const CHECKS_WITH_PLENTY: u64 = 4;
 /// Space that a start needs before it can remove anything, for the state store's page table and new

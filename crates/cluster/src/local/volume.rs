@@ -5,12 +5,12 @@
 //! leases, and each node stores those of all others. A node whose own mark is lower than another
 //! node remembers runs on an older copy. It neither votes nor campaigns until it has caught up.
 //!
-//! The marks cost a busy node no sync. Its own follows the number of the log's last write. Those of
-//! the others share a write with entries, and get one of their own only if none comes in time.
-//!
 //! One such node catches up from the others. If all volumes are restored from snapshots of
 //! different moments, only the newest may vote, and no group gets a leader. Otherwise the groups
 //! would continue from different moments, and lose later messages between them.
+//!
+//! The marks cost a busy node no sync. Its own follows the number of the log's last write. Those of
+//! the others share a write with entries, and get one of their own only if none comes in time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -149,7 +149,7 @@ fn check(status: &Status, quorums: &[Quorum], node: NodeId, ready: &ReadyNodes) 
     Ok(())
 }
 
-/// Of the damaged nodes that still serve, the one with the smallest id stops first.
+/// Checks that no other damaged node has to stop first. Ready nodes take turns by ascending id.
 fn check_turn(node: NodeId, ready: &ReadyNodes) -> Result<(), String> {
     match ready.contains_key(&node) && ready.range(..node).any(|(_, other)| other.is_damaged) {
         true => Err("another damaged node is repaired first".to_owned()),

@@ -132,7 +132,7 @@ impl Ops {
             !self.meta.read(is_gone)
         };
         let has_majority = voters.iter().filter(is_up).count() * 2 > voters.len();
-        // Without a replica, this node only has a guess, unless it has sent a request lately.
+        // A node without a replica only guesses the leader, unless it has sent a request lately.
         let reported = replica.is_none().then(|| self.reported_leader(slot.id)).flatten();
         ShardStatus {
             shard: slot.id.0,

@@ -262,7 +262,8 @@ impl<M: Machine> Group<M> {
     }
 
     /// Stops openraft's timer while this replica leads or rests, and starts it otherwise. Returns
-    /// the end of the rest. The caller must call this again by then, and send a leader's heartbeats.
+    /// the end of the rest. The caller must call this again by then, and send a leader's
+    /// heartbeats.
     pub(crate) fn pace_timer(&self) -> Option<Instant> {
         let rests_until = self.heartbeats.as_ref().and_then(|answers| answers.rests_until());
         let is_needed = rests_until.is_none() && !self.leads();

@@ -1,7 +1,7 @@
-//! Keeps this node's routes up to date, in the meta group and at the holders of keyed routes. A node
-//! has a route for each filter that its connected clients subscribe to, so routes change only with
-//! the first and the last subscriber. Subscribing clients wait for a new route; removals are delayed
-//! and batched.
+//! Keeps this node's routes up to date, in the meta group and at the holders of keyed routes. A
+//! node has a route for each filter that its connected clients subscribe to, so routes change only
+//! with the first and the last subscriber. Subscribing clients wait for a new route; removals are
+//! delayed and batched.
 
 #[cfg(test)]
 mod tests;

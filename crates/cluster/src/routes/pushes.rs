@@ -128,7 +128,8 @@ impl Routes {
 }
 
 impl Pushes {
-    /// Takes confirmed changes from a queue, and returns the next ones. `None`: the queue has ended.
+    /// Takes confirmed changes from a queue, and returns the next ones. `None`: the queue has
+    /// ended.
     fn advance(
         &self,
         (node, holder): (NodeId, NodeId),

@@ -1,8 +1,8 @@
 //! Ends the connections of nodes that have restarted, failed or left, in short log entries.
 //!
-//! Their wills share the outbox with QoS 2 messages of connected clients. Retained wills take a
-//! commit for each run that goes to one shard, so they are sorted, and each part waits for the
-//! wills of the previous one.
+//! The wills of these connections share the outbox with QoS 2 messages of connected clients.
+//! Consecutive retained wills for one shard share a commit, so the wills are sorted by shard. Each
+//! entry waits for the wills of the previous one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

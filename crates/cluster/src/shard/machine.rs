@@ -100,8 +100,8 @@ pub(crate) struct Shard {
     has_filters: AtomicBool,
     /// The number up to which the outbox has delivered its messages.
     outbox_passed: watch::Sender<u64>,
-    /// Filters that have lost their last subscription while this node leads. One that was not marked
-    /// as announced yet may have a keyed route, which no comparison would find.
+    /// Filters that have lost their last subscription while this node leads. One that was not
+    /// marked as announced yet may have a keyed route, which no comparison would find.
     ended_routes: Mutex<Vec<String>>,
 }
 

@@ -1,4 +1,4 @@
-//! Runs the simulation in steps, usually of a millisecond, and applies the faults that a test requests.
+//! Runs the simulation in steps, usually of a millisecond, and applies the faults of a test.
 
 use std::future::Future;
 use std::ops::RangeInclusive;

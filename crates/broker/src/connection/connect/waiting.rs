@@ -55,7 +55,8 @@ impl<S: Stream> PendingConnection<'_, S> {
     }
 
     /// Waits for the first thing behind the CONNECT. True: it is the end of the stream or a
-    /// DISCONNECT. Other packets have to be handled, even if the client does not wait for an answer.
+    /// DISCONNECT. Other packets have to be handled, even if the client does not wait for an
+    /// answer.
     async fn gives_up(&mut self) -> bool {
         if let Some(stream) = self.stream.as_mut().filter(|_| self.input.is_empty()) {
             let mut buffer = BytesMut::with_capacity(READ_AHEAD);

@@ -65,7 +65,7 @@ impl Window {
         }
         let fastest = std::mem::replace(&mut self.fastest, Duration::MAX);
         self.commits = 0;
-        // With the smallest window, any delay has another cause.
+        // The smallest window causes no queueing, so its latency becomes the baseline.
         if self.size == self.min || fastest < self.baseline {
             self.baseline = fastest;
         }

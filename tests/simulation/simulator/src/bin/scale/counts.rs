@@ -17,7 +17,7 @@ pub(crate) type Counts = [f64; METRICS.len()];
 #[derive(Serialize)]
 pub(crate) struct Row {
     name: &'static str,
-    /// In the order of [`METRICS`]. The row of the fleet also has the memory.
+    /// One figure for each of [`METRICS`], in order. The row of the fleet also has the memory.
     figures: Vec<Figure>,
 }
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::counts::{Counts, Row, subtract};
 
-/// Devices that connect before anything is counted, so that the cluster knows their topics' pattern.
+/// Devices that connect before anything is counted, so that the cluster finds their pattern.
 const WARM_UP_DEVICES: usize = 200;
 /// Devices of a fleet that connect at the same time.
 const CONCURRENCY: usize = 64;
