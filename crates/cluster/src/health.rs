@@ -106,16 +106,22 @@ impl Health {
         state.heard.map(|_| state.committed_meta)
     }
 
-    /// The report for a renewal. A node that is still catching up is expected to be behind, and
-    /// nobody waits for it.
-    pub(crate) fn report(&self, is_ready: bool) -> HealthReport {
+    /// Whether this node is on its way into service. It is expected to be behind, and nobody waits
+    /// for it.
+    fn is_catching_up(&self) -> bool {
+        !self.local.lease.is_ready() && !self.state.lock().is_out
+    }
+
+    /// The report for a renewal.
+    pub(crate) fn report(&self) -> HealthReport {
+        let is_catching_up = self.is_catching_up();
         let state = self.state.lock();
         let mut report = HealthReport {
             recovering: state.probation.finding(Instant::now()),
             is_out: state.is_out,
             ..state.observed.clone()
         };
-        if !is_ready && !state.is_out && report.symptom() != Symptom::Damage {
+        if is_catching_up && report.symptom() != Symptom::Damage {
             report.set_symptom(Symptom::None);
         }
         report

@@ -48,6 +48,14 @@ impl Lag {
         };
     }
 
+    /// Like [`Self::observe`], for work that is expected to be late. Its delay never becomes lasting.
+    pub(super) fn observe_expected(&mut self, requested: u64, completed: u64, limit: Duration) {
+        let (lateness, was_lasting) = (self.lateness, self.is_lasting);
+        self.observe(requested, completed, limit);
+        self.lateness = self.lateness.min(lateness);
+        self.is_lasting &= was_lasting;
+    }
+
     pub(super) fn was_recently_late(&self) -> bool {
         !self.recent_for.is_zero()
     }
@@ -119,6 +127,18 @@ mod tests {
         assert!(lag.is_lasting());
         lag.observe(1, 1, Duration::from_secs(3));
         assert!(!lag.is_late() && !lag.is_lasting());
+    }
+
+    #[test]
+    fn an_expected_delay_does_not_count_towards_a_later_one() {
+        let mut lag = Lag::default();
+        (0..60).for_each(|_| lag.observe_expected(1, 0, Duration::from_secs(3)));
+        assert!(lag.is_late() && !lag.is_lasting());
+        let lasting = (1..10).find(|_| {
+            lag.observe(1, 0, Duration::from_secs(3));
+            lag.is_lasting()
+        });
+        assert_eq!(lasting, Some(4));
     }
 
     #[test]

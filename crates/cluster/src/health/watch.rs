@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_proto::{Barrier, HealthReport, LogIndex, Member, NodeId, Symptom, call_request, call_response};
+use cluster_proto::{Barrier, HealthReport, Member, NodeId, Symptom, call_request, call_response};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -61,7 +61,8 @@ impl Health {
                 Some(probed) = watch.probes.next() => watch.record_probe(probed),
                 () = ticks.tick() => {
                     let limit = self.meta.agreed().lease;
-                    watch.observe_own(&self.meta, shards, self.committed_meta().unwrap_or_default(), limit);
+                    watch.observe_disk(&self.meta, shards, limit);
+                    watch.observe_replicas(self, shards, limit);
                     if let Some(peers) = &self.local.links.peers {
                         watch.probe(&self.meta, peers, self.local.id, limit);
                         let measured = watch.round_trips().filter(|_| !self.local.config.faults.short_deadlines());
@@ -77,11 +78,14 @@ impl Health {
 }
 
 impl Watch {
-    fn observe_own(&mut self, meta: &MetaGroup, shards: &Shards, committed_meta: LogIndex, limit: Duration) {
+    fn observe_disk(&mut self, meta: &MetaGroup, shards: &Shards, limit: Duration) {
         self.is_damaged = shards.log.damage().is_some();
         let (queued, written) = shards.log.operations();
         self.disk.observe(queued, written, limit);
         meta.is_stalled.store(self.disk.is_late(), Ordering::Relaxed);
+    }
+
+    fn observe_replicas(&mut self, health: &Health, shards: &Shards, limit: Duration) {
         // A replica without a vote is being filled or removed. One whose leader does not answer
         // gets no entries: the link is at fault, and only one of its ends must be taken out.
         let late = self.peers(|link| link.lag.is_late());
@@ -95,11 +99,17 @@ impl Watch {
                 replica.machine.applied_index(),
             )
         });
+        let committed_meta = health.committed_meta().unwrap_or_default();
+        let meta = (META_GROUP, committed_meta, health.meta.applied_index());
+        // A node may wait long until it is added to its groups. That must not make it sick later.
+        let observe = match health.is_catching_up() {
+            true => Lag::observe_expected,
+            false => Lag::observe,
+        };
         let mut before = std::mem::take(&mut self.replicas);
-        for (group, committed, applied) in shards.chain([(META_GROUP, committed_meta, meta.applied_index())])
-        {
+        for (group, committed, applied) in shards.chain([meta]) {
             let mut lag = before.remove(&group).unwrap_or_default();
-            lag.observe(committed.0, applied.0, limit);
+            observe(&mut lag, committed.0, applied.0, limit);
             self.replicas.insert(group, lag);
         }
     }

@@ -86,11 +86,7 @@ impl Membership {
         }
         self.draining.apply_lease(&lease);
         self.compare_volumes(self.local.id, &lease.marks);
-        let length = self
-            .local
-            .peer_config()
-            .map_or(Duration::from_secs(3), |peers| peers.lease);
-        self.local.lease.renew(asked, length);
+        self.extend_lease(asked);
         if self.local.lease.is_ready() && !self.local.volume.is_older_copy() {
             // A node that started alone was ready without catching up.
             if !self.local.is_alone() {
@@ -100,9 +96,45 @@ impl Membership {
             self.meta.declare_settings().await;
             return;
         }
-        if self.cannot_catch_up() || !self.catch_up(LogIndex(lease.meta_index)).await {
+        if self.cannot_catch_up() {
             return;
         }
+        let has_caught_up = tokio::select! {
+            biased;
+            has_caught_up = self.catch_up(LogIndex(lease.meta_index)) => has_caught_up,
+            () = self.keep_lease(asked) => false,
+        };
+        if has_caught_up {
+            self.begin_to_serve();
+        }
+    }
+
+    fn extend_lease(&self, asked: Instant) {
+        let peers = self.local.peer_config();
+        let length = peers.map_or(Duration::from_secs(3), |peers| peers.lease);
+        self.local.lease.renew(asked, length);
+    }
+
+    /// Renews the lease during a catch-up, which can take longer than a lease over slow links.
+    /// Returns when the lease is refused or has expired. Other nodes may then have stopped waiting
+    /// for this one, so the catch-up has to start again.
+    async fn keep_lease(&self, mut asked: Instant) {
+        loop {
+            sleep_until(asked + RENEW_INTERVAL).await;
+            asked = Instant::now();
+            match self.ask_lease().await {
+                _ if !self.local.lease.is_held() => return,
+                Some(lease) if lease.granted => {
+                    self.health.apply_lease(&lease, self.local.lease.is_ready());
+                    self.extend_lease(asked);
+                }
+                Some(_) => return,
+                None => {}
+            }
+        }
+    }
+
+    fn begin_to_serve(&self) {
         self.local.volume.caught_up();
         if !self.local.lease.is_held() || !self.local.lease.set_ready(true) {
             return;
@@ -165,7 +197,7 @@ impl Membership {
             draining: self.local.lifecycle.is_stopping() || self.draining.is_on(),
             unready: !self.local.lease.is_ready(),
             volume_count: self.local.volume.count(),
-            health: Some(self.health.report(self.local.lease.is_ready())),
+            health: Some(self.health.report()),
             ..RenewLease::default()
         };
         self.local.clock.add_own_clocks(&mut request);

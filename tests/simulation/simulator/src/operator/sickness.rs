@@ -1,14 +1,13 @@
 //! Procedures that make a node sick. The other nodes must keep their clients, serve normally within
 //! ten seconds, and name the sick node. That node must return by itself when the cause has ended.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster::{MemberStatus, NodeId};
 use rand::Rng;
 use rand::seq::SliceRandom;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::{Operator, PATIENCE};
 use crate::load::{STEP_TIMEOUT, visit_all};
@@ -188,18 +187,11 @@ impl Operator {
     }
 
     /// Over slow links, electing a leader of the meta group takes longer than a lease. So these nodes
-    /// may drop their clients, but they must return. Catching up can take most of the first new
-    /// lease, so only a node that stays ready for a whole one has returned.
+    /// may drop their clients, but they must return.
     async fn await_new_leases(&self, nodes: &[usize]) -> Result<()> {
         sleep(self.down_after()).await;
-        let (lease, ready_since) = (self.world.options.lease, Cell::new(Instant::now()));
-        let stay_ready = || {
-            if !nodes.iter().all(|node| self.world.is_ready(*node)) {
-                ready_since.set(Instant::now());
-            }
-            ready_since.get().elapsed() >= lease
-        };
-        let returned = wait_until("the leases are renewed", 4 * MARGIN + lease, stay_ready).await;
+        let are_ready = || nodes.iter().all(|node| self.world.is_ready(*node));
+        let returned = wait_until("the leases are renewed", 4 * MARGIN, are_ready).await;
         returned.context("a healthy node does not serve")
     }
 

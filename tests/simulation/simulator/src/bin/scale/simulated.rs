@@ -17,8 +17,6 @@ use crate::recorder::NodeRecorder;
 use crate::workload::{Nodes, Workload};
 
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time in which the leader has judged the health of a new node.
-const FIRST_DIAGNOSIS: Duration = Duration::from_secs(2);
 /// The cost of a step grows with the cube of the number of nodes, so steps are longer than usual.
 const STEP: Duration = Duration::from_millis(4);
 /// Part of the fleet's memory that may stay allocated after a run.
@@ -134,9 +132,6 @@ struct Simulated {
 
 impl Simulated {
     async fn formed(world: &World, recorder: Arc<NodeRecorder>) -> Result<Self> {
-        world.settled(FORMATION_TIMEOUT).await?;
-        // A node that has waited long to join may be taken for sick just after it is ready.
-        tokio::time::sleep(FIRST_DIAGNOSIS).await;
         world.settled(FORMATION_TIMEOUT).await?;
         let mut runtimes = Vec::new();
         for node in world.nodes() {
