@@ -34,7 +34,7 @@ fn systemd_is_notified_of_start_watchdog_and_stop() -> Result<()> {
             ("NOTIFY_SOCKET".to_owned(), path.display().to_string()),
             ("WATCHDOG_USEC".to_owned(), "1000000".to_owned()),
         ],
-        ..BrokerOptions::default()
+        ..BrokerOptions::alone()
     })?;
     heard(&manager, "READY=1")?;
     heard(&manager, "WATCHDOG=1")?;

@@ -66,7 +66,7 @@ async fn queued_messages_have_topic_and_size_and_default_settings_are_hidden() -
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "chromium", ignore = "needs chromium")]
 async fn a_drain_can_be_undone_and_stays_in_the_history_after_a_crash() -> Result<()> {
-    let (browser, mut broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
+    let (browser, mut broker) = (browser().await?, Broker::start(BrokerOptions::alone())?);
     let mut page = open(&browser, broker.admin_addr(), "node").await?;
     page.click("Drain").await?;
     page.expect("No other node is in service").await?;
