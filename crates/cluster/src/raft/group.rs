@@ -48,6 +48,9 @@ const HEARTBEAT_WAIT: Duration = Duration::from_millis(100);
 /// The interval of openraft's own heartbeats, which it sends until `duties::pulse` takes over.
 /// Slightly less than two ticks, so that every second tick sends one.
 const HEARTBEAT_MS: u64 = 240;
+/// A follower gets no heartbeat if it has acknowledged a request that is this recent. Heartbeats of
+/// busy groups cannot share a call, and would all delay the entries at the same moment.
+const RECENT_REQUEST_MS: u64 = 100;
 /// The longest time that openraft's timer needs to start again after a rest.
 const TIMER_START_MS: u64 = 50;
 /// A follower waits for the longest election timeout, which is also the leader's lease, then for
@@ -770,6 +773,7 @@ fn config(id: GroupId, faults: FaultInjection) -> openraft::Config {
     openraft::Config {
         cluster_name: format!("group-{id}"),
         heartbeat_interval: HEARTBEAT_MS,
+        heartbeat_min_interval: Some(RECENT_REQUEST_MS),
         election_timeout_min: ELECTION_MIN_MS,
         election_timeout_max: ELECTION_MAX_MS,
         install_snapshot_timeout: 300_000,

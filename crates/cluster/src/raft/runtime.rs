@@ -1,9 +1,10 @@
 //! openraft's runtime: tokio, with random numbers from `simulation_env`.
 
-use std::future::Future;
+use std::future::{Future, Ready, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::Either;
 use openraft::async_runtime::{AsyncRuntime, Instant};
 use openraft::{OptionalSend, TokioRuntime};
 use openraft_rand::SeedableRng;
@@ -14,6 +15,8 @@ use crate::time::BEAT;
 
 /// Longer than the deadlines of heartbeats and votes on the slowest link.
 const TIMEOUT_MIN: Duration = Duration::from_secs(3);
+/// openraft pauses this long between two completed writes of a log.
+const WRITE_PAUSE: Duration = Duration::from_micros(1);
 
 /// The tokio runtime. In a simulation, random election timeouts come from its seed.
 #[derive(Debug)]
@@ -22,7 +25,7 @@ pub(crate) struct Runtime(TokioRuntime);
 impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
-    type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
+    type Sleep = Either<<TokioRuntime as AsyncRuntime>::Sleep, Ready<()>>;
     type Instant = <TokioRuntime as AsyncRuntime>::Instant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
@@ -42,15 +45,20 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        TokioRuntime::sleep(duration)
+        Either::Left(TokioRuntime::sleep(duration))
     }
 
     /// Delays the ticks of all groups to common times, so that they wake the node once instead of
-    /// once for each group.
+    /// once for each group. Skips the pause between writes: any timer would hold up their commit
+    /// for a millisecond or more.
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
+        let wait = deadline.saturating_duration_since(Self::Instant::now());
         let now = tokio::time::Instant::now();
-        let due = now + deadline.saturating_duration_since(Self::Instant::now());
-        TokioRuntime::sleep(simulation_env::align(due, BEAT / 2).unwrap_or(due) - now)
+        match simulation_env::align(now + wait, BEAT / 2) {
+            Some(_) if wait <= WRITE_PAUSE => Either::Right(ready(())),
+            Some(due) => Self::sleep(due - now),
+            None => Self::sleep(wait),
+        }
     }
 
     /// openraft uses this for its calls. It would drop the answer to a heartbeat after one
@@ -87,5 +95,20 @@ impl AsyncRuntime for Runtime {
         F: Future<Output = T>,
     {
         self.0.block_on(future)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_pause_between_writes_takes_no_timer() {
+        let has_ended = |wait| {
+            let now = <Runtime as AsyncRuntime>::Instant::now();
+            Runtime::sleep_until(now + wait).now_or_never().is_some()
+        };
+        assert!(has_ended(WRITE_PAUSE));
+        assert!(!has_ended(Duration::from_secs(1000)));
     }
 }
