@@ -33,17 +33,29 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
     let only = flags::value(&args, &FLAGS, "--only")?;
     let cases = only.map_or_else(|| Ok(CASES.iter().collect()), chosen)?;
     let flotilla = flotilla(flags::value(&args, &FLAGS, "--flotilla")?)?;
-    if on_cluster {
-        return cluster::run(
-            &flotilla,
-            seconds,
-            rounds,
-            &line("cargo xtask compare --cluster", &args),
-        );
-    }
     let mut brokers = vec![Peer::flotilla(&flotilla)];
     for peer in flags::values(&args, &FLAGS, "--peer")? {
         brokers.push(Peer::parse(peer)?);
+    }
+    let peers: String = brokers[1..]
+        .iter()
+        .map(|peer| format!(" \\\n  {}", peer.flag()))
+        .collect();
+    let introduction = format!(
+        "Measured on {}. {}. {}.\n\n```text\ncargo xtask compare{} --seconds {seconds} --rounds {rounds}{peers}\n```\n",
+        report::today(),
+        report::machine(),
+        report::version(),
+        if on_cluster { " --cluster" } else { "" },
+    );
+    if on_cluster {
+        ensure!(
+            brokers.len() <= 2 && only.is_none(),
+            "--cluster takes no --only, and at most one --peer: another version of Flotilla"
+        );
+        let text = introduction + &cluster::run(&flotilla, brokers.get(1), seconds, rounds)?;
+        println!("\n{text}");
+        return report::write(Path::new("docs/benchmarks.md"), Section::Cluster, &text);
     }
     let mut results = Results::new(&brokers);
     for (round, case) in (1..=rounds).flat_map(|round| cases.iter().map(move |case| (round, case))) {
@@ -52,17 +64,7 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
             println!("round {round}/{rounds}: {} on {}: {result}", case.name, peer.name);
         }
     }
-    let peers: String = brokers[1..]
-        .iter()
-        .map(|peer| format!(" \\\n  {}", peer.flag()))
-        .collect();
-    let text = format!(
-        "Measured on {}. {}. {}.\n\n```text\ncargo xtask compare --seconds {seconds} --rounds {rounds}{peers}\n```\n{}",
-        report::today(),
-        report::machine(),
-        report::version(),
-        results.tables(&cases)
-    );
+    let text = introduction + &results.tables(&cases);
     println!("\n{text}");
     ensure!(
         !results.has_own_failure(),

@@ -1,5 +1,5 @@
 //! `cargo xtask compare --cluster`: measures three nodes on this machine, and compares them with
-//! one node and with their targets.
+//! one node, with another version, and with their targets.
 
 pub(super) mod nodes;
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::bench;
 use super::broker::Running;
 use super::peer::Peer;
-use super::report::{self, Section};
+use super::report::{self, Ratio};
 use nodes::Nodes;
 
 const NODES: usize = 3;
@@ -30,6 +30,8 @@ struct Case {
 enum Limit {
     /// Most CPU time per message for all nodes, as a multiple of one node's in the same run.
     CpuOfOneNode(f64),
+    /// Most CPU time per message, as a multiple of the peer's in the same run.
+    CpuOfPeer(f64),
     /// Least messages or rounds per second.
     PerSecond(f64),
     /// Highest 99th percentile of the latency in milliseconds.
@@ -50,11 +52,16 @@ const KILLED_AFTER: Duration = Duration::from_secs(3);
 /// Clusters with a killed node in each round.
 const KILLED_TIMES: usize = 3;
 
-const CASES: [Case; 8] = [
+const CASES: [Case; 9] = [
     Case {
         title: "QoS 0, ten pairs, publisher and subscriber on different nodes",
         load: "pairs --pairs 10 --qos 0 --window 200",
-        yardsticks: &[("CPU of all nodes ≤ 2 × one node's", Limit::CpuOfOneNode(2.0))],
+        yardsticks: &[("CPU of all nodes ≤ 1.8 × one node's", Limit::CpuOfOneNode(1.8))],
+    },
+    Case {
+        title: "QoS 1, the same",
+        load: "pairs --pairs 10 --qos 1 --window 16",
+        yardsticks: &[("CPU of all nodes ≤ 1.8 × one node's", Limit::CpuOfOneNode(1.8))],
     },
     Case {
         title: "Persistent QoS 1, 64 pairs, window 16, synced by a quorum of three",
@@ -70,7 +77,10 @@ const CASES: [Case; 8] = [
     Case {
         title: "Persistent QoS 1, ten pairs, 500 messages/s",
         load: "pairs --pairs 10 --qos 1 --rate 500 --persistent",
-        yardsticks: &[("p99 ≤ 20 ms", Limit::P99(20.0))],
+        yardsticks: &[
+            ("p99 ≤ 20 ms", Limit::P99(20.0)),
+            ("CPU ≤ 0.5 × that of 8e47c65 as the peer", Limit::CpuOfPeer(0.5)),
+        ],
     },
     Case {
         title: "SUBACK of a new filter, 20/s",
@@ -99,9 +109,8 @@ const CASES: [Case; 8] = [
     },
 ];
 
-/// Measures every case once per round, each on a new cluster, and writes the medians into the
-/// document.
-pub(super) fn run(flotilla: &Path, seconds: u64, rounds: u64, line: &str) -> Result<()> {
+/// Measures every case once per round, each on a new cluster. Returns the tables of the medians.
+pub(super) fn run(flotilla: &Path, peer: Option<&Peer>, seconds: u64, rounds: u64) -> Result<String> {
     let mut measured: Vec<Measured> = CASES.iter().map(|_| Measured::default()).collect();
     let mut forming = Vec::new();
     for round in 1..=rounds {
@@ -109,36 +118,42 @@ pub(super) fn run(flotilla: &Path, seconds: u64, rounds: u64, line: &str) -> Res
             println!("round {round}/{rounds}: {}", case.title);
             if case.load == FAILOVER {
                 for _ in 0..KILLED_TIMES {
-                    let report = while_one_is_killed(flotilla, seconds)?;
-                    measured.add(&report, None, 0.0);
+                    measured.add(&while_one_is_killed(flotilla, seconds)?, 0.0);
                     println!("    {}", measured.row("", false));
                 }
                 continue;
             }
             let nodes = Nodes::start(flotilla, NODES)?;
             forming.push(nodes.formed_in.as_secs_f64());
-            let written = nodes.log_bytes()?;
-            let report = bench(
-                flotilla,
-                seconds,
-                case.load.split_whitespace(),
-                &nodes.addresses(),
-                &nodes.pids(),
-            )?;
-            let written = nodes.log_bytes()? - written;
-            nodes.stop()?;
+            let (report, written) = on_cluster(flotilla, seconds, case.load, nodes)?;
+            measured.add(&report, written);
             let mut limits = case.yardsticks.iter().map(|(_, limit)| limit);
-            let one = match limits.any(|limit| matches!(limit, Limit::CpuOfOneNode(_))) {
-                true => Some(on_one_node(flotilla, seconds, case.load)?),
-                false => None,
-            };
-            measured.add(&report, one.as_ref(), written);
+            if limits.any(|limit| matches!(limit, Limit::CpuOfOneNode(_))) {
+                let one = on_one_node(flotilla, seconds, case.load)?;
+                measured.beside_one.push((cpu_of(&report), cpu_of(&one)));
+            }
+            if let Some(peer) = peer {
+                let nodes = Nodes::start(Path::new(&peer.command[0]), NODES)?;
+                let (other, _) = on_cluster(flotilla, seconds, case.load, nodes)?;
+                measured.beside_peer.push((cpu_of(&report), cpu_of(&other)));
+            }
             println!("    {}", measured.row("", false));
         }
     }
-    let text = generated(&measured, &forming, line);
-    println!("\n{text}");
-    report::write(Path::new("docs/benchmarks.md"), Section::Cluster, &text)
+    Ok(generated(&measured, &forming))
+}
+
+/// Runs a load, and stops the nodes. Returns the report, and the bytes that their logs have grown.
+fn on_cluster(flotilla: &Path, seconds: u64, load: &str, nodes: Nodes) -> Result<(Value, f64)> {
+    let (before, load) = (nodes.log_bytes()?, load.split_whitespace());
+    let report = bench(flotilla, seconds, load, &nodes.addresses(), &nodes.pids())?;
+    let written = nodes.log_bytes()? - before;
+    nodes.stop()?;
+    Ok((report, written))
+}
+
+fn cpu_of(report: &Value) -> Option<f64> {
+    report.pointer("/broker/cpu_us_per_message")?.as_f64()
 }
 
 /// Kills the first node while the subscriber is connected to it.
@@ -173,7 +188,10 @@ fn on_one_node(flotilla: &Path, seconds: u64, load: &str) -> Result<Value> {
 #[derive(Default)]
 struct Measured {
     cpu: Vec<f64>,
-    cpu_of_one: Vec<f64>,
+    /// The CPU time of each round, with that of one node.
+    beside_one: Vec<(Option<f64>, Option<f64>)>,
+    /// The same with that of the peer's three nodes.
+    beside_peer: Vec<(Option<f64>, Option<f64>)>,
     core: Vec<f64>,
     per_second: Vec<f64>,
     p50: Vec<f64>,
@@ -186,11 +204,9 @@ struct Measured {
 }
 
 impl Measured {
-    fn add(&mut self, report: &Value, one: Option<&Value>, written: f64) {
+    fn add(&mut self, report: &Value, written: f64) {
         let number = |report: &Value, pointer: &str| report.pointer(pointer).and_then(Value::as_f64);
-        self.cpu.extend(number(report, "/broker/cpu_us_per_message"));
-        self.cpu_of_one
-            .extend(one.and_then(|one| number(one, "/broker/cpu_us_per_message")));
+        self.cpu.extend(cpu_of(report));
         let (cpu, seconds) = (number(report, "/broker/cpu_seconds"), number(report, "/seconds"));
         self.core
             .extend(cpu.zip(seconds).map(|(cpu, seconds)| cpu / seconds));
@@ -218,12 +234,16 @@ impl Measured {
         );
     }
 
+    fn ratio(&self, limit: &Limit) -> Option<Ratio> {
+        match limit {
+            Limit::CpuOfOneNode(_) => Ratio::of(self.beside_one.iter().copied()),
+            _ => Ratio::of(self.beside_peer.iter().copied()),
+        }
+    }
+
     fn reached(&self, limit: &Limit) -> Option<f64> {
         match limit {
-            Limit::CpuOfOneNode(_) => {
-                let one = report::median(&self.cpu_of_one).filter(|one| *one > 0.0)?;
-                Some(report::median(&self.cpu)? / one)
-            }
+            Limit::CpuOfOneNode(_) | Limit::CpuOfPeer(_) => self.ratio(limit).map(|ratio| ratio.median),
             Limit::PerSecond(_) => report::median(&self.per_second),
             Limit::P99(_) => report::median(&self.p99),
             Limit::LogBytes(_) => report::median(&self.log_bytes),
@@ -238,6 +258,10 @@ impl Measured {
     fn row(&self, title: &str, as_table: bool) -> String {
         let cells = [
             ("µs CPU", report::shown(report::median(&self.cpu), 3)),
+            (
+                "× the peer's",
+                report::with_spread(Ratio::of(self.beside_peer.iter().copied())),
+            ),
             ("per second", report::shown(report::median(&self.per_second), 0)),
             ("p50 ms", report::shown(report::median(&self.p50), 3)),
             ("p99 ms", report::shown(report::median(&self.p99), 3)),
@@ -262,7 +286,10 @@ impl Measured {
 fn verdict(title: &str, (yardstick, limit): &(&str, Limit), measured: &Measured) -> String {
     let reached = measured.reached(limit);
     let (shown, holds) = match *limit {
-        Limit::CpuOfOneNode(most) => (report::times(reached), reached.map(|reached| reached <= most)),
+        Limit::CpuOfOneNode(most) | Limit::CpuOfPeer(most) => (
+            report::with_spread(measured.ratio(limit)),
+            reached.map(|reached| reached <= most),
+        ),
         Limit::PerSecond(least) => (report::shown(reached, 0), reached.map(|reached| reached >= least)),
         Limit::P99(most) => (
             report::with_unit(reached, "ms"),
@@ -290,20 +317,8 @@ fn verdict(title: &str, (yardstick, limit): &(&str, Limit), measured: &Measured)
     format!("| {title} | {yardstick} | {shown} | {holds} |")
 }
 
-fn generated(measured: &[Measured], forming: &[f64], line: &str) -> String {
-    let mut text = String::new();
-    // Writing to a String cannot fail.
-    let _ = writeln!(text, "Measured on {} with `{line}`.\n", report::today());
-    let _ = writeln!(
-        text,
-        "{}, by all nodes. {}. Replication factor 3, default durability (acknowledged once synced by a quorum).\n",
-        report::machine(),
-        report::version()
-    );
-    let _ = writeln!(
-        text,
-        "| load on three nodes | target | reached | |\n|---|---|---|---|"
-    );
+fn generated(measured: &[Measured], forming: &[f64]) -> String {
+    let mut text = "\n| load on three nodes | target | reached | |\n|---|---|---|---|\n".to_owned();
     for (case, measured) in CASES.iter().zip(measured) {
         for yardstick in case.yardsticks {
             let _ = writeln!(text, "{}", verdict(case.title, yardstick, measured));
@@ -323,8 +338,8 @@ fn generated(measured: &[Measured], forming: &[f64], line: &str) -> String {
     );
     let _ = writeln!(
         text,
-        "\n| `flotilla bench` on three nodes | CPU µs per message | messages/s | p50 ms | p99 ms | log bytes per message and replica | lost |\n\
-         |---|---|---|---|---|---|---|"
+        "\n| `flotilla bench` on three nodes | CPU µs per message | ÷ the peer | messages/s | p50 ms | p99 ms | log bytes per message and replica | lost |\n\
+         |---|---|---|---|---|---|---|---|"
     );
     for (case, measured) in CASES.iter().zip(measured) {
         let _ = writeln!(text, "{}", measured.row(&format!("`{}`", case.load), true));
@@ -346,24 +361,27 @@ mod tests {
     #[test]
     fn a_missed_yardstick_is_reported() {
         let mut measured = Measured::default();
-        measured.add(&report(3.0), Some(&report(1.0)), 0.0);
+        measured.add(&report(3.0), 0.0);
+        measured.beside_one.push((Some(3.0), Some(1.0)));
+        measured.beside_peer.push((Some(3.0), Some(7.0)));
         let says = |(case, yardstick): (usize, usize), holds: &str| {
             let case = &CASES[case];
             let text = verdict(case.title, &case.yardsticks[yardstick], &measured);
             assert!(text.ends_with(&format!("| {holds} |")), "{text}");
         };
         says((0, 0), "no");
-        says((1, 0), "yes");
-        says((1, 1), "not measured");
-        says((2, 0), "no");
-        says((6, 0), "no");
-        says((7, 0), "not measured");
+        says((2, 0), "yes");
+        says((2, 1), "not measured");
+        says((3, 0), "no");
+        says((3, 1), "yes");
+        says((7, 0), "no");
+        says((8, 0), "not measured");
     }
 
     #[test]
     fn a_lost_message_misses_the_failover_yardstick() {
         let of = |lost: u64, gap_us: f64| serde_json::json!({"scenario": FAILOVER, "lost": lost, "latency_us": {"max": gap_us}});
-        let case = &CASES[7];
+        let case = &CASES[8];
         for (reports, holds) in [
             (vec![of(0, 2e6), of(0, 4e6)], "yes"),
             (vec![of(0, 2e6), of(0, 6e6)], "no"),
@@ -375,7 +393,7 @@ mod tests {
         ] {
             let mut measured = Measured::default();
             for report in &reports {
-                measured.add(report, None, 0.0);
+                measured.add(report, 0.0);
             }
             let text = verdict(case.title, &case.yardsticks[0], &measured);
             assert!(text.ends_with(&format!("| {holds} |")), "{text}");

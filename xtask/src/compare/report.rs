@@ -84,8 +84,32 @@ pub(super) fn with_unit(value: Option<f64>, unit: &str) -> String {
     value.map_or("-".to_owned(), |value| format!("{value:.1} {unit}"))
 }
 
-pub(super) fn times(ratio: Option<f64>) -> String {
-    ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2} ×"))
+/// Ratios of the same round: their median, the least and the most.
+#[derive(Clone, Copy)]
+pub(super) struct Ratio {
+    pub(super) median: f64,
+    least: f64,
+    most: f64,
+}
+
+impl Ratio {
+    /// Divides the figures of each round. Rounds that lack a figure are left out.
+    pub(super) fn of(rounds: impl Iterator<Item = (Option<f64>, Option<f64>)>) -> Option<Self> {
+        let ratios = rounds.filter_map(|(own, other)| Some(own? / other.filter(|other| *other > 0.0)?));
+        let mut ratios: Vec<f64> = ratios.collect();
+        ratios.sort_by(f64::total_cmp);
+        Some(Self {
+            median: median(&ratios)?,
+            least: *ratios.first()?,
+            most: *ratios.last()?,
+        })
+    }
+}
+
+pub(super) fn with_spread(ratio: Option<Ratio>) -> String {
+    ratio.map_or("-".to_owned(), |Ratio { median, least, most }| {
+        format!("{median:.2} ({least:.2}–{most:.2})")
+    })
 }
 
 pub(crate) fn one_line(text: &str) -> String {

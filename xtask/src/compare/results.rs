@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::cases::{Case, Cost, RIVAL};
 use super::peer::Peer;
-use super::report::{median, one_line, shown};
+use super::report::{Ratio, median, one_line, shown, with_spread};
 
 /// The figures of one run. A load may lack some.
 #[derive(Clone, Copy, Debug, Default)]
@@ -99,21 +99,14 @@ impl<'a> Results<'a> {
         median(&self.values(case, broker, figure).flatten().collect::<Vec<_>>())
     }
 
-    /// Flotilla's figure divided by a peer's in the same round: the median, the least and the most.
-    fn ratio(&self, case: &Case, peer: usize, figure: Figure) -> Option<[f64; 3]> {
-        let rounds = self.values(case, 0, figure).zip(self.values(case, peer, figure));
-        let ratios = rounds.filter_map(|(own, other)| Some(own? / other.filter(|other| *other > 0.0)?));
-        let mut ratios: Vec<f64> = ratios.collect();
-        ratios.sort_by(f64::total_cmp);
-        Some([median(&ratios)?, *ratios.first()?, *ratios.last()?])
+    /// Flotilla's figure divided by a peer's.
+    fn ratio(&self, case: &Case, peer: usize, figure: Figure) -> Option<Ratio> {
+        Ratio::of(self.values(case, 0, figure).zip(self.values(case, peer, figure)))
     }
 
     /// Flotilla's figure, and its ratio to that of each peer.
     fn cells(&self, case: &Case, figure: Figure, digits: usize) -> String {
-        let ratio = |peer| match self.ratio(case, peer, figure) {
-            Some([median, least, most]) => format!(" {median:.2} ({least:.2}–{most:.2}) |"),
-            None => " - |".to_owned(),
-        };
+        let ratio = |peer| format!(" {} |", with_spread(self.ratio(case, peer, figure)));
         let ratios: String = (1..self.brokers.len()).map(ratio).collect();
         format!("| {} |{ratios}", shown(self.median(case, 0, figure), digits))
     }
@@ -137,7 +130,7 @@ impl<'a> Results<'a> {
         let rival = self.brokers.iter().position(|peer| peer.name.starts_with(RIVAL));
         let reached = rival.and_then(|rival| self.ratio(case, rival, |run| run.cpu_us));
         match case.goal.zip(reached) {
-            Some((goal, [median, ..])) if median <= goal => format!("{goal}: met"),
+            Some((goal, ratio)) if ratio.median <= goal => format!("{goal}: met"),
             Some((goal, _)) => format!("{goal}: missed"),
             None => "-".to_owned(),
         }
