@@ -36,14 +36,14 @@ fuzz_target!(|bytes: &[u8]| {
 });
 
 fn converse(session: &mut Session, decoder: &mut Decoder, mut stream: Bytes) {
-    let (mut out, mut actions, mut now_ms) = (WriteQueue::new(), Vec::new(), 0);
+    let (mut out, mut now_ms) = (WriteQueue::new(), 0);
     while let Ok(Some(packet)) = decoder.decode(&mut stream) {
         now_ms += 10;
-        if session.handle(packet, now_ms, &mut out, &mut actions).is_err() {
+        let Ok(action) = session.handle(packet, now_ms, &mut out) else {
             session.refuse(ReasonCode::ProtocolError, None, &mut out);
             return;
-        }
-        for action in actions.drain(..) {
+        };
+        if let Some(action) = action {
             answer(session, action, now_ms, &mut out);
         }
         while session.send_next(now_ms, &mut out).is_some() {}

@@ -229,6 +229,9 @@ async fn startupz(State(shared): State<Shared>, parameters: Parameters) -> impl 
 
 async fn metrics(State(shared): State<Shared>) -> impl IntoResponse {
     let _guard = shared.rendering.lock().await;
+    if let Some(Ok(operator)) = shared.node.get().map(|node| node.operator()) {
+        operator.export_traffic();
+    }
     let mut text = shared.metrics.render();
     if let Some(node) = shared.node.get() {
         stream_metrics::write(&mut text, node);

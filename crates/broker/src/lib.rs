@@ -320,6 +320,8 @@ impl Broker {
     }
 
     async fn shut_down(mut self) {
+        // The metrics can still be read while the node stops.
+        self.node.metrics.traffic.export();
         drain::to_stop(&self.node).await;
         self.node.stopping.cancel();
         self.node.registry.close_all(Close::ShuttingDown);

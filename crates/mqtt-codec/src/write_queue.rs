@@ -13,6 +13,8 @@ pub(crate) const COPIED_SIZE_MAX: usize = 1024;
 /// Largest buffer that is kept when the queue is empty. An idle connection should not hold the
 /// memory of a burst.
 const KEPT_CAPACITY_MAX: usize = 8 * 1024;
+/// Largest initial size of a buffer after a burst.
+const BURST_MAX: usize = 64 * 1024;
 
 /// Encoded packets that wait to be written to a socket. Small ones are copied into one buffer;
 /// large payloads are queued by reference.
@@ -30,6 +32,9 @@ pub struct WriteQueue {
     /// How far `gathered` is covered by the numbers in `pieces`.
     marked: usize,
     len: usize,
+    /// The length of the last buffer that was too large to keep. The next one starts at this size,
+    /// so that a busy connection does not grow it again step by step.
+    burst: u32,
     /// Packets appended since the last [`take_packets`](Self::take_packets).
     packets: PacketCounts,
 }
@@ -96,7 +101,8 @@ impl WriteQueue {
     pub(crate) fn gather(&mut self, len: usize) -> &mut Vec<u8> {
         if self.gathered.capacity() - self.gathered.len() < len {
             self.drop_written();
-            self.gathered.reserve(len);
+            self.gathered
+                .reserve(len.max(std::mem::take(&mut self.burst) as usize));
         }
         self.len += len;
         &mut self.gathered
@@ -131,7 +137,7 @@ impl WriteQueue {
         self.read = 0;
         self.marked = 0;
         if self.gathered.capacity() > KEPT_CAPACITY_MAX {
-            self.gathered = Vec::new();
+            self.burst = std::mem::take(&mut self.gathered).len().min(BURST_MAX) as u32;
         } else {
             self.gathered.clear();
         }

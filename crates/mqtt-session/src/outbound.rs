@@ -117,8 +117,8 @@ pub(crate) struct Outbound {
     durable: bool,
     finished: Vec<(u64, u64)>,
     /// Unacknowledged messages of shared subscriptions. Another member gets them if this client
-    /// leaves. Only for sessions in memory.
-    shared: BTreeMap<u64, Delivery>,
+    /// leaves. Only for sessions in memory. They are boxed, because the map moves its values often.
+    shared: BTreeMap<u64, Box<Delivery>>,
     /// The packet ids of lent messages: those in flight, and those acknowledged but not reported.
     lent: BTreeSet<u16>,
     acknowledged: Vec<PacketId>,
@@ -219,7 +219,7 @@ impl Outbound {
     }
 
     pub(crate) fn remember_shared(&mut self, sequence: u64, delivery: Delivery) {
-        self.shared.insert(sequence, delivery);
+        self.shared.insert(sequence, Box::new(delivery));
     }
 
     /// The delivery in flight with this packet id.
@@ -328,7 +328,7 @@ impl Outbound {
     /// Removes the unacknowledged messages of shared subscriptions, oldest first: those sent and
     /// those queued.
     pub(crate) fn take_shared(&mut self) -> Vec<Delivery> {
-        let sent = std::mem::take(&mut self.shared).into_values();
+        let sent = std::mem::take(&mut self.shared).into_values().map(|sent| *sent);
         let queued = self.queue.drain(..).filter(|delivery| delivery.share.is_some());
         let all = sent.chain(queued).collect();
         self.queue_bytes = 0;

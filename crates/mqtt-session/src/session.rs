@@ -159,37 +159,37 @@ impl Session {
         self.keep_alive.resume(now_ms);
     }
 
-    /// Handles a packet from the client.
+    /// Handles a packet from the client. Returns what the broker has to do about it.
     ///
     /// # Errors
     /// The client has violated the protocol. Call `refuse` and close the connection.
+    #[inline]
     pub fn handle(
         &mut self,
         packet: Packet,
         now_ms: u64,
         out: &mut WriteQueue,
-        actions: &mut Vec<Action>,
-    ) -> Result<(), ProtocolError> {
+    ) -> Result<Option<Action>, ProtocolError> {
         self.keep_alive.data_received(now_ms);
         match packet {
-            Packet::Publish(publish) => self.publish(publish, out, actions)?,
+            Packet::Publish(publish) => return self.publish(publish, out),
             Packet::PubAck(ack) => self.acknowledged(ack.packet_id, DeliveryStage::AwaitsPubAck)?,
-            Packet::PubRec(ack) => self.pubrec(&ack, out, actions)?,
-            Packet::PubRel(ack) => self.pubrel(ack.packet_id, out, actions)?,
+            Packet::PubRec(ack) => return self.pubrec(&ack, out),
+            Packet::PubRel(ack) => return self.pubrel(ack.packet_id, out),
             Packet::PubComp(ack) => self.acknowledged(ack.packet_id, DeliveryStage::AwaitsPubComp)?,
             Packet::Subscribe(packet) => {
                 self.check_answer(packet.packet_id, packet.filters.len())?;
                 let request = subscribe::check(packet, &self.limits, self.is_bridge)?;
-                actions.push(Action::Subscribe(request));
+                return Ok(Some(Action::Subscribe(request)));
             }
             Packet::Unsubscribe(packet) => {
                 self.check_answer(packet.packet_id, packet.filters.len())?;
                 subscribe::check_filters(&packet)?;
-                actions.push(Action::Unsubscribe(packet));
+                return Ok(Some(Action::Unsubscribe(packet)));
             }
             Packet::PingReq => self.send(&Packet::PingResp, out),
-            Packet::Disconnect(packet) => actions.push(Action::Disconnect(packet)),
-            Packet::Auth(packet) => actions.push(Action::Authenticate(packet)),
+            Packet::Disconnect(packet) => return Ok(Some(Action::Disconnect(packet))),
+            Packet::Auth(packet) => return Ok(Some(Action::Authenticate(packet))),
             // [MQTT-3.1.0-2]
             Packet::Connect(_) => return Err(ProtocolError::violation("second CONNECT")),
             Packet::ConnAck(_) | Packet::SubAck(_) | Packet::UnsubAck(_) | Packet::PingResp => {
@@ -198,15 +198,15 @@ impl Session {
                 ));
             }
         }
-        Ok(())
+        Ok(None)
     }
 
+    #[inline]
     fn publish(
         &mut self,
         mut publish: mqtt_codec::Publish,
         out: &mut WriteQueue,
-        actions: &mut Vec<Action>,
-    ) -> Result<(), ProtocolError> {
+    ) -> Result<Option<Action>, ProtocolError> {
         if self.version == ProtocolVersion::V5 {
             self.inbound_aliases.resolve(&mut publish)?;
         }
@@ -215,14 +215,14 @@ impl Session {
         if let Some(packet_id) = packet_id {
             match self.inbound.publish(packet_id, qos, publish.publication.size())? {
                 PublishStatus::Fresh => {}
-                PublishStatus::InProgress => return Ok(()),
+                PublishStatus::InProgress => return Ok(None),
                 // Before MQTT 5.0 there is no reason code for this. [MQTT-2.2.1-3]
                 PublishStatus::InUse if self.version == ProtocolVersion::V5 => {
                     let words = self.reason_strings();
                     let reason = ReasonCode::PacketIdentifierInUse;
                     self.inbound
                         .refuse(packet_id, qos, reason, acknowledgement_writer(words, out));
-                    return Ok(());
+                    return Ok(None);
                 }
                 PublishStatus::InUse => {
                     return Err(ProtocolError::violation("packet identifier is in use"));
@@ -235,7 +235,7 @@ impl Session {
                         ReasonCode::QuotaExceeded,
                         acknowledgement_writer(words, out),
                     );
-                    return Ok(());
+                    return Ok(None);
                 }
                 PublishStatus::Full => {
                     return Err(ProtocolError::new(
@@ -248,7 +248,7 @@ impl Session {
                         &Packet::PubRec(Acknowledgement::new(packet_id, ReasonCode::Success)),
                         out,
                     );
-                    return Ok(());
+                    return Ok(None);
                 }
             }
         }
@@ -259,15 +259,14 @@ impl Session {
                 return Err(ProtocolError::new(reason, "payload is not UTF-8"));
             };
             self.publish_done(packet_id, reason, out);
-            return Ok(());
+            return Ok(None);
         }
-        actions.push(Action::Publish {
+        Ok(Some(Action::Publish {
             publication: publish.publication,
             qos,
             retain,
             packet_id,
-        });
-        Ok(())
+        }))
     }
 
     /// Acknowledges a message that was routed or refused. PUBACK and PUBREC are sent in the order
@@ -289,23 +288,17 @@ impl Session {
         self.inbound.pending()
     }
 
-    fn pubrel(
-        &mut self,
-        packet_id: PacketId,
-        out: &mut WriteQueue,
-        actions: &mut Vec<Action>,
-    ) -> Result<(), ProtocolError> {
+    fn pubrel(&mut self, packet_id: PacketId, out: &mut WriteQueue) -> Result<Option<Action>, ProtocolError> {
         if self.inbound.is_pending(packet_id) {
             return Err(ProtocolError::violation("PUBREL before the PUBREC was sent"));
         }
         if self.inbound.is_unreleased(packet_id) {
-            actions.push(Action::Release(packet_id));
-        } else {
-            let unknown = Acknowledgement::new(packet_id, ReasonCode::PacketIdentifierNotFound);
-            self.reason_strings()
-                .write_acknowledgement(unknown, out, Packet::PubComp);
+            return Ok(Some(Action::Release(packet_id)));
         }
-        Ok(())
+        let unknown = Acknowledgement::new(packet_id, ReasonCode::PacketIdentifierNotFound);
+        self.reason_strings()
+            .write_acknowledgement(unknown, out, Packet::PubComp);
+        Ok(None)
     }
 
     /// Completes a QoS 2 message with PUBCOMP. Its packet id is free again.
@@ -338,8 +331,7 @@ impl Session {
         &mut self,
         ack: &Acknowledgement,
         out: &mut WriteQueue,
-        actions: &mut Vec<Action>,
-    ) -> Result<(), ProtocolError> {
+    ) -> Result<Option<Action>, ProtocolError> {
         match self.outbound.find(ack.packet_id) {
             None if self.outbound.is_lent(ack.packet_id) => return Err(wrong_acknowledgement()),
             Some((_, DeliveryStage::AwaitsPubAck)) => return Err(wrong_acknowledgement()),
@@ -350,7 +342,7 @@ impl Session {
             // The send quota is returned with PUBCOMP, not with PUBREC. [MQTT-4.9.0-2]
             Some((sequence, DeliveryStage::AwaitsPubRec)) => {
                 self.outbound.store_pubrec(sequence);
-                actions.push(Action::StorePubRec(sequence));
+                return Ok(Some(Action::StorePubRec(sequence)));
             }
             Some((_, DeliveryStage::AwaitsPubComp)) => {
                 self.pubrel_for(ack.packet_id, ReasonCode::Success, out)
@@ -358,7 +350,7 @@ impl Session {
             Some((_, DeliveryStage::StoringPubRec)) => {}
             _ => self.pubrel_for(ack.packet_id, ReasonCode::PacketIdentifierNotFound, out),
         }
-        Ok(())
+        Ok(None)
     }
 
     fn pubrel_for(&mut self, packet_id: PacketId, reason_code: ReasonCode, out: &mut WriteQueue) {

@@ -61,8 +61,9 @@ impl Server {
     }
 
     fn take(&mut self, packet: Packet) -> Result<(), ProtocolError> {
-        self.session
-            .handle(packet, self.now, &mut self.out, &mut self.actions)
+        let action = self.session.handle(packet, self.now, &mut self.out)?;
+        self.actions.extend(action);
+        Ok(())
     }
 
     fn sent(&mut self) -> Vec<Packet> {

@@ -93,10 +93,17 @@ fn the_main_paths_take_few_allocations() {
         (
             "a shared subscription",
             count("$share/g/t/+", 1, true, |_| 0),
-            1.9,
+            2.9,
         ),
         ("a persistent session", count("t/+", 1, false, |_| 0), 66.0),
     ];
     println!("{paths:?}");
     assert!(paths.iter().all(|(_, count, limit)| count <= limit), "{paths:?}");
+}
+
+/// Above 2,560 bytes, every idle client would take the allocator's next size, 3,072 bytes.
+#[test]
+fn a_connection_fits_its_size_of_allocation() {
+    let size = size_of::<super::Connection<Box<dyn crate::net::Stream + Sync>>>();
+    assert!(size <= 2560, "{size} bytes: box a field that few clients use");
 }

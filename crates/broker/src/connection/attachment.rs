@@ -13,7 +13,6 @@ use foldhash::HashMap;
 use metrics::Gauge;
 use mqtt_codec::ReasonCode;
 use mqtt_topic::SubscriptionFilter;
-use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::FILTERS_PER_BATCH;
@@ -59,7 +58,7 @@ pub(crate) struct Attachment {
     pub(super) session_expiry_interval: u32,
     pub(super) mailbox: Arc<Mailbox>,
     /// Subscriptions of this connection in the router, by the filter as the client wrote it.
-    pub(super) subscriptions: HashMap<ByteString, RoutedSubscription>,
+    pub(super) subscriptions: HashMap<ByteString, Box<RoutedSubscription>>,
     /// `None`: no subscription is shared or reads a stream.
     pub(super) borrowing: Option<Box<Borrowing>>,
     /// The end of the queue when the session was resumed.
@@ -71,7 +70,7 @@ pub(crate) struct Attachment {
     /// The reason for the end of the connection, which its session remembers.
     pub(super) ending: (DisconnectReason, Option<ReasonCode>),
     /// Connection slots of its address, user and tenant.
-    pub(super) slots: SmallVec<[ConnectionSlot; 2]>,
+    pub(super) slots: Box<[ConnectionSlot]>,
     /// The tenant whose quota its subscriptions count towards.
     pub(super) tenant: Option<Arc<Tenant>>,
     /// Sequence number of a durable session's first delivery that was not sent; `None` if the task
@@ -110,7 +109,7 @@ impl Attachment {
             publish_will: true,
             new_expiry: None,
             ending: (DisconnectReason::Unknown, None),
-            slots: SmallVec::new(),
+            slots: Box::default(),
             tenant: None,
             sent_before: None,
             committed: None,

@@ -4,7 +4,6 @@ mod claim;
 mod waiting;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -16,7 +15,6 @@ use mqtt_codec::{
 };
 use mqtt_session::{Handshake, ProtocolError, Session};
 use mqtt_topic::TopicName;
-use smallvec::SmallVec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 use tracing::{debug, info};
@@ -168,7 +166,7 @@ struct CheckedConnect {
     /// Generation of users and access rules when the login began. If they are reloaded later, the
     /// new connection has to be checked against them.
     generation: u64,
-    slots: SmallVec<[ConnectionSlot; 2]>,
+    slots: Box<[ConnectionSlot]>,
     method: Option<ByteString>,
     authentication_data: Option<Bytes>,
 }
@@ -449,7 +447,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         access: &ClientAccess,
         client: &str,
         version: ProtocolVersion,
-    ) -> Result<SmallVec<[ConnectionSlot; 2]>, Refusal> {
+    ) -> Result<Box<[ConnectionSlot]>, Refusal> {
         let limits = &self.live.limits;
         let tenant = access.tenant.as_ref();
         let name: Option<Arc<str>> = tenant.map(|tenant| Arc::from(tenant.name()));
@@ -484,7 +482,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             ),
         ];
         let takes_over = self.node.registry.get(client).is_some();
-        let mut taken = SmallVec::new();
+        let mut taken = Vec::with_capacity(1);
         for (scope, max, why, detail) in wanted {
             let Some(scope) = scope.filter(|_| max > 0) else {
                 continue;
@@ -497,7 +495,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             let refused = || Refusal::new(why, version, ReasonCode::QuotaExceeded, detail);
             taken.push(slot.ok_or_else(refused)?);
         }
-        Ok(taken)
+        Ok(taken.into())
     }
 
     /// Enhanced authentication: exchanges AUTH packets until the client is accepted or refused.
@@ -624,8 +622,8 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         if encode(packet, version, &mut out).is_err() {
             return;
         }
-        let packets = self.node.metrics.packets_sent(&out.take_packets());
-        self.node.sys.totals.packets_sent.fetch_add(packets, Relaxed);
+        let traffic = &self.node.metrics.traffic;
+        traffic.count(|sums| sums.sent.add_packets(&out.take_packets()));
         self.trace(packet, out.len(), Event::Sent);
         let Some(stream) = &mut self.stream else { return };
         while !out.is_empty() {
@@ -683,7 +681,8 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     async fn refuse(&mut self, refusal: Refusal) {
         let (Refusal::Silent(why, _) | Refusal::Unreadable(why, _) | Refusal::Answer(why, ..)) = refusal;
         self.node.metrics.rejected(why);
-        self.node.metrics.packets_received(&self.read.packets);
+        let traffic = &self.node.metrics.traffic;
+        traffic.count(|sums| sums.received.add_packets(&self.read.packets));
         let farewell = async {
             match refusal {
                 // Health checks close the connection without sending a byte.

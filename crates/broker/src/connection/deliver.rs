@@ -2,12 +2,14 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
+use bytes::Buf;
 use cluster::Fetch;
-use mqtt_codec::QoS;
+use mqtt_codec::{QoS, WriteQueue};
 use mqtt_session::{Delivery, DeliveryOutcome, DeliveryRef};
 use smallvec::SmallVec;
+use tokio::io::AsyncWrite;
 
 use crate::auth::client_access::Denied;
 use crate::limits::queue_memory::LARGE_BYTES;
@@ -138,10 +140,10 @@ impl<S: Stream> Connection<S> {
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let mut any = false;
         while !self.out.is_empty() {
-            match tokio_util::io::poll_write_buf(Pin::new(&mut self.stream), cx, &mut self.out) {
+            match poll_write_queue(Pin::new(&mut self.stream), cx, &mut self.out) {
                 Poll::Ready(Ok(0)) | Poll::Ready(Err(_)) => return Err(End::Lost),
                 Poll::Ready(Ok(written)) => {
-                    self.tally.bytes_sent += written as u64;
+                    self.tally.sent.bytes += written as u64;
                     self.sent_bytes.add(written);
                     if self.out.len() + written >= OUT_MAX {
                         // Reading waits for this download.
@@ -330,8 +332,8 @@ impl<S: Stream> Connection<S> {
         let metrics = &self.node.metrics;
         match outcome {
             DeliveryOutcome::Sent => {
-                self.tally.sent[qos as usize] += 1;
-                self.tally.payload_sent += payload as u64;
+                self.tally.sent.messages[qos as usize] += 1;
+                self.tally.sent.payload_bytes += payload as u64;
                 if let Some(limiter) = &mut self.delivery_limiter
                     && let Some(limited) = limiter.charge(size, self.steady)
                 {
@@ -496,6 +498,20 @@ impl<S: Stream> Connection<S> {
         }
         may_receive
     }
+}
+
+/// Writes the front of the queue. A single piece takes `send`, which costs less than `writev`.
+fn poll_write_queue(
+    stream: Pin<&mut impl AsyncWrite>,
+    cx: &mut Context<'_>,
+    out: &mut WriteQueue,
+) -> Poll<std::io::Result<usize>> {
+    if out.chunk().len() < out.len() {
+        return tokio_util::io::poll_write_buf(stream, cx, out);
+    }
+    let written = ready!(stream.poll_write(cx, out.chunk()))?;
+    out.advance(written);
+    Poll::Ready(Ok(written))
 }
 
 #[cfg(test)]

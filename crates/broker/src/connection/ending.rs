@@ -271,7 +271,7 @@ impl<S: Stream> Connection<S> {
         if withheld {
             self.out.clear();
         }
-        self.count_sent();
+        self.count_traffic();
         self.trace_sent(self.node.clock.now_ms());
         self.trace_end(&end);
         let finished = self.session.take_finished();

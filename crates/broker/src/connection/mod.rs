@@ -47,7 +47,6 @@ use cluster::proto::{self, shard_command::Command, shard_response::Response};
 use mqtt_codec::{Decoder, PacketCounts, PacketId, ReasonCode, Unsubscribe, WriteQueue};
 use mqtt_session::{Action, Delivery, Session, SubscribeRequest};
 use mqtt_topic::TopicName;
-use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
 
@@ -56,6 +55,7 @@ use crate::auth::client_access::ClientAccess;
 use crate::limits::queue_memory::HeldMemory;
 use crate::net::{Origin, Stream};
 use crate::node::Node;
+use crate::observe::traffic::{Flow, Sums};
 use crate::routing::mailbox::{BUFFER_OVERHEAD, Close, Event};
 use crate::routing::publisher::Publisher;
 use crate::routing::registry::ConnectionInfo;
@@ -139,7 +139,6 @@ struct Connection<S> {
     facts: Arc<ConnectionInfo>,
     publisher: Publisher<PacketId>,
     events: Vec<Event>,
-    actions: Vec<Action>,
     operation: Option<Operation>,
     /// Held while a new connection has an operation.
     subscribe_room: Option<cluster::SubscribeRoom>,
@@ -181,7 +180,7 @@ struct Connection<S> {
     /// `None`: no further pages follow.
     cursors: Option<Box<Cursors>>,
     superseded: SupersededTopics,
-    received: SmallVec<[u64; 4]>,
+    received: Vec<u64>,
     acknowledge_at: Option<u64>,
     /// Milliseconds since the node started, as of this turn. Rate limits and keep alive do not
     /// depend on the wall clock.
@@ -191,9 +190,11 @@ struct Connection<S> {
     /// The topic that was translated last into the tenant's topic space.
     entered: Option<TopicName>,
     origin: Origin,
-    method: Option<bytestring::ByteString>,
+    method: Option<Box<bytestring::ByteString>>,
     exchange: Option<Box<dyn Exchange>>,
     timer: Pin<Box<Sleep>>,
+    /// The timer fires after this time of the steady clock.
+    timer_due: u64,
     tally: TurnCounts,
     /// Version of the list of traces when it was last checked.
     traces_version: u32,
@@ -211,14 +212,9 @@ struct Connection<S> {
 /// Counts of one turn, which are then added to the metrics.
 #[derive(Default)]
 struct TurnCounts {
-    received: [u64; 3],
-    sent: [u64; 3],
-    packets: PacketCounts,
-    bytes_received: u64,
-    bytes_sent: u64,
-    /// Bytes of payloads.
-    payload_received: u64,
-    payload_sent: u64,
+    received: Flow,
+    received_packets: PacketCounts,
+    sent: Flow,
 }
 
 /// The time at which deliveries that finish now are replicated. All connections of a node use the
@@ -264,9 +260,15 @@ fn limiters(node: &Node, client: &str, access: &ClientAccess) -> (Throttle, Opti
 /// Serves an accepted connection until it ends.
 pub(crate) async fn serve<S: Stream>(node: Arc<Node>, accepted: Box<Accepted<S>>) {
     let mut connection = Connection::new(node, accepted);
-    let end = std::future::poll_fn(|cx| connection.poll(cx)).await;
-    let end = connection.drain_deliveries(end).await;
-    Box::pin(connection.finish(end)).await;
+    // The closing future is boxed, so that the task of an idle connection stays small.
+    let ending = {
+        let end = std::future::poll_fn(|cx| connection.poll(cx)).await;
+        Box::pin(async move {
+            let end = connection.drain_deliveries(end).await;
+            connection.finish(end).await;
+        })
+    };
+    ending.await;
 }
 
 impl<S: Stream> Connection<S> {
@@ -317,7 +319,6 @@ impl<S: Stream> Connection<S> {
             facts,
             publisher,
             events: Vec::new(),
-            actions: Vec::new(),
             operation: None,
             subscribe_room: None,
             held: VecDeque::new(),
@@ -334,19 +335,23 @@ impl<S: Stream> Connection<S> {
             retained: VecDeque::new(),
             cursors: None,
             superseded: SupersededTopics::default(),
-            received: SmallVec::new(),
+            received: Vec::new(),
             acknowledge_at: None,
             steady: 0,
             access,
             will_topic,
             entered: None,
             origin,
-            method,
+            method: method.map(Box::new),
             exchange: None,
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
+            timer_due: 0,
             tally: TurnCounts {
-                packets: read.packets,
-                bytes_received: read.bytes,
+                received: Flow {
+                    bytes: read.bytes,
+                    ..Flow::default()
+                },
+                received_packets: read.packets,
                 ..TurnCounts::default()
             },
             traces_version: 0,
@@ -365,7 +370,8 @@ impl<S: Stream> Connection<S> {
     /// One turn: answers, messages, packets, output; repeated while there is anything to do.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
         let now = self.node.clock.now_ms();
-        self.steady = self.node.steady_ms();
+        let began = Instant::now();
+        self.steady = self.node.steady_ms_at(began);
         if self.traces_version != self.node.audit.traces.version() {
             self.refresh_traces(self.out.len());
         }
@@ -376,19 +382,19 @@ impl<S: Stream> Connection<S> {
         {
             self.report_repeats();
         }
-        let result = self.turns(cx, now);
+        let result = self.turns(cx, now, began);
         self.count_first_subscribes(now);
-        self.count();
+        self.count_traffic();
+        self.count_queued();
         let in_flight = u32::try_from(self.session.in_flight()).unwrap_or(u32::MAX);
         self.facts.in_flight.store(in_flight, Relaxed);
         result
     }
 
-    fn turns(&mut self, cx: &mut Context<'_>, now: u64) -> Poll<End> {
+    fn turns(&mut self, cx: &mut Context<'_>, now: u64, began: Instant) -> Poll<End> {
         if self.access.is_over(now) {
             return Poll::Ready(End::Expired);
         }
-        let began = Instant::now();
         loop {
             if let Err(end) = self.follow_stored_access() {
                 return Poll::Ready(end);
@@ -559,59 +565,28 @@ impl<S: Stream> Connection<S> {
     fn sleep_until(&mut self, cx: &mut Context<'_>, deadline: u64) -> Poll<End> {
         let steady = self.steady;
         // Firing too early is cheaper than moving the timer with every packet.
-        let due =
-            Instant::now() + Duration::from_millis(deadline.saturating_sub(steady).min(LONGEST_SLEEP_MS) + 1);
-        if self.timer.is_elapsed() || self.timer.deadline() > due {
-            self.timer.as_mut().reset(due);
+        if steady < self.timer_due && self.timer_due <= deadline {
+            return Poll::Pending;
         }
-        if self.timer.as_mut().poll(cx).is_ready() {
+        self.timer_due = deadline.clamp(steady, steady + LONGEST_SLEEP_MS);
+        let due = self.node.instant_of(self.timer_due + 1);
+        self.timer.as_mut().reset(due);
+        // The timer is polled only once, so it must take the waker even if the task has no budget.
+        let timer = std::pin::pin!(tokio::task::unconstrained(self.timer.as_mut()));
+        if timer.poll(cx).is_ready() {
             cx.waker().wake_by_ref();
         }
         Poll::Pending
     }
 
-    fn count(&mut self) {
-        let tally = std::mem::take(&mut self.tally);
-        self.count_sent();
-        self.count_queued();
-        let (metrics, totals) = (&self.node.metrics, &self.node.sys.totals);
-        // Not every read completes a packet.
-        if !tally.packets.is_empty() || tally.bytes_received > 0 {
-            let packets = metrics.packets_received(&tally.packets);
-            metrics
-                .bytes_received(self.facts.transport)
-                .increment(tally.bytes_received);
-            totals.bytes_received.fetch_add(tally.bytes_received, Relaxed);
-            totals.packets_received.fetch_add(packets, Relaxed);
-            totals
-                .payload_bytes_received
-                .fetch_add(tally.payload_received, Relaxed);
-            for (counter, count) in metrics.received.iter().zip(tally.received) {
-                counter.increment(count);
-            }
-            totals
-                .publishes_received
-                .fetch_add(tally.received.iter().sum(), Relaxed);
-        }
-        if tally.bytes_sent > 0 {
-            metrics
-                .bytes_sent(self.facts.transport)
-                .increment(tally.bytes_sent);
-            totals.bytes_sent.fetch_add(tally.bytes_sent, Relaxed);
-        }
-        for (counter, count) in metrics
-            .sent
-            .iter()
-            .zip(tally.sent)
-            .filter(|(_, count)| *count > 0)
-        {
-            counter.increment(count);
-        }
-        let sent: u64 = tally.sent.iter().sum();
-        if sent > 0 {
-            totals.publishes_sent.fetch_add(sent, Relaxed);
-            totals.payload_bytes_sent.fetch_add(tally.payload_sent, Relaxed);
-        }
+    fn count_traffic(&mut self) {
+        let (tally, sent_packets) = (std::mem::take(&mut self.tally), self.out.take_packets());
+        self.node.metrics.traffic.count(|Sums { received, sent }| {
+            received.add_packets(&tally.received_packets);
+            received.add_flow(&tally.received, self.origin.transport);
+            sent.add_packets(&sent_packets);
+            sent.add_flow(&tally.sent, self.origin.transport);
+        });
     }
 
     /// Counts the memory of waiting messages beyond their buffers, which count themselves.
@@ -622,13 +597,6 @@ impl<S: Stream> Connection<S> {
         self.queued.set(slots + self.out.copied_len());
         let is_caught_up = messages == 0 && self.out.is_empty();
         self.attachment.mailbox.note_session(bytes, is_caught_up);
-    }
-
-    fn count_sent(&mut self) {
-        let packets = self.node.metrics.packets_sent(&self.out.take_packets());
-        if packets > 0 {
-            self.node.sys.totals.packets_sent.fetch_add(packets, Relaxed);
-        }
     }
 
     fn receive(&mut self, sequence: u64) {
@@ -647,7 +615,7 @@ impl<S: Stream> Connection<S> {
         let command = Command::Receive(proto::Receive {
             client: self.attachment.client.to_string(),
             epoch: self.attachment.epoch.0,
-            sequences: sequences.to_vec(),
+            sequences: sequences.clone(),
         });
         self.attachment.propose(command, move |stored| match stored {
             true => Event::ReceivedStored(sequences),

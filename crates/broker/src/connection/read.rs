@@ -63,7 +63,7 @@ impl<S: Stream> Connection<S> {
                 Err(End::Lost)
             }
             Poll::Ready(Ok(read)) => {
-                self.tally.bytes_received += read as u64;
+                self.tally.received.bytes += read as u64;
                 self.received_bytes.add(read);
                 if let Some(upload) = self.upload.as_mut().filter(|_| self.input.len() >= size) {
                     upload.complete(&self.node.quotas.memory.account, size);
@@ -130,13 +130,13 @@ impl<S: Stream> Connection<S> {
                 Ok(None) => return Ok(()),
                 Err(error) => return Err(End::Protocol(error.into())),
             };
-            self.tally.packets.add(packet.packet_type());
+            self.tally.received_packets.add(packet.packet_type());
             if self.traced.is_some() {
                 self.trace_received(&packet, waiting - self.input.len(), now);
             }
             if let Packet::Publish(publish) = &packet {
-                self.tally.received[publish.qos as usize] += 1;
-                self.tally.payload_received += publish.publication.payload_len() as u64;
+                self.tally.received.messages[publish.qos as usize] += 1;
+                self.tally.received.payload_bytes += publish.publication.payload_len() as u64;
                 let level = self.node.overload.level();
                 if let Some(limited) = self
                     .throttle
@@ -145,16 +145,10 @@ impl<S: Stream> Connection<S> {
                     self.node.metrics.limited(limited);
                 }
             }
-            let handled = self.contained(|this| {
-                this.session
-                    .handle(packet, this.steady, &mut this.out, &mut this.actions)
-            });
-            let mut actions = std::mem::take(&mut self.actions);
-            for action in actions.drain(..) {
+            let handled = self.contained(|this| this.session.handle(packet, this.steady, &mut this.out));
+            if let Some(action) = handled.map_err(End::Protocol)? {
                 self.act(action, now)?;
             }
-            self.actions = actions;
-            handled.map_err(End::Protocol)?;
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ impl<S: Stream> Connection<S> {
     pub(super) fn authenticate(&mut self, packet: Auth) -> Result<(), End> {
         let violation = |detail| End::Protocol(ProtocolError::violation(detail));
         let refusal = |reason_code, detail| End::Protocol(ProtocolError::new(reason_code, detail));
-        let Some(method) = self.method.clone() else {
+        let Some(method) = self.method.as_deref().cloned() else {
             return Err(violation("AUTH without an authentication method in CONNECT"));
         };
         if packet.method.as_ref().is_some_and(|named| *named != method) {

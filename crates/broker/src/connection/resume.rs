@@ -117,7 +117,7 @@ impl Attachment {
             counted: self.tenant.as_ref().map(CountedSubscription::of),
             suspended: Some(Box::new(stored)),
         };
-        self.subscriptions.insert(name, suspended);
+        self.subscriptions.insert(name, Box::new(suspended));
     }
 
     /// Passes the unsent messages of shared subscriptions on, and removes `filters`.

@@ -565,11 +565,11 @@ impl Attachment {
             counted: self.tenant.as_ref().map(CountedSubscription::of),
             suspended: None,
         };
-        let previous = self.subscriptions.insert(name.clone(), entered);
+        let previous = self.subscriptions.insert(name.clone(), Box::new(entered));
         if !self.durable && previous.is_none() {
             self.node.sys.totals.subscribed();
         }
-        let previous = previous.filter(RoutedSubscription::is_in_router);
+        let previous = previous.filter(|previous| previous.is_in_router());
         if subscription.stream.is_some() {
             // It was an ordinary filter while the stream did not exist.
             if let Some(previous) = previous {

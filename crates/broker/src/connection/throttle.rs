@@ -63,7 +63,12 @@ impl Throttle {
 
     /// Charges a published message. Returns the limit that pauses reading from now on; `None` if
     /// there is no pause, or it began earlier.
+    #[inline]
     pub(super) fn charge(&mut self, bytes: usize, now_ms: u64, level: Level) -> Option<Limited> {
+        let is_unlimited = self.messages.is_unlimited() && self.bytes.is_unlimited() && self.tenant.is_none();
+        if is_unlimited && level == Level::Normal && self.level == level {
+            return None;
+        }
         let was_paused = self.waits_until(now_ms).is_some();
         let now_us = now_ms * 1000;
         self.messages.charge(1, now_us);

@@ -65,7 +65,7 @@ impl Withdrawal {
     /// the mailbox takes no messages for them.
     pub(super) fn withdraw_all(
         self,
-        subscriptions: impl IntoIterator<Item = (ByteString, RoutedSubscription)>,
+        subscriptions: impl IntoIterator<Item = (ByteString, Box<RoutedSubscription>)>,
     ) {
         let subscriptions = subscriptions.into_iter();
         let (shares, plain): (Vec<_>, Vec<_>) =
@@ -93,7 +93,7 @@ impl Withdrawal {
         }
     }
 
-    fn withdraw_some(&self, rest: &mut impl Iterator<Item = (ByteString, RoutedSubscription)>) {
+    fn withdraw_some(&self, rest: &mut impl Iterator<Item = (ByteString, Box<RoutedSubscription>)>) {
         for (name, entered) in rest.take(FILTERS_PER_BATCH) {
             self.withdraw(&name, &entered);
         }

@@ -22,6 +22,10 @@ impl RateLimiter {
         }
     }
 
+    pub(crate) fn is_unlimited(&self) -> bool {
+        self.per_second == 0
+    }
+
     /// Records the use of `count` units.
     pub(crate) fn charge(&mut self, count: u64, now_us: u64) {
         if let Some(cost) = count.saturating_mul(1_000_000).checked_div(self.per_second) {

@@ -213,7 +213,16 @@ impl Node {
 
     /// Milliseconds since the node started, independent of the wall clock.
     pub(crate) fn steady_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
+        self.steady_ms_at(Instant::now())
+    }
+
+    pub(crate) fn steady_ms_at(&self, instant: Instant) -> u64 {
+        instant.duration_since(self.started).as_millis() as u64
+    }
+
+    /// The inverse of [`Self::steady_ms_at`].
+    pub(crate) fn instant_of(&self, steady_ms: u64) -> Instant {
+        self.started + std::time::Duration::from_millis(steady_ms)
     }
 
     /// Runs work that a closed connection has left. A stopping node waits for it.

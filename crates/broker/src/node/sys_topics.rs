@@ -12,14 +12,6 @@ use crate::routing::mailbox::LiveMessage;
 /// Totals since the start of the node, for the `$SYS` topics.
 #[derive(Default, Debug)]
 pub(crate) struct Totals {
-    pub(crate) packets_received: AtomicU64,
-    pub(crate) packets_sent: AtomicU64,
-    pub(crate) publishes_received: AtomicU64,
-    pub(crate) publishes_sent: AtomicU64,
-    pub(crate) payload_bytes_received: AtomicU64,
-    pub(crate) payload_bytes_sent: AtomicU64,
-    pub(crate) bytes_received: AtomicU64,
-    pub(crate) bytes_sent: AtomicU64,
     pub(crate) connections: AtomicU64,
     /// Maximum number of clients connected at the same time.
     pub(crate) connected_max: AtomicU64,

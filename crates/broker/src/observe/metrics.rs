@@ -10,12 +10,13 @@ use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram, gauge,
     histogram,
 };
-use mqtt_codec::{Limit, PacketCounts, PacketType, ProtocolVersion, QoS};
+use mqtt_codec::{Limit, ProtocolVersion, QoS};
 
 use crate::auth::client_access::Denied;
 use crate::limits::overload::MemoryKind;
 use crate::limits::refusal::{Limited, Rejected};
 use crate::net::proxy_protocol::Rejection;
+use crate::observe::traffic::Traffic;
 
 /// Values of the label `reason` for closed connections.
 pub(crate) const CLOSE_REASONS: [&str; 13] = [
@@ -35,62 +36,9 @@ pub(crate) const CLOSE_REASONS: [&str; 13] = [
 ];
 
 /// Values of the label `transport`, in the order of `Protocol`.
-const TRANSPORTS: [&str; 4] = ["tcp", "tls", "ws", "wss"];
+pub(super) const TRANSPORTS: [&str; 4] = ["tcp", "tls", "ws", "wss"];
 /// Values of the label `protocol`, in the order of `ProtocolVersion`.
 const VERSIONS: [&str; 3] = ["3.1", "3.1.1", "5.0"];
-
-/// Packet types that clients send.
-const RECEIVED_TYPES: [PacketType; 11] = [
-    PacketType::Connect,
-    PacketType::Publish,
-    PacketType::PubAck,
-    PacketType::PubRec,
-    PacketType::PubRel,
-    PacketType::PubComp,
-    PacketType::Subscribe,
-    PacketType::Unsubscribe,
-    PacketType::PingReq,
-    PacketType::Disconnect,
-    PacketType::Auth,
-];
-/// Packet types that the broker sends.
-const SENT_TYPES: [PacketType; 11] = [
-    PacketType::ConnAck,
-    PacketType::Publish,
-    PacketType::PubAck,
-    PacketType::PubRec,
-    PacketType::PubRel,
-    PacketType::PubComp,
-    PacketType::SubAck,
-    PacketType::UnsubAck,
-    PacketType::PingResp,
-    PacketType::Disconnect,
-    PacketType::Auth,
-];
-
-/// A counter for each possible packet type, by its number.
-type ByType = [Option<Counter>; 16];
-
-fn by_type(name: &'static str, types: &[PacketType]) -> ByType {
-    let mut counters = ByType::default();
-    for packet_type in types {
-        let word = packet_type.name().to_ascii_lowercase();
-        counters[*packet_type as usize] = Some(counter!(name, "type" => word));
-    }
-    counters
-}
-
-/// Adds the packets to the counters of their types, and returns their total.
-fn count(counters: &ByType, packets: &PacketCounts) -> u64 {
-    let mut all = 0;
-    packets.for_each(|number, count| {
-        if let Some(counter) = &counters[number] {
-            counter.increment(count);
-        }
-        all += count;
-    });
-    all
-}
 
 /// A counter whose value the `$SYS` topics also show.
 pub(crate) struct SharedCounter {
@@ -134,13 +82,7 @@ pub(crate) struct Metrics {
     pub(crate) delivery_duration: Histogram,
     proxy_rejected: [Counter; Rejection::REASONS.len()],
     denied: [Counter; Denied::WORDS.len()],
-    pub(crate) received: [Counter; 3],
-    pub(crate) sent: [Counter; 3],
-    /// Bytes by transport.
-    bytes_received: [Counter; TRANSPORTS.len()],
-    bytes_sent: [Counter; TRANSPORTS.len()],
-    packets_received: ByType,
-    packets_sent: ByType,
+    pub(crate) traffic: Traffic,
     pub(crate) trace_lines_lost: Counter,
     pub(crate) no_subscribers: Counter,
     pub(crate) dropped_congested: SharedCounter,
@@ -184,7 +126,7 @@ pub(crate) struct Metrics {
 }
 
 /// One counter for each value of a label.
-fn counters<const N: usize>(
+pub(super) fn counters<const N: usize>(
     name: &'static str,
     label: &'static str,
     values: [&'static str; N],
@@ -226,11 +168,9 @@ impl Metrics {
     pub(crate) fn new() -> Self {
         describe();
         let handshakes = |result: &'static str| counter!("flotilla_tls_handshakes_total", "result" => result);
-        let by_transport = |name: &'static str| counters(name, "transport", TRANSPORTS);
-        let by_qos = |name: &'static str| counters(name, "qos", ["0", "1", "2"]);
         Self {
             connections: open_connections(),
-            opened: by_transport("flotilla_connections_opened_total"),
+            opened: counters("flotilla_connections_opened_total", "transport", TRANSPORTS),
             closed: counters("flotilla_connections_closed_total", "reason", CLOSE_REASONS),
             rejected: counters("flotilla_connects_rejected_total", "reason", Rejected::WORDS),
             limited: counters("flotilla_rate_limited_total", "kind", Limited::WORDS),
@@ -249,12 +189,7 @@ impl Metrics {
                 Rejection::REASONS,
             ),
             denied: counters("flotilla_access_denied_total", "action", Denied::WORDS),
-            received: by_qos("flotilla_messages_received_total"),
-            sent: by_qos("flotilla_messages_sent_total"),
-            bytes_received: by_transport("flotilla_bytes_received_total"),
-            bytes_sent: by_transport("flotilla_bytes_sent_total"),
-            packets_received: by_type("flotilla_packets_received_total", &RECEIVED_TYPES),
-            packets_sent: by_type("flotilla_packets_sent_total", &SENT_TYPES),
+            traffic: Traffic::new(),
             trace_lines_lost: counter!("flotilla_trace_lines_lost_total"),
             no_subscribers: counter!("flotilla_messages_dropped_total", "reason" => "no_subscribers"),
             dropped_congested: dropped("qos0_congested"),
@@ -336,29 +271,9 @@ impl Metrics {
         &self.connections[transport as usize][version as usize]
     }
 
-    /// Counter of bytes received from clients.
-    pub(crate) fn bytes_received(&self, transport: Protocol) -> &Counter {
-        &self.bytes_received[transport as usize]
-    }
-
-    /// Counter of bytes sent to clients.
-    pub(crate) fn bytes_sent(&self, transport: Protocol) -> &Counter {
-        &self.bytes_sent[transport as usize]
-    }
-
     /// Counts an accepted CONNECT.
     pub(crate) fn opened(&self, transport: Protocol) {
         self.opened[transport as usize].increment(1);
-    }
-
-    /// Counts received packets, and returns their number.
-    pub(crate) fn packets_received(&self, packets: &PacketCounts) -> u64 {
-        count(&self.packets_received, packets)
-    }
-
-    /// Counts packets prepared for sending, and returns their number.
-    pub(crate) fn packets_sent(&self, packets: &PacketCounts) -> u64 {
-        count(&self.packets_sent, packets)
     }
 
     /// Counts a closed connection; `reason` is one of `CLOSE_REASONS`.

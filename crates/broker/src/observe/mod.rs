@@ -5,3 +5,4 @@ pub(crate) mod cause;
 pub(crate) mod metrics;
 pub(crate) mod refusals;
 pub(crate) mod trace;
+pub(crate) mod traffic;

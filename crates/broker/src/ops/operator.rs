@@ -23,6 +23,7 @@ use tokio::sync::Semaphore;
 use crate::limits::overload::resident_bytes;
 use crate::net::certificates::Certificates;
 use crate::node::Node;
+use crate::observe::traffic::Sums;
 use crate::ops::rebalance;
 use crate::routing::mailbox::{Close, DeliveryOptions};
 
@@ -154,6 +155,11 @@ impl Operator {
         shares
     }
 
+    /// Brings the metrics of packets, messages and bytes up to date. Call it before they are read.
+    pub fn export_traffic(&self) {
+        self.node.metrics.traffic.export();
+    }
+
     /// Counters of this node.
     pub fn numbers(&self) -> NodeNumbers {
         numbers(&self.node)
@@ -236,12 +242,13 @@ pub(crate) fn subscriptions(node: &Node, query: &SubscriptionQuery) -> Vec<Clien
 
 pub(crate) fn numbers(node: &Node) -> NodeNumbers {
     let totals = &node.sys.totals;
+    let Sums { received, sent } = node.metrics.traffic.sums();
     NodeNumbers {
         connections: node.registry.len() as u64,
-        messages_received: totals.publishes_received.load(Ordering::Relaxed),
-        messages_sent: totals.publishes_sent.load(Ordering::Relaxed),
-        bytes_received: totals.bytes_received.load(Ordering::Relaxed),
-        bytes_sent: totals.bytes_sent.load(Ordering::Relaxed),
+        messages_received: received.messages(),
+        messages_sent: sent.messages(),
+        bytes_received: received.bytes(),
+        bytes_sent: sent.bytes(),
         messages_dropped: node.metrics.dropped_total(),
         uptime_s: node.steady_ms() / 1000,
         resident_bytes: resident_bytes().unwrap_or(0),

@@ -10,6 +10,7 @@ use mqtt_topic::TopicName;
 
 use crate::limits::overload::resident_bytes;
 use crate::node::Node;
+use crate::observe::traffic::Sums;
 use crate::ops::sys_load::Loads;
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::publisher::Publisher;
@@ -64,14 +65,15 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// Counters for the load averages, with Mosquitto's names.
 fn sums(node: &Node) -> [(&'static str, u64); 9] {
     let totals = &node.sys.totals;
+    let Sums { received, sent } = node.metrics.traffic.sums();
     [
-        ("messages/received", totals.packets_received.load(Relaxed)),
-        ("messages/sent", totals.packets_sent.load(Relaxed)),
-        ("publish/received", totals.publishes_received.load(Relaxed)),
-        ("publish/sent", totals.publishes_sent.load(Relaxed)),
+        ("messages/received", received.packets()),
+        ("messages/sent", sent.packets()),
+        ("publish/received", received.messages()),
+        ("publish/sent", sent.messages()),
         ("publish/dropped", node.metrics.dropped_total()),
-        ("bytes/received", totals.bytes_received.load(Relaxed)),
-        ("bytes/sent", totals.bytes_sent.load(Relaxed)),
+        ("bytes/received", received.bytes()),
+        ("bytes/sent", sent.bytes()),
         ("connections", totals.connections.load(Relaxed)),
         ("sockets", totals.connections.load(Relaxed)),
     ]
@@ -80,6 +82,7 @@ fn sums(node: &Node) -> [(&'static str, u64); 9] {
 fn values(node: &Node, started: Instant) -> Vec<(&'static str, String)> {
     let totals = node.cluster.shards().totals();
     let sums = &node.sys.totals;
+    let Sums { received, sent } = node.metrics.traffic.sums();
     let connected = node.registry.len() as u64;
     let of = |sum: &AtomicU64| sum.load(Relaxed).to_string();
     let disconnected = totals.sessions.saturating_sub(totals.connected);
@@ -99,18 +102,18 @@ fn values(node: &Node, started: Instant) -> Vec<(&'static str, String)> {
             "clients/expired",
             node.metrics.sessions_expired.total().to_string(),
         ),
-        ("messages/received", of(&sums.packets_received)),
-        ("messages/sent", of(&sums.packets_sent)),
-        ("publish/messages/received", of(&sums.publishes_received)),
-        ("publish/messages/sent", of(&sums.publishes_sent)),
+        ("messages/received", received.packets().to_string()),
+        ("messages/sent", sent.packets().to_string()),
+        ("publish/messages/received", received.messages().to_string()),
+        ("publish/messages/sent", sent.messages().to_string()),
         (
             "publish/messages/dropped",
             node.metrics.dropped_total().to_string(),
         ),
-        ("publish/bytes/received", of(&sums.payload_bytes_received)),
-        ("publish/bytes/sent", of(&sums.payload_bytes_sent)),
-        ("bytes/received", of(&sums.bytes_received)),
-        ("bytes/sent", of(&sums.bytes_sent)),
+        ("publish/bytes/received", received.payload_bytes.to_string()),
+        ("publish/bytes/sent", sent.payload_bytes.to_string()),
+        ("bytes/received", received.bytes().to_string()),
+        ("bytes/sent", sent.bytes().to_string()),
         ("retained messages/count", totals.retained_messages.to_string()),
         ("messages/stored", stored_messages.to_string()),
         ("store/messages/count", stored_messages.to_string()),

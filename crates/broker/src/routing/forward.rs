@@ -216,12 +216,14 @@ fn is_alike(last: &ForwardMessage, message: &LiveMessage) -> bool {
     let Some(stored) = &last.publication else {
         return false;
     };
+    let properties = message.publication.properties_wire();
     last.only_client.is_empty()
         && last.source_shard.is_none()
         && stored.qos == message.qos as u32
         && stored.retain == message.retain
         && stored.expires_at_ms == message.expires_at.unwrap_or(0)
-        && stored.properties == message.publication.properties_wire()
+        // Comparing two empty slices is slow in glibc, because they point to no memory.
+        && (stored.properties.is_empty() && properties.is_empty() || stored.properties == properties)
 }
 
 fn is_qos_0(message: &ForwardMessage) -> bool {

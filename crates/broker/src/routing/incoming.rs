@@ -24,7 +24,7 @@ use crate::routing::route_cache::RouteCache;
 use crate::routing::router::Route;
 
 /// Routes that one lane caches.
-const ROUTES_MAX: usize = 4096;
+const ROUTES_MAX: u32 = 4096;
 /// Idle lanes whose caches are kept.
 const IDLE_LANES_MAX: usize = 32;
 /// Hand-overs at the same time. Beyond that, messages are dropped.

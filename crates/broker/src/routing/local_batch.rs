@@ -16,7 +16,7 @@ const BATCH_MAX: usize = 512;
 /// One batch in this many is measured for the latency metric.
 const LATENCY_SAMPLE_BATCHES: u32 = 64;
 
-/// Consecutive messages of one publisher with the same route, and the receivers to be woken.
+/// Consecutive messages of one publisher for the same subscribers, and the receivers to be woken.
 #[derive(Default, Debug)]
 pub(crate) struct LocalBatch {
     current: Option<(Arc<Route>, SmallVec<[LiveMessage; 1]>)>,
@@ -24,6 +24,8 @@ pub(crate) struct LocalBatch {
     pub(crate) follows: Option<Follows>,
     /// Batches since the last measured one.
     unmeasured: u32,
+    /// Number of messages in the last batch. The next one makes room for as many at once.
+    last_len: u32,
 }
 
 impl LocalBatch {
@@ -35,10 +37,15 @@ impl LocalBatch {
         route: Arc<Route>,
         message: LiveMessage,
     ) {
+        // A mailbox admits a batch by its highest QoS. So other topics join only with the same QoS.
         if let Some((current, messages)) = &mut self.current
-            && Arc::ptr_eq(current, &route)
+            && (Arc::ptr_eq(current, &route)
+                || messages[0].qos == message.qos && current.subscribers == route.subscribers)
             && messages.len() < BATCH_MAX
         {
+            if messages.len() == 1 {
+                messages.reserve_exact(self.last_len as usize);
+            }
             messages.push(message);
             return;
         }
@@ -51,6 +58,10 @@ impl LocalBatch {
         let Some((route, mut messages)) = self.current.take() else {
             return;
         };
+        self.last_len = messages.len() as u32;
+        if messages.capacity() > 2 * messages.len() {
+            messages.shrink_to_fit();
+        }
         let sheds = dispatcher.overload.sheds();
         if sheds {
             shed(dispatcher, &route, &mut messages);
@@ -167,6 +178,29 @@ mod tests {
                 node.dispatcher.router.unsubscribe(&filter, mailbox.id);
             }
         }
+    }
+
+    #[tokio::test]
+    async fn topics_share_a_batch_only_if_they_have_the_same_qos_and_receivers() {
+        let (_files, node) = node().await;
+        let mailbox = subscribe(&node, "all", "#", grant(QoS::AtMostOnce), false);
+        let other = subscribe(&node, "other", "e", grant(QoS::AtMostOnce), false);
+        let higher = Subscriber {
+            mailbox: Arc::clone(&mailbox),
+            grant: Arc::new(grant(QoS::AtLeastOnce)),
+            own_grant: None,
+            durable: false,
+        };
+        let filter = mqtt_topic::TopicFilter::parse("c".into()).unwrap();
+        node.dispatcher.router.subscribe(&filter, higher);
+        let mut run = LocalBatch::default();
+        for (topic, qos) in [("z", 0), ("a", 1), ("b", 1), ("c", 1), ("d", 1), ("e", 1)] {
+            let stored = message("p", topic, "x", qos).publication.unwrap();
+            let route = Arc::new(node.dispatcher.router.route_here(topic));
+            run.push(&node.dispatcher, "p", route, from_stored(&stored).unwrap());
+        }
+        run.flush(&node.dispatcher, "p");
+        assert_eq!([mailbox.len(), other.len()], [5, 1]);
     }
 
     #[tokio::test]

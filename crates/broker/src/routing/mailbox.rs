@@ -66,7 +66,7 @@ pub(crate) enum Event {
         began: Instant,
     },
     /// The shard has stored that the client sent PUBREC for these deliveries.
-    ReceivedStored(SmallVec<[u64; 4]>),
+    ReceivedStored(Vec<u64>),
     /// The shard has stored that the client sent this PUBREL.
     Released(PacketId),
     /// A command for the session failed: the connection has to end.

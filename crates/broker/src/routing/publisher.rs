@@ -26,7 +26,7 @@ use crate::routing::router::Route;
 use crate::routing::share::{MemberRoute, ShareGroup};
 
 /// Routes that one publisher caches.
-const ROUTES_MAX: usize = 1024;
+const ROUTES_MAX: u32 = 1024;
 
 /// Messages for shards and other nodes that are ready to be sent.
 #[derive(Debug)]

@@ -8,6 +8,10 @@ use mqtt_topic::{ChangeStamp, FilterChanges, TopicName};
 
 use crate::routing::router::Route;
 
+/// A full cache is emptied after this many misses for each of its slots. Until then it keeps its
+/// routes: a publisher with more topics would only replace each before its next use.
+const OVERFLOWS_MAX: u32 = 16;
+
 /// Routes that are made from this many tables.
 #[derive(Debug)]
 pub(crate) struct RouteCache<const TABLES: usize> {
@@ -15,7 +19,9 @@ pub(crate) struct RouteCache<const TABLES: usize> {
     /// shares its packet's read buffer would keep all of that.
     last: Option<Box<(TopicName, Cached<TABLES>)>>,
     others: HashMap<TopicName, Cached<TABLES>>,
-    routes_max: usize,
+    routes_max: u32,
+    /// Topics that have found the cache full.
+    overflows: u32,
 }
 
 #[derive(Debug)]
@@ -25,12 +31,13 @@ struct Cached<const TABLES: usize> {
 }
 
 impl<const TABLES: usize> RouteCache<TABLES> {
-    /// A cache that is emptied when it has `routes_max` topics.
-    pub(crate) fn new(routes_max: usize) -> Self {
+    /// A cache that holds at most `routes_max` topics.
+    pub(crate) fn new(routes_max: u32) -> Self {
         Self {
             last: None,
             others: HashMap::default(),
             routes_max,
+            overflows: 0,
         }
     }
 
@@ -68,11 +75,15 @@ impl<const TABLES: usize> RouteCache<TABLES> {
             self.last = Some(Box::new((topic, cached)));
             return;
         };
-        if self.others.len() + 1 >= self.routes_max {
-            self.others.clear();
-        }
         let (topic, cached) = std::mem::replace(&mut **last, (topic, cached));
-        self.others.insert(topic, cached);
+        if self.others.len() + 1 < self.routes_max as usize {
+            self.others.insert(topic, cached);
+        } else if self.overflows < OVERFLOWS_MAX * self.routes_max {
+            self.overflows += 1;
+        } else {
+            self.others.clear();
+            self.overflows = 0;
+        }
     }
 
     #[cfg(test)]
@@ -84,6 +95,24 @@ impl<const TABLES: usize> RouteCache<TABLES> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_cache_keeps_its_topics_for_a_while_and_then_takes_new_ones() {
+        let (mut cache, table) = (RouteCache::new(8), FilterChanges::default());
+        let mut look_ups = |topics: std::ops::Range<u32>| {
+            let mut count = 0;
+            for topic in topics.map(|number| TopicName::parse(number.to_string().into()).unwrap()) {
+                cache.get(&topic, [&table], || {
+                    count += 1;
+                    Route::default()
+                });
+                assert!(cache.len() <= 8);
+            }
+            count
+        };
+        assert_eq!([look_ups(0..10), look_ups(0..10)], [10, 3]);
+        assert!((0..100).any(|_| look_ups(20..24) == 0));
+    }
 
     #[test]
     fn only_routes_of_changed_filters_are_looked_up_again() {

@@ -56,6 +56,13 @@ impl Subscriber {
     }
 }
 
+impl PartialEq for Subscriber {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.mailbox, &other.mailbox)
+            && (&self.grant, &self.own_grant, self.durable) == (&other.grant, &other.own_grant, other.durable)
+    }
+}
+
 impl Route {
     pub(crate) fn is_empty(&self) -> bool {
         self.subscribers.is_empty()
@@ -152,6 +159,10 @@ impl Router {
     pub(crate) fn subscribe(&self, filter: &TopicFilter, subscriber: Subscriber) -> bool {
         let mut table = self.table.write();
         let subscribers = &mut table.get_or_insert_with(filter, Entry::default).subscribers;
+        if subscribers.is_empty() {
+            // Most filters belong to one device.
+            subscribers.reserve_exact(1);
+        }
         let position = subscribers.binary_search_by_key(&subscriber.mailbox.id, |s| s.mailbox.id);
         match position {
             Ok(found) => subscribers[found] = subscriber,

@@ -219,7 +219,7 @@ impl ShardState {
             user: record.user,
             expiry_s: record.session_expiry_s,
             expires_at_ms: record.expires_at_ms,
-            will: record.will,
+            will: record.will.map(Box::new),
             will_due_ms: record.will_due_ms,
             window: record.window,
             last_disconnect: record.last_disconnect,

@@ -64,7 +64,7 @@ impl ShardState {
         // Publish the will after `hand_over`. Both add to the outbox, whose order must be the same
         // on all replicas, including those that run an older version.
         if let Some(will) = session.will {
-            self.publish_will(context, &client, will, effects);
+            self.publish_will(context, &client, *will, effects);
         }
         effects.push(Effect::SessionEnded { client, reason });
     }

@@ -82,7 +82,7 @@ pub(crate) struct Session {
     /// Set while disconnected. `None`: never.
     pub(crate) expires_at_ms: Option<u64>,
     /// Changed only by [`Sessions::replace_will`], which counts its size.
-    pub(crate) will: Option<Will>,
+    pub(crate) will: Option<Box<Will>>,
     /// Set while disconnected if a will is to be published.
     pub(crate) will_due_ms: Option<u64>,
     pub(crate) last_disconnect: Option<LastDisconnect>,
@@ -151,7 +151,7 @@ impl Session {
             user: self.user.clone(),
             session_expiry_s: self.expiry_s,
             expires_at_ms: self.expires_at_ms,
-            will: self.will.clone(),
+            will: self.will.as_deref().cloned(),
             will_due_ms: self.will_due_ms,
             queue_messages_max: self.limits.messages_max,
             queue_bytes_max: self.limits.bytes_max,
@@ -356,10 +356,10 @@ impl Sessions {
     pub(crate) fn replace_will(&mut self, id: SessionId, will: Option<Will>) -> Option<Will> {
         let (_, session) = self.get_mut(id)?;
         let removed = session.will_bytes();
-        let previous = std::mem::replace(&mut session.will, will);
+        let previous = std::mem::replace(&mut session.will, will.map(Box::new));
         let added = session.will_bytes();
         self.will_bytes = self.will_bytes + added - removed;
-        previous
+        previous.map(|will| *will)
     }
 
     /// Size of the wills of all sessions.

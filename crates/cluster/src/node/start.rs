@@ -205,6 +205,7 @@ async fn assemble(
         bodies: Arc::new(Bodies::new(config.queue_memory_bytes, config.memory.clone())),
         observer: observer.clone(),
         route_changes: Arc::default(),
+        has_filters: (0..config.shards).map(|_| false.into()).collect(),
         kv: files.kv,
         segments: files.segments,
         far: late.clone(),

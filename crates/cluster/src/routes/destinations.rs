@@ -4,6 +4,7 @@
 //! has every route whose SUBACK came before.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use cluster_proto::found_route::Certainty;
 use cluster_proto::{FoundRoute, NodeId, ShardId};
@@ -88,8 +89,10 @@ impl Routes {
             });
         }
         if from_replicas {
-            for slot in self.shards.slots.iter().filter(|slot| slot.has_route_for(topic)) {
-                found.add(Destination::Shard(slot.id.0));
+            for (slot, has_filters) in self.shards.slots.iter().zip(&*self.shards.context.has_filters) {
+                if has_filters.load(Ordering::Acquire) && slot.has_route_for(topic) {
+                    found.add(Destination::Shard(slot.id.0));
+                }
             }
         }
         found

@@ -58,12 +58,24 @@ pub(crate) struct ShardContext {
     pub(crate) observer: Arc<dyn Observer>,
     /// Counts changes of routes to shards.
     pub(crate) route_changes: Arc<FilterChanges>,
+    /// Whether the replica of each shard has subscriptions. Changed while its state is locked.
+    pub(crate) has_filters: Arc<[AtomicBool]>,
     pub(crate) kv: SharedKv,
     pub(crate) segments: SegmentDir,
     /// Receives notices for sessions that are connected to nodes without a replica.
     pub(crate) far: Arc<dyn RemoteOwners>,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) faults: FaultInjection,
+}
+
+impl ShardContext {
+    fn note_filters(&self, shard: ShardId, state: &ShardState) {
+        let (flag, has_filters) = (&self.has_filters[usize::from(shard)], state.has_filters());
+        // The flags share a cache line, which every look-up of a route reads.
+        if flag.load(Ordering::Relaxed) != has_filters {
+            flag.store(has_filters, Ordering::Release);
+        }
+    }
 }
 
 /// State machine of a shard.
@@ -96,8 +108,6 @@ pub(crate) struct Shard {
     leads: AtomicBool,
     /// Time at which the last tick was proposed.
     ticked_ms: AtomicU64,
-    /// The state has subscriptions. Changed while it is locked.
-    has_filters: AtomicBool,
     /// The number up to which the outbox has delivered its messages.
     outbox_passed: watch::Sender<u64>,
     /// Filters that have lost their last subscription while this node leads. One that was not
@@ -144,13 +154,13 @@ impl Shard {
             applied: checkpointed.clone().unwrap_or_default(),
         };
         let outbox_passed = watch::Sender::new(memory.state.outbox_passed());
+        node.note_filters(id, &memory.state);
         Ok(Self {
             id,
             node,
             saved_pinned_bytes: AtomicU64::new(memory.state.pinned_bytes()),
             unspilled_bytes: AtomicU64::new(memory.state.live_bytes_after(disk.spilled.up_to)),
             purgeable: AtomicU64::new(disk.spilled.purgeable()),
-            has_filters: AtomicBool::new(memory.state.has_filters()),
             memory: Mutex::new(memory),
             disk: Mutex::new(disk),
             checkpointed: Mutex::new(checkpointed),
@@ -189,11 +199,6 @@ impl Shard {
                     .all(|command| replaces_nothing(command, state))
             })
         })
-    }
-
-    /// Whether the shard has a route for a topic. Shards without filters take no lock.
-    pub(crate) fn has_route_for(&self, topic: &str) -> bool {
-        self.has_filters.load(Ordering::Acquire) && self.read(|state| state.has_route_for(topic))
     }
 
     /// Reads the state. Keep it short: entries cannot be applied meanwhile.
@@ -550,8 +555,7 @@ impl Machine for Shard {
         entry.note(&mut memory.applied);
         // Store the bodies before the lock is released: readers of the queues need them.
         self.keep_bodies(&mut effects, bytes);
-        self.has_filters
-            .store(memory.state.has_filters(), Ordering::Release);
+        self.node.note_filters(self.id, &memory.state);
         let outbox_passed = memory.state.outbox_passed();
         drop(memory);
         self.note_outbox(outbox_passed);

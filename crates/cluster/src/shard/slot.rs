@@ -108,9 +108,8 @@ impl Slot {
     /// Whether this node's replica has a route for a topic.
     pub(crate) fn has_route_for(&self, topic: &str) -> bool {
         let replica = self.replica.load();
-        replica
-            .as_ref()
-            .is_some_and(|group| group.machine.has_route_for(topic))
+        let has_route = |group: &Arc<Group<Shard>>| group.machine.read(|state| state.has_route_for(topic));
+        replica.as_ref().is_some_and(has_route)
     }
 
     pub(crate) fn set_replica(&self, replica: Option<Arc<Group<Shard>>>) {

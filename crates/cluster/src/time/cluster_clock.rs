@@ -348,7 +348,11 @@ impl Clock for ClusterClock {
         }
         let now_ms = self.course.load().at(self.steady_ms()).max(0) as u64;
         // Another thread may have returned a later time meanwhile.
-        self.latest_ms.fetch_max(now_ms, Ordering::Relaxed).max(now_ms)
+        match self.latest_ms.load(Ordering::Relaxed) {
+            // Most calls write nothing, so the cores keep their copies.
+            latest_ms if latest_ms >= now_ms => latest_ms,
+            _ => self.latest_ms.fetch_max(now_ms, Ordering::Relaxed).max(now_ms),
+        }
     }
 
     fn wall_ms(&self) -> u64 {

@@ -134,7 +134,7 @@ impl Shard {
         let mut memory = self.memory.lock();
         // State and bodies change together: a reader takes a missing body of its state for damage.
         self.bodies.set_segments(&disk.spilled.segments);
-        self.has_filters.store(state.has_filters(), Ordering::Release);
+        self.node.note_filters(self.id, &state);
         let replaced = std::mem::replace(&mut memory.state, state);
         memory.applied = applied.clone();
         drop(memory);
