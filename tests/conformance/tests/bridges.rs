@@ -2,7 +2,7 @@
 //! because MQTT 3.1 and 3.1.1 have neither a field for that nor the options that prevent message
 //! loops.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use harness::{Client, ConnectOptions, Message};
 use mqtt_codec::ProtocolVersion;
 
@@ -33,7 +33,10 @@ async fn a_bridge_gets_what_others_publish_with_its_retain_flag() -> Result<()> 
             if persistent {
                 // The subscriptions of a resumed session keep the options of a bridge.
                 client.disconnect().await?;
-                exchange(&mut connected(options()).await?, &topic).await?;
+                let mut client = connected(options()).await?;
+                // QoS 0 messages find the new node only after its routes are known, as at a SUBACK.
+                client.subscribe(&unique("other"), 1).await?;
+                exchange(&mut client, &topic).await?;
             }
         }
     }
@@ -49,7 +52,8 @@ async fn exchange(client: &mut Client, topic: &str) -> Result<()> {
         for retained in [true, false] {
             let message = Message::new(&format!("{topic}/{qos}"), "of another").qos(qos);
             publish(if retained { message.retain() } else { message }).await?;
-            let received = expect_text(client, "of another").await?;
+            let received = expect_text(client, "of another").await;
+            let received = received.with_context(|| format!("{topic}, QoS {qos}, retained: {retained}"))?;
             ensure!(received.retain == retained, "{received:?}");
         }
     }

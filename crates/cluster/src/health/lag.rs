@@ -48,7 +48,7 @@ impl Lag {
         };
     }
 
-    /// Like [`Self::observe`], for work that is expected to be late. Its delay never becomes lasting.
+    /// Like [`Self::observe`], for work that is expected to be late. Its delay does not last.
     pub(super) fn observe_expected(&mut self, requested: u64, completed: u64, limit: Duration) {
         let (lateness, was_lasting) = (self.lateness, self.is_lasting);
         self.observe(requested, completed, limit);
