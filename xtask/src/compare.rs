@@ -32,9 +32,14 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
     let rounds = flags::number(&args, &FLAGS, "--rounds", 3)?.max(1);
     let only = flags::value(&args, &FLAGS, "--only")?;
     let cases = only.map_or_else(|| Ok(CASES.iter().collect()), chosen)?;
+    let peers = flags::values(&args, &FLAGS, "--peer")?;
+    ensure!(
+        !on_cluster || peers.len() <= 1 && only.is_none(),
+        "--cluster takes no --only, and at most one --peer: another version of Flotilla"
+    );
     let flotilla = flotilla(flags::value(&args, &FLAGS, "--flotilla")?)?;
     let mut brokers = vec![Peer::flotilla(&flotilla)];
-    for peer in flags::values(&args, &FLAGS, "--peer")? {
+    for peer in peers {
         brokers.push(Peer::parse(peer)?);
     }
     let peers: String = brokers[1..]
@@ -49,10 +54,6 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
         if on_cluster { " --cluster" } else { "" },
     );
     if on_cluster {
-        ensure!(
-            brokers.len() <= 2 && only.is_none(),
-            "--cluster takes no --only, and at most one --peer: another version of Flotilla"
-        );
         let text = introduction + &cluster::run(&flotilla, brokers.get(1), seconds, rounds)?;
         println!("\n{text}");
         return report::write(Path::new("docs/benchmarks.md"), Section::Cluster, &text);
