@@ -13,7 +13,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     target="$(rustc -vV | sed -n 's/^host: //p')" \
     && RUSTFLAGS="-C target-feature=+crt-static" cargo build --release \
-        --locked --bin flotilla --target "$target" \
+        --locked --bin flotilla --features flotilla/kafka-static --target "$target" \
     && mkdir -p /image/usr/bin /image/var/lib/flotilla \
     && cp "target/$target/release/flotilla" /image/usr/bin/
 

@@ -19,7 +19,7 @@ jobs:
           rustup update stable
           rustup target add aarch64-unknown-linux-gnu
           sudo apt-get update
-          sudo apt-get install --yes gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+          sudo apt-get install --yes g++-aarch64-linux-gnu libc6-dev-arm64-cross
       - run: cargo xtask release --only archive,deb,image,chart --tag "$GITHUB_REF_NAME"
       - name: Publish the files
         working-directory: target/dist

@@ -181,7 +181,8 @@ pub struct Stream {
     /// Never used again. Set by the meta group.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// The complete `$share/name/filter` for a group's backlog. Other streams have no `$` in front.
+    /// The complete `$share/name/filter` for a group's backlog, and `$integration/name` for that of an
+    /// integration. Other streams have no `$` in front.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
@@ -213,13 +214,22 @@ pub struct Stream {
     pub rewinds: u64,
     #[prost(uint64, tag = "12")]
     pub rewound_to_ms: u64,
+    /// An operator has paused the integration.
+    #[prost(bool, tag = "13")]
+    pub is_paused: bool,
+    /// The filters whose retained messages a bridge has put into its backlog.
+    #[prost(string, repeated, tag = "14")]
+    pub copied_filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The filters that a bridge's session at the remote broker has.
+    #[prost(string, repeated, tag = "15")]
+    pub remote_filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A command of the meta group.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeStream {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    #[prost(oneof = "change_stream::Change", tags = "2, 3, 4, 5")]
+    #[prost(oneof = "change_stream::Change", tags = "2, 3, 4, 5, 6")]
     pub change: ::core::option::Option<change_stream::Change>,
 }
 /// Nested message and enum types in `ChangeStream`.
@@ -234,7 +244,32 @@ pub mod change_stream {
         Delete(super::DeleteStream),
         #[prost(message, tag = "5")]
         Rewind(super::RewindGroup),
+        #[prost(message, tag = "6")]
+        Integration(super::ChangeIntegration),
     }
+}
+/// Sets one field of an integration's `Stream`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeIntegration {
+    #[prost(oneof = "change_integration::Field", tags = "1, 2, 3")]
+    pub field: ::core::option::Option<change_integration::Field>,
+}
+/// Nested message and enum types in `ChangeIntegration`.
+pub mod change_integration {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Field {
+        #[prost(bool, tag = "1")]
+        IsPaused(bool),
+        #[prost(message, tag = "2")]
+        CopiedFilters(super::FilterList),
+        #[prost(message, tag = "3")]
+        RemoteFilters(super::FilterList),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FilterList {
+    #[prost(string, repeated, tag = "1")]
+    pub filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Gives a shared subscription a stream, unless it has one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -250,7 +285,7 @@ pub struct OpenGroup {
 /// Creates a stream or a group, or changes it. The fields are those of `Stream`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeclareStream {
-    /// Empty for a group, whose name has the filter.
+    /// Empty for a shared subscription, whose name has the filter.
     #[prost(string, repeated, tag = "1")]
     pub filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Absent: the default, or the value of the existing stream. Neither of them can be changed.
@@ -297,6 +332,9 @@ pub struct StreamRecord {
     /// An encoded `Publication`. A partition's leader passes it on without decoding it.
     #[prost(bytes = "bytes", tag = "5")]
     pub publication: ::prost::bytes::Bytes,
+    /// The publisher's user name. Only integrations store it.
+    #[prost(string, tag = "6")]
+    pub user: ::prost::alloc::string::String,
 }
 /// The payload of a stream's message bodies. Encoded blocks are joined by concatenation.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -422,6 +460,9 @@ pub struct DeadLetter {
     pub member: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub failed_at_ms: u64,
+    /// The answer of an integration's target.
+    #[prost(string, tag = "5")]
+    pub answer: ::prost::alloc::string::String,
 }
 /// Gives a QoS 2 message to a member for good. Rejected as NO_BODY if it is finished already.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1101,6 +1142,48 @@ pub struct Connect {
     /// A session that is taken over gets a `LastDisconnect`. Since protocol 4.
     #[prost(bool, tag = "16")]
     pub records_takeover: bool,
+    /// The start and the end of this connection are published as events. Since protocol 4.
+    #[prost(message, optional, boxed, tag = "17")]
+    pub presence: ::core::option::Option<::prost::alloc::boxed::Box<Presence>>,
+}
+/// The facts about a connection that its events have.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Presence {
+    #[prost(string, tag = "1")]
+    pub node_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// The port of the listener.
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
+    /// The protocol level of the CONNECT packet: 3, 4 or 5.
+    #[prost(uint32, tag = "4")]
+    pub version: u32,
+    #[prost(uint32, tag = "5")]
+    pub keep_alive_s: u32,
+    /// Set by the shard.
+    #[prost(uint64, tag = "6")]
+    pub connected_at_ms: u64,
+}
+/// The start or the end of a connection, on its way through the outbox.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PresenceEvent {
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub connection: ::core::option::Option<Presence>,
+    #[prost(bool, tag = "4")]
+    pub clean_start: bool,
+    #[prost(uint32, tag = "5")]
+    pub session_expiry_s: u32,
+    /// Absent: the client has connected.
+    #[prost(message, optional, tag = "6")]
+    pub ending: ::core::option::Option<LastDisconnect>,
+    /// The connection was taken over by one with a clean start.
+    #[prost(bool, tag = "7")]
+    pub is_discarded: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Disconnect {
@@ -1126,6 +1209,9 @@ pub struct Disconnect {
     pub reason: i32,
     #[prost(uint32, optional, tag = "8")]
     pub reason_code: ::core::option::Option<u32>,
+    /// As in `PresenceEvent`.
+    #[prost(bool, tag = "9")]
+    pub is_discarded: bool,
 }
 /// The end of a session's last connection, for operators.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2259,7 +2345,7 @@ pub struct PartitionRequest {
     pub shard: u32,
     #[prost(uint64, tag = "2")]
     pub stream: u64,
-    #[prost(oneof = "partition_request::Request", tags = "3, 4, 5")]
+    #[prost(oneof = "partition_request::Request", tags = "3, 4, 5, 6")]
     pub request: ::core::option::Option<partition_request::Request>,
 }
 /// Nested message and enum types in `PartitionRequest`.
@@ -2272,7 +2358,57 @@ pub mod partition_request {
         Read(super::ReadRecords),
         #[prost(message, tag = "5")]
         DeadLetters(super::ReadDeadLetters),
+        /// Only for the first partition of an integration.
+        #[prost(message, tag = "6")]
+        Candidate(::prost::alloc::boxed::Box<super::Candidate>),
     }
+}
+/// A node that has an integration in its configuration. It reports twice a second.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Candidate {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub kind: ::prost::alloc::string::String,
+    /// The target's address, without secrets.
+    #[prost(string, tag = "4")]
+    pub target: ::prost::alloc::string::String,
+    /// A hash of the node's entry for the integration.
+    #[prost(fixed64, tag = "5")]
+    pub digest: u64,
+    /// The node runs the integration. Only then it sets the fields behind `leaves`.
+    #[prost(bool, tag = "6")]
+    pub is_running: bool,
+    /// The node stops or is drained, or has lost the entry.
+    #[prost(bool, tag = "7")]
+    pub leaves: bool,
+    #[prost(enumeration = "IntegrationState", tag = "8")]
+    pub state: i32,
+    /// The last failure, and its time on the node's wall clock.
+    #[prost(string, tag = "9")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "10")]
+    pub error_at_ms: u64,
+}
+/// The node that runs an integration, as the leader of its first partition has chosen it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Election {
+    /// 0: none.
+    #[prost(uint64, tag = "1")]
+    pub runner: u64,
+    #[prost(uint32, tag = "2")]
+    pub candidates: u32,
+    /// All nodes with an entry have had the time to report.
+    #[prost(bool, tag = "3")]
+    pub is_settled: bool,
+    /// The candidates whose entry differs from that of the runner.
+    #[prost(string, repeated, tag = "4")]
+    pub differing_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The runner's last report. Until it has a state, the state and error are its predecessor's.
+    #[prost(message, optional, tag = "5")]
+    pub report: ::core::option::Option<Candidate>,
 }
 /// Asks for a group's messages. It states all that the member holds, so a lost request or answer
 /// needs no repair. It waits up to a second for messages, or until the member's next request.
@@ -2346,6 +2482,9 @@ pub struct Records {
     pub end: u64,
     #[prost(uint64, tag = "4")]
     pub rewinds: u64,
+    /// The answer to a `Candidate`.
+    #[prost(message, optional, boxed, tag = "5")]
+    pub election: ::core::option::Option<::prost::alloc::boxed::Box<Election>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OffsetRecord {
@@ -2413,6 +2552,9 @@ pub struct PartitionFacts {
     pub finished_per_second: f64,
     #[prost(message, repeated, tag = "14")]
     pub members: ::prost::alloc::vec::Vec<MemberLoans>,
+    /// Set by the leader of an integration's first partition.
+    #[prost(message, optional, tag = "15")]
+    pub election: ::core::option::Option<Election>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberLoans {
@@ -2421,6 +2563,38 @@ pub struct MemberLoans {
     /// Messages that the member holds: prefetched, in flight, or acknowledged in the last 200 ms.
     #[prost(uint64, tag = "2")]
     pub unfinished: u64,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum IntegrationState {
+    Starting = 0,
+    Running = 1,
+    Retrying = 2,
+    Blocked = 3,
+}
+impl IntegrationState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Starting => "INTEGRATION_STATE_STARTING",
+            Self::Running => "INTEGRATION_STATE_RUNNING",
+            Self::Retrying => "INTEGRATION_STATE_RETRYING",
+            Self::Blocked => "INTEGRATION_STATE_BLOCKED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "INTEGRATION_STATE_STARTING" => Some(Self::Starting),
+            "INTEGRATION_STATE_RUNNING" => Some(Self::Running),
+            "INTEGRATION_STATE_RETRYING" => Some(Self::Retrying),
+            "INTEGRATION_STATE_BLOCKED" => Some(Self::Blocked),
+            _ => None,
+        }
+    }
 }
 /// A node's description of itself.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2702,6 +2876,17 @@ pub struct RetainedMessage {
     /// The publisher has earlier messages in queues, which a QoS 0 message must not overtake.
     #[prost(bool, tag = "4")]
     pub follows: bool,
+    #[prost(message, optional, tag = "5")]
+    pub login: ::core::option::Option<Login>,
+}
+/// The facts about a publisher that only integrations need.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Login {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// The publisher is a bridge of this cluster, and has the name of its stream.
+    #[prost(bool, tag = "2")]
+    pub is_bridge: bool,
 }
 /// Sent when all destinations have answered. One answer per message.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3334,6 +3519,9 @@ pub struct Kick {
     pub client: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
+    /// The new connection has a clean start.
+    #[prost(bool, tag = "5")]
+    pub discards: bool,
     #[prost(oneof = "kick::By", tags = "3, 4")]
     pub by: ::core::option::Option<kick::By>,
 }
@@ -3806,6 +3994,9 @@ pub struct SessionRecord {
     pub window: u32,
     #[prost(message, optional, tag = "12")]
     pub last_disconnect: ::core::option::Option<LastDisconnect>,
+    /// Set while a connection with events owns the session.
+    #[prost(message, optional, boxed, tag = "13")]
+    pub presence: ::core::option::Option<::prost::alloc::boxed::Box<Presence>>,
 }
 /// Key `k`, client: the sequence numbers of a session's queue, and the QoS 2 messages received from
 /// the client.
@@ -3890,7 +4081,7 @@ pub struct OutboxRecord {
     /// The publisher of a will, for access rules.
     #[prost(message, optional, boxed, tag = "4")]
     pub author: ::core::option::Option<::prost::alloc::boxed::Box<Author>>,
-    #[prost(oneof = "outbox_record::Body", tags = "1, 2")]
+    #[prost(oneof = "outbox_record::Body", tags = "1, 2, 5")]
     pub body: ::core::option::Option<outbox_record::Body>,
 }
 /// Nested message and enum types in `OutboxRecord`.
@@ -3902,6 +4093,8 @@ pub mod outbox_record {
         /// A will message. It is stored here because no log entry holds it as a message.
         #[prost(message, tag = "2")]
         Publication(super::Publication),
+        #[prost(message, tag = "5")]
+        Presence(::prost::alloc::boxed::Box<super::PresenceEvent>),
     }
 }
 /// Key `p`, stream: a partition, without its blocks and dead letters.

@@ -4,6 +4,7 @@ fn main() {
     test_tools::ignore_missing(&[
         "haproxy",
         "ipv6",
+        "kcat",
         "mbedtls",
         "mosquitto",
         "mosquitto_pub",
@@ -13,6 +14,7 @@ fn main() {
         "node-red",
         "paho",
         "paho-1.6",
+        "postgresql",
         "strace",
     ]);
 }

@@ -11,6 +11,7 @@ mod fuzz;
 mod growth;
 mod hostile;
 mod http;
+mod integrations;
 mod judges;
 mod release;
 mod scale;
@@ -63,6 +64,8 @@ cargo xtask COMMAND
   streams [--messages N] [--seconds N] [--only backlog|rates|failover|jetstream] [--flotilla FILE]
                          measures a backlog of N messages (default 10 million), durable groups on one and three
                          nodes, and JetStream
+  integrations [--flotilla FILE]
+                         measures a bridge, HTTP, PostgreSQL and Kafka, and the memory while a target is away
   users [--flotilla FILE]
                          imports a million users into three nodes, exports them, and replaces a node
   release [--only archive,deb,image,chart] [--out FOLDER] [--compression 1..9] [--tag vVERSION]
@@ -111,6 +114,7 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
         "growth" => growth::run(rest),
         "scale" => scale::run(rest),
         "streams" => streams::run(rest),
+        "integrations" => integrations::run(rest),
         "users" => users::run(rest),
         "release" => release::run(rest),
         "help" | "-h" | "--help" => {

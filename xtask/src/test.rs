@@ -35,6 +35,7 @@ pub(crate) fn run() -> Result<()> {
     step::run("conformance over five nodes", &mut conformance_over(5))?;
     step::run("crash", &mut tests(&["crash"]))?;
     step::run("cluster", &mut tests(&["cluster-tests"]))?;
+    step::run("integrations", &mut tests(&["integration-tests"]))?;
     step::run("data of older versions", &mut tests(&["upgrade-tests"]))?;
     fuzz::all(FUZZ_SECONDS)?;
     println!("\ntest: all good");

@@ -1,7 +1,7 @@
 //! Installs external tools. The tests with real clients need Debian's mosquitto, HAProxy and
-//! Chromium, two releases of Paho (Python), MQTT.js and Node-RED (Node). The fuzzer needs a C++
-//! compiler, and `verify` needs cargo-deny (Python). An error names the missing tool and says how
-//! to install it.
+//! Chromium, two releases of Paho (Python), MQTT.js and Node-RED (Node). Those of integrations need
+//! PostgreSQL, PgBouncer and kcat. The fuzzer and librdkafka need a C++ compiler, and `verify` needs
+//! cargo-deny (Python). An error names the missing tool and says how to install it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -78,10 +78,31 @@ const PROGRAMS: [Program; 9] = [
         probe: "--version",
         packages: &["strace"],
     },
+    COMPILER,
+];
+
+const COMPILER: Program = Program {
+    name: "c++",
+    probe: "--version",
+    packages: &["g++"],
+};
+
+/// The targets of integrations. The first program comes with the server's package only.
+const TARGETS: [Program; 3] = [
     Program {
-        name: "c++",
+        name: "pg_lsclusters",
+        probe: "--help",
+        packages: &["postgresql"],
+    },
+    Program {
+        name: "pgbouncer",
         probe: "--version",
-        packages: &["g++"],
+        packages: &["pgbouncer", "postgresql"],
+    },
+    Program {
+        name: "kcat",
+        probe: "-V",
+        packages: &["kcat"],
     },
 ];
 
@@ -102,8 +123,9 @@ pub(crate) fn install() -> Result<()> {
     let had_mosquitto = found(&MOSQUITTO);
     debian_packages(&PROGRAMS)?;
     if !had_mosquitto {
-        stop_mosquitto_service();
+        stop_service("mosquitto");
     }
+    targets()?;
     mbedtls()?;
     python_environment()?;
     node_packages()?;
@@ -129,6 +151,47 @@ fn mbedtls() -> Result<()> {
         ])?;
     }
     Ok(())
+}
+
+/// Installs the targets of integrations if they are missing.
+pub(crate) fn targets() -> Result<()> {
+    let new_servers: Vec<_> = TARGETS[..2].iter().filter(|program| !found(program)).collect();
+    debian_packages(&TARGETS)?;
+    new_servers
+        .iter()
+        .for_each(|program| stop_service(program.packages[0]));
+    Ok(())
+}
+
+/// Installs what librdkafka needs to be built, if that is missing. All builds with tests have it.
+pub(crate) fn kafka_build() -> Result<()> {
+    let mut pkg_config = Command::new("pkg-config");
+    let has_openssl = pkg_config
+        .args(["--exists", "openssl"])
+        .status()
+        .is_ok_and(|status| status.success());
+    if has_openssl && found(&COMPILER) && step::exists("make", "--version") {
+        return Ok(());
+    }
+    let packages = ["g++", "make", "pkg-config", "libssl-dev"];
+    let advice = || {
+        format!(
+            "the tests build librdkafka: as root, apt-get install {}",
+            packages.join(" ")
+        )
+    };
+    if !is_root() {
+        bail!(advice());
+    }
+    apt_get(&["update", "-qq"]).with_context(advice)?;
+    apt_get(
+        &[
+            &["install", "-y", "-qq", "--no-install-recommends"][..],
+            &packages,
+        ]
+        .concat(),
+    )
+    .with_context(advice)
 }
 
 /// Installs HAProxy if it is missing.
@@ -197,14 +260,11 @@ fn found(program: &Program) -> bool {
         .is_ok()
 }
 
-/// Stops the service that Debian starts when it installs mosquitto, because it occupies port 1883.
-/// The tests start their own processes. Errors are ignored: without a service manager there is no
+/// Stops the service that Debian starts when it installs a server, because it occupies a port. The
+/// tests start their own processes. Errors are ignored: without a service manager there is no
 /// service.
-fn stop_mosquitto_service() {
-    for command in [
-        ["service", "mosquitto", "stop"],
-        ["systemctl", "disable", "mosquitto"],
-    ] {
+fn stop_service(name: &str) {
+    for command in [["service", name, "stop"], ["systemctl", "disable", name]] {
         Command::new(command[0]).args(&command[1..]).output().ok();
     }
 }

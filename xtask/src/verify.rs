@@ -8,7 +8,7 @@ use crate::step::{self, cargo};
 use crate::tools;
 
 /// Test crates that start a broker. `cargo xtask test` runs them.
-pub(crate) const BROKER_TESTS: [&str; 11] = [
+pub(crate) const BROKER_TESTS: [&str; 12] = [
     "access-tests",
     "conformance",
     "clients",
@@ -17,6 +17,7 @@ pub(crate) const BROKER_TESTS: [&str; 11] = [
     "operator",
     "hostile",
     "cluster-tests",
+    "integration-tests",
     "deploy",
     "simulation",
     "upgrade-tests",
@@ -35,6 +36,7 @@ pub(crate) fn run() -> Result<()> {
 pub(crate) fn check_sources() -> Result<()> {
     step::run("format", cargo().args(["fmt", "--all", "--check"]))?;
     judge_dependencies()?;
+    tools::kafka_build()?;
     let clippy = [
         "clippy",
         "--workspace",
@@ -73,6 +75,7 @@ fn judge_dependencies() -> Result<()> {
 /// Builds the broker and all tests. It always builds the whole workspace, so that each dependency
 /// is built with one set of features.
 pub(crate) fn build() -> Result<()> {
+    tools::kafka_build()?;
     step::run(
         "build",
         cargo().args(["build", "--workspace", "--bins", "--lib", "--tests", "--locked"]),

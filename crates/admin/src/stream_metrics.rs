@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
 use std::sync::Arc;
 
-use cluster::proto::{NodeStreams, PartitionFacts, Stream};
+use cluster::proto::{Election, IntegrationState, NodeStreams, PartitionFacts, Stream};
 
 use crate::node::Node;
 use crate::process::{head, sample};
@@ -130,6 +130,63 @@ fn render(text: &mut String, streams: &[Arc<Stream>], local: &NodeStreams, now_m
         }
     }
     write_members(text, &partitions);
+    write_integrations(text, &partitions);
+}
+
+/// The state of an integration, as the API names it.
+pub(crate) fn integration_state(stream: &Stream, election: Option<&Election>) -> &'static str {
+    match election {
+        Some(election) if election.is_settled && election.candidates == 0 => "unconfigured",
+        _ if stream.is_paused => "paused",
+        None => "unknown",
+        Some(election) => match election.report.as_ref().map(|report| report.state()) {
+            Some(IntegrationState::Blocked) => "blocked",
+            Some(IntegrationState::Retrying) => "retrying",
+            Some(IntegrationState::Running) if election.runner != 0 => "running",
+            _ => "starting",
+        },
+    }
+}
+
+/// The leader of an integration's first partition reports it.
+fn write_integrations(text: &mut String, partitions: &[Partition<'_>]) {
+    let integrations = partitions.iter().filter_map(|Partition { stream, facts, .. }| {
+        Some((escaped(stream.integration()?), *stream, facts.election.as_ref()?))
+    });
+    let integrations: Vec<_> = integrations.collect();
+    let name = "flotilla_integration_state";
+    head(
+        text,
+        name,
+        "gauge",
+        "1 for the present state of an integration, and 0 for the others.",
+    );
+    for (integration, stream, election) in &integrations {
+        for state in api::INTEGRATION_STATES
+            .into_iter()
+            .filter(|state| *state != "unknown")
+        {
+            let value = u8::from(state == integration_state(stream, Some(election)));
+            let _ = writeln!(
+                text,
+                "{name}{{integration=\"{integration}\",state=\"{state}\"}} {value}"
+            );
+        }
+    }
+    let name = "flotilla_integration_differing_nodes";
+    head(
+        text,
+        name,
+        "gauge",
+        "Nodes whose entry for an integration differs from that of the node that runs it.",
+    );
+    for (integration, _, election) in &integrations {
+        let _ = writeln!(
+            text,
+            "{name}{{integration=\"{integration}\"}} {}",
+            election.differing_nodes.len()
+        );
+    }
 }
 
 /// The partitions that this node leads, ordered by stream. Those of deleted streams are left out.

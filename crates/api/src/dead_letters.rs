@@ -53,6 +53,9 @@ pub struct DeadLetterView {
     pub deliveries: u32,
     /// Client id of the member that got the last delivery.
     pub member: String,
+    /// The answer of an integration's target. Empty for other groups.
+    #[serde(default)]
+    pub answer: String,
     /// Time at which the group stored the message, in milliseconds since the Unix epoch.
     pub stored_at_ms: u64,
     /// Time at which it became a dead letter, in milliseconds since the Unix epoch.

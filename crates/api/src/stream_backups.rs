@@ -15,7 +15,7 @@ pub struct SavedStream {
     pub origin: String,
     /// Whether an operator has declared it. Otherwise it is a group that ends with its last member.
     pub is_declared: bool,
-    /// Topic filters. Empty for a group.
+    /// Topic filters. Empty for a shared subscription.
     #[serde(default)]
     pub filters: Vec<String>,
     /// Number of partitions.
@@ -73,6 +73,9 @@ pub struct SavedStreamMessage {
     /// Client id of the publisher.
     #[serde(default)]
     pub publisher: String,
+    /// User name of the publisher. Only integrations have it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub user: String,
     /// MQTT 5.0 properties in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub properties: Option<String>,
@@ -92,6 +95,9 @@ pub struct SavedFailure {
     pub deliveries: u32,
     /// Client id of the member that got the last delivery.
     pub member: String,
+    /// The answer of an integration's target.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub answer: String,
     /// Time at which the message became a dead letter, in milliseconds since the Unix epoch.
     pub failed_at_ms: u64,
 }

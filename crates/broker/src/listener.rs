@@ -98,6 +98,7 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
         listener,
         socket,
         tls,
+        address,
         ..
     } = bound;
     let listener = Arc::new(listener);
@@ -123,7 +124,10 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
         };
         node.quotas.accepts.lock().charge(1, node.steady_ms() * 1000);
         let permits_anonymous = listener.permits_anonymous(&node.config.auth);
-        let origin = Origin::new(peer, Arc::clone(&name), listener.protocol, permits_anonymous);
+        let origin = Origin {
+            port: address.port(),
+            ..Origin::new(peer, Arc::clone(&name), listener.protocol, permits_anonymous)
+        };
         if !descriptors::leaves_reserve(&stream) {
             refuse_without_descriptor(&node, &origin);
             continue;

@@ -11,26 +11,31 @@ const TLS_PORT: u16 = 8883;
 
 /// Choices of the flags, for the parts that an address leaves out.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Defaults {
+pub struct Defaults {
     pub(crate) port: Option<u16>,
     pub(crate) tls: bool,
     pub(crate) websocket: bool,
 }
 
-pub(crate) struct Address {
+/// The parts of a broker's address.
+pub struct Address {
     /// HOST:PORT.
-    pub(crate) socket: String,
-    pub(crate) tls: bool,
-    pub(crate) websocket: bool,
-    pub(crate) username: Option<String>,
-    pub(crate) password: Option<Vec<u8>>,
+    pub socket: String,
+    /// Whether the connection has TLS.
+    pub tls: bool,
+    /// Whether the connection has WebSocket.
+    pub websocket: bool,
+    /// The user name in a URL.
+    pub username: Option<String>,
+    /// The password in a URL.
+    pub password: Option<Vec<u8>>,
     /// The text after the first slash, as typed. A `#` in it is a wildcard, not a fragment.
-    pub(crate) path: Option<String>,
+    pub path: Option<String>,
 }
 
 impl Address {
-    /// Errors do not repeat the text, which may contain a password.
-    pub(crate) fn parse(text: &str, defaults: Defaults) -> Result<Self> {
+    /// Parses an address. Errors do not repeat the text, which may contain a password.
+    pub fn parse(text: &str, defaults: Defaults) -> Result<Self> {
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
         let (authority, path) = split(rest, '/');
         let (login, host) = authority.rsplit_once('@').unwrap_or(("", authority));

@@ -86,7 +86,7 @@ fn next_step(code: ReasonCode) -> &'static str {
 }
 
 /// The code in words, the broker's own text, and the next step.
-fn describe(code: ReasonCode, detail: Option<&str>, step: &str) -> String {
+pub fn describe(code: ReasonCode, detail: Option<&str>, step: &str) -> String {
     let mut words = String::new();
     for letter in format!("{code:?}").replace("QoS", "Qos").chars() {
         if letter.is_uppercase() && !words.is_empty() {

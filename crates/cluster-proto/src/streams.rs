@@ -6,9 +6,22 @@ use crate::{
 };
 
 impl Stream {
-    /// Whether it is the backlog of a shared subscription.
+    /// The start of the name of an integration's backlog.
+    pub const INTEGRATION_PREFIX: &str = "$integration/";
+
+    /// Whether it is the backlog of a shared subscription or of an integration.
     pub fn is_group(&self) -> bool {
         self.name.starts_with('$')
+    }
+
+    /// The name of the integration whose backlog it is.
+    pub fn integration(&self) -> Option<&str> {
+        self.name.strip_prefix(Self::INTEGRATION_PREFIX)
+    }
+
+    /// Whether it is the backlog of a shared subscription, which has its filter in its name.
+    pub fn is_shared(&self) -> bool {
+        self.is_group() && self.integration().is_none()
     }
 
     /// The shard of a partition, whose number is below `shards.len()`.

@@ -106,6 +106,7 @@ fn connect() -> impl Strategy<Value = Command> {
                     user: format!("user-{node}"),
                     is_bound_to_user: release_max == 1,
                     records_takeover: drop_oldest,
+                    presence: (node == 1).then(Box::default),
                     queue_messages_max: messages,
                     queue_bytes_max: bytes,
                     drop_oldest,
@@ -296,7 +297,7 @@ fn command() -> impl Strategy<Value = Command> {
             |((client, epoch), publish_will, session_expiry_s, sent_before)| Command::Disconnect(Disconnect {
                 client, epoch, publish_will, session_expiry_s, sent_before,
                 hand_over: if publish_will { vec!["$share/g/t".into()] } else { Vec::new() },
-                reason: 3, reason_code: session_expiry_s,
+                reason: 3, reason_code: session_expiry_s, is_discarded: publish_will,
             })
         ),
         4 => (owner(), prop::collection::vec(subscription(), 0..3)).prop_map(

@@ -16,6 +16,7 @@ mod origins;
 mod partitions;
 mod patterns;
 mod pieces;
+mod presence;
 mod queues;
 mod retained;
 mod retained_copies;

@@ -106,6 +106,7 @@ pub(crate) fn with_everything() -> Shard {
         deliveries: 20,
         member: "worker".into(),
         failed_at_ms: 99,
+        answer: String::new(),
     };
     shard.apply(command(Action::Bury(letter), body(14, 10)));
     shard

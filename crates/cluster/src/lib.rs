@@ -57,6 +57,8 @@ pub use shard::{
     Shards, command,
 };
 pub use storage::LAYOUT;
-pub use streams::{StreamError, StreamStatus, Streams, add_record, publication_of, record_body, record_of};
+pub use streams::{
+    CANDIDATE_TIMEOUT, StreamError, StreamStatus, Streams, add_record, publication_of, record_body, record_of,
+};
 pub use ticket_keys::TicketKeys;
 pub use time::{BEAT, Clock, ClusterClock, SinceBoot, SystemClock, next_tick};

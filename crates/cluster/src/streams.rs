@@ -3,6 +3,7 @@
 
 mod budget;
 mod changes;
+mod election;
 mod facts;
 mod kept;
 mod ledger;
@@ -17,6 +18,7 @@ use std::sync::atomic::Ordering;
 
 use cluster_proto::Stream;
 
+pub use election::CANDIDATE_TIMEOUT;
 pub use facts::StreamStatus;
 pub use records::{add_record, publication_of, record_body, record_of};
 
@@ -57,6 +59,7 @@ pub struct Streams {
     shards: Arc<Shards>,
     routes: Arc<Routes>,
     lenders: lender::Lenders,
+    elections: election::Elections,
     samples: facts::Samples,
 }
 
@@ -73,6 +76,7 @@ impl Streams {
             shards: shards.clone(),
             routes: routes.clone(),
             lenders: lender::Lenders::default(),
+            elections: election::Elections::default(),
             samples: facts::Samples::default(),
         }
     }
@@ -95,6 +99,12 @@ impl Streams {
     /// All streams and groups, ordered by name.
     pub fn all(&self) -> Vec<Arc<Stream>> {
         self.meta.read(|state| state.streams().iter().cloned().collect())
+    }
+
+    /// Whether the cluster has an integration.
+    pub fn has_integrations(&self) -> bool {
+        self.meta
+            .read(|state| state.streams().integrations().next().is_some())
     }
 
     /// The declared streams and groups that store the messages of a topic. A change counts in

@@ -261,3 +261,65 @@ choice! {
         Topic = "topic",
     }
 }
+
+choice! {
+    /// The kind of an integration's target.
+    pub enum IntegrationKind {
+        /// Another MQTT broker.
+        Mqtt = "mqtt",
+        /// An HTTP endpoint.
+        Http = "http",
+        /// A table in PostgreSQL.
+        Postgres = "postgres",
+        /// A topic in Kafka.
+        Kafka = "kafka",
+    }
+}
+
+choice! {
+    /// The MQTT version of a bridge.
+    pub enum BridgeVersion {
+        /// MQTT 5.0.
+        V5 = "5.0",
+        /// MQTT 3.1.1.
+        V3_1_1 = "3.1.1",
+    }
+}
+
+choice! {
+    /// The body of an integration's HTTP request.
+    pub enum BodyFormat {
+        /// The message's fields as a JSON object. A batch is an array of them.
+        Json = "json",
+        /// The payload.
+        Raw = "raw",
+    }
+}
+
+choice! {
+    /// Compression of batches for Kafka.
+    pub enum Compression {
+        /// No compression.
+        None = "none",
+        /// gzip.
+        Gzip = "gzip",
+        /// Snappy.
+        Snappy = "snappy",
+        /// LZ4.
+        Lz4 = "lz4",
+        /// Zstandard.
+        Zstd = "zstd",
+    }
+}
+
+choice! {
+    /// The SASL mechanism for Kafka.
+    pub enum SaslMechanism {
+        /// The password is sent as it is.
+        Plain = "plain",
+        /// SCRAM with SHA-256.
+        ScramSha256 = "scram-sha-256",
+        /// SCRAM with SHA-512.
+        ScramSha512 = "scram-sha-512",
+    }
+}

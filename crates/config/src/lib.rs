@@ -9,6 +9,7 @@ mod auth;
 mod auth_http;
 mod choices;
 mod cluster;
+mod integrations;
 mod listener;
 mod overload;
 mod publish_token;
@@ -17,6 +18,7 @@ mod tenants;
 mod token;
 mod units;
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -26,10 +28,12 @@ pub use ::access::{Cidr, CidrError};
 pub use auth::{Access, Auth};
 pub use auth_http::AuthHttp;
 pub use choices::{
-    AckLevel, AuthMethod, CertificateName, ClientCertificate, ClientIds, JwtAlgorithm, LogFormat, Protocol,
-    ProxyProtocol, SharedStrategy, StreamKey, TenantSource, WhenFull, WideSubscriptions, WithoutTenant,
+    AckLevel, AuthMethod, BodyFormat, BridgeVersion, CertificateName, ClientCertificate, ClientIds,
+    Compression, IntegrationKind, JwtAlgorithm, LogFormat, Protocol, ProxyProtocol, SaslMechanism,
+    SharedStrategy, StreamKey, TenantSource, WhenFull, WideSubscriptions, WithoutTenant,
 };
 pub use cluster::{Cluster, ClusterTls, PEER_PORT};
+pub use integrations::Integration;
 pub use listener::Listener;
 pub use overload::Overload;
 pub use publish_token::PublishToken;
@@ -61,6 +65,8 @@ pub struct Config {
     pub queues: Queues,
     /// Declared streams and groups.
     pub streams: Vec<Stream>,
+    /// Bridges and other targets for messages, by name.
+    pub integrations: BTreeMap<String, Integration>,
     /// Memory budget of the node.
     pub overload: Overload,
     /// Optional MQTT features.
@@ -281,6 +287,9 @@ section! {
         shared_prefer_local: bool = false;
         /// Interval at which the `$SYS` topics are published. 0s: never.
         sys_interval: TimeSpan = TimeSpan::from_secs(10), TimeSpan::ZERO => TimeSpan::from_days(1);
+        /// Whether the start and the end of each connection to this node are published below
+        /// `$SYS/brokers/`. `docs/presence.md` describes the events.
+        presence_events: bool = false;
     }
 }
 
@@ -386,6 +395,7 @@ impl Default for Config {
             tenants: Tenants::default(),
             queues: Queues::default(),
             streams: Vec::new(),
+            integrations: BTreeMap::new(),
             overload: Overload::default(),
             mqtt: Mqtt::default(),
             durability: Durability::default(),
@@ -411,6 +421,7 @@ impl Config {
             Tenants::reference("tenants"),
             Queues::reference("queues"),
             Stream::reference("streams"),
+            Integration::reference("integrations"),
             Overload::reference("overload"),
             Mqtt::reference("mqtt"),
             Durability::reference("durability"),
@@ -435,7 +446,7 @@ impl Config {
     pub fn is_reloadable(section: &str, key: &str) -> bool {
         match (section, key) {
             ("limits", "handshakes_max") | ("queues", "node_bytes_max") => false,
-            ("limits" | "queues" | "streams" | "overload", _) => true,
+            ("limits" | "queues" | "streams" | "integrations" | "overload", _) => true,
             ("drain", "connections_per_second") | ("log", "level") => true,
             ("admin", "read_tokens" | "write_tokens" | "read_token_file" | "write_token_file") => true,
             ("admin", "publish_tokens" | "publish_token_file") => true,
@@ -474,6 +485,7 @@ impl Config {
             ..new.queues.clone()
         };
         self.streams.clone_from(&new.streams);
+        self.integrations.clone_from(&new.integrations);
         self.overload = new.overload.clone();
         self.drain.connections_per_second = new.drain.connections_per_second;
         self.log.level.clone_from(&new.log.level);
@@ -502,6 +514,7 @@ impl Config {
             problems.push(Problem::new("storage.shards", message));
         }
         streams::check_all(&self.streams, shards, &mut problems);
+        integrations::check_all(&self.integrations, &mut problems);
         self.overload.check_bounds("overload", &mut problems);
         self.mqtt.check_bounds("mqtt", &mut problems);
         self.durability.check_bounds("durability", &mut problems);

@@ -71,6 +71,9 @@ pub trait Section: Default {
     /// The reference entry for this section under the given name.
     fn reference(name: &'static str) -> SectionReference;
 
+    /// The keys whose values differ from those of another section.
+    fn keys_unlike(&self, other: &Self) -> Vec<&'static str>;
+
     /// Adds a problem for each value out of its bounds.
     fn check_bounds(&self, path: &str, problems: &mut Vec<Problem>);
 }
@@ -250,6 +253,11 @@ macro_rules! section {
                         }))?,
                     }),*]),
                 }
+            }
+
+            fn keys_unlike(&self, other: &Self) -> Vec<&'static str> {
+                let keys = [$((stringify!($name), self.$name != other.$name)),*];
+                keys.into_iter().filter_map(|(name, is_changed)| is_changed.then_some(name)).collect()
             }
 
             #[allow(unused_variables, reason = "a section without bounds has nothing to check")]

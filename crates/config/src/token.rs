@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// Minimum length; shorter tokens could be guessed.
 const BYTES_MIN: usize = 32;
 
-/// An API token. `Debug` masks it.
+/// An API token, or the password of an integration. `Debug` masks it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Token(String);

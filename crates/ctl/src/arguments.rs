@@ -12,6 +12,7 @@ use terminal::Output;
 use super::backup::{BackupFlags, RestoreFlags};
 use super::bans::{BanFlags, BansCommand};
 use super::endpoint::TlsFlags;
+use super::integrations::IntegrationsCommand;
 use super::rules::RulesCommand;
 use super::shares::SharesCommand;
 use super::streams::{StreamFlags, StreamsCommand};
@@ -149,6 +150,11 @@ pub(crate) enum CtlAbout {
     /// Groups of shared subscriptions: show their backlogs and members, declare and rewind them,
     /// and handle their dead letters.
     Shares(Noun<StreamFlags, SharesCommand>),
+    /// Bridges, HTTP endpoints, PostgreSQL tables and Kafka topics: state, pause, rewind, try.
+    Integrations {
+        #[command(subcommand)]
+        command: Option<IntegrationsCommand>,
+    },
     /// List, declare and delete streams, which store messages for clients to replay.
     Streams(Noun<StreamFlags, StreamsCommand>),
     /// Routing table: the nodes and shards that receive the messages of each topic filter.

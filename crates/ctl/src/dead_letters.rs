@@ -1,4 +1,4 @@
-//! `flotilla ctl shares dead-letters`: messages whose delivery has failed too often.
+//! `dead-letters` of `flotilla ctl shares` and `integrations`: messages that were set aside.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -15,12 +15,24 @@ use super::list::fetch_all;
 use super::streams::{GroupName, timestamp};
 use super::{Ctl, parse};
 
+/// The argument that names the owner of dead letters.
+pub(crate) trait Group: Args {
+    /// The name of its group in the API.
+    fn group(&self) -> String;
+}
+
+impl Group for GroupName {
+    fn group(&self) -> String {
+        self.name.clone()
+    }
+}
+
 #[derive(Debug, Subcommand)]
-pub(crate) enum DeadLettersCommand {
-    /// List the dead letters of a group.
+pub(crate) enum DeadLettersCommand<G: Group> {
+    /// List the dead letters.
     List {
         #[command(flatten)]
-        group: GroupName,
+        group: G,
         #[command(flatten)]
         paging: Paging,
     },
@@ -28,33 +40,33 @@ pub(crate) enum DeadLettersCommand {
     /// properties.
     Show {
         #[command(flatten)]
-        group: GroupName,
+        group: G,
         /// Id of the dead letter, as the list shows it.
         id: String,
     },
     /// Append dead letters to the backlog again, each with a new count of deliveries.
-    Requeue(Selection),
+    Requeue(Selection<G>),
     /// Delete dead letters. This cannot be undone.
-    Discard(Selection),
+    Discard(Selection<G>),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Selection {
+pub(crate) struct Selection<G: Group> {
     #[command(flatten)]
-    group: GroupName,
+    group: G,
     /// Ids of up to 1,000 dead letters, as the list shows them.
     #[arg(value_name = "ID", required_unless_present = "all")]
     ids: Vec<String>,
-    /// All dead letters of the group.
+    /// All dead letters.
     #[arg(long, conflicts_with = "ids")]
     all: bool,
 }
 
-pub(super) fn run(ctl: &Ctl<'_>, command: &DeadLettersCommand) -> anyhow::Result<ExitCode> {
+pub(super) fn run(ctl: &Ctl<'_>, command: &DeadLettersCommand<impl Group>) -> anyhow::Result<ExitCode> {
     match command {
-        DeadLettersCommand::List { group, paging } => list(ctl, &group.name, paging.limit),
+        DeadLettersCommand::List { group, paging } => list(ctl, &group.group(), paging.limit),
         DeadLettersCommand::Show { group, id } => {
-            let query = format!("name={}&id={}", escaped(&group.name), escaped(id));
+            let query = format!("name={}&id={}", escaped(&group.group()), escaped(id));
             ctl.show(
                 "GET",
                 &format!("/api/v1/streams/dead-letters/message?{query}"),
@@ -72,6 +84,21 @@ fn list(ctl: &Ctl<'_>, name: &str, limit: usize) -> anyhow::Result<ExitCode> {
         name: name.to_owned(),
         ..DeadLettersQuery::default()
     };
+    let all = fetch_all(ctl, "streams/dead-letters", &query, limit)?;
+    if name.starts_with("$integration/") {
+        let head = ["ID", "FAILED AT", "PUBLISHER", "BYTES", "TOPIC", "ANSWER"];
+        return all.print(ctl, head, |one: &DeadLetterView| {
+            let at = timestamp(one.failed_at_ms);
+            [
+                cell(&one.id),
+                at,
+                cell(&one.publisher),
+                cell(&one.bytes),
+                cell(&one.topic),
+                cell(&one.answer),
+            ]
+        });
+    }
     let head = [
         "ID",
         "FAILED AT",
@@ -81,7 +108,7 @@ fn list(ctl: &Ctl<'_>, name: &str, limit: usize) -> anyhow::Result<ExitCode> {
         "BYTES",
         "TOPIC",
     ];
-    fetch_all(ctl, "streams/dead-letters", &query, limit)?.print(ctl, head, |one: &DeadLetterView| {
+    all.print(ctl, head, |one: &DeadLetterView| {
         [
             cell(&one.id),
             timestamp(one.failed_at_ms),
@@ -108,7 +135,10 @@ fn details(detail: &DeadLetterDetail) -> String {
         ("stored at", timestamp(letter.stored_at_ms)),
         ("failed at", timestamp(letter.failed_at_ms)),
         ("deliveries", cell(&letter.deliveries)),
-        ("last member", cell(&letter.member)),
+        match letter.answer.is_empty() {
+            true => ("last member", cell(&letter.member)),
+            false => ("answer", cell(&letter.answer)),
+        },
         ("expires in", span(detail.expires_in_s)),
         ("payload", format!("{} bytes, {form}", letter.bytes)),
     ]);
@@ -117,9 +147,14 @@ fn details(detail: &DeadLetterDetail) -> String {
 }
 
 /// Requeues or discards dead letters. `action` is the last part of the path.
-fn take_out(ctl: &Ctl<'_>, selection: &Selection, action: &str, done: &str) -> anyhow::Result<ExitCode> {
+fn take_out(
+    ctl: &Ctl<'_>,
+    selection: &Selection<impl Group>,
+    action: &str,
+    done: &str,
+) -> anyhow::Result<ExitCode> {
     let request = DeadLetterSelection {
-        name: selection.group.name.clone(),
+        name: selection.group.group(),
         ids: selection.ids.clone(),
         all: selection.all,
     };

@@ -19,6 +19,7 @@ mod dead_letters;
 mod drain;
 mod endpoint;
 pub mod http;
+mod integrations;
 mod leave;
 mod list;
 mod migration;
@@ -114,6 +115,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
         CtlAbout::Bans(noun) => bans::run(&ctl, noun),
         CtlAbout::Refusals(noun) => refusals::list(&ctl, noun.list_flags()),
         CtlAbout::Subscriptions(noun) => topics::subscriptions(&ctl, noun.list_flags()),
+        CtlAbout::Integrations { command } => integrations::run(&ctl, command.as_ref()),
         CtlAbout::Shares(noun) => shares::run(&ctl, noun),
         CtlAbout::Streams(noun) => streams::run(&ctl, noun),
         CtlAbout::Routes(noun) => topics::routes(&ctl, noun.list_flags()),

@@ -52,7 +52,7 @@ pub(crate) enum SharesCommand {
     /// List, show, requeue and discard the messages whose delivery has failed too often.
     DeadLetters {
         #[command(subcommand)]
-        command: DeadLettersCommand,
+        command: DeadLettersCommand<GroupName>,
     },
 }
 
@@ -145,7 +145,7 @@ fn members(ctl: &Ctl<'_>, group: &StreamView) -> anyhow::Result<String> {
     Ok(table(["MEMBER", "STATE", "UNFINISHED"], rows.collect()))
 }
 
-fn rewind(ctl: &Ctl<'_>, name: &str, to: &str) -> anyhow::Result<ExitCode> {
+pub(super) fn rewind(ctl: &Ctl<'_>, name: &str, to: &str) -> anyhow::Result<ExitCode> {
     let (name, to) = (name.to_owned(), to.to_owned());
     let body = ctl.send("POST", "/api/v1/streams/rewind", &Rewind { name, to })?;
     match ctl.is_json() {

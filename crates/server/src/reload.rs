@@ -16,7 +16,8 @@ use admin::{TlsCertificate, Tokens};
 use api::{ReloadView, Setting};
 use broker::Broker;
 use broker::certificates::{self, Certificates, Renewal, RenewalError};
-use broker::config::Config;
+use broker::config::{Config, Integration, Section};
+use integrations::{Definition, Integrations};
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use rustls::sign::CertifiedKey;
 use tokio::sync::Mutex;
@@ -34,6 +35,8 @@ use stamps::{Stamps, files};
 /// changed value does not require a restart. The Helm chart changes it whenever the cluster is
 /// resized.
 const FORMING_KEY: &str = "cluster.expect";
+/// Time for which a reload waits until changed integrations collect their messages.
+const DECLARE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reloads files and configuration, one reload at a time.
 pub(crate) struct Reloader {
@@ -44,6 +47,7 @@ pub(crate) struct Reloader {
     certificates: Arc<Certificates>,
     admin_certificate: Option<Arc<TlsCertificate>>,
     declarer: Declarer,
+    integrations: Arc<Integrations>,
     state: Mutex<State>,
     /// The settings in use, for the API.
     settings: RwLock<Vec<Setting>>,
@@ -75,7 +79,7 @@ impl Reloader {
     pub(crate) fn new(
         flags: ConfigFlags,
         (config, settings): (Config, Vec<Setting>),
-        broker: SharedBroker,
+        (broker, integrations): (SharedBroker, Arc<Integrations>),
         log: Arc<LogControl>,
         tokens: Tokens,
         (certificates, admin_certificate): (Arc<Certificates>, Option<Arc<TlsCertificate>>),
@@ -88,6 +92,7 @@ impl Reloader {
         Self {
             flags,
             declarer: Declarer::start(config.streams.clone(), Arc::clone(&broker)),
+            integrations,
             broker,
             log,
             tokens,
@@ -187,10 +192,11 @@ impl Reloader {
     ) -> Result<ReloadView, String> {
         state.retry_at_s = None;
         let loaded = loaded?;
-        let admin = loaded.config.admin.clone();
-        let access = tokio::task::spawn_blocking(move || tokens::read(&admin));
-        let access = access.await.map_err(|error| error.to_string())?;
-        let access = access.map_err(|error| format!("{error:#}"))?;
+        let config = loaded.config.clone();
+        let secrets =
+            tokio::task::spawn_blocking(move || (tokens::read(&config.admin), read_integrations(&config)));
+        let (access, definitions) = secrets.await.map_err(|error| error.to_string())?;
+        let (access, definitions) = (access.map_err(|error| format!("{error:#}"))?, definitions?);
         if self.tokens.are_required() && !access.has_tokens() {
             return Err(
                 "removing the last API token requires a restart: without tokens, everybody on this \
@@ -223,6 +229,8 @@ impl Reloader {
         self.apply(state, &loaded, &view.changed)?;
         self.tokens.set(access);
         self.declarer.declare(loaded.config.streams);
+        self.integrations.configure(definitions);
+        self.integrations.declared(DECLARE_TIMEOUT).await;
         Ok(view)
     }
 
@@ -271,16 +279,16 @@ impl Reloader {
         }
         let is_changed = |setting: &Setting| changed.contains(&path(setting));
         let mut settings = self.settings.write().unwrap_or_else(PoisonError::into_inner);
-        let (streams, others): (Vec<_>, Vec<_>) = loaded.settings().into_iter().partition(is_of_stream);
+        let (blocks, others): (Vec<_>, Vec<_>) = loaded.settings().into_iter().partition(is_of_block);
         // Blocks come and go, so all of them are replaced.
-        settings.retain(|known| !is_of_stream(known));
+        settings.retain(|known| !is_of_block(known));
         for new in others.into_iter().filter(is_changed) {
             match settings.iter_mut().find(|known| path(known) == path(&new)) {
                 Some(known) => *known = new,
                 None => settings.push(new),
             }
         }
-        settings.extend(streams);
+        settings.extend(blocks);
         Ok(())
     }
 
@@ -331,6 +339,22 @@ fn changed_keys(shown: &[Setting], state: &State, loaded: &Loaded) -> Vec<String
     let mut changed: Vec<String> = settings.iter().filter(is_new).map(path).collect();
     let gone = |setting: &&Setting| !after.contains_key(&path(setting));
     changed.extend(shown.iter().filter(gone).map(path));
+    changed.retain(|key| !key.starts_with("integrations."));
+    for (name, new) in &loaded.config.integrations {
+        let (section, old) = (
+            format!("integrations.{name}."),
+            state.config.integrations.get(name),
+        );
+        // The defaults of an entry that comes or goes are no news.
+        let keys = new.keys_unlike(old.unwrap_or(&Integration::default()));
+        changed.extend(keys.into_iter().map(|key| format!("{section}{key}")));
+    }
+    let removed = state
+        .config
+        .integrations
+        .keys()
+        .filter(|name| !loaded.config.integrations.contains_key(*name));
+    changed.extend(removed.map(|name| format!("integrations.{name}.kind")));
     let (old, new) = (&state.config.admin, &loaded.config.admin);
     for (key, differ) in [
         ("admin.read_tokens", old.read_tokens != new.read_tokens),
@@ -351,15 +375,25 @@ fn values_by_path(settings: &[Setting]) -> HashMap<String, &Option<String>> {
         .collect()
 }
 
-fn is_of_stream(setting: &Setting) -> bool {
-    setting.section.starts_with("streams[")
+/// Whether a setting belongs to a stream or an integration.
+fn is_of_block(setting: &Setting) -> bool {
+    setting.section.starts_with("streams[") || setting.section.starts_with("integrations.")
+}
+
+/// Reads the files of the integrations. Blocks.
+pub(crate) fn read_integrations(config: &Config) -> Result<Vec<Definition>, String> {
+    Definition::read_all(&config.integrations).map_err(|problems| {
+        let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
+        problems.join("; ")
+    })
 }
 
 /// Whether a changed key, such as `limits.connections_max` or `streams[0].name`, takes effect
 /// without a restart.
 fn is_reloadable(key: &str) -> bool {
     key.rsplit_once('.').is_some_and(|(section, key)| {
-        Config::is_reloadable(section.split('[').next().unwrap_or(section), key)
+        section.starts_with("integrations.")
+            || Config::is_reloadable(section.split('[').next().unwrap_or(section), key)
     })
 }
 

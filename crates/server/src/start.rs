@@ -20,6 +20,7 @@ use api::ListenerView;
 use broker::config::Config;
 use broker::{Broker, BrokerError};
 use cluster::StartError;
+use integrations::{Definition, Integrations};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{debug, error, info, warn};
@@ -28,13 +29,15 @@ use crate::arguments::ConfigFlags;
 use crate::build::BUILD;
 use crate::log::LogControl;
 use crate::notify::Notifier;
-use crate::reload::Reloader;
+use crate::reload::{Reloader, read_integrations};
 use crate::tokens;
 use crate::{config, files_limit, log, metrics};
 use report::StartReport;
 
 /// Password hashing frees its memory after one to two of these periods without use.
 const HASH_MEMORY_IDLE: Duration = Duration::from_secs(5);
+/// Time for which the start waits until new integrations collect messages.
+const DECLARE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(flags: &ConfigFlags) -> anyhow::Result<()> {
     run_node(flags).inspect_err(|_| {
@@ -127,11 +130,13 @@ async fn serve(
     report.admin_listens(&admin);
     let (settings, mut config) = (loaded.settings(), loaded.config);
     config.admin.bind = admin.address();
+    let definitions = read_integrations(&config).map_err(anyhow::Error::msg)?;
     let broker = match start_broker(config.clone(), &mut stop_signals).await? {
         ControlFlow::Continue(broker) => broker,
         ControlFlow::Break(next) => return Ok(stop_signals.overrule(next).await),
     };
     let mut restart = pin!(broker.cluster().restart_requested());
+    let integrations = start_integrations(&broker, definitions).await;
     report.broker_listens(&broker);
     let listeners = listener_views(&config, &broker);
     let certificates = (broker.operator().certificates(), certificate);
@@ -139,7 +144,7 @@ async fn serve(
     let reloader = Arc::new(Reloader::new(
         flags,
         (config.clone(), settings),
-        Arc::clone(&broker),
+        (Arc::clone(&broker), Arc::clone(&integrations)),
         Arc::clone(&log),
         admin.tokens(),
         certificates,
@@ -150,12 +155,12 @@ async fn serve(
         broker: Arc::clone(&broker),
         config,
         listeners,
-        process: process(&log, &reloader),
+        process: process(&log, &reloader, &integrations),
         build: BUILD,
         started,
     });
     report.finish(Arc::clone(&broker));
-    set_health_checks(&health, &broker);
+    set_health_checks(&health, &broker, &integrations);
     systemd.ready();
 
     let (reason, next) = loop {
@@ -171,7 +176,12 @@ async fn serve(
     if matches!(next, AfterStop::Exit) {
         systemd.stopping();
     }
-    let is_interrupted = stop_within(&broker, stop_timeout, &mut stop_signals).await;
+    let is_interrupted = stop_within(
+        stop_broker(&broker, &integrations),
+        stop_timeout,
+        &mut stop_signals,
+    )
+    .await;
     admin.shutdown().await;
     Ok(if is_interrupted {
         AfterStop::Exit
@@ -181,7 +191,8 @@ async fn serve(
 }
 
 /// Connects the API to the log and the configuration.
-fn process(log: &Arc<LogControl>, reloader: &Arc<Reloader>) -> Process {
+fn process(log: &Arc<LogControl>, reloader: &Arc<Reloader>, integrations: &Arc<Integrations>) -> Process {
+    let integrations = Arc::clone(integrations);
     let (read_log, set_log) = (Arc::clone(log), Arc::clone(log));
     let (settings, reloader) = (Arc::clone(reloader), Arc::clone(reloader));
     Process {
@@ -192,7 +203,25 @@ fn process(log: &Arc<LogControl>, reloader: &Arc<Reloader>) -> Process {
             let reloader = Arc::clone(&reloader);
             Box::pin(async move { reloader.reload("API request").await })
         }),
+        try_integration: Box::new(move |name, message| {
+            let integrations = Arc::clone(&integrations);
+            Box::pin(async move {
+                let trial = integrations.try_message(&name, message).await?;
+                Some(api::TrialResult {
+                    id: trial.id,
+                    is_delivered: trial.failure.is_none(),
+                    error: trial.failure.map(|failure| failure.text.clone()),
+                })
+            })
+        }),
     }
+}
+
+async fn start_integrations(broker: &Broker, definitions: Vec<Definition>) -> Arc<Integrations> {
+    let integrations = Integrations::new(broker.operator());
+    integrations.configure(definitions);
+    integrations.declared(DECLARE_TIMEOUT).await;
+    Arc::new(integrations)
 }
 
 async fn start_broker(
@@ -215,9 +244,13 @@ async fn start_broker(
 }
 
 /// Stops the broker. True: a signal has ended the wait.
-async fn stop_within(broker: &SharedBroker, limit: Duration, stop_signals: &mut StopSignals) -> bool {
+async fn stop_within(
+    stop: impl Future<Output = ()>,
+    limit: Duration,
+    stop_signals: &mut StopSignals,
+) -> bool {
     tokio::select! {
-        () = stop_broker(broker) => info!("stopped"),
+        () = stop => info!("stopped"),
         () = tokio::time::sleep(limit) => warn!("not everything stopped within node.stop_timeout"),
         name = stop_signals.next() => {
             warn!(signal = name, "second stop signal: exiting without waiting for clients");
@@ -275,11 +308,11 @@ fn listener_views(config: &Config, broker: &Broker) -> Vec<ListenerView> {
 }
 
 /// Connects the health checks to the broker. They fail as soon as the shutdown has removed it.
-fn set_health_checks(health: &Health, broker: &SharedBroker) {
-    let watched = Arc::clone(broker);
+fn set_health_checks(health: &Health, broker: &SharedBroker, integrations: &Arc<Integrations>) {
+    let (watched, integrations) = (Arc::clone(broker), Arc::clone(integrations));
     health.set_ready_check(move || {
         let broker = watched.read().unwrap_or_else(PoisonError::into_inner);
-        broker.as_ref().is_some_and(Broker::is_ready)
+        broker.as_ref().is_some_and(Broker::is_ready) && integrations.are_declared()
     });
     let watched = Arc::clone(broker);
     health.set_overload_check(move || {
@@ -294,7 +327,7 @@ fn set_health_checks(health: &Health, broker: &SharedBroker) {
 }
 
 /// Drains the clients and shuts the broker down. The API can still reach it while it drains.
-async fn stop_broker(shared: &SharedBroker) {
+async fn stop_broker(shared: &SharedBroker, integrations: &Integrations) {
     let draining = {
         let broker = shared.read().unwrap_or_else(PoisonError::into_inner);
         broker.as_ref().map(Broker::drain_to_stop)
@@ -302,6 +335,7 @@ async fn stop_broker(shared: &SharedBroker) {
     if let Some(draining) = draining {
         draining.await;
     }
+    integrations.shutdown().await;
     let broker = shared.write().unwrap_or_else(PoisonError::into_inner).take();
     if let Some(broker) = broker {
         broker.shutdown().await;

@@ -119,6 +119,49 @@ fn streams_run() -> Result<()> {
 
 #[test]
 #[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
+fn presence_runs() -> Result<()> {
+    run("docs/presence.md")
+}
+
+#[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
+fn integrations_bridges_and_webhooks_run() -> Result<()> {
+    ["docs/integrations.md", "docs/bridges.md", "docs/webhooks.md"]
+        .into_iter()
+        .try_for_each(run)
+}
+
+/// The page assumes a server. This one has the script's network, and ends with it.
+#[test]
+#[cfg_attr(
+    any(missing = "mount", missing = "postgresql"),
+    ignore = "needs root and postgresql"
+)]
+fn postgresql_runs() -> Result<()> {
+    let server = format!("PATH=$PATH:{}\n", test_tools::tool("postgresql").display())
+        + &std::fs::read_to_string(script("postgresql.sh"))?;
+    run_commands(
+        "docs/postgresql.md",
+        &(server + &commands_of("docs/postgresql.md")?),
+    )
+}
+
+/// The page assumes a server, which the mock cluster of `kcat` stands in for.
+#[test]
+#[cfg_attr(
+    any(missing = "namespaces", missing = "kcat"),
+    ignore = "needs namespaces and kcat"
+)]
+fn kafka_runs() -> Result<()> {
+    let commands = commands_of("docs/kafka.md")?.replace("localhost:9092", "127.0.0.1:20000");
+    run_commands(
+        "docs/kafka.md",
+        &(std::fs::read_to_string(script("kafka.sh"))? + &commands),
+    )
+}
+
+#[test]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn refusals_run() -> Result<()> {
     run("docs/refusals.md")
 }
@@ -215,6 +258,7 @@ fn write_files(folder: &Path) -> Result<()> {
     std::fs::write(folder.join("rules"), "allow all #\n")?;
     std::fs::write(folder.join("acl"), "topic readwrite #\n")?;
     std::fs::write(folder.join("publishers"), "fedcba9876543210".repeat(4) + " #")?;
+    std::fs::write(folder.join("webhook-keys"), format!("whsec_{}", "abcd".repeat(8)))?;
     std::fs::write(folder.join("secret"), "0123456789abcdef".repeat(4))?;
     Ok(())
 }
@@ -222,14 +266,15 @@ fn write_files(folder: &Path) -> Result<()> {
 /// The test's own file for a configuration key, if it names a file.
 fn own_file(key: &str) -> Option<&'static str> {
     Some(match key {
-        "cert" | "certificate" => "node.pem",
-        "key" => "node.key",
-        "ca" | "client_ca" | "jwt_keys_ca" => "ca.pem",
+        "cert" | "certificate" | "tls_cert" => "node.pem",
+        "key" | "tls_key" => "node.key",
+        "ca" | "tls_ca" | "client_ca" | "jwt_keys_ca" => "ca.pem",
         "client_crl" => "revoked.pem",
         "password_file" => "users",
         "rules" => "rules",
         "mosquitto_acl" => "acl",
-        "jwt_keys" | "read_token_file" | "write_token_file" => "secret",
+        "jwt_keys" | "read_token_file" | "write_token_file" | "token_file" => "secret",
+        "secret_file" => "webhook-keys",
         "publish_token_file" => "publishers",
         _ => return None,
     })

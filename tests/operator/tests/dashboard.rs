@@ -3,6 +3,7 @@
 
 mod access;
 mod https;
+mod integrations;
 mod operations;
 mod streams;
 
@@ -79,6 +80,7 @@ async fn every_page_shows_its_data_at_any_width() -> Result<()> {
         ("node", "Only what was set"),
         ("routes/table", "$share/workers/jobs"),
         ("streams", "No streams"),
+        ("integrations", "No integrations"),
         ("refusals", "No refusals"),
         ("users", "No users in the cluster"),
         ("groups", "No groups"),

@@ -24,6 +24,7 @@ fn three(seed: u64) -> Options {
             rollout: false,
             group: false,
             streams: false,
+            export: false,
             mistake: false,
             // Patterns would let visits bypass a sick node even if a safeguard is missing.
             patterns: false,
@@ -51,6 +52,7 @@ fn everything(seed: u64) -> Result<()> {
             rollout: !seed.is_multiple_of(3),
             group: !seed.is_multiple_of(4),
             streams: !seed.is_multiple_of(4) && seed % 5 != 3,
+            export: !seed.is_multiple_of(4) && seed % 7 != 5,
             order: !seed.is_multiple_of(7),
             mistake: seed % 3 != 2,
             patterns: !seed.is_multiple_of(5),

@@ -48,6 +48,24 @@ fn groups_and_streams_survive_power_failures_and_new_disks() {
     );
 }
 
+#[test]
+fn an_integration_survives_power_failures_and_new_disks() {
+    for_seeds("an_integration_survives_power_failures_and_new_disks", |seed| {
+        run(&three(seed, |with| with.export = true), |world| {
+            operate(world, vec![PowerLoss, ReplaceDisks], true)
+        })
+    });
+}
+
+#[test]
+fn a_target_that_confirms_what_it_loses_is_caught() {
+    is_caught("broken promises to the integration's target", |seed| {
+        let mut options = three(seed, |with| with.export = true);
+        options.lying_target = true;
+        run(&options, calm)
+    });
+}
+
 /// Runs the load without faults.
 async fn calm(world: Arc<World>) -> Result<()> {
     world.settled(START).await?;

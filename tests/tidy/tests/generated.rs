@@ -18,6 +18,11 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         // Rarely set. Without a box, every command would have the size of one with an author.
         .boxed(".flotilla.v1.Will.author")
         .boxed(".flotilla.v1.OutboxRecord.author")
+        .boxed(".flotilla.v1.OutboxRecord.body.presence")
+        .boxed(".flotilla.v1.Connect.presence")
+        .boxed(".flotilla.v1.Records.election")
+        .boxed(".flotilla.v1.PartitionRequest.request.candidate")
+        .boxed(".flotilla.v1.SessionRecord.presence")
         .compile_fds(descriptors.clone())?;
     tonic_prost_build::configure()
         .out_dir(service.path())

@@ -19,20 +19,24 @@ const DOCKER_ENGINE: &str = "docker-engine";
 const NAMESPACES: &str = "namespaces";
 /// A loopback interface with IPv6.
 const IPV6: &str = "ipv6";
+/// The folder with the programs of Debian's PostgreSQL server, which are not in the `PATH`.
+const POSTGRESQL: &str = "postgresql";
 
 /// Programs of the system, by their names in the `PATH`.
-const SYSTEM: [&str; 15] = [
+const SYSTEM: [&str; 17] = [
     "chromium",
     "docker-compose",
     "dockerd",
     "dpkg",
     "haproxy",
     "ip",
+    "kcat",
     "mosquitto",
     "mosquitto_pub",
     "nginx",
     "node",
     "openssl",
+    "pgbouncer",
     "prometheus",
     "promtool",
     "strace",
@@ -146,7 +150,7 @@ fn all() -> impl Iterator<Item = &'static str> {
     let installed = INSTALLED.iter().map(|(name, _)| *name);
     installed
         .chain(SYSTEM)
-        .chain([MOUNT, DOCKER_ENGINE, NAMESPACES, IPV6])
+        .chain([MOUNT, DOCKER_ENGINE, NAMESPACES, IPV6, POSTGRESQL])
 }
 
 fn find(name: &str, tools: &Path) -> Option<PathBuf> {
@@ -155,6 +159,12 @@ fn find(name: &str, tools: &Path) -> Option<PathBuf> {
         DOCKER_ENGINE => return find("dockerd", tools).filter(|_| may_mount()),
         NAMESPACES => return isolated().map(|_| name.into()),
         IPV6 => return TcpListener::bind("[::1]:0").ok().map(|_| name.into()),
+        POSTGRESQL => {
+            let versions = std::fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
+            return versions
+                .map(|version| version.path().join("bin"))
+                .find(|bin| bin.join("initdb").exists());
+        }
         _ => {}
     }
     let installed = INSTALLED.iter().find(|(known, _)| *known == name);

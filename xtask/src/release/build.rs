@@ -10,6 +10,9 @@ use crate::step::{self, cargo};
 
 const CROSS_TARGET: &str = "aarch64-unknown-linux-gnu";
 const CROSS_COMPILER: &str = "aarch64-linux-gnu-gcc";
+const CROSS_CXX: &str = "aarch64-linux-gnu-g++";
+/// The features of published builds.
+pub(super) const FEATURES: &str = "flotilla/kafka-static";
 
 /// Builds the last commit. Returns its source folder and the binaries, the host's first.
 pub(super) fn last_commit() -> Result<(PathBuf, Vec<PathBuf>)> {
@@ -33,6 +36,13 @@ pub(super) fn last_commit() -> Result<(PathBuf, Vec<PathBuf>)> {
     if host != CROSS_TARGET && missing_cross_tools().is_none() {
         let mut command = cargo();
         command.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", CROSS_COMPILER);
+        // The `configure` of librdkafka knows only these variables.
+        command.envs([
+            ("CC", CROSS_COMPILER),
+            ("CXX", CROSS_CXX),
+            ("HOST_CC", "cc"),
+            ("HOST_CXX", "c++"),
+        ]);
         binaries.push(compile(command, &source, CROSS_TARGET, &commit)?);
     }
     Ok((source, binaries))
@@ -50,8 +60,8 @@ pub(super) fn missing_cross_tools() -> Option<String> {
     if !prints_path("rustc", &["--print", "target-libdir", "--target", CROSS_TARGET]) {
         commands.push(format!("rustup target add {CROSS_TARGET}"));
     }
-    if !prints_path(CROSS_COMPILER, &["-print-file-name=libc.a"]) {
-        commands.push("sudo apt install gcc-aarch64-linux-gnu libc6-dev-arm64-cross".to_owned());
+    if !prints_path(CROSS_CXX, &["-print-file-name=libc.a"]) {
+        commands.push("sudo apt install g++-aarch64-linux-gnu libc6-dev-arm64-cross".to_owned());
     }
     (!commands.is_empty()).then(|| commands.join(" && "))
 }
@@ -89,6 +99,7 @@ fn compile(mut cargo: Command, source: &Path, target: &str, commit: &str) -> Res
     ];
     cargo
         .args(["build", "--release", "--locked", "--bin", "flotilla"])
+        .args(["--features", FEATURES])
         .args(["--target", target, "--target-dir"])
         .arg(&folder)
         .current_dir(source)

@@ -36,7 +36,10 @@ impl Components {
             let mut cargo = cargo();
             // Otherwise the user's configuration could add the whole workspace to the tree.
             cargo.env("CARGO_RESOLVER_FEATURE_UNIFICATION", "selected");
-            step::output_of(cargo.args(line.split(' ')).arg(target).current_dir(source))
+            cargo
+                .args(line.split(' '))
+                .args([target, "--features", super::build::FEATURES]);
+            step::output_of(cargo.current_dir(source))
         };
         let graph = parse_tree(&ask(
             "tree --locked --color never -p flotilla -e no-dev --prefix depth --target",

@@ -7,6 +7,7 @@ import { tryout } from './console.js';
 import { h, icon, show, update } from './dom.js';
 import { clock, counted } from './format.js';
 import { groups } from './groups.js';
+import { integrations } from './integrations.js';
 import { live, mayWrite, nodeLink, onLive, start, stop } from './live.js';
 import { node } from './node.js';
 import { overview } from './overview.js';
@@ -28,6 +29,7 @@ const SECTIONS = {
     ['refusals', 'Refusals', refusals],
     ['routes', 'Topics', routes],
     ['streams', 'Streams', streams],
+    ['integrations', 'Integrations', integrations],
     ['retained', 'Retained', retained],
   ],
   Access: [

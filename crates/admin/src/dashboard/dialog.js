@@ -5,11 +5,11 @@ import { banner, button, prose, toast } from './widgets.js';
 
 /// Opens a dialog. `submit` gets the values of its named fields. If it fails, the dialog stays open
 /// with the input and shows the error; text that it returns becomes a notification. Resolves to
-/// whether the dialog was submitted.
+/// whether the dialog was submitted. Without a `verb`, it only shows its content.
 export function dialog({ title, text, content, verb, danger, wide, submit }) {
   const problem = h('div', { class: 'w6 optional' });
   const confirm = h('button', { class: danger ? 'act danger' : 'act main-act' }, verb);
-  const cancel = button('Cancel', () => box.close());
+  const cancel = button(verb ? 'Cancel' : 'Close', () => box.close());
   const form = h(
     'form',
     { class: 'form', onsubmit },
@@ -17,7 +17,7 @@ export function dialog({ title, text, content, verb, danger, wide, submit }) {
     text && h('p', { class: 'soft w6' }, text),
     content,
     problem,
-    h('div', { class: 'row end w6' }, cancel, confirm),
+    h('div', { class: 'row end w6' }, cancel, verb && confirm),
   );
   const box = h('dialog', { class: wide ? 'dialog large' : 'dialog', 'aria-label': title }, form);
 

@@ -25,8 +25,8 @@ export class List {
   #pages = 1;
 
   /// Options: `path` in the API; `controls`, whose named fields become query parameters; `columns`
-  /// as for `table`; `nothing(isSearch)`, the content of an empty list; and optionally `limit` and
-  /// `loaded(response, query)`.
+  /// as for `table`; `nothing(isSearch)`, the content of an empty list; and optionally `limit`,
+  /// `query` with fixed parameters, and `loaded(response, query)`.
   constructor(options) {
     this.#options = options;
     const oninput = () => {
@@ -95,10 +95,10 @@ export class List {
   }
 
   async #fetchPage(query, after, generation) {
-    const { path, limit = PAGE } = this.#options;
+    const { path, limit = PAGE, query: fixed } = this.#options;
     const items = [];
     for (let requests = 1; ; requests += 1) {
-      const response = await ask(path, { query: { ...query, after, limit } });
+      const response = await ask(path, { query: { ...fixed, ...query, after, limit } });
       items.push(...response.items);
       after = response.next;
       const isDone = !after || items.length >= limit || requests === REQUESTS_MAX;

@@ -80,8 +80,7 @@ function messageCard(message, remove) {
     h(
       'div',
       { class: 'body stack' },
-      message.encoding !== 'utf8' && hint('Binary payload, shown as base64'),
-      h('pre', {}, message.encoding === 'utf8' ? pretty(message.payload) : message.payload),
+      payloadView(message),
       facts({
         Size: bytes(message.bytes),
         Publisher: message.publisher && clientLink(message.publisher),
@@ -91,6 +90,11 @@ function messageCard(message, remove) {
       mayWrite() && h('div', { class: 'row' }, button('Delete', remove, 'danger')),
     ),
   );
+}
+
+export function payloadView({ payload, encoding }) {
+  if (encoding === 'utf8') return h('pre', {}, pretty(payload));
+  return [hint('Binary payload, shown as base64'), h('pre', {}, payload)];
 }
 
 function deleteMessage(topic) {

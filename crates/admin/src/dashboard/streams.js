@@ -4,6 +4,7 @@ import { ask } from './api.js';
 import { h, icon, update } from './dom.js';
 import { bytes, counted, short, span, whole } from './format.js';
 import { HOUR_MS, loadHistory, period } from './history.js';
+import { deadLetterCard } from './letters.js';
 import { onLive } from './live.js';
 import { plot } from './plot.js';
 import {
@@ -11,7 +12,6 @@ import {
   body,
   card,
   clientLink,
-  command,
   empty,
   facts,
   heading,
@@ -24,13 +24,11 @@ import {
   table,
 } from './widgets.js';
 
+/// The backlog of an integration is a group whose name starts with this.
+export const INTEGRATION_PREFIX = '$integration/';
 /// Rows of a table. The search finds the others.
 const ROWS_MAX = 100;
-const NAME = [
-  'Name',
-  (one) => [link(mono(one.name), 'streams', { name: one.name }), incomplete(one)],
-  'text',
-];
+const NAME = ['Name', (one) => [streamLink(one.name), incomplete(one)], 'text'];
 const OLDEST = ['Oldest', (one) => span(one.oldest_age_seconds), 'num'];
 const APPENDED = ['In/s', (one) => short(one.appended_per_second), 'num'];
 const SIZE = ['Size', (one) => bytes(one.bytes), 'num'];
@@ -40,8 +38,8 @@ const GROUP_COLUMNS = [
   OLDEST,
   APPENDED,
   ['Done/s', (one) => short(one.finished_per_second), 'num'],
-  ['Members', (one) => whole(one.members.length), 'num'],
-  ['Dead letters', (one) => (one.dead_letters ? pill('warn', whole(one.dead_letters)) : 0), 'num'],
+  ['Members', (one) => !isIntegration(one.name) && whole(one.members.length), 'num'],
+  ['Dead letters', deadLetterCount, 'num'],
   SIZE,
 ];
 const STREAM_COLUMNS = [
@@ -58,7 +56,18 @@ const MEMBER_COLUMNS = [
 ];
 
 export function streams(page, query) {
-  return query.name ? streamPage(page, query.name) : listPage(page, query);
+  if (!query.name) return listPage(page, query);
+  return isIntegration(query.name) ? location.replace(streamLink(query.name)) : streamPage(page, query.name);
+}
+
+function isIntegration(name) {
+  return name.startsWith(INTEGRATION_PREFIX);
+}
+
+function streamLink(name) {
+  return isIntegration(name)
+    ? link(mono(name), 'integrations', { name: name.slice(INTEGRATION_PREFIX.length) })
+    : link(mono(name), 'streams', { name });
 }
 
 function listPage(page, query) {
@@ -94,7 +103,7 @@ function listPage(page, query) {
     history.replaceState(null, '', link('', 'streams', { filter: field.value.trim() }).hash);
     draw();
   });
-  return watch({}, chart, ({ streams: all, error }) => {
+  return watch('streams', {}, chart, ({ streams: all, error }) => {
     update(notice, error && banner('bad', 'Cannot load the streams: ', prose(error.message)));
     known = all ?? known;
     draw();
@@ -105,8 +114,8 @@ function streamPage(page, name) {
   const [state, details] = [h('span'), h('div', { class: 'stack' })];
   const [notice, tiles] = [h('div', { class: 'optional' }), h('div', { class: 'tiles optional' })];
   const chart = backlogCard('Backlog', (sample) => backlogIn(sample, name));
-  const deadLetters = deadLetterCard(name);
-  chart.element.hidden = deadLetters.hidden = true;
+  const deadLetters = deadLetterCard(name, ['Last member', (letter) => clientLink(letter.member)]);
+  chart.element.hidden = true;
   page.append(
     h('a', { href: '#/streams', class: 'back small' }, icon('back'), 'All streams'),
     heading(mono(name), state),
@@ -114,39 +123,36 @@ function streamPage(page, name) {
     tiles,
     chart.element,
     details,
-    deadLetters,
+    deadLetters.element,
   );
-  return watch({ name }, chart, ({ streams: [one] = [], error }) => {
-    const isPartial = one && !one.is_complete;
-    const problem =
-      error?.message ?? (isPartial && 'Some partitions did not respond: their messages are not counted.');
-    update(notice, problem && banner(error ? 'bad' : 'warn', problem));
+  return watch('streams', { name }, chart, ({ streams: [one] = [], error }) => {
+    update(notice, error ? banner('bad', error.message) : incompleteBanner(one));
     // After another failure, the last numbers stay.
     if (!one && error?.status !== 404) return;
     chart.element.hidden = one?.kind !== 'group';
-    deadLetters.hidden = !one?.dead_letters;
+    deadLetters.setCount(one?.dead_letters);
     update(state, one && description(one));
-    update(tiles, one && tileTexts(one).map(tile));
+    update(tiles, one && tilesOf(one));
     update(details, one && detailCards(one));
   });
 }
 
-/// Requests streams and history with each overview, one request at a time. Returns a function that
-/// ends this.
-function watch(query, chart, tell) {
+/// Requests `path` with each overview, one request at a time, and the history if there is a chart.
+/// Returns a function that ends this.
+export function watch(path, query, chart, tell) {
   let requesting = false;
   return onLive(async () => {
     if (requesting) return;
     requesting = true;
     // The frame reports a node that does not respond; the chart keeps its last samples.
-    const drawn = loadHistory().then(chart.draw, chart.draw);
-    const [response] = await Promise.all([ask('streams', { query }).catch((error) => ({ error })), drawn]);
+    const drawn = chart && loadHistory().then(chart.draw, chart.draw);
+    const [response] = await Promise.all([ask(path, { query }).catch((error) => ({ error })), drawn]);
     requesting = false;
     tell(response);
   });
 }
 
-function backlogCard(title, value) {
+export function backlogCard(title, value) {
   const chart = plot({ title, lines: [{ name: 'backlog', colour: 'var(--node-1)', value }] });
   return {
     element: card(title, hint('unfinished messages, last hour'), body(chart.element)),
@@ -156,7 +162,7 @@ function backlogCard(title, value) {
 
 /// A sample names only the largest backlogs. Another one is empty if those add up to the total,
 /// and otherwise unknown.
-function backlogIn({ backlog, backlogs = {} }, name) {
+export function backlogIn({ backlog, backlogs = {} }, name) {
   if (Object.hasOwn(backlogs, name)) return backlogs[name];
   return Object.values(backlogs).reduce((sum, one) => sum + one, 0) === backlog ? 0 : undefined;
 }
@@ -170,8 +176,16 @@ function rows(columns, items, nothing) {
   ];
 }
 
-function incomplete({ is_complete }) {
+export function incomplete({ is_complete }) {
   return !is_complete && [' ', pill('warn', 'incomplete')];
+}
+
+export function incompleteBanner({ is_complete }) {
+  return !is_complete && banner('warn', 'Some partitions did not respond: their messages are not counted.');
+}
+
+export function deadLetterCount({ dead_letters }) {
+  return dead_letters ? pill('warn', whole(dead_letters)) : 0;
 }
 
 function filterList(filters) {
@@ -183,6 +197,10 @@ function description({ kind, is_declared }) {
   return is_declared
     ? 'Declared group: it collects without members'
     : 'Automatic group: it ends with its last member';
+}
+
+export function tilesOf(one) {
+  return tileTexts(one).map(tile);
 }
 
 /// Label, value and note of each tile.
@@ -222,7 +240,7 @@ function tile([label, value, note]) {
 }
 
 function detailCards(one) {
-  const settings = card('Details', null, body(settingFacts(one)));
+  const settings = card('Details', null, body(facts(storageFacts(one))));
   if (one.kind === 'stream') return settings;
   const members = one.members.toSorted((a, b) => b.unfinished - a.unfinished);
   const nobody = empty('No connected members', 'The backlog waits for the next one.', 'clients');
@@ -234,33 +252,16 @@ function detailCards(one) {
   );
 }
 
-function settingFacts(one) {
+export function storageFacts(one) {
   const isGroup = one.kind === 'group';
   const keptFor = one.keep_for_seconds ? span(one.keep_for_seconds) : null;
-  return facts({
-    Filters: filterList(one.filters),
+  return {
+    Filters: one.filters.length > 0 && filterList(one.filters),
     Partitions: `${one.partitions}, by ${one.key === 'topic' ? 'topic' : 'publisher'}`,
     Stored: `${counted(one.messages, 'message')} (${bytes(one.bytes)})`,
     'Size limit': one.bytes_max ? bytes(one.bytes_max) : 'only the disk',
     'Kept for': isGroup ? `until finished${keptFor ? `, at least ${keptFor}` : ''}` : (keptFor ?? 'no limit'),
     Dropped: isGroup && whole(one.dropped_total),
     'Dead letters': isGroup && `${whole(one.dead_letters)} (after ${one.deliveries_max} failed deliveries)`,
-  });
-}
-
-function deadLetterCard(name) {
-  const quoted = `'${name.replaceAll("'", "'\\''")}'`;
-  return card(
-    'This group has dead letters',
-    null,
-    body(
-      h(
-        'div',
-        { class: 'stack tight' },
-        h('p', { class: 'soft' }, 'List them, and requeue them when their cause is fixed:'),
-        command(`flotilla ctl shares dead-letters list ${quoted}`),
-        command(`flotilla ctl shares dead-letters requeue ${quoted} --all`),
-      ),
-    ),
-  );
+  };
 }

@@ -2,6 +2,7 @@
 
 mod backup;
 mod dead_letters;
+mod integrations;
 mod rewind;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(streams, declare_stream, delete_stream))
         .merge(backup::routes())
         .merge(dead_letters::routes())
+        .merge(integrations::routes())
         .merge(rewind::routes())
 }
 
@@ -66,6 +68,11 @@ async fn streams(this: ThisNode, Query(query): Query<StreamsQuery>) -> Reply<Str
 async fn declare_stream(this: ThisNode, Json(request): Json<StreamDeclaration>) -> Done {
     let operator = this.ready()?;
     let (streams, name) = (operator.cluster().streams(), expand_queue(&request.name));
+    if name.starts_with(Stream::INTEGRATION_PREFIX) {
+        return Err(AdminError::Invalid(format!(
+            "{name:?} belongs to an integration: change its section in the configuration"
+        )));
+    }
     let declaration = declaration_of(request, &streams.find(&name).unwrap_or_default())?;
     let stream = streams.declare(&name, declaration).await;
     let stream = stream.map_err(|error| failure(&name, &error))?;
@@ -77,7 +84,8 @@ async fn declare_stream(this: ThisNode, Json(request): Json<StreamDeclaration>) 
 
 /// Deletes a stream or group with its messages and dead letters.
 ///
-/// A group that has persistent members starts again, empty and undeclared.
+/// A group that has persistent members starts again, empty and undeclared. The group of an
+/// integration can be deleted once no node has its entry.
 #[utoipa::path(
     delete, path = "/api/v1/streams",
     params(OneStream),
@@ -85,6 +93,7 @@ async fn declare_stream(this: ThisNode, Json(request): Json<StreamDeclaration>) 
 )]
 async fn delete_stream(this: ThisNode, Query(query): Query<OneStream>) -> Done {
     let (operator, name) = (this.ready()?, expand_queue(&query.name));
+    integrations::refuse_if_configured(&operator, &name).await?;
     let deleted = operator.cluster().streams().delete(&name).await;
     deleted.map_err(|error| failure(&name, &error))?;
     info!(target: "audit", event = "stream deleted", name = ?name);
@@ -114,7 +123,7 @@ fn declaration_of(request: StreamDeclaration, present: &Stream) -> Result<Declar
 
 /// The filters and `deliveries_max` as a declaration has them: each belongs to one kind only.
 fn settings_of_kind(stream: &Stream) -> (Vec<String>, u32) {
-    match stream.is_group() {
+    match stream.is_shared() {
         true => (Vec::new(), stream.deliveries_max),
         false => (stream.filters.clone(), 0),
     }
@@ -191,6 +200,9 @@ fn find_group(operator: &Operator, name: &str) -> Result<Arc<Stream>, AdminError
 }
 
 fn not_found(name: &str) -> AdminError {
+    if let Some(name) = name.strip_prefix(Stream::INTEGRATION_PREFIX) {
+        return AdminError::NotFound(format!("there is no integration {name:?}"));
+    }
     AdminError::NotFound(match name.starts_with("$share/") {
         true => format!("there is no group {name:?}: a group needs a declaration or a persistent member"),
         false => format!("there is no stream {name:?}"),

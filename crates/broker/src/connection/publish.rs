@@ -22,7 +22,7 @@ use crate::routing::dispatcher::Dispatcher;
 use crate::routing::distribute::{self, PublishedMessage, RoutingResult};
 use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::mailbox::{Event, LiveMessage, Mailbox};
-use crate::routing::message::{expires_at, to_owned, to_stored};
+use crate::routing::message::{expires_at, login_of, to_owned, to_stored};
 use crate::routing::proposal::AckTracker;
 use crate::routing::publisher::{Outgoing, Routed};
 use crate::routing::retained_order::{self, RetainedPublish};
@@ -284,10 +284,12 @@ impl<S: Stream> Connection<S> {
         let messages = run.iter().map(HeldPublish::summary).collect();
         self.has_earlier |= behind > 0 || run.iter().any(|held| held.message.qos > QoS::AtMostOnce);
         let follows = self.has_earlier || self.publisher.follows_earlier();
+        self.note_login();
         let retained = run.into_iter().map(|held| RetainedPublish {
             stored: self.stored(&held.message, held.owner.as_ref()),
             published: PublishedMessage {
                 publisher: Arc::clone(&client),
+                login: self.publisher.login.clone(),
                 message: held.message,
                 source: None,
                 share: None,
@@ -402,6 +404,16 @@ impl<S: Stream> Connection<S> {
         });
     }
 
+    /// Gives the publisher the user name, if an integration may want it. Other connections do not
+    /// spend the memory.
+    fn note_login(&mut self) {
+        if let (None, Some(user)) = (&self.publisher.login, self.access.user())
+            && self.node.cluster.streams().has_integrations()
+        {
+            self.publisher.login = Some(login_of(user));
+        }
+    }
+
     fn route(&mut self, message: LiveMessage, route: Arc<Route>, packet_id: Option<PacketId>) {
         let ticket = packet_id.unwrap_or_else(|| PacketId::new(1).expect("one is not zero"));
         let size = message.publication.size();
@@ -410,6 +422,9 @@ impl<S: Stream> Connection<S> {
                 self.flush_publishes();
             }
             self.publisher.follow_earlier(&self.node.dispatcher);
+        }
+        if !route.streams.is_empty() {
+            self.note_login();
         }
         let Routed {
             destinations,

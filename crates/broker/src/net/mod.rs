@@ -31,6 +31,8 @@ pub(crate) struct Origin {
     /// The client's address: that of the socket, or the one reported by a trusted proxy.
     pub(crate) peer: SocketAddr,
     pub(crate) listener: Arc<str>,
+    /// The listener's port.
+    pub(crate) port: u16,
     pub(crate) transport: Protocol,
     pub(crate) permits_anonymous: bool,
     /// The client's certificate, as verified by TLS here or by a trusted proxy.
@@ -50,6 +52,7 @@ impl Origin {
         Self {
             peer,
             listener,
+            port: 0,
             transport,
             permits_anonymous,
             certificate: None,

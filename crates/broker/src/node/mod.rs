@@ -64,6 +64,8 @@ pub(crate) struct Node {
     pub(crate) audit: Audit,
     pub(crate) sys: SysTopics,
     pub(crate) drain: Drain,
+    /// The node's name in presence events. `None`: they are off.
+    pub(crate) presence_name: Option<String>,
     /// Closed connections whose last packets are still being written, or whose messages are still
     /// on their way to other members.
     pub(crate) farewells: AtomicUsize,
@@ -98,6 +100,7 @@ impl Node {
             .store(Arc::new(BacklogLimits::of(&config.queues)));
         Self {
             live: ArcSwap::from_pointee(ReloadableSettings::of(&config)),
+            presence_name: config.mqtt.presence_events.then(|| config.node.shown_name()),
             config,
             audit: Audit::new(Arc::clone(&clock), Arc::clone(&metrics)),
             clock,

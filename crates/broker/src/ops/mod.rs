@@ -7,6 +7,7 @@ pub(crate) mod observer;
 pub mod operator;
 pub(crate) mod outbox;
 pub(crate) mod overload;
+pub(crate) mod presence;
 pub(crate) mod rebalance;
 mod shedding;
 pub(crate) mod sys_load;

@@ -18,7 +18,7 @@ use crate::ops::groups;
 use crate::ops::operator;
 use crate::ops::rebalance;
 use crate::routing::incoming;
-use crate::routing::mailbox::Close;
+use crate::routing::mailbox::{Close, Successor};
 use crate::routing::registry::Registry;
 use crate::routing::retained_order;
 use crate::routing::router::Router;
@@ -125,8 +125,9 @@ impl Observer for NodeObserver {
     fn kick(&self, client: &str, epoch: Epoch, by: KickedBy) -> Option<Kicked> {
         let closed = match by {
             KickedBy::Operator => self.registry.fence(client, epoch, Close::Administrative)?,
-            KickedBy::Connection(address) => {
-                let by = address.and_then(|address| address.parse().ok());
+            KickedBy::Connection { address, discards } => {
+                let address = address.and_then(|address| address.parse().ok());
+                let by = address.map(|address| Successor { address, discards });
                 let closed = self.registry.take_over(client, epoch, by)?;
                 self.metrics.kicks.increment(1);
                 closed

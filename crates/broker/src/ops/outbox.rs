@@ -1,7 +1,7 @@
 //! Publishes messages from the outboxes of the replicated state: QoS 2 messages of persistent
-//! publishers after PUBREL, wills, and messages that disconnected members of shared subscriptions
-//! did not receive. A message is sent to all its destinations before it is marked as done. After a
-//! failure it is sent again, and destinations that already have it ignore it.
+//! publishers after PUBREL, wills, presence events, and messages that disconnected members of shared
+//! subscriptions did not receive. A message is sent to all its destinations before it is marked as
+//! done. After a failure it is sent again, and destinations that already have it ignore it.
 
 use std::iter::Peekable;
 use std::net::{IpAddr, Ipv4Addr};
@@ -22,9 +22,10 @@ use crate::node::Node;
 use crate::observe::cause::{CHECK_RULES, Cause};
 use crate::observe::refusals::Refused;
 use crate::ops::observer::OutboxSignal;
+use crate::ops::presence;
 use crate::routing::assignment::assign;
 use crate::routing::distribute::{self, PublishedMessage, REFUSED, RoutingResult};
-use crate::routing::message::from_stored;
+use crate::routing::message::{from_stored, login_of};
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::retained_order::{self, RetainedPublish};
 
@@ -77,7 +78,12 @@ async fn send_all(node: &Arc<Node>, shard: ShardId) -> Result<(), ProposeError> 
     // Send all messages in the same lane, so that their numbers increase at every destination.
     let lane: Arc<str> = format!("outbox {shard}").into();
     loop {
-        let messages = node.cluster.shards().outbox(shard, OUTBOX_BATCH_MAX)?;
+        let mut messages = node.cluster.shards().outbox(shard, OUTBOX_BATCH_MAX)?;
+        for message in &mut messages {
+            if let Some(event) = &message.presence {
+                message.publication = presence::publication(event);
+            }
+        }
         let Some(last) = messages.last() else {
             return Ok(());
         };
@@ -91,7 +97,7 @@ async fn send_all(node: &Arc<Node>, shard: ShardId) -> Result<(), ProposeError> 
         while let Some(message) = messages.next() {
             // Messages for other members of a shared subscription were checked when they were
             // published.
-            if message.share.is_none() && !is_allowed(node, &message) {
+            if message.share.is_none() && message.presence.is_none() && !is_allowed(node, &message) {
                 continue;
             }
             // They were also retained then, if requested.
@@ -221,7 +227,7 @@ fn run_of_retained(
 async fn retain(node: &Arc<Node>, shard: ShardId, run: Vec<OutboxMessage>) -> Result<(), ProposeError> {
     let to_publish = |message: OutboxMessage| {
         let stored = message.publication.clone();
-        published(shard, message).map(|published| RetainedPublish { stored, published })
+        published(node, shard, message).map(|published| RetainedPublish { stored, published })
     };
     let messages = run.into_iter().filter_map(to_publish).collect();
     check_results(&retained_order::publish(&node.dispatcher, messages).await)
@@ -233,14 +239,17 @@ async fn send(
     lane: &Arc<str>,
     part: &mut Vec<OutboxMessage>,
 ) -> Result<(), ProposeError> {
-    let messages = part.drain(..).filter_map(|message| published(shard, message));
+    let messages = part
+        .drain(..)
+        .filter_map(|message| published(node, shard, message));
     check_results(&distribute::publish(&node.dispatcher, lane, messages.collect()).await)
 }
 
 /// Keeps the name of the original publisher, which No Local and the hash strategies of shared
 /// subscriptions depend on.
-fn published(shard: ShardId, message: OutboxMessage) -> Option<PublishedMessage> {
+fn published(node: &Node, shard: ShardId, message: OutboxMessage) -> Option<PublishedMessage> {
     Some(PublishedMessage {
+        login: user_of(node, &message).as_deref().map(login_of),
         publisher: message.publication.publisher.as_str().into(),
         message: from_stored(&message.publication)?,
         source: Some(OutboxId {
@@ -250,6 +259,21 @@ fn published(shard: ShardId, message: OutboxMessage) -> Option<PublishedMessage>
         share: message.share,
         follows: true,
     })
+}
+
+/// The publisher's user name, if an integration may want it.
+fn user_of(node: &Node, message: &OutboxMessage) -> Option<String> {
+    match (&message.presence, &message.author) {
+        _ if !node.cluster.streams().has_integrations() => None,
+        (Some(event), _) => Some(event.user.clone()),
+        (_, Some(author)) => author.user.clone(),
+        _ => Some(
+            node.cluster
+                .sessions()
+                .session_info(&message.publication.publisher)?
+                .user,
+        ),
+    }
 }
 
 /// Fails if any destination did not get a message. All messages are then sent again, and

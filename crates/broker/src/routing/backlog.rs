@@ -120,6 +120,11 @@ impl Appending {
         }
     }
 
+    /// Stores the publisher's user name with the message.
+    pub(crate) fn set_user(&mut self, user: &str) {
+        user.clone_into(&mut self.record.user);
+    }
+
     /// Adds the message to an earlier command, if that can take it.
     pub(crate) fn join(&mut self, earlier: &mut ShardCommand) -> bool {
         let Some(Command::Partition(earlier)) = &mut earlier.command else {

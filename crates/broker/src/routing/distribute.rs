@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cluster::ProposeError;
-use cluster::proto::ShardResponse;
+use cluster::proto::{Login, ShardResponse};
 use foldhash::{HashMap, HashMapExt};
 use mqtt_codec::{QoS, ReasonCode};
 use mqtt_topic::TopicName;
@@ -25,6 +25,7 @@ use crate::routing::router::Route;
 pub(crate) struct PublishedMessage {
     /// Client id, for No Local and for shared subscriptions that choose by publisher.
     pub(crate) publisher: Arc<str>,
+    pub(crate) login: Option<Arc<Login>>,
     pub(crate) message: LiveMessage,
     /// Number in an outbox. Destinations use it to ignore repeated messages.
     pub(crate) source: Option<OutboxId>,
@@ -155,8 +156,10 @@ fn route(
         source,
         share,
         follows,
+        login,
         ..
     } = published;
+    publisher.login = login;
     let qos = message.qos;
     if follows && qos == QoS::AtMostOnce {
         publisher.follow_earlier(dispatcher);

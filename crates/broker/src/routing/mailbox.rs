@@ -33,6 +33,14 @@ pub(crate) struct DeliveryOptions {
     pub(crate) subscription_ids: SmallVec<[u32; 2]>,
 }
 
+/// The connection that takes over a client id.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Successor {
+    pub(crate) address: SocketAddr,
+    /// It has a clean start.
+    pub(crate) discards: bool,
+}
+
 /// Why the server ends a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Close {
@@ -153,7 +161,7 @@ struct MailboxState {
     is_stuck: bool,
     flags: Flags,
     /// Address of the connection that has taken over, if known.
-    taken_by: Option<Box<SocketAddr>>,
+    taken_by: Option<Box<Successor>>,
     waker: Option<Waker>,
     /// The connection is ending and takes no more messages.
     ended: bool,
@@ -390,7 +398,7 @@ impl Mailbox {
     }
 
     /// Closes the connection because another one has the client id.
-    pub(crate) fn take_over(&self, by: Option<SocketAddr>) {
+    pub(crate) fn take_over(&self, by: Option<Successor>) {
         self.change(|inner| {
             inner.flags.close.get_or_insert(Close::TakenOver);
             if let Some(by) = by {
@@ -401,7 +409,12 @@ impl Mailbox {
 
     /// Address of the connection that has taken over.
     pub(crate) fn taken_by(&self) -> Option<SocketAddr> {
-        self.inner.lock().taken_by.as_deref().copied()
+        self.inner.lock().taken_by.as_ref().map(|by| by.address)
+    }
+
+    /// Whether a connection with a clean start has taken over.
+    pub(crate) fn is_discarded(&self) -> bool {
+        self.inner.lock().taken_by.as_ref().is_some_and(|by| by.discards)
     }
 
     /// Users, rules or limits have changed: the connection has to check itself.

@@ -1,5 +1,7 @@
 //! Conversion of messages between their MQTT form and the form in the replicated state.
 
+use std::sync::Arc;
+
 use bytestring::ByteString;
 use cluster::proto;
 use mqtt_codec::{Publication, QoS};
@@ -54,6 +56,14 @@ pub(crate) fn from_stored(stored: &proto::Publication) -> Option<LiveMessage> {
         qos: qos_of(stored.qos),
         retain: stored.retain,
         expires_at,
+    })
+}
+
+/// The login of a client with this user name.
+pub(crate) fn login_of(user: &str) -> Arc<proto::Login> {
+    Arc::new(proto::Login {
+        user: user.to_owned(),
+        is_bridge: false,
     })
 }
 

@@ -86,6 +86,8 @@ struct PendingRoute<T> {
 #[derive(Debug)]
 pub(crate) struct Publisher<T> {
     client: Arc<str>,
+    /// Has to be set before a message goes to an integration.
+    pub(crate) login: Option<Arc<proto::Login>>,
     /// Chooses the lane to each node. Messages of one lane stay in order.
     lane: Arc<str>,
     routes: RouteCache<2>,
@@ -105,6 +107,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
     pub(crate) fn in_lane(client: Arc<str>, lane: Arc<str>) -> Self {
         Self {
             client,
+            login: None,
             lane,
             routes: RouteCache::new(ROUTES_MAX),
             local: LocalBatch::default(),
@@ -261,6 +264,11 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         stream: &proto::Stream,
         group: Option<&ShareGroup>,
     ) {
+        let login = self.login.as_ref().filter(|_| stream.integration().is_some());
+        // A bridge never sends a message back.
+        if login.is_some_and(|login| login.is_bridge && *self.client == stream.name) {
+            return;
+        }
         let is_qos_0 = pending.message.qos == QoS::AtMostOnce;
         if is_qos_0 && (dispatcher.overload.sheds() || dispatcher.cluster.is_short_of_disk()) {
             return dispatcher.metrics.dropped_overload.increment(1);
@@ -271,6 +279,9 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             (&pending.message, &self.client),
             pending.source,
         );
+        if let Some(login) = login {
+            appending.set_user(&login.user);
+        }
         let handover = group
             .filter(|_| !is_qos_0)
             .map(|group| self.handover(pending, group, None));

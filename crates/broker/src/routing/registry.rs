@@ -13,7 +13,7 @@ use foldhash::HashMap;
 use mqtt_codec::ProtocolVersion;
 use parking_lot::Mutex;
 
-use crate::routing::mailbox::{Close, Mailbox};
+use crate::routing::mailbox::{Close, Mailbox, Successor};
 
 /// A connection that has its client id.
 #[derive(Clone, Debug)]
@@ -134,7 +134,11 @@ impl Registry {
             if known.epoch > connected.epoch {
                 return false;
             }
-            known.mailbox.take_over(Some(connected.address));
+            known.mailbox.take_over(Some(Successor {
+                address: connected.address,
+                // The shard has recorded the takeover already.
+                discards: false,
+            }));
         }
         clients.connected.insert(client, connected);
         true
@@ -153,7 +157,7 @@ impl Registry {
     }
 
     /// Like `fence`, because another node has the client's connection now.
-    pub(crate) fn take_over(&self, client: &str, epoch: Epoch, by: Option<SocketAddr>) -> Option<Connected> {
+    pub(crate) fn take_over(&self, client: &str, epoch: Epoch, by: Option<Successor>) -> Option<Connected> {
         self.fence_with(client, epoch, |mailbox| mailbox.take_over(by))
     }
 

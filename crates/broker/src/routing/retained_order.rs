@@ -128,6 +128,7 @@ async fn publish_there(
         source_shard: message.published.source.map(|source| u32::from(source.shard)),
         source_number: message.published.source.map_or(0, |source| source.number),
         follows: message.published.follows,
+        login: message.published.login.as_deref().cloned(),
     });
     match dispatcher
         .cluster
@@ -192,6 +193,7 @@ fn from_peer(message: RetainedMessage) -> Option<RetainedPublish> {
             }),
             share: None,
             follows: message.follows,
+            login: message.login.map(Arc::new),
         },
         stored,
     })

@@ -123,7 +123,7 @@ impl Router {
             group.backlog = cluster.streams().find(&group.members.name);
         }
         for stream in cluster.streams().declared_for(topic) {
-            if !stream.is_group() {
+            if !stream.is_shared() {
                 route.streams.push(stream);
             } else if !route
                 .groups

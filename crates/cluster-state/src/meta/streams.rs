@@ -1,9 +1,11 @@
 //! The definitions of streams, and of the groups that have a backlog.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 
-use cluster_proto::{ChangeStream, DeclareStream, OpenGroup, RewindGroup, Stream, change_stream::Change};
+use cluster_proto::{ChangeIntegration, ChangeStream, DeclareStream, OpenGroup, RewindGroup, Stream};
+use cluster_proto::{change_integration::Field, change_stream::Change};
 use mqtt_topic::{FilterTree, SubscriptionFilter, TopicFilter};
 use prost::Message;
 
@@ -45,7 +47,8 @@ pub struct Catalog {
 /// A description that names the wrong value.
 pub fn check_declaration(name: &str, declare: &DeclareStream) -> Result<(), String> {
     let is_group = group_filter(name).is_some();
-    if name.starts_with('$') && !is_group {
+    let integration = name.strip_prefix(Stream::INTEGRATION_PREFIX);
+    if name.starts_with('$') && !is_group && integration.is_none() {
         return Err(format!(
             "{name:?} is not a group: write $share/NAME/FILTER, or a stream's name without $"
         ));
@@ -56,7 +59,8 @@ pub fn check_declaration(name: &str, declare: &DeclareStream) -> Result<(), Stri
         ));
     }
     if !is_group {
-        check_stream(name, declare)?;
+        // A bridge that only receives has no filters.
+        check_stream(integration.unwrap_or(name), declare, integration.is_none().into())?;
     }
     if let Some(count) = declare
         .partitions
@@ -66,7 +70,7 @@ pub fn check_declaration(name: &str, declare: &DeclareStream) -> Result<(), Stri
     }
     match declare.deliveries_max {
         0 => Ok(()),
-        _ if !is_group => Err(format!(
+        _ if !name.starts_with('$') => Err(format!(
             "the stream {name:?} has no dead letters: leave out deliveries_max"
         )),
         count if DELIVERIES_RANGE.contains(&count) => Ok(()),
@@ -74,7 +78,7 @@ pub fn check_declaration(name: &str, declare: &DeclareStream) -> Result<(), Stri
     }
 }
 
-fn check_stream(name: &str, declare: &DeclareStream) -> Result<(), String> {
+fn check_stream(name: &str, declare: &DeclareStream, filters_min: usize) -> Result<(), String> {
     let is_level =
         |level: &str| !level.is_empty() && !level.contains(|c: char| "+#".contains(c) || c.is_control());
     if name.len() > NAME_BYTES_MAX || name.split('/').count() > 2 || !name.split('/').all(is_level) {
@@ -82,10 +86,10 @@ fn check_stream(name: &str, declare: &DeclareStream) -> Result<(), String> {
             "{name:?} is not a stream's name: use NAME or TENANT/NAME, with up to {NAME_BYTES_MAX} bytes and without + and #"
         ));
     }
-    if !(1..=FILTERS_MAX).contains(&declare.filters.len()) {
+    if !(filters_min..=FILTERS_MAX).contains(&declare.filters.len()) {
         let count = declare.filters.len();
         return Err(format!(
-            "the stream {name:?} has {count} filters: give it 1 to {FILTERS_MAX}"
+            "the stream {name:?} has {count} filters: give it {filters_min} to {FILTERS_MAX}"
         ));
     }
     for filter in &declare.filters {
@@ -116,6 +120,13 @@ impl Catalog {
     /// All streams and groups, ordered by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Stream>> {
         self.streams.values()
+    }
+
+    /// The backlogs of integrations, ordered by name.
+    pub fn integrations(&self) -> impl Iterator<Item = &Arc<Stream>> {
+        let from = (Bound::Included(Stream::INTEGRATION_PREFIX), Bound::Unbounded);
+        let streams = self.streams.range::<str, _>(from).map(|(_, stream)| stream);
+        streams.take_while(|stream| stream.integration().is_some())
     }
 
     /// The highest id or version so far.
@@ -206,6 +217,7 @@ impl MetaState {
             Change::Open(open) => Some(self.opened(&name, known, &open)?),
             Change::Declare(declare) => Some(self.declared(&name, known, declare)?),
             Change::Rewind(rewind) => Some(rewound(known.ok_or(NO_SUCH_STREAM)?, &rewind)?),
+            Change::Integration(change) => Some(changed(known.ok_or(NO_SUCH_STREAM)?, change)?),
             Change::Delete(delete) if known.ok_or(NO_SUCH_STREAM)?.version == delete.version => None,
             Change::Delete(_) => return Err("the stream has changed meanwhile: try again"),
         };
@@ -248,7 +260,7 @@ impl MetaState {
         if is_keyed_by_topic.is_some_and(|by_topic| by_topic != stream.is_keyed_by_topic) {
             return Err("it exists with another key, which cannot be changed: leave that out, or delete it");
         }
-        if !stream.is_group() {
+        if !stream.is_shared() {
             stream.filters = declare.filters;
         }
         stream.deliveries_max = match declare.deliveries_max {
@@ -291,6 +303,16 @@ impl MetaState {
             ..Stream::default()
         })
     }
+}
+
+fn changed(mut stream: Stream, change: ChangeIntegration) -> Result<Stream, &'static str> {
+    stream.integration().ok_or("it is not an integration")?;
+    match change.field.ok_or("the command is empty")? {
+        Field::IsPaused(is_paused) => stream.is_paused = is_paused,
+        Field::CopiedFilters(list) => stream.copied_filters = list.filters,
+        Field::RemoteFilters(list) => stream.remote_filters = list.filters,
+    }
+    Ok(stream)
 }
 
 fn rewound(mut stream: Stream, rewind: &RewindGroup) -> Result<Stream, &'static str> {

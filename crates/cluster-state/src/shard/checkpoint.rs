@@ -223,6 +223,7 @@ impl ShardState {
             will_due_ms: record.will_due_ms,
             window: record.window,
             last_disconnect: record.last_disconnect,
+            presence: record.presence,
             limits: QueueLimits {
                 messages_max: record.queue_messages_max,
                 bytes_max: record.queue_bytes_max,

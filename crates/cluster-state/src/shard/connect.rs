@@ -10,6 +10,7 @@ use cluster_proto::{
 use super::end::Unfinished;
 use super::messages::MessageId;
 use super::outbox::OutboxBody;
+use super::presence::{Departure, arrival};
 use super::session::{NEVER_S, QueueLimits, Session, SessionId};
 use super::timers::Due;
 use super::{ApplyContext, Effect, EndReason, ShardState, answer, record};
@@ -58,6 +59,11 @@ impl ShardState {
             return answer::malformed();
         };
         session.owner = owner;
+        let event = arrival(context, &command);
+        session.presence = event
+            .as_ref()
+            .and_then(|event| event.connection.clone())
+            .map(Box::new);
         session.connected = true;
         session.user = command.user;
         session.expiry_s = command.session_expiry_s;
@@ -73,6 +79,9 @@ impl ShardState {
         let response = connected(session, session_present, previous);
         self.sessions.replace_will(id, command.will);
         self.sessions.session_changed(id);
+        if let Some(event) = event {
+            self.report_presence(event, effects);
+        }
         answer::of(Response::Connected(response))
     }
 
@@ -122,6 +131,11 @@ impl ShardState {
         let Some(id) = self.sessions.find(&command.client) else {
             return Ok(None);
         };
+        let departure = Departure {
+            reason: DisconnectReason::Takeover.into(),
+            is_discarded: command.clean_start,
+        };
+        self.report_departure(context, id, departure, effects);
         if let Some(reason) = self.reason_to_end(context, command, id) {
             self.end_in_parts(context, id, reason, command.release_max, effects)?;
             return Ok(None);
@@ -208,6 +222,11 @@ impl ShardState {
         if command.reason != 0 {
             self.note_disconnect(context, id, command.reason, command.reason_code);
         }
+        let departure = Departure {
+            reason: command.reason,
+            is_discarded: command.is_discarded,
+        };
+        self.report_departure(context, id, departure, effects);
         self.connection_lost(context, id, command.sent_before, effects);
         self.hand_over_named(&command.client, &command.hand_over, effects);
         answer::done()
@@ -272,6 +291,7 @@ impl ShardState {
             return answer::rejected(Reason::NoSession);
         };
         let previous = self.report_lost_owner(&command.client, effects);
+        self.report_departure(context, id, DisconnectReason::Administrative.into(), effects);
         let reason = EndReason::Requested;
         match self.end_in_parts(context, id, reason, command.release_max, effects) {
             Ok(()) => answer::done(),
@@ -309,6 +329,7 @@ impl ShardState {
                 if command.is_recorded {
                     self.note_disconnect(context, id, DisconnectReason::NodeDown.into(), None);
                 }
+                self.report_departure(context, id, DisconnectReason::NodeDown.into(), effects);
                 self.connection_lost(context, id, None, effects);
             }
             self.hand_over_named(&client, &command.hand_over, effects);

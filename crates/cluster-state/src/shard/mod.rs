@@ -23,6 +23,7 @@ mod messages;
 mod origins;
 mod outbox;
 mod partition;
+mod presence;
 mod queue;
 mod readers;
 mod record;

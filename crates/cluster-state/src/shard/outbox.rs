@@ -1,10 +1,11 @@
 //! Messages that are accepted but not yet delivered to all destinations: QoS 2 messages after their
-//! PUBREL, wills, and unfinished messages of former members of shared subscriptions.
+//! PUBREL, wills, presence events, and unfinished messages of former members of shared
+//! subscriptions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_proto::{Author, OutboxRecord, Publication, outbox_record::Body};
+use cluster_proto::{Author, OutboxRecord, PresenceEvent, Publication, outbox_record::Body};
 use prost::Message;
 
 use super::MessageId;
@@ -30,6 +31,8 @@ pub enum OutboxBody {
     /// A message that only another member of this shared subscription may receive, because one
     /// member left it unfinished. The caller stores its body.
     Shared(MessageId, Arc<str>),
+    /// The start or the end of a connection. The caller turns it into a message.
+    Presence(Box<PresenceEvent>),
 }
 
 impl OutboxBody {
@@ -37,7 +40,7 @@ impl OutboxBody {
     pub fn message(&self) -> Option<MessageId> {
         match self {
             Self::Message(id) | Self::Shared(id, _) => Some(*id),
-            Self::Will(..) => None,
+            Self::Will(..) | Self::Presence(_) => None,
         }
     }
 }
@@ -146,6 +149,7 @@ impl Outbox {
                 OutboxBody::Shared(MessageId::decode(reference), record.share_filter.into())
             }
             Some(Body::Publication(publication)) => OutboxBody::Will(Box::new(publication), record.author),
+            Some(Body::Presence(event)) => OutboxBody::Presence(event),
             None => return Err("the outbox record has no message"),
         };
         if number >= self.next_number {
@@ -191,6 +195,7 @@ fn encode(body: &OutboxBody) -> Vec<u8> {
             (Body::Publication(publication), "", author.clone())
         }
         OutboxBody::Shared(id, share) => (Body::Message(id.encode()), &**share, None),
+        OutboxBody::Presence(event) => (Body::Presence(event.clone()), "", None),
     };
     OutboxRecord {
         body: Some(body),

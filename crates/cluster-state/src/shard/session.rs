@@ -5,8 +5,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use cluster_proto::{
-    InboundRecord, LastDisconnect, Owner, QueueRecord, RetainedPosition, SessionRecord, StreamPosition,
-    Subscription, Will,
+    InboundRecord, LastDisconnect, Owner, Presence, QueueRecord, RetainedPosition, SessionRecord,
+    StreamPosition, Subscription, Will,
 };
 use prost::Message;
 
@@ -86,6 +86,8 @@ pub(crate) struct Session {
     /// Set while disconnected if a will is to be published.
     pub(crate) will_due_ms: Option<u64>,
     pub(crate) last_disconnect: Option<LastDisconnect>,
+    /// Set while a connection with events owns the session.
+    pub(crate) presence: Option<Box<Presence>>,
     pub(crate) limits: QueueLimits,
     /// The most deliveries that can be in flight, over all connections that have left some. 0:
     /// unknown.
@@ -158,6 +160,7 @@ impl Session {
             drop_oldest: self.limits.drop_oldest,
             window: self.window,
             last_disconnect: self.last_disconnect,
+            presence: self.presence.clone(),
         }
         .encode_to_vec()
     }

@@ -221,6 +221,11 @@ impl Shard {
         let body = |body| match body {
             OutboxBody::Message(id) | OutboxBody::Shared(id, _) => text(&self.bodies[&id]),
             OutboxBody::Will(publication, _) => text(&publication),
+            OutboxBody::Presence(event) => match event.ending {
+                None => format!("{} connected", event.client),
+                Some(_) if event.is_discarded => format!("{} discarded", event.client),
+                Some(ending) => format!("{} {}", event.client, ending.reason().as_str()),
+            },
         };
         self.state.outbox().map(|item| body(item.body)).collect()
     }

@@ -13,9 +13,14 @@ use super::view::ConnectionSummary;
 /// The reason for closing a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum KickedBy {
-    /// The client has connected again from this address. `None`: the other node runs an older
-    /// version that does not report it.
-    Connection(Option<String>),
+    /// The client has connected again.
+    Connection {
+        /// The new connection's address. `None`: the other node runs an older version that does not
+        /// report it.
+        address: Option<String>,
+        /// Whether the new connection has a clean start.
+        discards: bool,
+    },
     /// An operator has requested it.
     Operator,
 }

@@ -29,6 +29,8 @@ pub(crate) mod since {
     pub(crate) const HEALTH: u32 = 4;
     /// `LastDisconnect`.
     pub(crate) const LAST_DISCONNECT: u32 = 4;
+    /// `Connect.presence`.
+    pub(crate) const PRESENCE: u32 = 4;
     /// `QueuesGrew` is repeated until it arrives, and a new leader sends it for all sessions.
     pub(crate) const QUEUE_NOTICES: u32 = 4;
     /// `RewindSource`.

@@ -35,6 +35,8 @@ pub struct OutboxMessage {
     pub share: Option<Arc<str>>,
     /// The client whose access rules apply. Set for wills only.
     pub author: Option<Box<Author>>,
+    /// If set, `publication` is empty, and the broker makes it from this event.
+    pub presence: Option<Box<cluster_proto::PresenceEvent>>,
 }
 
 /// The result of `Shards::fetch`.

@@ -392,10 +392,12 @@ impl Node {
     /// are committed, or after `KICK_TIMEOUT`.
     fn answer_kick(self: Arc<Self>, kick: Kick, reply: Reply) {
         let is_told = kick.by.is_some();
+        let discards = kick.discards;
+        let connection = |address| KickedBy::Connection { address, discards };
         let by = match kick.by {
             Some(kick::By::Operator(_)) => KickedBy::Operator,
-            Some(kick::By::Address(address)) => KickedBy::Connection(Some(address)),
-            None => KickedBy::Connection(None),
+            Some(kick::By::Address(address)) => connection(Some(address)),
+            None => connection(None),
         };
         let kicked = self.local.observer.kick(&kick.client, Epoch(kick.epoch), by);
         tokio::spawn(async move {

@@ -60,6 +60,9 @@ impl Sessions {
         }
         connect.is_bound_to_user &= self.knows_users();
         connect.records_takeover = self.records_disconnects();
+        if self.meta.protocol() < since::PRESENCE {
+            connect.presence = None;
+        }
         let mut first_owner = None;
         let mut answer = self
             .request_in_parts(shard, &mut first_owner, |release_max, is_ending| {

@@ -87,8 +87,9 @@ fn question(previous: &Owner, client: &str, by: &KickedBy) -> Kick {
     Kick {
         client: client.to_owned(),
         epoch: previous.epoch,
+        discards: matches!(by, KickedBy::Connection { discards: true, .. }),
         by: match by {
-            KickedBy::Connection(address) => address.clone().map(kick::By::Address),
+            KickedBy::Connection { address, .. } => address.clone().map(kick::By::Address),
             KickedBy::Operator => Some(kick::By::Operator(Empty {})),
         },
     }

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    ChangeStream, DeclareStream, DeleteStream, OpenGroup, Publication, Requeue, RestoreRecord, RewindGroup,
-    ShardCommand, Stream, change_stream::Change, meta_command::Command, partition_command::Action,
-    shard_response::Response,
+    AppendRecord, ChangeIntegration, ChangeStream, DeclareStream, DeleteStream, OpenGroup, Requeue,
+    RestoreRecord, RewindGroup, ShardCommand, Stream, StreamRecord, change_integration,
+    change_stream::Change, meta_command::Command, partition_command::Action, shard_response::Response,
 };
 use cluster_state::meta::{NO_SUCH_STREAM, STREAMS_MAX, check_declaration};
 use tokio::time::timeout;
 
 use super::requests::shard_of;
-use super::{StreamError, Streams, record_body, record_of};
+use super::{StreamError, Streams, record_body};
 
 /// Time for a cluster that was just started or upgraded to raise its protocol version.
 const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -86,6 +86,44 @@ impl Streams {
         self.sync_shards_of(name).await.map(drop)
     }
 
+    /// Changes the replicated state of an integration.
+    ///
+    /// # Errors
+    /// It is unknown, or the change was not confirmed.
+    pub async fn change_integration(
+        &self,
+        name: &str,
+        field: change_integration::Field,
+    ) -> Result<(), StreamError> {
+        let change = ChangeIntegration { field: Some(field) };
+        self.change(name, Change::Integration(change)).await
+    }
+
+    /// Stores messages in a stream's first partition only, without publishing them.
+    ///
+    /// # Errors
+    /// The partition is unknown or full, or its shard is not available.
+    pub async fn insert(&self, stream: &Stream, records: Vec<StreamRecord>) -> Result<(), StreamError> {
+        let command = |record: StreamRecord| {
+            let append = AppendRecord {
+                stored_at_ms: record.stored_at_ms,
+                ..AppendRecord::default()
+            };
+            Action::Append(append).command(stream.id, 0, Some(record_body(record)))
+        };
+        let count = records.len() as u64;
+        match self
+            .append(stream, 0, records.into_iter().map(command).collect())
+            .await?
+            == count
+        {
+            true => Ok(()),
+            false => Err(StreamError::Conflict(
+                "the backlog has not taken all messages".to_owned(),
+            )),
+        }
+    }
+
     /// Appends dead letters to the backlog again, or discards them. Returns their number.
     ///
     /// # Errors
@@ -108,17 +146,15 @@ impl Streams {
         &self,
         stream: &Stream,
         partition: usize,
-        records: Vec<(RestoreRecord, Publication)>,
+        records: Vec<(RestoreRecord, StreamRecord)>,
     ) -> Result<u64, StreamError> {
         if self.local.is_short_of_disk() {
             return Err(StreamError::Conflict(
                 "the disk is nearly full: free some space".to_owned(),
             ));
         }
-        let command = |(restore, publication): (RestoreRecord, Publication)| {
-            let body = record_body(record_of(&publication, restore.stored_at_ms));
-            Action::Restore(restore).command(stream.id, 0, Some(body))
-        };
+        let command =
+            |(restore, record)| Action::Restore(restore).command(stream.id, 0, Some(record_body(record)));
         self.append(stream, partition, records.into_iter().map(command).collect())
             .await
     }

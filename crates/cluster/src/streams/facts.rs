@@ -69,6 +69,7 @@ impl Streams {
                 ..facts
             }));
         }
+        self.add_elections(&streams, &mut partitions);
         if let Some((at, totals)) = self.samples.totals.lock().front() {
             let seconds = at.elapsed().as_secs_f64().max(1.0);
             for facts in partitions.iter_mut().filter(|facts| facts.leads) {
@@ -87,6 +88,25 @@ impl Streams {
         NodeStreams {
             bytes_max,
             partitions,
+        }
+    }
+
+    fn add_elections(&self, streams: &[Arc<Stream>], partitions: &mut [PartitionFacts]) {
+        let is_first = |stream: &Stream, facts: &PartitionFacts| {
+            facts.leads && (stream.id, stream.shards.first()) == (facts.stream, Some(&facts.shard))
+        };
+        let integrations = streams.iter().filter(|stream| stream.integration().is_some());
+        let led: Vec<_> = integrations
+            .filter_map(|stream| {
+                Some((
+                    stream,
+                    partitions.iter().position(|facts| is_first(stream, facts))?,
+                ))
+            })
+            .collect();
+        let mut elections = self.elections_of(led.iter().map(|(stream, _)| *stream));
+        for (stream, index) in led {
+            partitions[index].election = elections.remove(&stream.id);
         }
     }
 

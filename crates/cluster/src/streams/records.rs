@@ -12,6 +12,7 @@ pub fn record_of(publication: &Publication, stored_at_ms: u64) -> StreamRecord {
         publisher_key: key_of(&publication.publisher),
         topic_key: key_of(&publication.topic),
         publication: publication.encode_to_vec().into(),
+        user: String::new(),
     }
 }
 

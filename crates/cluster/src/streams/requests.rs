@@ -122,6 +122,9 @@ impl Streams {
             }
             Some(Request::Read(read)) => reads::records(group, stream, read, faults).boxed(),
             Some(Request::DeadLetters(read)) => reads::dead_letters(group, stream, read).boxed(),
+            Some(Request::Candidate(candidate)) => {
+                std::future::ready(Some(self.elect(stream, *candidate))).boxed()
+            }
             None => std::future::ready(None).boxed(),
         };
         answer

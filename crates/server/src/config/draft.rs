@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use broker::config::Protocol;
 use toml::Value;
 
-use super::keys::{self, LISTENERS, STREAMS};
+use super::keys::{self, INTEGRATIONS, LISTENERS, STREAMS};
 use super::{Mistake, Origin};
 
 /// A value with its origin.
@@ -16,7 +16,7 @@ pub(super) struct Setting {
     pub(super) origin: Origin,
 }
 
-/// The settings of one listener or stream, and the place that defined it first.
+/// The settings of one listener, stream or integration, and the place that defined it first.
 #[derive(Debug)]
 pub(super) struct Block {
     pub(super) keys: BTreeMap<&'static str, Setting>,
@@ -30,6 +30,7 @@ pub(super) struct Draft {
     pub(super) settings: BTreeMap<(&'static str, &'static str), Setting>,
     pub(super) listeners: Vec<Block>,
     pub(super) streams: Vec<Block>,
+    pub(super) integrations: BTreeMap<String, Block>,
     pub(super) mistakes: Vec<Mistake>,
     /// Warnings about misspelled environment variables and ambiguous paths.
     pub(super) warnings: Vec<String>,
@@ -45,6 +46,8 @@ pub(super) enum Target<'a> {
     Listener(usize),
     /// Index in `Draft::streams`.
     Stream(usize),
+    /// Name in `Draft::integrations`.
+    Integration(&'a str),
 }
 
 impl Target<'_> {
@@ -53,6 +56,7 @@ impl Target<'_> {
             Self::Section(name) => name,
             Self::Listener(_) => LISTENERS,
             Self::Stream(_) => STREAMS,
+            Self::Integration(_) => INTEGRATIONS,
         }
     }
 
@@ -60,6 +64,7 @@ impl Target<'_> {
     pub(super) fn path(&self, key: &str) -> String {
         match self {
             Self::Section(name) => format!("{name}.{key}"),
+            Self::Integration(name) => format!("{INTEGRATIONS}.{name}.{key}"),
             Self::Listener(index) | Self::Stream(index) => format!("{}[{index}].{key}", self.section()),
         }
     }
@@ -104,6 +109,10 @@ impl Draft {
             Target::Section(_) => self.settings.insert((section.name, known.name), setting),
             Target::Listener(index) => self.listeners[index].keys.insert(known.name, setting),
             Target::Stream(index) => self.streams[index].keys.insert(known.name, setting),
+            Target::Integration(name) => self
+                .integration(name, &setting.origin)
+                .keys
+                .insert(known.name, setting),
         };
     }
 
@@ -133,6 +142,13 @@ impl Draft {
     pub(super) fn add_stream(&mut self, origin: Origin) -> usize {
         self.streams.push(Block::new(origin));
         self.streams.len() - 1
+    }
+
+    /// The integration with this name, which is created if there is none.
+    pub(super) fn integration(&mut self, name: &str, origin: &Origin) -> &mut Block {
+        self.integrations
+            .entry(name.to_owned())
+            .or_insert_with(|| Block::new(origin.clone()))
     }
 
     /// Returns the index of the listener with this name, and creates it if there is none. The name
@@ -168,6 +184,11 @@ impl Block {
             keys: BTreeMap::new(),
             origin,
         }
+    }
+
+    /// The origin of a key's value, or else of the block.
+    pub(super) fn origin_of(&self, key: &str) -> &Origin {
+        self.keys.get(key).map_or(&self.origin, |setting| &setting.origin)
     }
 
     pub(super) fn text(&self, key: &str) -> Option<&str> {

@@ -1,12 +1,13 @@
 //! Settings from environment variables: `FLOTILLA__SECTION__KEY=value`,
 //! `FLOTILLA__CLUSTER__TLS__KEY=value` for the section `[cluster.tls]`, and
-//! `FLOTILLA__LISTENERS__NAME__KEY=value` for the listener with that name.
+//! `FLOTILLA__LISTENERS__NAME__KEY=value` for the listener with that name. Integrations have names in
+//! the same way.
 
 use std::collections::BTreeMap;
 
 use super::Origin;
 use super::draft::{Draft, Target};
-use super::keys::{self, LISTENERS, STREAMS};
+use super::keys::{self, INTEGRATIONS, LISTENERS, STREAMS};
 
 const PREFIX: &str = "FLOTILLA__";
 /// The prefix in lower case, without underscores.
@@ -37,6 +38,19 @@ pub(super) fn apply(variables: impl IntoIterator<Item = (String, String)>, draft
                 let index = listener_index(listener, &origin, draft);
                 draft.set_text(Target::Listener(index), key, value, origin);
             }
+            ([INTEGRATIONS, name, key], _) => {
+                let known = draft
+                    .integrations
+                    .keys()
+                    .find(|known| known.replace('-', "_").eq_ignore_ascii_case(name));
+                let name = known.map_or(*name, String::as_str).to_owned();
+                draft.set_text(Target::Integration(&name), key, value, origin);
+            }
+            ([INTEGRATIONS, ..], _) => draft.mistake(
+                origin,
+                "",
+                "unknown variable; write FLOTILLA__INTEGRATIONS__NAME__KEY",
+            ),
             ([STREAMS, ..], _) => {
                 let message = "cannot be set by a variable: write `[[streams]]` in the configuration file";
                 draft.mistake(origin, STREAMS, message);
@@ -68,17 +82,21 @@ fn correct_name(name: &str) -> Option<String> {
     keys::sections().iter().find_map(|section| {
         let of_section = rest.strip_prefix(&letters(section.name))?;
         let keys = section.keys.iter().filter(|key| match section.name {
-            // The listener's name precedes the key.
-            LISTENERS => {
+            // The block's name precedes the key.
+            LISTENERS | INTEGRATIONS => {
                 of_section.len() > letters(key.name).len() && of_section.ends_with(&letters(key.name))
             }
             STREAMS => false,
             _ => of_section == letters(key.name),
         });
         let key = keys.max_by_key(|key| key.name.len())?;
-        let listener = if section.name == LISTENERS { "__NAME" } else { "" };
+        let block = if [LISTENERS, INTEGRATIONS].contains(&section.name) {
+            "__NAME"
+        } else {
+            ""
+        };
         let section = section.name.replace('.', "__");
-        Some(format!("{PREFIX}{section}{listener}__{}", key.name).to_ascii_uppercase())
+        Some(format!("{PREFIX}{section}{block}__{}", key.name).to_ascii_uppercase())
     })
 }
 

@@ -9,7 +9,7 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 
 use super::Origin;
 use super::draft::{Draft, Target};
-use super::keys::{self, LISTENERS, LISTS};
+use super::keys::{self, INTEGRATIONS, LISTENERS, LISTS};
 
 /// Reads a file into the draft, and records its mistakes there. `was_found`: the user did not name
 /// the file.
@@ -53,6 +53,7 @@ pub(super) fn parse(path: &Path, text: &str, draft: &mut Draft) {
             (section, _) if LISTS.contains(&section) => {
                 draft.mistake(origin, section, format!("must be a list: write `[[{section}]]`"));
             }
+            (INTEGRATIONS, value) => read_integrations(&source, value, origin, draft),
             (section, DeValue::Table(table)) => match keys::section(section) {
                 Ok(_) => read_keys(&source, table, Target::Section(section), draft),
                 Err(message) => draft.mistake(origin, section, message),
@@ -76,6 +77,21 @@ fn read_block(source: &Source<'_>, section: &str, item: &DeValue<'_>, origin: Or
         _ => Target::Stream(draft.add_stream(origin)),
     };
     read_keys(source, table, target, draft);
+}
+
+fn read_integrations(source: &Source<'_>, all: &DeValue<'_>, origin: Origin, draft: &mut Draft) {
+    let advice = "each integration needs a section with its name: write `[integrations.NAME]`";
+    let DeValue::Table(all) = all else {
+        return draft.mistake(origin, INTEGRATIONS, advice);
+    };
+    for (name, value) in all {
+        let origin = source.origin(name.span());
+        let DeValue::Table(table) = value.get_ref() else {
+            return draft.mistake(origin, INTEGRATIONS, advice);
+        };
+        draft.integration(name.get_ref(), &origin);
+        read_keys(source, table, Target::Integration(name.get_ref()), draft);
+    }
 }
 
 fn read_keys(source: &Source<'_>, table: &DeTable<'_>, target: Target<'_>, draft: &mut Draft) {

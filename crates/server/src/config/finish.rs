@@ -9,7 +9,7 @@ use serde::Deserialize;
 use toml::{Table, Value};
 
 use super::draft::{Block, Draft};
-use super::keys::{self, LISTENERS, LISTS};
+use super::keys::{self, INTEGRATIONS, LISTENERS, LISTS};
 use super::{Loaded, Mistake, Mistakes, Origin};
 use crate::{log, streams};
 
@@ -33,6 +33,7 @@ pub(super) fn finish(mut draft: Draft) -> Result<Loaded, Mistakes> {
         problems.push(Problem::new("log.level", message));
     }
     streams::check(&config.streams, &mut problems);
+    check_integrations(&config, &draft.mistakes, &mut problems);
     check_files(&config, &mut problems);
     check_cluster_files(&config, &mut problems);
     problems.extend(broker::file_problems(&config));
@@ -83,7 +84,29 @@ fn to_table(draft: &Draft) -> Table {
         let blocks = draft.blocks(section).iter().map(block_table).collect();
         table.insert(section.to_owned(), Value::Array(blocks));
     }
+    let integrations = draft
+        .integrations
+        .iter()
+        .map(|(name, block)| (name.clone(), block_table(block)));
+    table.insert(INTEGRATIONS.to_owned(), Value::Table(integrations.collect()));
     table
+}
+
+/// Checks the addresses, placeholders and files of the integrations that have no other mistake.
+fn check_integrations(config: &Config, mistakes: &[Mistake], problems: &mut Vec<Problem>) {
+    let mut entries = config.integrations.clone();
+    let paths = mistakes
+        .iter()
+        .map(|mistake| &mistake.path)
+        .chain(problems.iter().map(|problem| &problem.path));
+    for name in paths.filter_map(|path| path.strip_prefix("integrations.")?.split('.').next()) {
+        entries.remove(name);
+    }
+    problems.extend(
+        integrations::Definition::read_all(&entries)
+            .err()
+            .unwrap_or_default(),
+    );
 }
 
 fn check_files(config: &Config, problems: &mut Vec<Problem>) {
@@ -136,18 +159,20 @@ fn add_problem(problem: Problem, draft: &mut Draft) {
 /// The origin of the value at a path, such as `limits.receive_maximum`, `cluster.tls.key`,
 /// `cluster.seeds[1]`, `listeners[0].bind` or `streams[0]`.
 fn origin_of(path: &str, draft: &Draft) -> Origin {
+    if let Some(rest) = path.strip_prefix("integrations.") {
+        let named = |(name, key)| Some(draft.integrations.get(name)?.origin_of(key));
+        let found = rest
+            .rsplit_once('.')
+            .and_then(named)
+            .or_else(|| named((rest, "")));
+        return found.cloned().unwrap_or(Origin::Default);
+    }
     let (section, key) = path.rsplit_once('.').unwrap_or((path, ""));
     let key = key.split('[').next().unwrap_or(key);
     let origin = match section.split_once('[') {
         Some((list, index)) => {
             let index = index.trim_end_matches(']').parse::<usize>().unwrap_or(usize::MAX);
-            let block = draft.blocks(list).get(index);
-            block.map(|block| {
-                block
-                    .keys
-                    .get(key)
-                    .map_or(&block.origin, |setting| &setting.origin)
-            })
+            draft.blocks(list).get(index).map(|block| block.origin_of(key))
         }
         None => {
             let mut settings = draft.settings.iter();

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use broker::config::{Config, Key, Listener, SectionReference, Stream};
+use broker::config::{Config, Integration, Key, Listener, SectionReference, Stream};
 use serde::Deserialize;
 use toml::{Table, Value};
 
@@ -10,6 +10,8 @@ use super::suggest;
 
 pub(super) const LISTENERS: &str = "listeners";
 pub(super) const STREAMS: &str = "streams";
+/// The section whose blocks have names: `[integrations.NAME]`.
+pub(super) const INTEGRATIONS: &str = "integrations";
 /// The sections that are lists of blocks.
 pub(super) const LISTS: [&str; 2] = [LISTENERS, STREAMS];
 
@@ -49,9 +51,11 @@ pub(super) fn key(section: &'static SectionReference, name: &str) -> Result<&'st
     })
 }
 
+/// The keys of integrations are common words, which more likely are mistakes for other keys.
 fn section_of_key(name: &str) -> Option<&'static str> {
     let owner = sections()
         .iter()
+        .filter(|section| section.name != INTEGRATIONS)
         .find(|section| section.keys.iter().any(|key| key.name == name))?;
     Some(owner.name)
 }
@@ -63,6 +67,7 @@ pub(super) fn has_right_type(section: &str, key: &str, value: &Value) -> bool {
     match section {
         LISTENERS => Listener::deserialize(single).is_ok(),
         STREAMS => Stream::deserialize(single).is_ok(),
+        INTEGRATIONS => Integration::deserialize(single).is_ok(),
         _ => {
             let mut whole = Table::new();
             *section_of(&mut whole, section) = single;
@@ -124,6 +129,19 @@ pub(super) fn shown(key: &str, value: &Value) -> String {
         _ if !is_secret(key) => value.to_string(),
         Value::Array(secrets) => format!("[{}]", vec![MASK; secrets.len()].join(", ")),
         _ => MASK.to_owned(),
+    }
+}
+
+/// Like `shown`. An integration may also have secrets in its address and its tables.
+pub(super) fn shown_in(section: &str, key: &str, value: &Value) -> String {
+    match (section, key, value) {
+        (INTEGRATIONS, "url", Value::String(url)) => {
+            Value::from(integrations::without_secrets(url)).to_string()
+        }
+        (INTEGRATIONS, "headers" | "options", Value::Table(table)) => {
+            Value::Table(table.keys().map(|name| (name.clone(), "***".into())).collect()).to_string()
+        }
+        _ => shown(key, value),
     }
 }
 

@@ -8,7 +8,7 @@ use toml::Value;
 
 use super::Origin;
 use super::draft::Draft;
-use super::keys::{self, LISTENERS};
+use super::keys::{self, INTEGRATIONS, LISTENERS};
 
 const DATA_DIR: (&str, &str) = ("node", "data_dir");
 
@@ -27,7 +27,11 @@ pub(super) fn resolve(file: &Path, draft: &mut Draft) {
             let keys = listener.keys.iter_mut();
             keys.map(move |(&key, setting)| (LISTENERS, key, format!("{LISTENERS}[{index}].{key}"), setting))
         });
-    for (section, key, path, setting) in sections.chain(listeners) {
+    let integrations = draft.integrations.iter_mut().flat_map(|(name, integration)| {
+        let keys = integration.keys.iter_mut();
+        keys.map(move |(&key, setting)| (INTEGRATIONS, key, format!("{INTEGRATIONS}.{name}.{key}"), setting))
+    });
+    for (section, key, path, setting) in sections.chain(listeners).chain(integrations) {
         if !matches!(setting.origin, Origin::File { .. }) || !names_files(section, key) {
             continue;
         }

@@ -7,8 +7,8 @@ use broker::config::{Config, SectionReference};
 use clap::CommandFactory;
 use toml::{Table, Value};
 
-use super::draft::Setting;
-use super::keys::{self, LISTENERS, LISTS, STREAMS};
+use super::draft::{Setting, Target};
+use super::keys::{self, INTEGRATIONS, LISTENERS, LISTS, STREAMS};
 use super::{Loaded, Origin};
 use crate::arguments::Arguments;
 
@@ -18,29 +18,44 @@ impl fmt::Display for Loaded {
     /// The output is a valid configuration file, unless secrets are masked.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let effective = Table::try_from(&self.config).map_err(|_| fmt::Error)?;
-        for (number, (section, index, values)) in tables(&effective).enumerate() {
+        for (number, (section, target, values)) in tables(&effective).enumerate() {
             if number > 0 {
                 writeln!(f)?;
             }
-            match index {
-                Some(_) => writeln!(f, "[[{}]]", section.name)?,
-                None => writeln!(f, "[{}]", section.name)?,
+            match target {
+                Target::Section(name) => writeln!(f, "[{name}]")?,
+                Target::Integration(name) => writeln!(f, "[{INTEGRATIONS}.{name}]")?,
+                _ => writeln!(f, "[[{}]]", section.name)?,
             }
-            show_keys(f, section, values, |key| self.setting(section.name, index, key))?;
+            for (key, value, origin) in self.keys(section, target, values) {
+                let line = value.map_or_else(
+                    || format!("# {key} is not set"),
+                    |value| format!("{key} = {value}"),
+                );
+                writeln!(f, "{line:COMMENT_COLUMN$} # {origin}")?;
+            }
         }
         Ok(())
     }
 }
 
-/// The sections of a configuration with their values. A list yields each block with its index.
-fn tables(effective: &Table) -> impl Iterator<Item = (&'static SectionReference, Option<usize>, &Table)> {
+/// The sections and blocks of a configuration with their values.
+fn tables(effective: &Table) -> impl Iterator<Item = (&'static SectionReference, Target<'_>, &Table)> {
     keys::sections().iter().flat_map(|section| {
-        let values: Vec<_> = match section_in(effective, section.name) {
-            Some(Value::Array(blocks)) => (0..).map(Some).zip(blocks).collect(),
-            other => other.map(|values| (None, values)).into_iter().collect(),
+        let values: Vec<_> = match (section.name, section_in(effective, section.name)) {
+            (LISTENERS, Some(Value::Array(blocks))) => (0..).map(Target::Listener).zip(blocks).collect(),
+            (_, Some(Value::Array(blocks))) => (0..).map(Target::Stream).zip(blocks).collect(),
+            (INTEGRATIONS, Some(Value::Table(named))) => named
+                .iter()
+                .map(|(name, values)| (Target::Integration(name), values))
+                .collect(),
+            (name, other) => other
+                .map(|values| (Target::Section(name), values))
+                .into_iter()
+                .collect(),
         };
         let values = values.into_iter();
-        values.filter_map(move |(index, values)| Some((section, index, values.as_table()?)))
+        values.filter_map(move |(target, values)| Some((section, target, values.as_table()?)))
     })
 }
 
@@ -60,60 +75,59 @@ impl Loaded {
         let Ok(effective) = Table::try_from(&self.config) else {
             return settings;
         };
-        for (section, index, values) in tables(&effective) {
-            let name = match index {
-                Some(index) => format!("{}[{index}]", section.name),
-                None => section.name.to_owned(),
-            };
-            let setting = |key| self.setting(section.name, index, key);
-            add_settings(&mut settings, &name, section, values, setting);
+        for (section, target, values) in tables(&effective) {
+            settings.extend(
+                self.keys(section, target, values)
+                    .map(|(key, value, origin)| api::Setting {
+                        section: target.path("").trim_end_matches('.').to_owned(),
+                        key: key.to_owned(),
+                        value,
+                        origin: origin.to_string(),
+                    }),
+            );
         }
         settings
     }
 
-    /// The setting of a key, if a source has one. `index` selects a block of a list.
-    fn setting(&self, section: &'static str, index: Option<usize>, key: &'static str) -> Option<&Setting> {
-        match index {
-            Some(index) => self.draft.blocks(section).get(index)?.keys.get(key),
-            None => self.draft.settings.get(&(section, key)),
+    /// The keys of a section or block, each with its shown value and its origin. An integration
+    /// has only those of its kind.
+    fn keys<'a>(
+        &'a self,
+        section: &'static SectionReference,
+        target: Target<'a>,
+        values: &'a Table,
+    ) -> impl Iterator<Item = (&'static str, Option<String>, &'a Origin)> {
+        let kind = match target {
+            Target::Integration(name) => self.config.integrations.get(name).and_then(|entry| entry.kind),
+            _ => None,
+        };
+        let keys = section
+            .keys
+            .iter()
+            .filter(move |key| kind.is_none_or(|kind| kind.has(key)));
+        keys.map(move |key| {
+            let setting = self.setting(section.name, target, key.name);
+            let value = values
+                .get(key.name)
+                .map(|value| keys::shown_in(section.name, key.name, value));
+            (
+                key.name,
+                value,
+                setting.map_or(&Origin::Default, |setting| &setting.origin),
+            )
+        })
+    }
+
+    /// The setting of a key, if a source has one.
+    fn setting(&self, section: &'static str, target: Target<'_>, key: &'static str) -> Option<&Setting> {
+        match target {
+            Target::Section(_) => self.draft.settings.get(&(section, key)),
+            Target::Listener(index) | Target::Stream(index) => {
+                self.draft.blocks(section).get(index)?.keys.get(key)
+            }
+            Target::Integration(name) => self.draft.integrations.get(name)?.keys.get(key),
         }
     }
-}
-
-fn add_settings<'a>(
-    settings: &mut Vec<api::Setting>,
-    name: &str,
-    section: &SectionReference,
-    values: &Table,
-    setting: impl Fn(&'static str) -> Option<&'a Setting>,
-) {
-    for key in &section.keys {
-        let origin = setting(key.name).map_or(&Origin::Default, |setting| &setting.origin);
-        let value = values.get(key.name).map(|value| keys::shown(key.name, value));
-        settings.push(api::Setting {
-            section: name.to_owned(),
-            key: key.name.to_owned(),
-            value,
-            origin: origin.to_string(),
-        });
-    }
-}
-
-fn show_keys<'a>(
-    f: &mut fmt::Formatter<'_>,
-    section: &SectionReference,
-    values: &Table,
-    setting: impl Fn(&'static str) -> Option<&'a Setting>,
-) -> fmt::Result {
-    for key in &section.keys {
-        let origin = setting(key.name).map_or(&Origin::Default, |setting| &setting.origin);
-        let line = match values.get(key.name) {
-            Some(value) => format!("{} = {}", key.name, keys::shown(key.name, value)),
-            None => format!("# {} is not set", key.name),
-        };
-        writeln!(f, "{line:COMMENT_COLUMN$} # {origin}")?;
-    }
-    Ok(())
 }
 
 const INTRODUCTION: &str = "\
@@ -197,6 +211,7 @@ one beside the configuration, or `./flotilla-data` if a file that it has found n
 | `FLOTILLA__CLUSTER__TLS__KEY=node.key` | `key` in `[cluster.tls]` |
 | `FLOTILLA__CLUSTER__SEEDS=a:7883,b:7883` | a list, separated by commas |
 | `FLOTILLA__LISTENERS__MQTT__BIND=127.0.0.1:1884` | `bind` of the listener named `mqtt`, which is created if there is none |
+| `FLOTILLA__INTEGRATIONS__CLOUD__PASSWORD=…` | `password` in `[integrations.cloud]` |
 
 Two underscores separate the parts of a name. A variable that differs from a key only in its
 underscores, such as `FLOTILLA_LIMITS__CONNECTIONS_MAX`, has no effect and causes a warning.
@@ -238,6 +253,7 @@ A running node reloads the following when a file changes (`node.watch_files`), o
 `flotilla ctl config reload`:
 
 - password files, JWT keys, access rules, API tokens, TLS certificates and revocation lists;
+- the files of integrations;
 - the keys of this configuration that are marked with `↻` below.
 
 Each node reads its own files. If any of them has a mistake, all previous settings stay in use.
@@ -328,6 +344,7 @@ pub(crate) fn reference() -> String {
 fn write_section(text: &mut String, section: &SectionReference) -> fmt::Result {
     match section.name {
         name if LISTS.contains(&name) => writeln!(text, "\n## `[[{name}]]`\n")?,
+        INTEGRATIONS => writeln!(text, "\n## `[{INTEGRATIONS}.NAME]`\n")?,
         name => writeln!(text, "\n## `[{name}]`\n")?,
     }
     writeln!(text, "{}\n", with_links(&section.documentation))?;
@@ -336,6 +353,7 @@ fn write_section(text: &mut String, section: &SectionReference) -> fmt::Result {
     for key in &section.keys {
         let required = matches!((section.name, key.name), (LISTENERS, "bind") | (STREAMS, "name"));
         let default = match &key.default {
+            None if (section.name, key.name) == (INTEGRATIONS, "kind") => "required".to_owned(),
             Some(_) if required => "required".to_owned(),
             Some(value) => format!("`{value}`"),
             None => "not set".to_owned(),

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use broker::config::{Config, Listener};
+use broker::config::{Config, Integration, Listener};
 
 /// The configuration file and all files that it names and that can be reloaded.
 pub(super) fn files(file: Option<&Path>, config: &Config) -> Arc<[PathBuf]> {
@@ -41,7 +41,16 @@ pub(super) fn files(file: Option<&Path>, config: &Config) -> Arc<[PathBuf]> {
     });
     let peers = config.cluster.tls.files().into_iter();
     let peers = peers.filter_map(|(_, file)| file);
-    let named = named.chain(listeners).chain(peers).map(PathBuf::as_path);
+    let integrations = config
+        .integrations
+        .values()
+        .flat_map(Integration::files)
+        .map(|(_, file)| file);
+    let named = named
+        .chain(listeners)
+        .chain(peers)
+        .chain(integrations)
+        .map(PathBuf::as_path);
     file.into_iter().chain(named).map(Path::to_owned).collect()
 }
 

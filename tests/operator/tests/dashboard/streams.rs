@@ -31,7 +31,7 @@ async fn broker_with_messages() -> Result<Broker> {
     Ok(broker)
 }
 
-fn cell_is(column: &str, text: &str) -> String {
+pub(super) fn cell_is(column: &str, text: &str) -> String {
     format!("document.querySelector('[data-label=\"{column}\"]')?.textContent === '{text}'")
 }
 

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod expiry;
+mod export;
 mod group;
 mod mistake;
 mod order;
@@ -24,6 +25,8 @@ use crate::World;
 use crate::dial::{dial_any, look, nowhere};
 use backlog::Backlog;
 use expiry::Expiry;
+use export::Export;
+pub(crate) use export::Warehouse;
 use group::Group;
 use mistake::Mistake;
 use order::Order;
@@ -60,6 +63,8 @@ pub struct Features {
     pub group: bool,
     /// A declared stream and a declared group collect messages for readers that come late.
     pub streams: bool,
+    /// An integration exports messages to a target with outages. Presence events are on.
+    pub export: bool,
     /// A device mixes QoS 0 with QoS 1 and wills, for a slow subscriber.
     pub order: bool,
     /// Wrong access rules deny a device its subscription until the end.
@@ -80,6 +85,7 @@ impl Features {
         rollout: true,
         group: true,
         streams: true,
+        export: true,
         order: true,
         mistake: true,
         patterns: true,
@@ -99,6 +105,7 @@ pub struct Load {
     rollout: Option<Rollout>,
     group: Option<Group>,
     streams: Option<Streams>,
+    export: Option<Export>,
     order: Option<Order>,
     mistake: Option<Mistake>,
     patterns: Option<Patterns>,
@@ -156,6 +163,9 @@ impl Load {
             streams: start_if(features.streams, Streams::start(world, name))
                 .await
                 .context("starting the streams")?,
+            export: start_if(features.export, Export::start(world, name))
+                .await
+                .context("starting the export")?,
             order: start_if(features.order, Order::start(world, name))
                 .await
                 .context("starting the slow subscriber")?,
@@ -202,6 +212,7 @@ impl Load {
             async { OptionFuture::from(self.rollout.map(Rollout::judge)).await.transpose() },
             async { OptionFuture::from(self.group.map(Group::judge)).await.transpose() },
             async { OptionFuture::from(self.streams.map(Streams::judge)).await.transpose() },
+            async { OptionFuture::from(self.export.map(Export::judge)).await.transpose() },
             async { OptionFuture::from(self.order.map(Order::judge)).await.transpose() },
             async { OptionFuture::from(self.mistake.map(Mistake::judge)).await.transpose() },
             async { OptionFuture::from(self.patterns.map(Patterns::judge)).await.transpose() },

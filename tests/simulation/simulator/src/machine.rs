@@ -16,6 +16,7 @@ use cluster::{
     SurvivingDisk,
 };
 use futures_util::future::BoxFuture;
+use integrations::Integrations;
 use parking_lot::Mutex;
 use storage::{Files, LogOptions, OnFatal, SimulatedDisk, Turn, Writing};
 use tokio::sync::Notify;
@@ -26,6 +27,7 @@ use crate::Damage;
 use crate::authenticator::RulesOnly;
 use crate::clock::SimulatedClock;
 use crate::firewall::Firewall;
+use crate::load::Warehouse;
 use crate::net::SimulatedNet;
 use crate::simulation::Options;
 
@@ -88,6 +90,7 @@ pub(crate) type Job = Box<dyn FnOnce(Cluster) -> BoxFuture<'static, ()> + Send>;
 pub(crate) struct Machine {
     pub(crate) number: usize,
     options: Options,
+    warehouse: Arc<Warehouse>,
     pub(crate) setup: Mutex<Setup>,
     pub(crate) jobs: Mutex<Vec<Job>>,
     disk: Mutex<SimulatedDisk>,
@@ -114,10 +117,16 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub(crate) fn new(number: usize, options: &Options, elapsed_ms: Arc<AtomicU64>) -> Self {
+    pub(crate) fn new(
+        number: usize,
+        options: &Options,
+        elapsed_ms: Arc<AtomicU64>,
+        warehouse: Arc<Warehouse>,
+    ) -> Self {
         let machine = Self {
             number,
             options: options.clone(),
+            warehouse,
             setup: Mutex::new(Setup::first(number, options)),
             jobs: Mutex::default(),
             disk: Mutex::new(SimulatedDisk::new(0)),
@@ -237,6 +246,10 @@ impl Machine {
         *self.cluster.lock() = Some(broker.cluster());
         self.id.store(broker.node_id().0, Ordering::Relaxed);
         let listener = TcpListener::bind((IpAddr::V4(Ipv4Addr::UNSPECIFIED), MQTT_PORT)).await?;
+        let integrations = Integrations::new(broker.operator());
+        integrations.configure(Vec::from_iter(
+            self.options.features.export.then(|| self.warehouse.definition()),
+        ));
         let mut restart = pin!(broker.cluster().restart_requested());
         loop {
             self.ready.store(broker.is_ready(), Ordering::Relaxed);
@@ -252,11 +265,13 @@ impl Machine {
                 () = tokio::time::sleep(LOOK) => {}
                 () = &mut restart => {
                     self.gone();
+                    integrations.shutdown().await;
                     broker.shutdown().await;
                     return self.restart_for_repair();
                 }
                 () = self.stop.notified() => {
                     self.gone();
+                    integrations.shutdown().await;
                     broker.shutdown().await;
                     self.running.store(false, Ordering::Relaxed);
                     return Ok(());
@@ -273,6 +288,7 @@ impl Machine {
         config.storage.shards = self.options.shards.into();
         config.durability.ack = self.options.ack;
         config.mqtt.shared_prefer_connected = self.options.prefers_connected;
+        config.mqtt.presence_events = self.options.features.export;
         if self.setup.lock().has_tenants {
             config.tenants.from = vec![config::TenantSource::Claim];
         }

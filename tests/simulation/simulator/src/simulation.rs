@@ -66,6 +66,8 @@ pub struct Options {
     pub forgetful_disks: bool,
     /// Fault injection: nodes do not hear that a session has another owner.
     pub deaf: bool,
+    /// Fault injection: the target of the integration confirms messages that it loses.
+    pub lying_target: bool,
     /// Further fault injection.
     pub faults: FaultInjection,
 }
@@ -93,6 +95,7 @@ impl Options {
             pause: Duration::from_millis(40),
             forgetful_disks: false,
             deaf: false,
+            lying_target: false,
             faults: FaultInjection::default(),
         }
     }

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use crate::Fault;
+use crate::load::Warehouse;
 use crate::machine::{Machine, Setup};
 use crate::simulation::Options;
 
@@ -26,6 +27,7 @@ pub struct World {
     pub options: Options,
     pub(crate) machines: Vec<Arc<Machine>>,
     pub(crate) elapsed_ms: Arc<AtomicU64>,
+    pub(crate) warehouse: Arc<Warehouse>,
     /// Faults that take effect at the end of the current millisecond.
     pub(crate) faults: Mutex<VecDeque<Fault>>,
     pub(crate) log: Mutex<Vec<String>>,
@@ -40,11 +42,24 @@ pub struct World {
 impl World {
     pub(crate) fn new(options: &Options) -> Self {
         let elapsed_ms = Arc::new(AtomicU64::new(0));
-        let machine = |number| Arc::new(Machine::new(number, options, elapsed_ms.clone()));
+        let warehouse = Arc::new(Warehouse {
+            elapsed_ms: elapsed_ms.clone(),
+            lies: options.lying_target,
+            rows: Mutex::default(),
+        });
+        let machine = |number| {
+            Arc::new(Machine::new(
+                number,
+                options,
+                elapsed_ms.clone(),
+                warehouse.clone(),
+            ))
+        };
         Self {
             options: options.clone(),
             machines: (1..=options.nodes).map(machine).collect(),
             elapsed_ms: elapsed_ms.clone(),
+            warehouse: warehouse.clone(),
             faults: Mutex::default(),
             log: Mutex::default(),
             digests: Mutex::default(),

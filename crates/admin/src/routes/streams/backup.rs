@@ -7,7 +7,7 @@ use api::encoding::encode;
 use api::{Items, PartitionKey, RestoreStream, StreamMessages, StreamMessagesQuery, StreamRestored};
 use api::{SavedFailure, SavedStream, SavedStreamMessage};
 use broker::operator::Operator;
-use cluster::proto::{DeadLetter, DeclareStream, OffsetRecord, OpenGroup, Publication};
+use cluster::proto::{DeadLetter, DeclareStream, OffsetRecord, OpenGroup, Publication, StreamRecord};
 use cluster::proto::{ReadDeadLetters, ReadRecords, RestoreRecord, Stream};
 use utoipa_axum::routes;
 
@@ -245,9 +245,15 @@ fn saved_message(
         expires_in_s: lifetime_s(&message, now_ms),
         topic: message.topic,
         publisher: message.publisher,
+        user: record
+            .record
+            .as_ref()
+            .map(|record| record.user.clone())
+            .unwrap_or_default(),
         dead_letter: record.dead_letter.clone().map(|letter| SavedFailure {
             deliveries: letter.deliveries,
             member: letter.member,
+            answer: letter.answer,
             failed_at_ms: letter.failed_at_ms,
         }),
     })
@@ -259,7 +265,7 @@ fn record_of(
     stream: &SavedStream,
     backup: u64,
     saved: SavedStreamMessage,
-) -> Result<(RestoreRecord, Publication), String> {
+) -> Result<(RestoreRecord, StreamRecord), String> {
     if saved.partition >= stream.partitions.min(DEAD_LETTER_SERIES) {
         return Err(format!("there are only {} partitions", stream.partitions));
     }
@@ -289,8 +295,13 @@ fn record_of(
             offset: 0,
             deliveries: letter.deliveries,
             member: letter.member,
+            answer: letter.answer,
             failed_at_ms: letter.failed_at_ms,
         }),
+    };
+    let message = StreamRecord {
+        user: saved.user,
+        ..cluster::record_of(&message, record.stored_at_ms)
     };
     Ok((record, message))
 }

@@ -198,6 +198,7 @@ fn letter_view(
         bytes: message.payload.len() as u64,
         deliveries: letter.deliveries,
         member: letter.member,
+        answer: letter.answer,
         stored_at_ms: operator.wall_at(stored_at_ms),
         failed_at_ms: operator.wall_at(letter.failed_at_ms),
     };

@@ -35,9 +35,13 @@ async fn rewind_group(this: ThisNode, Json(request): Json<Rewind>) -> Reply<Rewo
     let group = find_group(&operator, &request.name)?;
     let name = &group.name;
     if ago_ms > 0 && group.keep_for_ms == 0 {
+        let step = match group.integration() {
+            Some(_) => "Set `keep_for` in its section",
+            None => "Declare it with `--keep-for` (`keep_for_seconds`)",
+        };
         return Err(AdminError::Conflict(format!(
-            "{name:?} keeps no finished messages, so it cannot go back. Declare it with `--keep-for` \
-             (`keep_for_seconds`) for later rewinds, or rewind to `now` to skip its backlog"
+            "{name:?} keeps no finished messages, so it cannot go back. {step} for later rewinds, or \
+             rewind to `now` to skip its backlog"
         )));
     }
     // Messages have times of the cluster's clock, which may differ from the wall clock.

@@ -299,6 +299,7 @@ impl Partition {
             deliveries,
             member: client_id.to_owned(),
             failed_at_ms: borrower.node.clock.now_ms(),
+            answer: String::new(),
         };
         Action::Bury(letter).command(self.stream, self.rewinds, Some(cluster::record_body(loan.record)))
     }

@@ -23,7 +23,7 @@ use crate::limits::session_quota::PendingSession;
 use crate::net::Stream;
 use crate::node::{Node, ReloadableSettings};
 use crate::observe::trace::Event;
-use crate::routing::mailbox::{LiveMessage, Mailbox};
+use crate::routing::mailbox::{LiveMessage, Mailbox, Successor};
 use crate::routing::message::to_owned;
 use crate::routing::registry::{Claim, Connected as Registered, ConnectionInfo};
 
@@ -139,7 +139,10 @@ impl<S: Stream> PendingConnection<'_, S> {
             return false;
         };
         self.audit_takeover(client, access, Some(&previous.address.to_string()), None);
-        previous.mailbox.take_over(Some(self.origin.peer));
+        previous.mailbox.take_over(Some(Successor {
+            address: self.origin.peer,
+            discards: connect.handshake.clean_start,
+        }));
         // Once it has ended, its last acknowledgements are on their way to the shard.
         let _ = tokio::time::timeout(TAKEOVER_WAIT, previous.ended.wait()).await;
         true
@@ -353,7 +356,7 @@ impl<S: Stream> PendingConnection<'_, S> {
     ) -> Result<bool, Refusal> {
         let CheckedConnect { client, access, .. } = connect;
         let node = self.node;
-        let kick = node.cluster.sessions().kick(owner, client, self.kicks());
+        let kick = node.cluster.sessions().kick(owner, client, self.kicks(connect));
         match self.unless_gone(kick).await? {
             PreviousConnection::Closed(address) => {
                 if !address.is_empty() {
@@ -378,13 +381,16 @@ impl<S: Stream> PendingConnection<'_, S> {
             Arc::clone(self.node),
             previous,
             client.clone(),
-            self.kicks(),
+            self.kicks(connect),
         ));
     }
 
     /// The reason given to the node of the previous connection.
-    fn kicks(&self) -> KickedBy {
-        KickedBy::Connection(Some(self.origin.peer.to_string()))
+    fn kicks(&self, connect: &CheckedConnect) -> KickedBy {
+        KickedBy::Connection {
+            address: Some(self.origin.peer.to_string()),
+            discards: connect.handshake.clean_start,
+        }
     }
 
     /// Logs a takeover: the address and the node of the previous connection, where they are known.
@@ -473,8 +479,21 @@ impl<S: Stream> PendingConnection<'_, S> {
             existing_only,
             window: handshake.window.into(),
             is_bound_to_user: self.binds_users(),
+            presence: self.presence(connect),
             ..proto::Connect::default()
         }
+    }
+
+    /// The facts for the connection's events, if this node publishes any.
+    fn presence(&self, connect: &CheckedConnect) -> Option<Box<proto::Presence>> {
+        Some(Box::new(proto::Presence {
+            node_name: self.node.presence_name.clone()?,
+            address: self.origin.peer.ip().to_canonical().to_string(),
+            port: self.origin.port.into(),
+            version: connect.handshake.version.level().into(),
+            keep_alive_s: connect.handshake.keep_alive.into(),
+            connected_at_ms: 0,
+        }))
     }
 }
 

@@ -13,6 +13,7 @@ use mqtt_session::ProtocolError;
 use mqtt_topic::TopicName;
 
 use super::Operator;
+use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
 use crate::observe::cause::Cause;
 use crate::routing::distribute::{self, PublishedMessage, REFUSED, RoutingResult};
@@ -59,7 +60,13 @@ impl Operator {
     /// Publishes messages in order, and returns once all destinations have answered. Retained
     /// messages are stored before they are delivered.
     pub async fn publish(&self, messages: Vec<NewMessage>) -> Vec<Outcome> {
-        let (live, mut outcomes) = self.validate(messages).await;
+        self.publish_as(PUBLISHER, messages).await
+    }
+
+    /// Like `publish`, for a bridge with this stream. That stream does not get the messages. A full
+    /// disk is a failure instead of a refusal, since the bridge can wait.
+    pub async fn publish_as(&self, publisher: &str, messages: Vec<NewMessage>) -> Vec<Outcome> {
+        let (live, mut outcomes) = self.validate(publisher, messages).await;
         let mut live = live.into_iter().enumerate().peekable();
         while let Some(retain) = live.peek().map(|(_, message)| is_retained(message)) {
             let (mut indexes, mut batch) = (Vec::new(), Vec::new());
@@ -69,7 +76,7 @@ impl Operator {
                     batch.push(message);
                 }
             }
-            let results = tokio::time::timeout(RESULTS_TIMEOUT, self.send(batch, retain)).await;
+            let results = tokio::time::timeout(RESULTS_TIMEOUT, self.send(publisher, batch, retain)).await;
             for (position, index) in indexes.into_iter().enumerate() {
                 outcomes[index] = match &results {
                     Ok(results) => results.get(position).map_or_else(unanswered, outcome_of),
@@ -82,10 +89,16 @@ impl Operator {
     }
 
     /// Publishes messages that are either all retained or all not retained.
-    async fn send(&self, messages: Vec<LiveMessage>, retain: bool) -> Vec<RoutingResult> {
-        let publisher: Arc<str> = PUBLISHER.into();
+    async fn send(&self, publisher: &str, messages: Vec<LiveMessage>, retain: bool) -> Vec<RoutingResult> {
+        let login = proto::Login {
+            user: String::new(),
+            is_bridge: true,
+        };
+        let login = (publisher != PUBLISHER).then(|| Arc::new(login));
+        let publisher: Arc<str> = publisher.into();
         let messages = messages.into_iter().map(|message| PublishedMessage {
             publisher: Arc::clone(&publisher),
+            login: login.clone(),
             message,
             source: None,
             share: None,
@@ -95,7 +108,7 @@ impl Operator {
             return distribute::publish(&self.node.dispatcher, &publisher, messages.collect()).await;
         }
         let messages = messages.map(|published| RetainedPublish {
-            stored: to_stored(&published.message, PUBLISHER),
+            stored: to_stored(&published.message, &publisher),
             published,
         });
         retained_order::publish(&self.node.dispatcher, messages.collect()).await
@@ -107,13 +120,17 @@ impl Operator {
             retain: true,
             ..message
         });
-        let (live, mut outcomes) = self.validate(retained.collect()).await;
+        let (live, mut outcomes) = self.validate(PUBLISHER, retained.collect()).await;
         self.store(&live, &mut outcomes).await;
         self.fail_without_lease(&mut outcomes);
         outcomes
     }
 
-    async fn validate(&self, messages: Vec<NewMessage>) -> (Vec<Option<LiveMessage>>, Vec<Outcome>) {
+    async fn validate(
+        &self,
+        publisher: &str,
+        messages: Vec<NewMessage>,
+    ) -> (Vec<Option<LiveMessage>>, Vec<Outcome>) {
         let node = &self.node;
         let messages: Vec<_> = messages.into_iter().map(|message| self.live(message)).collect();
         let retained = messages.iter().flatten().filter(|message| message.retain);
@@ -122,13 +139,20 @@ impl Operator {
         node.quotas.retained.count(&node.cluster, &unknown).await;
         let admit = |message: LiveMessage| {
             let room = node.may_store(&message, message.retain.then_some(Owner::NOBODY).as_ref());
-            room.map(|()| message)
-                .map_err(|limited| Cause::limited(limited).to_string())
+            room.map(|()| message).map_err(|limited| match limited {
+                Limited::Disk if publisher != PUBLISHER => {
+                    Outcome::Failed(Cause::limited(limited).to_string())
+                }
+                _ => Outcome::Refused(Cause::limited(limited).to_string()),
+            })
         };
-        let validated = messages.into_iter().map(|message| match message.and_then(admit) {
-            Ok(live) => (Some(live), Outcome::Done(true)),
-            Err(reason) => (None, Outcome::Refused(reason)),
-        });
+        let validated =
+            messages.into_iter().map(
+                |message| match message.map_err(Outcome::Refused).and_then(admit) {
+                    Ok(live) => (Some(live), Outcome::Done(true)),
+                    Err(outcome) => (None, outcome),
+                },
+            );
         validated.unzip()
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::proto::{OpenGroup, Publication, RestoreRecord, Stream};
+use cluster::proto::{OpenGroup, RestoreRecord, Stream, StreamRecord};
 use cluster::{STREAMS_MAX, StreamError};
 use tokio::time::{sleep, timeout};
 
@@ -25,13 +25,13 @@ impl Operator {
     pub async fn restore_records(
         &self,
         stream: &Stream,
-        partitions: Vec<Vec<(RestoreRecord, Publication)>>,
+        partitions: Vec<Vec<(RestoreRecord, StreamRecord)>>,
     ) -> Result<u64, StreamError> {
         let (streams, mut restored) = (self.node.cluster.streams(), 0);
         for (partition, records) in partitions.into_iter().enumerate() {
             let (mut entry, mut bytes, mut left) = (Vec::new(), 0, records.len());
             for (record, message) in records {
-                bytes += message.topic.len() + message.properties.len() + message.payload.len();
+                bytes += message.publication.len();
                 entry.push((record, message));
                 left -= 1;
                 if bytes >= ENTRY_BYTES || left == 0 {

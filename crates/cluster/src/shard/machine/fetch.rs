@@ -110,11 +110,15 @@ impl Shard {
                 OutboxBody::Shared(_, share) => Some(Arc::clone(share)),
                 _ => None,
             };
-            let mut author = None;
+            let (mut author, mut presence) = (None, None);
             let body = match item.body {
                 OutboxBody::Will(publication, by) => {
                     author = by;
                     Ok(Some(*publication))
+                }
+                OutboxBody::Presence(event) => {
+                    presence = Some(event);
+                    Ok(Some(Publication::default()))
                 }
                 OutboxBody::Message(id) | OutboxBody::Shared(id, _) => self.body(id, &mut entry),
             };
@@ -133,6 +137,7 @@ impl Shard {
                 publication,
                 share,
                 author,
+                presence,
             });
         }
         Ok(messages)

@@ -1,0 +1,264 @@
+// Page of integrations: all of them, or one in detail with its actions.
+
+import { ask } from './api.js';
+import { dialog } from './dialog.js';
+import { h, icon, show, update } from './dom.js';
+import { counted, dateAndTime, short, span, whole } from './format.js';
+import { deadLetterCard } from './letters.js';
+import { mayWrite, refresh } from './live.js';
+import {
+  INTEGRATION_PREFIX,
+  backlogCard,
+  backlogIn,
+  deadLetterCount,
+  incomplete,
+  incompleteBanner,
+  storageFacts,
+  tilesOf,
+  watch,
+} from './streams.js';
+import {
+  banner,
+  body,
+  button,
+  card,
+  documentLink,
+  empty,
+  facts,
+  field,
+  heading,
+  hint,
+  input,
+  link,
+  mono,
+  pill,
+  prose,
+  table,
+  toast,
+} from './widgets.js';
+
+/// Colour and explanation of each state.
+const STATES = {
+  running: ['good', 'It delivers messages as they arrive.'],
+  starting: ['info', 'A node is starting it.'],
+  retrying: ['warn', 'The target is away or busy. The backlog is kept, and delivery is retried.'],
+  blocked: [
+    'bad',
+    'Credentials, address, table or topic are wrong. The backlog is kept until that is fixed.',
+  ],
+  paused: ['', 'It collects messages, and delivers none until it is resumed.'],
+  unconfigured: [
+    'warn outline',
+    'No node has its section in the configuration. Add the section again, or delete the backlog.',
+  ],
+  unknown: ['outline', 'Its first partition did not respond.'],
+};
+const EXAMPLE = '[integrations.central]\nkind = "mqtt"\nfrom = ["sensors/#"]\nurl = "mqtt://central.example"';
+const COLUMNS = [
+  ['Name', nameCell, 'text name'],
+  ['State', (one) => h('div', { class: 'chips' }, statePills(one)), 'side-cell'],
+  ['Node', (one) => one.node, 'soft'],
+  ['Backlog', ({ stream }) => whole(stream.backlog), 'num'],
+  ['Lag', ({ stream }) => span(stream.oldest_age_seconds), 'num'],
+  ['In/s', ({ stream }) => short(stream.appended_per_second), 'num'],
+  ['Out/s', ({ stream }) => short(stream.finished_per_second), 'num'],
+  ['Dead letters', ({ stream }) => deadLetterCount(stream), 'num'],
+  ['Last error', (one) => lastError(one, 'clamp'), 'text wide name'],
+];
+
+export function integrations(page, query) {
+  return query.name ? integrationPage(page, query.name) : listPage(page);
+}
+
+function listPage(page) {
+  const notice = h('div', { class: 'stack tight optional' });
+  const list = h('section', { class: 'card flush' }, h('div', { class: 'empty' }, 'Loading…'));
+  page.append(
+    heading('Integrations', 'Bridges, HTTP endpoints, PostgreSQL tables and Kafka topics.'),
+    notice,
+    list,
+  );
+  return watch('integrations', {}, null, ({ integrations: all, error }) => {
+    if (error) return update(notice, banner('bad', 'Cannot load the integrations: ', prose(error.message)));
+    update(notice, all.map(differenceBanner));
+    return update(list, all.length ? table(COLUMNS, all) : introduction());
+  });
+}
+
+function introduction() {
+  const text = 'Add a section like this to the configuration, and run `flotilla ctl reload`, on every node.';
+  const element = empty('No integrations', prose(text), 'integrations');
+  element.append(h('pre', {}, EXAMPLE), documentLink('Integrations in the manual', '/docs/integrations'));
+  return element;
+}
+
+function nameCell({ name, kind, target }) {
+  return [
+    link(mono(name), 'integrations', { name }),
+    [' ', hint(kind)],
+    h('div', { class: 'small faint clamp', title: target }, target),
+  ];
+}
+
+function statePills({ state, stream }) {
+  const [colour, title] = STATES[state] ?? ['outline'];
+  return [h('span', { class: `pill ${colour}`, title }, state), incomplete(stream)];
+}
+
+/// The text comes from the target, so backticks in it have no meaning.
+function lastError({ last_error: text, last_error_at_ms: time }, classes) {
+  return text && [h('div', { class: classes, title: text }, text), hint(dateAndTime(time))];
+}
+
+function differenceBanner({ name, differing_nodes: others, node }) {
+  if (!others.length) return null;
+  return banner(
+    'warn',
+    ['The section of ', mono(name), ` differs on ${others.join(', ')}. `],
+    node && `The one on ${node} is in use. `,
+    'Give all nodes the same configuration, and reload it.',
+  );
+}
+
+function integrationPage(page, name) {
+  const group = INTEGRATION_PREFIX + name;
+  const [state, actions] = [h('span'), h('div', { class: 'row' })];
+  const [notice, tiles] = [
+    h('div', { class: 'stack tight optional' }),
+    h('div', { class: 'tiles optional' }),
+  ];
+  const [details, trial] = [h('div'), mayWrite() && trialCard(name)];
+  const chart = backlogCard('Backlog', (sample) => backlogIn(sample, group));
+  const deadLetters = deadLetterCard(group, ['Answer', (letter) => letter.answer]);
+  const content = h(
+    'div',
+    { class: 'stack', hidden: true },
+    tiles,
+    h('div', { class: trial && 'half' }, details, trial),
+    deadLetters.element,
+    chart.element,
+  );
+  page.append(
+    h('a', { href: '#/integrations', class: 'back small' }, icon('back'), 'All integrations'),
+    heading(mono(name), state, actions),
+    notice,
+    content,
+  );
+  return watch('integrations', { name }, chart, ({ integrations: [one] = [], error }) => {
+    update(
+      notice,
+      error ? banner('bad', error.message) : [differenceBanner(one), incompleteBanner(one.stream)],
+    );
+    // After another failure, the last numbers stay.
+    if (!one && error.status !== 404) return;
+    content.hidden = !one;
+    if (trial) trial.hidden = one?.state === 'unconfigured';
+    deadLetters.setCount(one?.stream.dead_letters);
+    update(state, one && [statePills(one), ' ', STATES[one.state]?.[1]]);
+    update(actions, one && mayWrite() && actionButtons(one));
+    update(tiles, one && tilesOf(one.stream));
+    update(details, one && detailCard(one));
+  });
+}
+
+function detailCard(one) {
+  const known = {
+    Kind: one.kind,
+    Target: one.target && mono(one.target),
+    Node: one.node,
+    'Last error': lastError(one),
+    ...storageFacts(one.stream),
+    'Dead letters': whole(one.stream.dead_letters),
+  };
+  return card('Details', null, body(facts(known)));
+}
+
+/// The handlers take only the name, since unchanged buttons outlive the other data.
+function actionButtons({ name, state }) {
+  if (state === 'unconfigured') return button('Delete', () => deleteBacklog(name), 'danger');
+  return [
+    button('Rewind', () => rewind(name).then(refresh)),
+    state === 'paused'
+      ? button('Resume', () => resume(name).then(refresh), 'main-act')
+      : button('Pause', () => pause(name).then(refresh)),
+  ];
+}
+
+function pause(name) {
+  return dialog({
+    title: `Pause ${name}?`,
+    text: 'Delivery stops, also across restarts, and the backlog grows. A bridge disconnects.',
+    verb: 'Pause',
+    submit: () => ask('integrations/pause', { method: 'POST', body: { name } }).then(() => 'Paused'),
+  });
+}
+
+async function resume(name) {
+  await ask('integrations/resume', { method: 'POST', body: { name } });
+  toast('Resumed');
+}
+
+function rewind(name) {
+  const help =
+    'A time such as `2026-03-01T08:00:00Z`, a duration ago such as `2h`, or `now` to skip the backlog.';
+  return dialog({
+    title: `Rewind ${name}`,
+    text: prose(
+      'The target gets the messages from this time on again. Earlier ones are skipped, even if they ' +
+        'were never delivered. Going back needs `keep_for` in the configuration.',
+    ),
+    content: field('Time', 'w6', input('to', { required: true }), prose(help)),
+    verb: 'Rewind',
+    danger: true,
+    async submit({ to }) {
+      const request = { name: INTEGRATION_PREFIX + name, to };
+      const { to_ms } = await ask('streams/rewind', { method: 'POST', body: request });
+      return `Rewound to ${dateAndTime(to_ms)}`;
+    },
+  });
+}
+
+async function deleteBacklog(name) {
+  const [{ stream }] = (await ask('integrations', { query: { name } })).integrations;
+  const lost = `${counted(stream.backlog, 'undelivered message')} and ${counted(stream.dead_letters, 'dead letter')}`;
+  const isDeleted = await dialog({
+    title: `Delete ${name}?`,
+    text: `This deletes ${stream.is_complete ? '' : 'at least '}${lost}. It cannot be undone.`,
+    verb: 'Delete',
+    danger: true,
+    submit: () => ask('streams', { method: 'DELETE', query: { name: stream.name } }).then(() => 'Deleted'),
+  });
+  if (isDeleted) location.hash = '#/integrations';
+}
+
+/// A form that sends one message straight to the target, and shows the answer.
+function trialCard(name) {
+  const answer = h('div', { class: 'w6 optional', role: 'status' });
+  const send = h('button', { class: 'act main-act' }, 'Send');
+  const form = h(
+    'form',
+    { class: 'form', onsubmit },
+    field('Topic', 'w4', input('topic', { required: true })),
+    field('Client id', 'w2', input('client_id', { value: 'dashboard' })),
+    field('Payload', 'w6', h('textarea', { name: 'payload', spellcheck: 'false' })),
+    h('div', { class: 'row w6' }, send, hint('The message really arrives at the target.')),
+    answer,
+  );
+
+  async function onsubmit(event) {
+    event.preventDefault();
+    send.disabled = true;
+    show(answer, hint('Waiting for the target…'));
+    const message = { name, ...Object.fromEntries(new FormData(form)) };
+    const sent = ask('integrations/try', { method: 'POST', body: message });
+    show(answer, await sent.then(trialResult, (error) => banner('bad', error.message)));
+    send.disabled = false;
+  }
+
+  return card('Try one message', hint("with this node's configuration"), body(form));
+}
+
+function trialResult({ id, is_delivered, error }) {
+  if (!is_delivered) return banner('bad', 'Not delivered: ', error);
+  return h('p', {}, pill('good', 'Delivered'), ' with the id ', mono(id));
+}

@@ -1,0 +1,102 @@
+// Dead letters of a group or an integration: list, show, requeue and discard.
+
+import { ask } from './api.js';
+import { dialog } from './dialog.js';
+import { h, show } from './dom.js';
+import { bytes, counted, dateAndTime, expiry } from './format.js';
+import { List } from './list.js';
+import { mayWrite } from './live.js';
+import { payloadView } from './retained.js';
+import { button, clientLink, empty, facts, iconButton, mono, reporting, toast } from './widgets.js';
+
+const PATH = 'streams/dead-letters';
+
+/// A card that exists while the group has dead letters. `cause` is the title of the column that
+/// explains a failure, and the function from a dead letter to its content.
+export function deadLetterCard(name, cause) {
+  const element = h('div', { class: 'optional' });
+  return {
+    element,
+    setCount(count) {
+      // A list stops its requests when it leaves the page.
+      if (!count) show(element);
+      else if (!element.hasChildNodes()) show(element, letterList(name, cause));
+    },
+  };
+}
+
+function letterList(name, [causeTitle, causeOf]) {
+  const change = (action, selection) => () => action({ name, ...selection }).then(list.reload);
+  const open = (id) => reporting(() => showLetter(name, id, [causeTitle, causeOf]));
+  const list = new List({
+    path: PATH,
+    query: { name },
+    controls: [
+      h('h2', { class: 'grow' }, 'Dead letters'),
+      mayWrite() && button('Requeue all', change(requeueAll)),
+      mayWrite() && button('Discard all', change(discard, { all: true }), 'danger'),
+    ],
+    columns: [
+      ['Topic', ({ id, topic }) => h('button', { class: 'link mono', onclick: open(id) }, topic), 'text'],
+      [causeTitle, (letter) => h('div', { class: 'clamp' }, causeOf(letter)), 'text wide'],
+      ['Id', (letter) => mono(letter.id), 'soft'],
+      ['Failed', (letter) => dateAndTime(letter.failed_at_ms), 'soft'],
+      ['Size', (letter) => bytes(letter.bytes), 'num'],
+      mayWrite() && [
+        '',
+        ({ id }) => [
+          iconButton('requeue', `Requeue ${id}`, change(requeueOne, { ids: [id] })),
+          iconButton('remove', `Discard ${id}`, change(discard, { ids: [id] })),
+        ],
+        'side-cell actions',
+      ],
+    ],
+    nothing: () => empty('No dead letters'),
+  });
+  return list.element;
+}
+
+async function showLetter(name, id, [causeTitle, causeOf]) {
+  const letter = await ask(`${PATH}/message`, { query: { name, id } });
+  const known = facts({
+    Topic: mono(letter.topic),
+    Publisher: letter.publisher && clientLink(letter.publisher),
+    [causeTitle]: causeOf(letter),
+    Stored: dateAndTime(letter.stored_at_ms),
+    Failed: dateAndTime(letter.failed_at_ms),
+    Expires: expiry(letter.expires_in_s),
+  });
+  const content = h('div', { class: 'stack w6' }, payloadView(letter), known);
+  return dialog({ title: `Dead letter ${id}`, content, wide: true });
+}
+
+async function requeue(selection) {
+  const { count } = await ask(`${PATH}/requeue`, { method: 'POST', body: selection });
+  return `Requeued ${counted(count, 'message')}`;
+}
+
+function requeueOne(selection) {
+  return requeue(selection).then(toast);
+}
+
+function requeueAll({ name }) {
+  return dialog({
+    title: 'Requeue all dead letters?',
+    text: 'They go to the end of the backlog. Fix their cause first, or they fail again.',
+    verb: 'Requeue',
+    submit: () => requeue({ name, all: true }),
+  });
+}
+
+function discard(selection) {
+  return dialog({
+    title: selection.all ? 'Discard all dead letters?' : `Discard the dead letter ${selection.ids[0]}?`,
+    text: 'This cannot be undone.',
+    verb: 'Discard',
+    danger: true,
+    async submit() {
+      const { count } = await ask(`${PATH}/discard`, { method: 'POST', body: selection });
+      return `Discarded ${counted(count, 'message')}`;
+    },
+  });
+}

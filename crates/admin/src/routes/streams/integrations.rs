@@ -1,0 +1,154 @@
+//! Integrations for the API: list, pause, resume, and try one message.
+
+use api::encoding::decode;
+use api::{IntegrationList, IntegrationView, IntegrationsQuery, OneIntegration, TrialMessage, TrialResult};
+use axum::response::NoContent;
+use broker::operator::Operator;
+use cluster::StreamStatus;
+use cluster::proto::{Election, Publication, Stream, change_integration::Field};
+use tracing::info;
+use utoipa_axum::routes;
+
+use super::{Routes, failure, not_found, stream_view};
+use crate::error::AdminError;
+use crate::http::{Done, Json, Query, Reply};
+use crate::node::{Node, ThisNode};
+use crate::stream_metrics::integration_state;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(integrations))
+        .routes(routes!(pause_integration))
+        .routes(routes!(resume_integration))
+        .routes(routes!(try_integration))
+}
+
+/// Integrations with their states, backlogs, rates and last errors.
+#[utoipa::path(
+    get, path = "/api/v1/integrations",
+    params(IntegrationsQuery),
+    responses((status = 200, body = IntegrationList), (status = 404)),
+)]
+async fn integrations(this: ThisNode, Query(query): Query<IntegrationsQuery>) -> Reply<IntegrationList> {
+    let operator = this.operator()?;
+    let all = operator.cluster().streams().status().await;
+    let views = all.iter().filter_map(|status| view(status, operator.now_ms()));
+    let is_wanted = |view: &IntegrationView| query.name.as_ref().is_none_or(|name| *name == view.name);
+    let integrations: Vec<_> = views.filter(is_wanted).collect();
+    match query.name {
+        Some(name) if integrations.is_empty() => Err(not_found(&stream_name(&name))),
+        _ => Ok(Json(IntegrationList { integrations })),
+    }
+}
+
+/// Stops the delivery of an integration, which goes on collecting messages. A bridge disconnects.
+#[utoipa::path(
+    post, path = "/api/v1/integrations/pause",
+    request_body = OneIntegration,
+    responses((status = 204, description = "Paused, also across restarts."), (status = 404)),
+)]
+async fn pause_integration(this: ThisNode, Json(request): Json<OneIntegration>) -> Done {
+    set_paused(&this, &request.name, true).await?;
+    info!(target: "audit", event = "integration paused", name = ?request.name);
+    Ok(NoContent)
+}
+
+/// Continues the delivery of a paused integration.
+#[utoipa::path(
+    post, path = "/api/v1/integrations/resume",
+    request_body = OneIntegration,
+    responses((status = 204, description = "Resumed."), (status = 404)),
+)]
+async fn resume_integration(this: ThisNode, Json(request): Json<OneIntegration>) -> Done {
+    set_paused(&this, &request.name, false).await?;
+    info!(target: "audit", event = "integration resumed", name = ?request.name);
+    Ok(NoContent)
+}
+
+/// Sends one message straight to the target, with this node's configuration.
+///
+/// The message really arrives there. It is not published, and passes neither filters nor backlog.
+#[utoipa::path(
+    post, path = "/api/v1/integrations/try",
+    request_body = TrialMessage,
+    responses((status = 200, body = TrialResult), (status = 404)),
+)]
+async fn try_integration(this: ThisNode, Json(request): Json<TrialMessage>) -> Reply<TrialResult> {
+    let payload = decode(&request.payload, request.encoding);
+    let payload = payload.ok_or_else(|| AdminError::Invalid("`payload` is not base64".to_owned()))?;
+    let message = this.operator()?.checked_message(Publication {
+        topic: request.topic,
+        payload: payload.into(),
+        qos: 1,
+        publisher: request.client_id,
+        ..Publication::default()
+    });
+    let (name, message) = (request.name, message.map_err(AdminError::Invalid)?);
+    let result = (this.process.try_integration)(name.clone(), message).await;
+    let missing = || AdminError::NotFound(format!("this node's configuration has no integration {name:?}"));
+    let result = result.ok_or_else(missing)?;
+    info!(target: "audit", event = "integration tried", name = ?name, id = result.id,
+        is_delivered = result.is_delivered);
+    Ok(Json(result))
+}
+
+/// An integration with an entry would begin again at once, without its backlog.
+pub(super) async fn refuse_if_configured(operator: &Operator, name: &str) -> Result<(), AdminError> {
+    let Some(integration) = name.strip_prefix(Stream::INTEGRATION_PREFIX) else {
+        return Ok(());
+    };
+    let all = operator.cluster().streams().status().await;
+    let status = all
+        .iter()
+        .find(|status| status.stream.name == name)
+        .ok_or_else(|| not_found(name))?;
+    match election(status) {
+        Some(election) if election.candidates > 0 => Err(AdminError::Conflict(format!(
+            "a node still has the integration {integration:?}: remove its section from all configurations \
+             first, or rewind it to `now` to skip its backlog"
+        ))),
+        Some(election) if election.is_settled => Ok(()),
+        _ => Err(AdminError::Unavailable(format!(
+            "it is not known yet whether a node has the integration {integration:?}: try again"
+        ))),
+    }
+}
+
+async fn set_paused(this: &Node, name: &str, is_paused: bool) -> Result<(), AdminError> {
+    let (operator, name) = (this.ready()?, stream_name(name));
+    let changed = operator
+        .cluster()
+        .streams()
+        .change_integration(&name, Field::IsPaused(is_paused));
+    changed.await.map_err(|error| failure(&name, &error))
+}
+
+fn stream_name(integration: &str) -> String {
+    format!("{}{integration}", Stream::INTEGRATION_PREFIX)
+}
+
+fn election(status: &StreamStatus) -> Option<&Election> {
+    status.partitions.first()?.as_ref()?.election.as_ref()
+}
+
+fn view(status: &StreamStatus, now_ms: u64) -> Option<IntegrationView> {
+    let (name, election) = (status.stream.integration()?, election(status));
+    let report = election
+        .and_then(|election| election.report.clone())
+        .unwrap_or_default();
+    let is_run = election.is_some_and(|election| election.runner != 0 && election.runner == report.node);
+    let has_error = !report.error.is_empty();
+    Some(IntegrationView {
+        name: name.to_owned(),
+        state: integration_state(&status.stream, election).to_owned(),
+        kind: report.kind,
+        target: report.target,
+        node: is_run.then_some(report.node_name),
+        differing_nodes: election
+            .map(|election| election.differing_nodes.clone())
+            .unwrap_or_default(),
+        last_error: has_error.then_some(report.error),
+        last_error_at_ms: has_error.then_some(report.error_at_ms),
+        stream: stream_view(status, now_ms),
+    })
+}

@@ -1,0 +1,77 @@
+//! Events for the start and the end of connections. They go through the outbox of the client's
+//! shard, so they keep their order across takeovers, and outlive the node of the connection.
+
+use cluster_proto::{Connect, DisconnectReason, LastDisconnect, Presence, PresenceEvent};
+
+use super::session::SessionId;
+use super::{ApplyContext, Effect, OutboxBody, ShardState};
+
+/// The cause of a connection's end.
+#[derive(Clone, Copy)]
+pub(super) struct Departure {
+    pub(super) reason: i32,
+    /// The next connection has a clean start.
+    pub(super) is_discarded: bool,
+}
+
+impl From<DisconnectReason> for Departure {
+    fn from(reason: DisconnectReason) -> Self {
+        Self {
+            reason: reason.into(),
+            is_discarded: false,
+        }
+    }
+}
+
+/// The event for a CONNECT that asks for events.
+pub(super) fn arrival(context: &ApplyContext, command: &Connect) -> Option<Box<PresenceEvent>> {
+    let connection = Presence {
+        connected_at_ms: context.now_ms,
+        ..command.presence.as_deref()?.clone()
+    };
+    Some(Box::new(PresenceEvent {
+        client: command.client.clone(),
+        user: command.user.clone(),
+        connection: Some(connection),
+        clean_start: command.clean_start,
+        session_expiry_s: command.session_expiry_s,
+        ..PresenceEvent::default()
+    }))
+}
+
+impl ShardState {
+    /// Publishes the end of a session's connection, if its start was published.
+    pub(super) fn report_departure(
+        &mut self,
+        context: &ApplyContext,
+        id: SessionId,
+        departure: Departure,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some((client, session)) = self.sessions.get_mut(id) else {
+            return;
+        };
+        let Some(connection) = session.presence.take() else {
+            return;
+        };
+        let event = PresenceEvent {
+            client: client.to_string(),
+            user: session.user.clone(),
+            connection: Some(*connection),
+            ending: Some(LastDisconnect {
+                at_ms: context.now_ms,
+                reason: departure.reason,
+                reason_code: None,
+            }),
+            is_discarded: departure.is_discarded,
+            ..PresenceEvent::default()
+        };
+        self.sessions.session_changed(id);
+        self.report_presence(Box::new(event), effects);
+    }
+
+    /// The client's own messages do not wait for the event.
+    pub(super) fn report_presence(&mut self, event: Box<PresenceEvent>, effects: &mut Vec<Effect>) {
+        self.put_in_outbox(OutboxBody::Presence(event), "", effects);
+    }
+}

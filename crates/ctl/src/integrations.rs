@@ -1,0 +1,207 @@
+//! `flotilla ctl integrations`: bridges, HTTP endpoints, PostgreSQL tables and Kafka topics.
+
+use std::process::ExitCode;
+
+use anyhow::Context;
+use api::{Encoding, IntegrationList, IntegrationView, OneIntegration, TrialMessage, TrialResult};
+use clap::{Args, Subcommand};
+use serde_json::Value;
+use terminal::{cell, facts, span, table};
+
+use super::dead_letters::{self, DeadLettersCommand};
+use super::http::escaped;
+use super::streams::{self, rate, storage_facts, timestamp, total};
+use super::{Ctl, parse, shares, typed};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum IntegrationsCommand {
+    /// List integrations with their states, backlogs, rates and last errors.
+    List,
+    /// Show one integration.
+    Show(IntegrationName),
+    /// Stop delivering, and go on collecting. A bridge disconnects.
+    Pause(IntegrationName),
+    /// Deliver again.
+    Resume(IntegrationName),
+    /// Move an integration to a time. Its target gets the messages from then on again, and none of
+    /// the earlier ones. Going back needs `keep_for` in its section.
+    Rewind {
+        #[command(flatten)]
+        integration: IntegrationName,
+        /// A time such as `2026-03-01T08:00:00Z`, a duration ago such as `2h`, or `now` to skip the
+        /// backlog.
+        #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+        to: String,
+    },
+    /// Send one message straight to the target, and show its answer. The message really arrives
+    /// there. Exits with 1 if it does not.
+    Try {
+        #[command(flatten)]
+        integration: IntegrationName,
+        /// Topic of the message.
+        #[arg(short, long)]
+        topic: String,
+        /// Payload of the message.
+        #[arg(
+            short,
+            long,
+            value_name = "TEXT",
+            default_value = "",
+            allow_hyphen_values = true
+        )]
+        message: String,
+        /// Client id of its publisher.
+        #[arg(long, value_name = "ID", default_value = "flotilla-ctl")]
+        client_id: String,
+    },
+    /// Delete the backlog and the dead letters of an integration that no node has any more. This
+    /// cannot be undone.
+    Delete(IntegrationName),
+    /// List, show, requeue and discard the messages that the target has rejected.
+    DeadLetters {
+        #[command(subcommand)]
+        command: DeadLettersCommand<IntegrationName>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct IntegrationName {
+    /// Name of the integration, as in `[integrations.NAME]`.
+    name: String,
+}
+
+impl dead_letters::Group for IntegrationName {
+    fn group(&self) -> String {
+        format!("$integration/{}", self.name)
+    }
+}
+
+pub(super) fn run(ctl: &Ctl<'_>, command: Option<&IntegrationsCommand>) -> anyhow::Result<ExitCode> {
+    use dead_letters::Group;
+    match command.unwrap_or(&IntegrationsCommand::List) {
+        IntegrationsCommand::List => {
+            ctl.show("GET", "/api/v1/integrations", list)?;
+            Ok(ExitCode::SUCCESS)
+        }
+        IntegrationsCommand::Show(one) => show(ctl, &one.name),
+        IntegrationsCommand::Pause(one) => switch(ctl, "pause", &one.name),
+        IntegrationsCommand::Resume(one) => switch(ctl, "resume", &one.name),
+        IntegrationsCommand::Rewind { integration, to } => shares::rewind(ctl, &integration.group(), to),
+        IntegrationsCommand::Try {
+            integration,
+            topic,
+            message,
+            client_id,
+        } => {
+            let message = TrialMessage {
+                name: integration.name.clone(),
+                topic: topic.clone(),
+                payload: message.clone(),
+                encoding: Encoding::Utf8,
+                client_id: client_id.clone(),
+            };
+            try_message(ctl, &message)
+        }
+        IntegrationsCommand::Delete(one) => streams::delete(ctl, &one.group()),
+        IntegrationsCommand::DeadLetters { command } => dead_letters::run(ctl, command),
+    }
+}
+
+fn list(all: &IntegrationList) -> String {
+    let head = [
+        "NAME",
+        "KIND",
+        "STATE",
+        "NODE",
+        "BACKLOG",
+        "LAG",
+        "OUT/S",
+        "DEAD LETTERS",
+        "LAST ERROR",
+    ];
+    let rows = all.integrations.iter().map(|one| {
+        [
+            cell(&one.name),
+            cell(&one.kind),
+            cell(&one.state),
+            cell(&one.node),
+            cell(&one.stream.backlog),
+            span(one.stream.oldest_age_seconds),
+            rate(one.stream.finished_per_second),
+            cell(&one.stream.dead_letters),
+            last_error(one),
+        ]
+    });
+    table(head, rows.collect())
+}
+
+fn last_error(one: &IntegrationView) -> String {
+    match one.last_error_at_ms {
+        Some(at_ms) => format!("{} {}", timestamp(at_ms), cell(&one.last_error)),
+        None => cell(&one.last_error),
+    }
+}
+
+fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
+    let list: Value = ctl.get(&format!("/api/v1/integrations?name={}", escaped(name)))?;
+    let json = list["integrations"]
+        .get(0)
+        .context("the node's response has no integration")?;
+    if ctl.is_json() {
+        return ctl.write_json(json);
+    }
+    let one: IntegrationView = typed(json)?;
+    let stream = &one.stream;
+    let mut known = vec![
+        ("integration", cell(&one.name)),
+        ("kind", cell(&one.kind)),
+        ("target", cell(&one.target)),
+        ("state", cell(&one.state)),
+        ("node", cell(&one.node)),
+        ("last error", last_error(&one)),
+    ];
+    known.extend(
+        one.differing_nodes
+            .iter()
+            .map(|node| ("other entry on", cell(node))),
+    );
+    known.extend(stream.filters.iter().map(|filter| ("from", cell(filter))));
+    known.extend([
+        ("backlog", cell(&stream.backlog)),
+        ("lag", span(stream.oldest_age_seconds)),
+        ("dead letters", cell(&stream.dead_letters)),
+        (
+            "appended",
+            total(stream.appended_total, stream.appended_per_second),
+        ),
+        (
+            "delivered",
+            total(stream.finished_total, stream.finished_per_second),
+        ),
+    ]);
+    known.extend(storage_facts(stream));
+    ctl.write(&facts(&known))
+}
+
+fn switch(ctl: &Ctl<'_>, action: &str, name: &str) -> anyhow::Result<ExitCode> {
+    let request = OneIntegration {
+        name: name.to_owned(),
+    };
+    ctl.send("POST", &format!("/api/v1/integrations/{action}"), &request)?;
+    ctl.done()
+}
+
+fn try_message(ctl: &Ctl<'_>, message: &TrialMessage) -> anyhow::Result<ExitCode> {
+    let body = ctl.send("POST", "/api/v1/integrations/try", message)?;
+    let result: TrialResult = parse(&body)?;
+    match &result.error {
+        _ if ctl.is_json() => ctl.write_json(&parse(&body)?)?,
+        None => ctl.write(&format!("delivered with the id {}\n", cell(&result.id)))?,
+        Some(error) => anyhow::bail!("not delivered: {}", cell(error)),
+    };
+    Ok(if result.is_delivered {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
+}

@@ -1,0 +1,120 @@
+//! Publishes the messages of the remote broker here. Each is acknowledged once all its destinations
+//! have it.
+
+use std::sync::Arc;
+
+use broker::operator::{NewMessage, Outcome};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use mqtt_codec::{PacketId, Publish};
+use tokio::time::sleep;
+
+use super::settings::Settings;
+use crate::failure::{Failure, Kind};
+use crate::health::Source;
+use crate::lane::wait_for;
+use crate::pace::Backoff;
+use crate::target::Context;
+
+/// Messages and bytes that wait behind those being published. Beyond them, reads are paused.
+pub(super) const MESSAGES_MAX: usize = 1000;
+const BYTES_MAX: usize = 512 << 10;
+
+pub(super) struct Inbound<'a> {
+    settings: &'a Settings,
+    context: &'a Context,
+    waiting: Vec<NewMessage>,
+    ids: Vec<PacketId>,
+    bytes: usize,
+    storing: Option<BoxFuture<'a, Vec<PacketId>>>,
+}
+
+impl<'a> Inbound<'a> {
+    pub(super) fn new(settings: &'a Settings, context: &'a Context) -> Self {
+        context.health.pass(Source::Inbound);
+        Self {
+            settings,
+            context,
+            waiting: Vec::new(),
+            ids: Vec::new(),
+            bytes: 0,
+            storing: None,
+        }
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.waiting.len() < MESSAGES_MAX && self.bytes < BYTES_MAX
+    }
+
+    pub(super) fn add(&mut self, publish: Publish) {
+        let publication = publish.publication;
+        self.bytes += publication.size();
+        self.ids.extend(publish.packet_id);
+        self.waiting.push(NewMessage {
+            topic: self.settings.topics.to_local(publication.topic().as_str()),
+            payload: publication.payload(),
+            qos: publish.qos as u8,
+            retain: publish.retain,
+            expiry_s: publication.message_expiry_interval(),
+            properties_wire: Some(publication.properties_wire()),
+            ..NewMessage::default()
+        });
+    }
+
+    /// Waits until further messages are published, and returns their packet ids. It may be
+    /// cancelled.
+    pub(super) async fn stored(&mut self) -> Vec<PacketId> {
+        if self.storing.is_none() && !self.waiting.is_empty() {
+            let (messages, ids) = (std::mem::take(&mut self.waiting), std::mem::take(&mut self.ids));
+            self.storing = Some(publish(self.context, messages).map(|()| ids).boxed());
+            self.bytes = 0;
+        }
+        let ids = wait_for(self.storing.as_mut()).await;
+        self.storing = None;
+        ids
+    }
+
+    /// Publishes all that was received.
+    pub(super) async fn drain(&mut self) -> Vec<PacketId> {
+        let mut ids = Vec::new();
+        while self.storing.is_some() || !self.waiting.is_empty() {
+            ids.extend(self.stored().await);
+        }
+        ids
+    }
+}
+
+/// Publishes messages in order. After a failure it repeats them from there on.
+async fn publish(context: &Context, mut messages: Vec<NewMessage>) {
+    let (Some(stream), health) = (&context.stream, &context.health) else {
+        return;
+    };
+    let mut backoff = Backoff::default();
+    loop {
+        let outcomes = context.operator.publish_as(&stream.name, messages.clone()).await;
+        let failed = outcomes
+            .iter()
+            .position(|outcome| matches!(outcome, Outcome::Failed(_)));
+        for (message, outcome) in messages.drain(..failed.unwrap_or(outcomes.len())).zip(&outcomes) {
+            if let Outcome::Refused(reason) = outcome {
+                health.counters.refused.increment(1);
+                let details = Failure::new(
+                    Kind::Rejected,
+                    format!("{reason}; its topic is {}", message.topic),
+                );
+                health.note("dropped a message of the remote broker", &details.text);
+            } else {
+                health.counters.received.increment(1);
+            }
+        }
+        let Some(Outcome::Failed(reason)) = failed.map(|place| &outcomes[place]) else {
+            return health.pass(Source::Inbound);
+        };
+        let failure = Failure::new(
+            Kind::Retry,
+            format!("cannot publish a message of the remote broker yet: {reason}"),
+        );
+        health.fail(Source::Inbound, &Arc::new(failure));
+        sleep(backoff.next_delay()).await;
+    }
+}

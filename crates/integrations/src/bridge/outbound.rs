@@ -1,0 +1,170 @@
+//! Sends a batch to the remote broker, within its limits.
+
+use std::sync::Arc;
+
+use broker::operator::Operator;
+use flotilla_client::net::{Connection, describe};
+use mqtt_codec::{
+    Acknowledgement, ConnAckProperties, Packet, PacketId, Publication, Publish, QoS, ReasonCode,
+};
+
+use super::Job;
+use super::settings::Settings;
+use crate::failure::{Failure, Kind, Outcome};
+use crate::message::Message;
+
+pub(super) struct Outbound<'a> {
+    settings: &'a Settings,
+    operator: &'a Operator,
+    in_flight_max: usize,
+    packet_size_max: usize,
+    qos: QoS,
+    pub(super) may_retain: bool,
+    pub(super) has_delivered: bool,
+    batch: Option<Batch>,
+}
+
+/// The batch that is being sent. A message's packet id is its place plus one.
+struct Batch {
+    job: Job,
+    /// One for each message that was sent or rejected. `None`: it is in flight.
+    outcomes: Vec<Option<Outcome>>,
+    in_flight: usize,
+    /// The remote broker is busy, so the rest waits for the next attempt.
+    is_cut: bool,
+}
+
+impl<'a> Outbound<'a> {
+    pub(super) fn new(settings: &'a Settings, operator: &'a Operator, remote: &ConnAckProperties) -> Self {
+        let packet_size_max = settings
+            .entry
+            .packet_size_max
+            .as_u32()
+            .min(remote.maximum_packet_size.unwrap_or(u32::MAX));
+        Self {
+            settings,
+            operator,
+            in_flight_max: settings
+                .in_flight_max
+                .min(remote.receive_maximum.map_or(usize::MAX, |max| max.get().into())),
+            packet_size_max: packet_size_max as usize,
+            qos: settings.qos.min(remote.maximum_qos.unwrap_or(QoS::ExactlyOnce)),
+            may_retain: settings.entry.retain && remote.retain_available != Some(false),
+            has_delivered: false,
+            batch: None,
+        }
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.batch.is_some()
+    }
+
+    pub(super) fn begin(&mut self, job: Job) {
+        self.batch = Some(Batch {
+            outcomes: Vec::with_capacity(job.0.len()),
+            job,
+            in_flight: 0,
+            is_cut: false,
+        });
+    }
+
+    /// Queues messages as far as the window has room, and answers a batch that is complete.
+    pub(super) fn advance(&mut self, connection: &mut Connection) {
+        let Some(mut batch) = self.batch.take() else {
+            return;
+        };
+        if self.qos == QoS::AtMostOnce && connection.unwritten() == 0 {
+            for outcome in &mut batch.outcomes {
+                outcome.get_or_insert(Outcome::Done);
+            }
+            batch.in_flight = 0;
+        }
+        while let Some(message) = batch.job.0.get(batch.outcomes.len())
+            && batch.in_flight < self.in_flight_max
+            && !batch.is_cut
+        {
+            let packet = self.packet(message, batch.outcomes.len());
+            let queued =
+                packet.and_then(|packet| connection.queue(&packet).map_err(|error| format!("{error:#}")));
+            batch.in_flight += usize::from(queued.is_ok());
+            batch.outcomes.push(queued.err().map(Outcome::rejected));
+        }
+        match batch.in_flight {
+            0 => batch.answer(&Outcome::Untried),
+            _ => self.batch = Some(batch),
+        }
+    }
+
+    fn packet(&self, message: &Message, place: usize) -> Result<Packet, String> {
+        let (stored, retain) = (
+            &message.publication,
+            message.publication.retain && self.may_retain,
+        );
+        let payload = match &self.settings.body {
+            // A deletion has to stay empty.
+            Some(body) if !(retain && stored.payload.is_empty()) => body.render(message)?.into(),
+            _ => stored.payload.clone(),
+        };
+        let rest_ms = || stored.expires_at_ms.saturating_sub(self.operator.now_ms());
+        let expiry_s = (stored.expires_at_ms != 0).then(|| rest_ms().div_ceil(1000).max(1) as u32);
+        let topic = self.settings.topics.outgoing(message)?;
+        let packet = Packet::Publish(Publish {
+            dup: false,
+            qos: self.qos,
+            retain,
+            packet_id: PacketId::new(place as u16 + 1).filter(|_| self.qos != QoS::AtMostOnce),
+            topic_alias: None,
+            subscription_ids: Vec::new(),
+            publication: Publication::with_properties(topic, stored.properties.clone(), expiry_s, payload),
+        });
+        match mqtt_codec::encoded_len(&packet, self.settings.version).map_err(|error| error.to_string())? {
+            size if size <= self.packet_size_max => Ok(packet),
+            size => Err(format!(
+                "the packet has {size} bytes, and the remote broker takes {}",
+                self.packet_size_max
+            )),
+        }
+    }
+
+    pub(super) fn acknowledged(&mut self, ack: &Acknowledgement) {
+        let Some(batch) = &mut self.batch else { return };
+        let Some(slot @ None) = batch.outcomes.get_mut(usize::from(ack.packet_id.get()) - 1) else {
+            return;
+        };
+        let kind = match ack.reason_code {
+            code if !code.is_error() => None,
+            ReasonCode::TopicNameInvalid | ReasonCode::PayloadFormatInvalid => Some(Kind::Rejected),
+            ReasonCode::NotAuthorized | ReasonCode::ImplementationSpecificError => Some(Kind::Doubtful),
+            _ => Some(Kind::Retry),
+        };
+        *slot = Some(kind.map_or(Outcome::Done, |kind| {
+            let reason = describe(ack.reason_code, ack.reason_string.as_deref(), "");
+            Failure::new(kind, format!("the remote broker refused a message: {reason}")).into()
+        }));
+        batch.in_flight -= 1;
+        batch.is_cut |= kind == Some(Kind::Retry);
+        self.has_delivered |= kind.is_none();
+    }
+
+    /// Answers the batch of a connection that has ended.
+    pub(super) fn end(&mut self, failure: Option<&Arc<Failure>>) {
+        if let Some(batch) = self.batch.take() {
+            batch.answer(&failure.cloned().map_or(Outcome::Untried, Outcome::Failed));
+        }
+    }
+}
+
+impl Batch {
+    fn answer(self, of_unconfirmed: &Outcome) {
+        let (messages, reply) = self.job;
+        let known = self
+            .outcomes
+            .into_iter()
+            .map(|outcome| outcome.unwrap_or_else(|| of_unconfirmed.clone()));
+        let outcomes = known
+            .chain(std::iter::repeat(Outcome::Untried))
+            .take(messages.len());
+        // After a rewind, the lane no longer waits.
+        let _ = reply.send(outcomes.collect());
+    }
+}

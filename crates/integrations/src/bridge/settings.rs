@@ -1,0 +1,120 @@
+//! The settings of a bridge.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use config::{BridgeVersion, Integration};
+use flotilla_client::net::{Address, Defaults, Target};
+use mqtt_codec::{ProtocolVersion, QoS};
+use mqtt_topic::TopicName;
+
+use super::topics::Topics;
+use crate::definition::{Mistake, or_default};
+use crate::secrets;
+use crate::target::BATCH_MESSAGES;
+use crate::template::Body;
+
+/// The default window without a Receive Maximum. It is that of Mosquitto.
+const IN_FLIGHT_BEFORE_V5: usize = 20;
+
+pub(super) struct Settings {
+    pub(super) name: String,
+    pub(super) remote: Target,
+    pub(super) username: Option<String>,
+    pub(super) password: Option<Bytes>,
+    pub(super) version: ProtocolVersion,
+    pub(super) qos: QoS,
+    pub(super) topics: Topics,
+    pub(super) body: Option<Body>,
+    pub(super) state_topic: Option<TopicName>,
+    pub(super) batch_max: usize,
+    pub(super) in_flight_max: usize,
+    pub(super) timeout: Duration,
+    /// The keys that need no conversion.
+    pub(super) entry: Integration,
+}
+
+impl Settings {
+    pub(super) fn of(name: &str, entry: &Integration) -> Result<Self, Mistake> {
+        if entry.url.is_empty() {
+            return Err(("url", "is missing: add `url = \"mqtts://HOST\"`".to_owned()));
+        }
+        let address =
+            Address::parse(&entry.url, Defaults::default()).map_err(|error| ("url", error.to_string()))?;
+        let (version, in_flight) = match entry.version {
+            BridgeVersion::V5 => (ProtocolVersion::V5, BATCH_MESSAGES),
+            BridgeVersion::V3_1_1 => (ProtocolVersion::V3_1_1, IN_FLIGHT_BEFORE_V5),
+        };
+        let state_topic = entry
+            .state_topic
+            .as_deref()
+            .map(|topic| TopicName::parse(topic.into()));
+        let password = secrets::password(entry)?
+            .map(Bytes::from)
+            .or(address.password.clone().map(Bytes::from));
+        let username = entry.username.clone().or(address.username.clone());
+        if username.is_none() && password.is_some() && version != ProtocolVersion::V5 {
+            return Err((
+                "username",
+                "is missing: a password needs it in MQTT 3.1.1".to_owned(),
+            ));
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            remote: remote_of(address, entry)?,
+            username,
+            password,
+            version,
+            qos: if entry.qos == 0 {
+                QoS::AtMostOnce
+            } else {
+                QoS::AtLeastOnce
+            },
+            topics: Topics::of(entry)?,
+            body: entry
+                .body
+                .as_deref()
+                .map(Body::parse)
+                .transpose()
+                .map_err(|message| ("body", message))?,
+            state_topic: state_topic
+                .transpose()
+                .map_err(|error| ("state_topic", error.to_string()))?,
+            batch_max: or_default(entry.batch_max, BATCH_MESSAGES),
+            in_flight_max: or_default(entry.in_flight_max, in_flight),
+            timeout: entry.timeout.get(),
+            entry: entry.clone(),
+        })
+    }
+}
+
+fn remote_of(address: Address, entry: &Integration) -> Result<Target, Mistake> {
+    let tls = match address.tls {
+        true => Some(Arc::new(secrets::tls_config(&secrets::tls_options(entry))?)),
+        false => secrets::refuse_tls_keys(entry, "write `mqtts://` or `wss://` in `url`").map(|()| None)?,
+    };
+    if entry
+        .alpn
+        .as_ref()
+        .is_some_and(|name| !(1..=255).contains(&name.len()))
+    {
+        return Err(("alpn", "must have 1 to 255 bytes".to_owned()));
+    }
+    let websocket_path = match (address.websocket, address.path.as_deref()) {
+        (true, path) => Some(format!("/{}", path.unwrap_or("mqtt")).into()),
+        (false, None | Some("")) => None,
+        (false, Some(_)) => {
+            return Err((
+                "url",
+                "only `ws://` and `wss://` have a path: use `prefixes` for topics".to_owned(),
+            ));
+        }
+    };
+    Ok(Target {
+        address: address.socket.into(),
+        bind: None,
+        tls,
+        websocket_path,
+    })
+}

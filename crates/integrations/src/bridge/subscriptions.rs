@@ -1,0 +1,170 @@
+//! Makes the session at the remote broker have the configured subscriptions. One that it has is not
+//! repeated, since that would bring its retained messages again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_client::net::describe;
+use mqtt_codec::{Packet, PacketId, ProtocolVersion, ReasonCode, RetainHandling};
+use mqtt_codec::{Subscribe, SubscribeFilter, SubscriptionOptions, Unsubscribe};
+use mqtt_topic::SubscriptionFilter;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::settings::Settings;
+use super::state::State;
+use crate::failure::{Failure, Kind};
+use crate::health::Source;
+use crate::target::Context;
+
+/// The limit of AWS IoT Core.
+const FILTERS_PER_PACKET: usize = 8;
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Above the ids of messages. There is one request at a time.
+const PACKET_ID: u16 = u16::MAX;
+
+pub(super) struct Subscriptions<'a> {
+    settings: &'a Settings,
+    context: &'a Context,
+    state: &'a watch::Sender<State>,
+    /// The filters of the open request, and whether it subscribes.
+    open: Option<(Vec<String>, bool)>,
+    /// Filters that the remote broker has refused, and the time at which they are tried again.
+    refused: Vec<String>,
+    pub(super) retry_at: Option<Instant>,
+    is_complete: bool,
+}
+
+impl<'a> Subscriptions<'a> {
+    pub(super) fn new(
+        settings: &'a Settings,
+        context: &'a Context,
+        state: &'a watch::Sender<State>,
+        has_session: bool,
+    ) -> Self {
+        if !has_session && !state.borrow().remote_filters.is_empty() {
+            state.send_modify(|state| state.remote_filters.clear());
+            if !settings.entry.subscribe.is_empty() {
+                context.health.counters.sessions_lost.increment(1);
+                context.health.note(
+                    "the remote broker has lost the bridge's session",
+                    "its waiting messages are lost",
+                );
+            }
+        }
+        Self {
+            settings,
+            context,
+            state,
+            open: None,
+            refused: Vec::new(),
+            retry_at: None,
+            is_complete: context.stream.is_none(),
+        }
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.open.is_some()
+    }
+
+    pub(super) fn next_request(&mut self, now: Instant) -> Option<Packet> {
+        if self.retry_at.take_if(|at| *at <= now).is_some() {
+            (self.refused, self.is_complete) = (Vec::new(), false);
+        }
+        if self.is_complete || self.is_busy() {
+            return None;
+        }
+        let (wanted, present) = (
+            &self.settings.entry.subscribe,
+            self.state.borrow().remote_filters.clone(),
+        );
+        let part = |of: &[String], without: &[String]| -> Vec<String> {
+            let filters = of
+                .iter()
+                .filter(|filter| !without.contains(filter) && !self.refused.contains(filter));
+            filters.take(FILTERS_PER_PACKET).cloned().collect()
+        };
+        let (missing, surplus) = (part(wanted, &present), part(&present, wanted));
+        self.is_complete = missing.is_empty() && surplus.is_empty();
+        if self.is_complete {
+            if self.refused.is_empty() {
+                self.context.health.pass(Source::Subscriptions);
+            }
+            return None;
+        }
+        // Subscribing comes first, so that a changed filter leaves no gap.
+        let subscribes = !missing.is_empty();
+        let filters = if subscribes { missing } else { surplus };
+        let packet = self.packet(&filters, subscribes);
+        self.open = Some((filters, subscribes));
+        packet
+    }
+
+    fn packet(&self, filters: &[String], subscribes: bool) -> Option<Packet> {
+        let (packet_id, filters) = (
+            PacketId::new(PACKET_ID)?,
+            filters.iter().map(|filter| filter.as_str().into()),
+        );
+        if !subscribes {
+            return Some(Packet::Unsubscribe(Unsubscribe {
+                packet_id,
+                filters: filters.collect(),
+                user_properties: Vec::new(),
+            }));
+        }
+        let filters = filters.map(|filter| SubscribeFilter {
+            options: self.options(
+                SubscriptionFilter::parse(Clone::clone(&filter)).is_ok_and(|parsed| parsed.share().is_some()),
+            ),
+            filter,
+        });
+        Some(Packet::Subscribe(Subscribe {
+            packet_id,
+            subscription_id: None,
+            user_properties: Vec::new(),
+            filters: filters.collect(),
+        }))
+    }
+
+    fn options(&self, is_shared: bool) -> SubscriptionOptions {
+        match self.settings.version {
+            ProtocolVersion::V5 => SubscriptionOptions {
+                qos: self.settings.qos,
+                // It is a protocol error in a shared subscription. [MQTT-3.8.3-4]
+                no_local: !is_shared,
+                retain_as_published: true,
+                retain_handling: RetainHandling::SendIfNew,
+            },
+            _ => SubscriptionOptions::with_qos(self.settings.qos),
+        }
+    }
+
+    /// Takes in SUBACK or UNSUBACK.
+    pub(super) fn answered(&mut self, packet_id: PacketId, codes: &[ReasonCode]) {
+        let Some((filters, subscribes)) = self.open.take_if(|_| packet_id.get() == PACKET_ID) else {
+            return;
+        };
+        if !subscribes {
+            return self
+                .state
+                .send_modify(|state| state.remote_filters.retain(|known| !filters.contains(known)));
+        }
+        for (place, filter) in filters.into_iter().enumerate() {
+            match codes.get(place).copied().unwrap_or(ReasonCode::UnspecifiedError) {
+                code if code.is_error() => {
+                    let text = format!(
+                        "the remote broker refused the filter {filter:?}: {}",
+                        describe(code, None, "")
+                    );
+                    self.context.health.fail(
+                        Source::Subscriptions,
+                        &Arc::new(Failure::new(Kind::Blocked, text)),
+                    );
+                    self.refused.push(filter);
+                    self.retry_at = Some(Instant::now() + RETRY_DELAY);
+                }
+                _ => self.state.send_modify(|state| state.remote_filters.push(filter)),
+            }
+        }
+    }
+}

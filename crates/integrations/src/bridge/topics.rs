@@ -1,0 +1,197 @@
+//! Topics on both sides of a bridge.
+
+use std::collections::BTreeSet;
+
+use config::Integration;
+use mqtt_topic::{SubscriptionFilter, TopicName};
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+
+use crate::definition::Mistake;
+use crate::message::Message;
+use crate::template::{Field, Template, unescaped};
+
+/// The characters that would take a value out of its topic level.
+const IN_LEVEL: &AsciiSet = &CONTROLS.add(b'/').add(b'+').add(b'#').add(b'%').add(b'$');
+
+pub(super) struct Topics {
+    /// Pairs of a local and a remote prefix.
+    prefixes: Vec<(String, String)>,
+    template: Option<Template>,
+    /// A message that goes out may match a subscription, and come back.
+    pub(super) may_loop: bool,
+}
+
+impl Topics {
+    pub(super) fn of(entry: &Integration) -> Result<Self, Mistake> {
+        let is_prefix =
+            |text: &str| text.is_empty() || text.ends_with('/') && TopicName::parse(text.into()).is_ok();
+        let mut remotes = BTreeSet::new();
+        for (local, remote) in &entry.prefixes {
+            if let Some(wrong) = [local, remote].into_iter().find(|prefix| !is_prefix(prefix)) {
+                return Err((
+                    "prefixes",
+                    format!("{wrong:?} is no prefix: end it with `/`, and leave out wildcards"),
+                ));
+            }
+            if !remotes.insert(remote) && !entry.subscribe.is_empty() {
+                return Err((
+                    "prefixes",
+                    format!("the remote prefix {remote:?} has two local ones: keep one"),
+                ));
+            }
+        }
+        let template = entry.topic.as_deref().map(|text| {
+            let template = Template::parse(text)?;
+            TopicName::parse(template.with_sample("x").into()).map_err(|error| error.to_string())?;
+            Ok(template)
+        });
+        let mut topics = Self {
+            prefixes: entry.prefixes.clone().into_iter().collect(),
+            template: template.transpose().map_err(|message| ("topic", message))?,
+            may_loop: false,
+        };
+        let sent: Vec<String> = entry
+            .from
+            .iter()
+            .flat_map(|filter| topics.remote_filters(filter))
+            .collect();
+        let subscribed = entry
+            .subscribe
+            .iter()
+            .filter_map(|filter| SubscriptionFilter::parse(filter.as_str().into()).ok());
+        for filter in
+            subscribed.filter(|filter| sent.iter().any(|sent| overlap(sent, filter.filter().as_str())))
+        {
+            if filter.share().is_some() {
+                let filter = filter.filter().as_str();
+                return Err((
+                    "subscribe",
+                    format!("the shared subscription of {filter:?} would get the bridge's own messages back"),
+                ));
+            }
+            topics.may_loop = true;
+        }
+        Ok(topics)
+    }
+
+    /// The topic of a message at the remote broker.
+    pub(super) fn outgoing(&self, message: &Message) -> Result<TopicName, String> {
+        let topic = match &self.template {
+            Some(template) => template.address(message, escape)?,
+            None => self.to_remote(&message.publication.topic),
+        };
+        TopicName::parse(topic.into()).map_err(|error| format!("the remote topic is invalid: {error}"))
+    }
+
+    pub(super) fn to_local(&self, topic: &str) -> String {
+        replace_prefix(topic, self.prefixes.iter().map(|(local, remote)| (remote, local)))
+    }
+
+    fn to_remote(&self, topic: &str) -> String {
+        replace_prefix(topic, self.prefixes.iter().map(|(local, remote)| (local, remote)))
+    }
+
+    /// Filters that match at least the remote topics of a local filter's messages.
+    fn remote_filters(&self, filter: &str) -> Vec<String> {
+        if let Some(template) = &self.template {
+            let sample = template.with_sample("\0");
+            let fixed = sample
+                .split_once('\0')
+                .map(|(fixed, _)| &fixed[..fixed.rfind('/').map_or(0, |end| end + 1)]);
+            return vec![fixed.map_or(sample.clone(), |fixed| format!("{fixed}#"))];
+        }
+        let is_partly_below =
+            |local: &String| !filter.starts_with(local) && overlap(filter, &format!("{local}#"));
+        let partial = self.prefixes.iter().filter(|(local, _)| is_partly_below(local));
+        partial
+            .map(|(_, remote)| format!("{remote}#"))
+            .chain([self.to_remote(filter)])
+            .collect()
+    }
+}
+
+fn escape(field: &Field, value: &[u8], out: &mut Vec<u8>) {
+    match field {
+        Field::Topic | Field::Level(_) => unescaped(field, value, out),
+        _ => percent_encode(value, IN_LEVEL).for_each(|text| out.extend_from_slice(text.as_bytes())),
+    }
+}
+
+fn replace_prefix<'a>(topic: &str, pairs: impl Iterator<Item = (&'a String, &'a String)>) -> String {
+    match pairs
+        .filter(|(old, _)| topic.starts_with(*old))
+        .max_by_key(|(old, _)| old.len())
+    {
+        Some((old, new)) => format!("{new}{}", &topic[old.len()..]),
+        None => topic.to_owned(),
+    }
+}
+
+/// Whether a topic can match both filters.
+fn overlap(one: &str, other: &str) -> bool {
+    let (mut one, mut other) = (one.split('/'), other.split('/'));
+    loop {
+        match (one.next(), other.next()) {
+            (None, None) | (Some("#"), _) | (_, Some("#")) => return true,
+            (Some(one), Some(other)) if one == other || one == "+" || other == "+" => {}
+            _ => return false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::definition::entry;
+
+    fn topics(text: &str) -> Topics {
+        Topics::of(&entry(text)).unwrap()
+    }
+
+    #[test]
+    fn the_longest_prefix_is_replaced_in_both_directions() {
+        let topics = topics("prefixes = { '' = 'sites/7/', 'all/' = 'fleet/' }");
+        for (local, remote) in [("power", "sites/7/power"), ("all/stop", "fleet/stop")] {
+            assert_eq!(
+                (&*topics.to_remote(local), &*topics.to_local(remote)),
+                (remote, local)
+            );
+        }
+        assert_eq!(topics.to_local("other"), "other");
+    }
+
+    #[test]
+    fn a_client_id_stays_in_its_topic_level() {
+        let topic =
+            topics("topic = 'd/${client}/${topic}'").outgoing(&Message::example(0, "a/#", "x/y", b""));
+        assert_eq!(topic.unwrap().as_str(), "d/a%2F%23/x/y");
+    }
+
+    #[test]
+    fn loops_are_found_through_prefixes_and_templates() {
+        for (text, may_loop) in [
+            ("from = ['up/#']\nsubscribe = ['down/#']", false),
+            ("from = ['+/a']\nsubscribe = ['b/+']", true),
+            (
+                "from = ['#']\nsubscribe = ['down/#']\nprefixes = { '' = 'up/' }",
+                false,
+            ),
+            (
+                "from = ['a/#']\nsubscribe = ['s/a']\nprefixes = { '' = 's/' }",
+                true,
+            ),
+            (
+                "from = ['+/x']\nsubscribe = ['r/y/x']\nprefixes = { 'a/' = 'r/y/' }",
+                true,
+            ),
+            (
+                "from = ['#']\nsubscribe = ['d/1/in']\ntopic = 'd/${client}'",
+                true,
+            ),
+            ("from = ['#']\nsubscribe = ['e/#']\ntopic = 'd/${client}'", false),
+        ] {
+            assert_eq!(topics(text).may_loop, may_loop, "{text}");
+        }
+        assert!(Topics::of(&entry("from = ['a']\nsubscribe = ['$share/g/a']")).is_err());
+    }
+}

@@ -1,0 +1,230 @@
+//! This node's part in one integration: declares its stream, reports to its election, and runs it
+//! while it is chosen.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::operator::{DrainPhase, Operator};
+use cluster::proto::{Candidate, DeclareStream, Election, Stream, partition_request::Request};
+use cluster::{CANDIDATE_TIMEOUT, StreamError};
+use futures_util::future::join;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::definition::Definition;
+use crate::lane::wait_for;
+use crate::metrics::Counters;
+use crate::run::Run;
+
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+const READY_POLL: Duration = Duration::from_millis(20);
+const DECLARE_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A runner that has failed for so long lets the next node try. Its network or its secrets may be
+/// the cause.
+const FAILING_MAX: Duration = Duration::from_secs(60);
+
+/// The ends of a candidacy that the manager holds.
+pub(crate) struct Channels {
+    pub(crate) definition: watch::Receiver<Arc<Definition>>,
+    /// The fingerprint of the last definition that was declared, or that the cluster has refused.
+    pub(crate) declared: watch::Sender<Option<u64>>,
+    pub(crate) stop: CancellationToken,
+}
+
+/// Runs until `stop`.
+pub(crate) async fn run(operator: Operator, channels: Channels) {
+    let declaring = declare(&operator, channels.definition.clone(), &channels.declared);
+    let mut candidacy = Candidacy {
+        operator: operator.clone(),
+        definition: channels.definition,
+        chosen_until: None,
+        others: 0,
+        running: None,
+    };
+    // The series exist on every node, so that a rate does not miss the first count.
+    Counters::new(&candidacy.definition.borrow().name);
+    channels
+        .stop
+        .run_until_cancelled(join(declaring, candidacy.stand()))
+        .await;
+    candidacy.withdraw().await;
+}
+
+/// Declares the stream after a start and after a change, and whenever it is missing. It is not
+/// repeated in between, so nodes with different files do not fight.
+async fn declare(
+    operator: &Operator,
+    mut current: watch::Receiver<Arc<Definition>>,
+    done: &watch::Sender<Option<u64>>,
+) {
+    let (streams, mut is_reported) = (operator.cluster().streams(), false);
+    loop {
+        while !operator.cluster().is_ready() {
+            sleep(READY_POLL).await;
+        }
+        let (generation, definition) = (streams.generation(), Arc::clone(&current.borrow_and_update()));
+        let known = streams.find(&definition.stream_name());
+        let is_due = *done.borrow() != Some(definition.fingerprint);
+        if known
+            .as_ref()
+            .is_none_or(|known| is_due && !definition.fits(known))
+        {
+            let declaration = DeclareStream {
+                partitions: definition.declaration.partitions.filter(|_| known.is_none()),
+                ..definition.declaration.clone()
+            };
+            if let Err(error) = streams.declare(&definition.stream_name(), declaration).await {
+                if !std::mem::replace(&mut is_reported, true) {
+                    warn!(integration = definition.name, %error, "integration does not collect messages yet: retrying");
+                }
+                // An upgrade waits for this node's readiness, so that must not wait for the upgrade.
+                if known.is_none() && !matches!(error, StreamError::Unavailable(_)) {
+                    done.send_replace(Some(definition.fingerprint));
+                }
+                sleep(DECLARE_RETRY_DELAY).await;
+                continue;
+            }
+        }
+        is_reported = false;
+        done.send_replace(Some(definition.fingerprint));
+        tokio::select! {
+            biased;
+            Ok(()) = current.changed() => {}
+            () = streams.changed(generation) => {}
+        }
+    }
+}
+
+struct Candidacy {
+    operator: Operator,
+    definition: watch::Receiver<Arc<Definition>>,
+    /// The end of this node's role as the runner, unless the election confirms it again.
+    chosen_until: Option<Instant>,
+    /// The number of other candidates.
+    others: u32,
+    running: Option<(Arc<Run>, JoinHandle<()>)>,
+}
+
+impl Candidacy {
+    async fn stand(&mut self) {
+        let streams = Arc::clone(self.operator.cluster().streams());
+        loop {
+            let (generation, definition) = (
+                streams.generation(),
+                Arc::clone(&self.definition.borrow_and_update()),
+            );
+            let stream = streams.find(&definition.stream_name());
+            let steps_down = self.others > 0 && (self.is_draining() || self.is_failing());
+            if steps_down {
+                self.end_run().await;
+            }
+            self.chosen_until
+                .take_if(|until| steps_down || *until <= Instant::now());
+            if let Some(stream) = &stream {
+                self.report(&definition, stream, steps_down && self.is_draining())
+                    .await;
+            }
+            self.steer(&definition, stream);
+            tokio::select! {
+                biased;
+                _ = wait_for(self.running.as_mut().map(|(_, task)| task)) => self.running = None,
+                Ok(()) = self.definition.changed() => {}
+                () = streams.changed(generation) => {}
+                () = sleep(REPORT_INTERVAL) => {}
+            }
+        }
+    }
+
+    fn is_draining(&self) -> bool {
+        self.operator.drain_progress().0 != DrainPhase::Serving
+    }
+
+    /// A pause that the target has asked for holds for all nodes, and only this one knows it.
+    fn is_failing(&self) -> bool {
+        self.running.as_ref().is_some_and(|(run, _)| {
+            run.context.health.failing_for() >= FAILING_MAX && run.pace.resumes_at() <= Instant::now()
+        })
+    }
+
+    async fn report(&mut self, definition: &Definition, stream: &Stream, leaves: bool) {
+        let (cluster, asked_at) = (self.operator.cluster(), Instant::now());
+        let mut candidate = Candidate {
+            node: cluster.node_id().0,
+            node_name: self.operator.node_name(),
+            kind: definition.kind.to_string(),
+            target: definition.address.clone(),
+            digest: definition.digest,
+            is_running: self.chosen_until.is_some(),
+            leaves,
+            ..Candidate::default()
+        };
+        if let Some((run, _)) = &self.running {
+            candidate.set_state(run.context.health.state());
+            if let Some((error, at)) = run.context.health.last_error() {
+                let at_ms = self
+                    .operator
+                    .wall_ms()
+                    .saturating_sub(at.elapsed().as_millis() as u64);
+                (candidate.error, candidate.error_at_ms) = (error, at_ms);
+            }
+        }
+        let asking = cluster.streams().ask(
+            stream.shard(0),
+            stream.id,
+            Request::Candidate(Box::new(candidate)),
+        );
+        let answer = timeout(REPORT_TIMEOUT, asking).await.ok().flatten();
+        if let Some(Election {
+            runner, candidates, ..
+        }) = answer
+            .and_then(|answer| answer.election)
+            .map(|election| *election)
+        {
+            self.chosen_until = (runner == cluster.node_id().0).then_some(asked_at + CANDIDATE_TIMEOUT);
+            self.others = candidates.saturating_sub(u32::from(!leaves));
+        }
+    }
+
+    /// Starts or stops the run. A changed one starts again once it has ended.
+    fn steer(&mut self, definition: &Arc<Definition>, stream: Option<Arc<Stream>>) {
+        let is_chosen = self.chosen_until.is_some_and(|until| Instant::now() < until);
+        let wanted = stream.filter(|stream| is_chosen && !stream.is_paused);
+        match (&self.running, wanted) {
+            (Some((run, _)), Some(stream))
+                if Arc::ptr_eq(&run.definition, definition) && run.stream.id == stream.id => {}
+            (Some((run, _)), _) => run.stop.cancel(),
+            (None, Some(stream)) => {
+                info!(
+                    integration = definition.name,
+                    target = definition.address,
+                    "integration runs on this node"
+                );
+                let run = Arc::new(Run::new(&self.operator, definition, stream));
+                self.running = Some((Arc::clone(&run), tokio::spawn(run.deliver())));
+            }
+            (None, None) => {}
+        }
+    }
+
+    async fn end_run(&mut self) {
+        if let Some((run, task)) = &mut self.running {
+            run.stop.cancel();
+            // A panic has ended the process.
+            let _ = task.await;
+        }
+        self.running = None;
+    }
+
+    /// Ends the run, and lets another node take over at once.
+    async fn withdraw(&mut self) {
+        self.end_run().await;
+        let definition = Arc::clone(&self.definition.borrow());
+        if let Some(stream) = self.operator.cluster().streams().find(&definition.stream_name()) {
+            self.report(&definition, &stream, true).await;
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! An entry of the configuration after its checks, with the contents of its files.
+
+use std::collections::BTreeMap;
+
+use cluster::proto::{DeclareStream, Stream};
+use config::{Integration, IntegrationKind, Problem};
+
+use crate::message::short_hash;
+use crate::target::Target;
+use crate::{bridge, http, postgres};
+
+/// Makes a new target, which is not connected yet.
+pub(crate) type Open = Box<dyn Fn() -> Box<dyn Target> + Send + Sync>;
+
+/// A mistake in an entry: its key, and a description.
+pub(crate) type Mistake = (&'static str, String);
+
+/// An integration that is ready to run.
+pub struct Definition {
+    pub(crate) name: String,
+    pub(crate) kind: IntegrationKind,
+    /// The target's address, without secrets.
+    pub(crate) address: String,
+    pub(crate) declaration: DeclareStream,
+    pub(crate) messages_per_second_max: u32,
+    /// A hash of the entry without its password, for comparisons between nodes.
+    pub(crate) digest: u64,
+    /// A hash of the entry and its files. A change restarts the integration.
+    pub(crate) fingerprint: u64,
+    pub(crate) open: Open,
+}
+
+impl Definition {
+    /// Checks all entries, and reads their files. Blocks.
+    ///
+    /// # Errors
+    /// The first mistake of each entry that has one.
+    pub fn read_all(entries: &BTreeMap<String, Integration>) -> Result<Vec<Self>, Vec<Problem>> {
+        let (mut definitions, mut problems) = (Vec::new(), Vec::new());
+        for (name, entry) in entries {
+            match Self::read(name, entry) {
+                Ok(definition) => definitions.push(definition),
+                Err((key, message)) => {
+                    problems.push(Problem::new(format!("integrations.{name}.{key}"), message))
+                }
+            }
+        }
+        if problems.is_empty() {
+            Ok(definitions)
+        } else {
+            Err(problems)
+        }
+    }
+
+    fn read(name: &str, entry: &Integration) -> Result<Self, Mistake> {
+        // Read before they are used: a file that changes in between causes another restart.
+        let mut contents = serde_json::to_vec(entry).unwrap_or_default();
+        for (key, file) in entry.files() {
+            contents.extend(text_file::read_bytes(file).map_err(|error| (key, error.to_string()))?);
+        }
+        let (address, open) = match entry.kind.ok_or(("kind", "is missing".to_owned()))? {
+            IntegrationKind::Mqtt => bridge::prepare(name, entry)?,
+            IntegrationKind::Http => http::prepare(entry)?,
+            IntegrationKind::Postgres => postgres::prepare(entry)?,
+            IntegrationKind::Kafka => prepare_kafka(entry)?,
+        };
+        Ok(Self {
+            address,
+            fingerprint: short_hash(&contents),
+            ..Self::with_target(name, entry, open)
+        })
+    }
+
+    /// An integration with a target of the caller's, for the simulation.
+    pub fn with_target(
+        name: &str,
+        entry: &Integration,
+        open: Box<dyn Fn() -> Box<dyn Target> + Send + Sync>,
+    ) -> Self {
+        let kind = entry.kind.unwrap_or(IntegrationKind::Http);
+        let digest = short_hash(format!("{entry:?}").as_bytes());
+        Self {
+            name: name.to_owned(),
+            kind,
+            address: String::new(),
+            declaration: DeclareStream {
+                filters: entry.from.clone(),
+                // One order for all publishers, so that the remote broker ends with the same
+                // retained messages.
+                partitions: (kind == IntegrationKind::Mqtt).then_some(1),
+                keep_for_ms: entry.keep_for.get().as_millis() as u64,
+                bytes_max: entry.bytes_max.get(),
+                ..DeclareStream::default()
+            },
+            messages_per_second_max: entry.messages_per_second_max,
+            digest,
+            fingerprint: digest,
+            open,
+        }
+    }
+
+    pub(crate) fn stream_name(&self) -> String {
+        format!("{}{}", Stream::INTEGRATION_PREFIX, self.name)
+    }
+
+    /// Whether a stream has the settings of this entry.
+    pub(crate) fn fits(&self, stream: &Stream) -> bool {
+        let own = &self.declaration;
+        (&own.filters, own.keep_for_ms, own.bytes_max)
+            == (&stream.filters, stream.keep_for_ms, stream.bytes_max)
+    }
+}
+
+#[cfg(feature = "kafka")]
+use crate::kafka::prepare as prepare_kafka;
+
+#[cfg(not(feature = "kafka"))]
+fn prepare_kafka(_: &Integration) -> Result<(String, Open), Mistake> {
+    let advice = "this build has no Kafka: use a published build, or install g++, make and libssl-dev and run \
+                  `cargo build --release -p flotilla --features kafka`";
+    Err(("kind", advice.to_owned()))
+}
+
+/// A number of the configuration, where 0 stands for the default.
+pub(crate) fn or_default(value: impl Into<u32>, default: usize) -> usize {
+    match value.into() {
+        0 => default,
+        value => value as usize,
+    }
+}
+
+/// Parses the keys of an entry.
+#[cfg(test)]
+pub(crate) fn entry(text: &str) -> Integration {
+    toml::from_str(text).unwrap()
+}

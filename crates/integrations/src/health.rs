@@ -1,0 +1,145 @@
+//! The state of a running integration, from the results of its parts.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::proto::IntegrationState;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use crate::failure::{Failure, Kind};
+use crate::metrics::Counters;
+
+/// Shortest time between two warnings of one integration.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A part of an integration that can fail.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Source {
+    Connection,
+    Subscriptions,
+    Inbound,
+    Lane(usize),
+}
+
+pub(crate) struct Health {
+    name: String,
+    pub(crate) counters: Counters,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// The parts that are not known to work. `None`: it has no result yet.
+    unwell: BTreeMap<Source, Option<Arc<Failure>>>,
+    /// The last error, and its time.
+    error: Option<(String, Instant)>,
+    /// The first failure since anything last worked.
+    failing_since: Option<Instant>,
+    logged_at: Option<Instant>,
+    /// The log says that it fails.
+    is_reported: bool,
+}
+
+impl Health {
+    pub(crate) fn new(name: &str, counters: Counters, lanes: usize) -> Self {
+        let sources = (0..lanes).map(Source::Lane).chain([Source::Connection]);
+        let inner = Inner {
+            unwell: sources.map(|source| (source, None)).collect(),
+            ..Inner::default()
+        };
+        Self {
+            name: name.to_owned(),
+            counters,
+            inner: Mutex::new(inner),
+        }
+    }
+
+    pub(crate) fn fail(&self, source: Source, failure: &Arc<Failure>) {
+        self.counters.failures.increment(1);
+        let mut inner = self.inner.lock();
+        inner.unwell.insert(source, Some(Arc::clone(failure)));
+        inner.failing_since.get_or_insert_with(Instant::now);
+        if inner.note(&failure.text) {
+            inner.is_reported = true;
+            warn!(integration = self.name, error = ?for_log(source, failure),
+                "integration fails, and keeps its backlog: see `flotilla ctl integrations`");
+        }
+    }
+
+    /// Records that a part works, or has nothing to do.
+    pub(crate) fn pass(&self, source: Source) {
+        let mut inner = self.inner.lock();
+        if inner.unwell.remove(&source).is_some() && inner.unwell.values().all(Option::is_none) {
+            inner.failing_since = None;
+            if std::mem::take(&mut inner.is_reported) {
+                info!(integration = self.name, "integration works again");
+            }
+        }
+    }
+
+    /// Records that the target has taken messages, so another node would do no better.
+    pub(crate) fn progress(&self) {
+        self.inner.lock().failing_since = None;
+    }
+
+    /// Records an error that does not hold the integration up. The log does not get its details.
+    pub(crate) fn note(&self, event: &str, details: &str) {
+        if self.inner.lock().note(&format!("{event}: {details}")) {
+            warn!(
+                integration = self.name,
+                "{event}: see `flotilla ctl integrations`"
+            );
+        }
+    }
+
+    pub(crate) fn failure_of(&self, source: Source) -> Option<Arc<Failure>> {
+        self.inner.lock().unwell.get(&source)?.clone()
+    }
+
+    pub(crate) fn state(&self) -> IntegrationState {
+        let state = |failure: &Option<Arc<Failure>>| match failure.as_ref().map(|failure| failure.kind) {
+            None => (0, IntegrationState::Starting),
+            Some(Kind::Retry | Kind::Dropped | Kind::Split) => (1, IntegrationState::Retrying),
+            Some(_) => (2, IntegrationState::Blocked),
+        };
+        let worst = self.inner.lock().unwell.values().map(state).max();
+        worst.map_or(IntegrationState::Running, |(_, state)| state)
+    }
+
+    pub(crate) fn last_error(&self) -> Option<(String, Instant)> {
+        self.inner.lock().error.clone()
+    }
+
+    /// The time for which nothing has worked.
+    pub(crate) fn failing_for(&self) -> Duration {
+        self.inner
+            .lock()
+            .failing_since
+            .map_or(Duration::ZERO, |since| since.elapsed())
+    }
+}
+
+/// The part of a failure that cannot have a payload in it. A target's answer may repeat one.
+fn for_log(source: Source, failure: &Failure) -> &str {
+    match (source, failure.kind) {
+        (Source::Lane(_), Kind::Doubtful | Kind::Rejected) => "the target refuses a message",
+        (Source::Lane(_), _) => failure.text.split(": ").next().unwrap_or_default(),
+        _ => &failure.text,
+    }
+}
+
+impl Inner {
+    /// Keeps an error. True: it is to be logged.
+    fn note(&mut self, error: &str) -> bool {
+        let now = Instant::now();
+        self.error = Some((error.to_owned(), now));
+        let is_due = self.logged_at.is_none_or(|at| now >= at + LOG_INTERVAL);
+        if is_due {
+            self.logged_at = Some(now);
+        }
+        is_due
+    }
+}

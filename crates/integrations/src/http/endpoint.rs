@@ -1,0 +1,382 @@
+//! The settings of an HTTP target, and the requests that they make of messages.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::hmac;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use config::{BodyFormat, Integration};
+use flotilla_client::net::TlsOptions;
+use http_body_util::Full;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT};
+use hyper::{Method, Request, Uri};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
+use rustls::ClientConfig;
+
+use super::signature;
+use crate::definition::{Mistake, or_default};
+use crate::message::Message;
+use crate::secrets;
+use crate::template::{Body, Field, Template, write_envelope};
+
+const REQUESTS: usize = 32;
+/// The characters that a value has to escape in a URL, and in a header.
+const IN_URL: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+const IN_HEADER: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'%')
+    .add(b'"')
+    .add(b',')
+    .add(b';')
+    .add(b'\\');
+/// Headers that follow from the body, or that have the id and the signature.
+const OWN_HEADERS: [&str; 5] = [
+    "content-length",
+    "transfer-encoding",
+    "webhook-id",
+    "webhook-timestamp",
+    "webhook-signature",
+];
+/// The headers that describe a bare payload.
+const RAW_HEADERS: [(&str, &str); 3] = [
+    ("flotilla-topic", "${topic}"),
+    ("flotilla-client", "${client}"),
+    ("flotilla-time", "${time}"),
+];
+
+pub(super) struct Endpoint {
+    method: Method,
+    url: Template,
+    /// The headers that are the same for all messages.
+    constant: HeaderMap,
+    varying: Vec<(HeaderName, Template)>,
+    content: Content,
+    keys: Vec<hmac::Key>,
+    pub(super) has_varying_head: bool,
+    pub(super) tls: Arc<ClientConfig>,
+    pub(super) batch_max: usize,
+    pub(super) requests_max: usize,
+    pub(super) timeout: Duration,
+}
+
+enum Content {
+    Envelope,
+    Raw,
+    Template(Body),
+}
+
+/// The URL of a message, and the headers that depend on it.
+#[derive(PartialEq)]
+pub(super) struct Head {
+    url: String,
+    headers: Vec<(HeaderName, Vec<u8>)>,
+}
+
+impl Endpoint {
+    pub(super) fn of(entry: &Integration) -> Result<Self, Mistake> {
+        let url = parse_url(&entry.url).map_err(|message| ("url", message))?;
+        let mut tls = secrets::tls_options(entry);
+        if !entry.url.starts_with("https://") {
+            secrets::refuse_tls_keys(entry, "write `https://` in `url`")?;
+            // It is never used, so the system need not have authorities.
+            tls = TlsOptions {
+                insecure: true,
+                ..tls
+            };
+        }
+        let method = Some(entry.method.to_ascii_uppercase())
+            .filter(|method| ["POST", "PUT", "PATCH"].contains(&&**method));
+        let method = method.and_then(|method| method.parse().ok());
+        let mut endpoint = Self {
+            method: method.ok_or(("method", "must be POST, PUT or PATCH".to_owned()))?,
+            has_varying_head: url.has_placeholders(),
+            url,
+            constant: credentials(entry)?,
+            varying: Vec::new(),
+            content: Content::of(entry)?,
+            keys: entry
+                .secret_file
+                .as_deref()
+                .map(signature::read_keys)
+                .transpose()?
+                .unwrap_or_default(),
+            tls: Arc::new(secrets::tls_config(&tls)?),
+            batch_max: or_default(entry.batch_max, 1),
+            requests_max: or_default(entry.in_flight_max, REQUESTS),
+            timeout: entry.timeout.get(),
+        };
+        let own = [(
+            USER_AGENT.as_str(),
+            concat!("flotilla/", env!("CARGO_PKG_VERSION")),
+        )]
+        .into_iter();
+        let own = own.chain(
+            endpoint
+                .content
+                .media_type()
+                .map(|media_type| (CONTENT_TYPE.as_str(), media_type)),
+        );
+        let own = own.chain(
+            RAW_HEADERS
+                .into_iter()
+                .filter(|_| entry.format == BodyFormat::Raw),
+        );
+        for (name, value) in own.collect::<Vec<_>>() {
+            endpoint
+                .set_header(name, value)
+                .map_err(|message| ("headers", message))?;
+        }
+        for (name, value) in &entry.headers {
+            let is_varying = endpoint
+                .set_header(name, value)
+                .map_err(|message| ("headers", format!("{name:?}: {message}")))?;
+            endpoint.has_varying_head |= is_varying;
+        }
+        Ok(endpoint)
+    }
+
+    /// Replaces a header. True: it has placeholders.
+    fn set_header(&mut self, name: &str, value: &str) -> Result<bool, String> {
+        let name = HeaderName::try_from(name).map_err(|error| error.to_string())?;
+        if OWN_HEADERS.contains(&name.as_str()) {
+            return Err("Flotilla sets this header".to_owned());
+        }
+        let template = Template::parse(value)?;
+        let sample = HeaderValue::try_from(template.with_sample("x")).map_err(|error| error.to_string())?;
+        let is_varying = template.has_placeholders();
+        self.varying.retain(|(known, _)| *known != name);
+        match is_varying {
+            true => self.varying.push((name, template)),
+            false => drop(self.constant.insert(name, sample)),
+        }
+        Ok(is_varying)
+    }
+
+    pub(super) fn head(&self, message: &Message) -> Result<Head, String> {
+        let url = self
+            .url
+            .address(message, |_, value, out| escape(value, IN_URL, out))?;
+        // Servers resolve such segments, also if they are escaped.
+        if url
+            .split('?')
+            .next()
+            .unwrap_or(&url)
+            .split('/')
+            .any(|segment| matches!(segment, "." | ".."))
+        {
+            return Err("a value would make `.` or `..` a part of the URL's path".to_owned());
+        }
+        let mut headers = Vec::new();
+        if !self.constant.contains_key(CONTENT_TYPE) {
+            let stated = message
+                .properties()
+                .content_type
+                .filter(|text| HeaderValue::try_from(&**text).is_ok());
+            headers.push((
+                CONTENT_TYPE,
+                stated.as_deref().unwrap_or("application/octet-stream").into(),
+            ));
+        }
+        for (name, template) in &self.varying {
+            let value = template.value(message, |_: &Field, value, out| escape(value, IN_HEADER, out))?;
+            headers.extend(value.map(|value| (name.clone(), value)));
+        }
+        Ok(Head { url, headers })
+    }
+
+    pub(super) fn body(&self, message: &Message) -> Result<Vec<u8>, String> {
+        let mut out = Vec::with_capacity(message.size() + 256);
+        match &self.content {
+            Content::Envelope => write_envelope(message, &mut out)?,
+            Content::Raw => out.extend_from_slice(&message.publication.payload),
+            Content::Template(body) => body.write(message, &mut out)?,
+        }
+        Ok(out)
+    }
+
+    /// One attempt. Each is signed anew, since receivers refuse old timestamps.
+    pub(super) fn request(
+        &self,
+        head: &Head,
+        id: &str,
+        body: Bytes,
+        now_s: u64,
+    ) -> hyper::http::Result<Request<Full<Bytes>>> {
+        let mut headers = self.constant.clone();
+        for (name, value) in &head.headers {
+            headers.insert(name, HeaderValue::from_bytes(value)?);
+        }
+        headers.insert("webhook-id", id.try_into()?);
+        headers.insert("webhook-timestamp", now_s.into());
+        if !self.keys.is_empty() {
+            headers.insert(
+                "webhook-signature",
+                signature::sign(&self.keys, id, now_s, &body).try_into()?,
+            );
+        }
+        let mut request = Request::builder()
+            .method(&self.method)
+            .uri(&head.url)
+            .body(Full::new(body))?;
+        *request.headers_mut() = headers;
+        Ok(request)
+    }
+}
+
+impl Content {
+    fn of(entry: &Integration) -> Result<Self, Mistake> {
+        let content = match (&entry.body, entry.format) {
+            (Some(_), BodyFormat::Raw) => {
+                return Err((
+                    "format",
+                    "has no effect beside `body`: remove one of them".to_owned(),
+                ));
+            }
+            (Some(body), _) => Self::Template(Body::parse(body).map_err(|message| ("body", message))?),
+            (None, BodyFormat::Raw) => Self::Raw,
+            (None, BodyFormat::Json) => Self::Envelope,
+        };
+        match entry.batch_max > 1 && content.media_type() != Some("application/json") {
+            true => Err((
+                "batch_max",
+                "a batch is a JSON array, so its messages have to be JSON: see `body`".to_owned(),
+            )),
+            false => Ok(content),
+        }
+    }
+
+    /// `None`: that of the message.
+    fn media_type(&self) -> Option<&'static str> {
+        match self {
+            Self::Template(body) if !body.is_json() => Some("text/plain"),
+            Self::Raw => None,
+            _ => Some("application/json"),
+        }
+    }
+}
+
+fn escape(value: &[u8], set: &'static AsciiSet, out: &mut Vec<u8>) {
+    percent_encode(value, set).for_each(|text| out.extend_from_slice(text.as_bytes()));
+}
+
+/// Errors do not repeat the text, which may have a secret.
+fn parse_url(text: &str) -> Result<Template, String> {
+    let rest = text
+        .strip_prefix("https://")
+        .or_else(|| text.strip_prefix("http://"));
+    let rest = rest.ok_or("write an address that starts with `https://` or `http://`")?;
+    match rest.split(['/', '?']).next().unwrap_or(rest) {
+        host if host.contains('$') => {
+            return Err("a device must not choose the host: move the placeholder into the path".into());
+        }
+        host if host.contains('@') => return Err("write the login in `username` and `password_file`".into()),
+        _ => {}
+    }
+    let template = Template::parse(text)?;
+    let uri = Uri::try_from(template.with_sample("x"))
+        .map_err(|error| format!("is not a valid address: {error}"))?;
+    let has_port = uri
+        .authority()
+        .is_some_and(|authority| authority.as_str() != authority.host());
+    match uri.host() {
+        Some(host) if !host.is_empty() && has_port == uri.port().is_some() => Ok(template),
+        _ => Err("has no valid host and port".to_owned()),
+    }
+}
+
+fn credentials(entry: &Integration) -> Result<HeaderMap, Mistake> {
+    let token = entry
+        .token_file
+        .as_deref()
+        .map(|file| secrets::line("token_file", file))
+        .transpose()?;
+    let login = match (&entry.username, secrets::password(entry)?) {
+        (None, Some(_)) => return Err(("username", "is missing: a password needs it".to_owned())),
+        (None, None) => None,
+        (Some(user), password) => Some(STANDARD.encode(format!("{user}:{}", password.unwrap_or_default()))),
+    };
+    let token = match (token, &entry.token_header) {
+        (None, Some(_)) => return Err(("token_file", "is missing: `token_header` needs it".to_owned())),
+        (Some(_), None) if login.is_some() => {
+            return Err((
+                "token_file",
+                "needs the same header as `username`: remove one of them".to_owned(),
+            ));
+        }
+        (Some(token), None) => Some((AUTHORIZATION, format!("Bearer {token}"))),
+        (Some(token), Some(name)) => Some((
+            name.parse()
+                .map_err(|_| ("token_header", "is not a header's name".to_owned()))?,
+            token,
+        )),
+        (None, None) => None,
+    };
+    let all = token
+        .into_iter()
+        .chain(login.map(|login| (AUTHORIZATION, format!("Basic {login}"))));
+    all.map(|(name, value)| {
+        Ok((
+            name,
+            value
+                .parse()
+                .map_err(|_| ("token_file", "has characters that no header may have".to_owned()))?,
+        ))
+    })
+    .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::definition::entry;
+
+    #[test]
+    fn a_device_s_text_stays_text_in_the_url_and_in_headers() {
+        let text = "url = 'http://h/a/${client}?t=${topic}'\nheaders = { x-client = 'is ${client}', x-user = '${user}' }";
+        let endpoint = Endpoint::of(&entry(text)).ok().unwrap();
+        let head = endpoint
+            .head(&Message::example(0, "../é?\r\nx: 1", "a/b&c=#", b""))
+            .unwrap();
+        assert_eq!(
+            head.url,
+            "http://h/a/..%2F%C3%A9%3F%0D%0Ax%3A%201?t=a%2Fb%26c%3D%23"
+        );
+        assert_eq!(
+            head.headers,
+            [(
+                HeaderName::from_static("x-client"),
+                b"is ../%C3%A9?%0D%0Ax:%201".to_vec()
+            )]
+        );
+        assert!(endpoint.head(&Message::example(0, "..", "t", b"")).is_err());
+    }
+
+    #[test]
+    fn mistakes_name_their_key() {
+        for (text, key) in [
+            ("url = 'h/x'", "url"),
+            ("url = 'http://${client}.h/'", "url"),
+            ("url = 'http://h${topic}'", "url"),
+            ("url = 'http://u:p@h/'", "url"),
+            ("url = 'http://h:port/'", "url"),
+            ("url = 'http://h/${nothing}'", "url"),
+            ("url = 'http://h'\nmethod = 'GET'", "method"),
+            ("url = 'http://h'\ntls_ca = 'ca.pem'", "tls_ca"),
+            ("url = 'http://h'\nformat = 'raw'\nbatch_max = 2", "batch_max"),
+            ("url = 'http://h'\nheaders = { Content-Length = '1' }", "headers"),
+            ("url = 'http://h'\nbody = '{'", "body"),
+        ] {
+            assert_eq!(
+                Endpoint::of(&entry(text)).err().map(|(key, _)| key),
+                Some(key),
+                "{text}"
+            );
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! The target `kafka`: an idempotent producer of librdkafka.
+
+mod producer;
+mod settings;
+
+use std::sync::Arc;
+
+use config::Integration;
+use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{DeliveryFuture, FutureRecord};
+use tokio::sync::RwLock;
+
+use crate::definition::{Mistake, Open};
+use crate::failure::{Failure, Kind, Outcome};
+use crate::message::Message;
+use crate::target::Target;
+use crate::template::unescaped;
+use producer::Producer;
+use settings::{Settings, check_topic};
+
+/// Headers with this prefix are Flotilla's. A device's property of such a name gets it once more.
+const OWN_PREFIX: &str = "mqtt-";
+
+pub(crate) fn prepare(entry: &Integration) -> Result<(String, Open), Mistake> {
+    let settings = Arc::new(Settings::of(entry)?);
+    let open = move || {
+        let kafka = Kafka {
+            settings: Arc::clone(&settings),
+            producer: Mutex::new(None),
+            turns: RwLock::new(()),
+        };
+        Box::new(kafka) as Box<dyn Target>
+    };
+    Ok((entry.servers.join(","), Box::new(open)))
+}
+
+struct Kafka {
+    settings: Arc<Settings>,
+    producer: Mutex<Option<Arc<Producer>>>,
+    /// Held exclusively while a message is sent without any other.
+    turns: RwLock<()>,
+}
+
+impl Target for Kafka {
+    fn batch_max(&self) -> usize {
+        self.settings.batch_max
+    }
+
+    fn send<'a>(&'a self, batch: &'a [Arc<Message>]) -> BoxFuture<'a, Vec<Outcome>> {
+        Box::pin(async move {
+            let outcomes = {
+                let _shared = self.turns.read().await;
+                self.produce(batch, Kind::Split).await
+            };
+            if !matches!(&outcomes[..], [Outcome::Failed(failure)] if failure.kind == Kind::Split) {
+                return outcomes;
+            }
+            // Kafka refuses whole batches, and librdkafka may have added another lane's messages.
+            let _alone = self.turns.write().await;
+            self.produce(batch, Kind::Rejected).await
+        })
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            let topic = Some(&self.settings.topic).filter(|topic| !topic.has_placeholders());
+            let (producer, topic) = (self.producer()?, topic.map(|topic| topic.with_sample("")));
+            let asking = Arc::clone(&producer);
+            let answer = tokio::task::spawn_blocking(move || asking.look_up(topic.as_deref())).await;
+            let answer = answer.map_err(|error| Failure::new(Kind::Retry, error))?;
+            answer.map_err(|error| self.failure_of(&producer, &error, Kind::Retry))
+        })
+    }
+}
+
+impl Kafka {
+    /// The producer, or a new one if it has ended. The lanes send all unconfirmed messages again.
+    fn producer(&self) -> Result<Arc<Producer>, Failure> {
+        let mut slot = self.producer.lock();
+        if let Some(producer) = slot.as_ref().filter(|producer| !producer.is_spent()) {
+            return Ok(Arc::clone(producer));
+        }
+        let producer =
+            Producer::new(&self.settings.client).map_err(|error| Failure::new(Kind::Blocked, error))?;
+        Ok(Arc::clone(slot.insert(Arc::new(producer))))
+    }
+
+    /// Queues the messages, and waits for their reports. `of_content` is the kind of a refusal that
+    /// any message of Kafka's batch may have caused.
+    async fn produce(&self, batch: &[Arc<Message>], of_content: Kind) -> Vec<Outcome> {
+        let producer = match self.producer() {
+            Ok(producer) => producer,
+            Err(failure) => return vec![failure.into(); batch.len()],
+        };
+        let (mut outcomes, mut reports) = (vec![Outcome::Untried; batch.len()], Vec::new());
+        for (place, message) in batch.iter().enumerate() {
+            match self.queue(&producer, message) {
+                Ok(report) => reports.push((place, report)),
+                Err(failure) if failure.kind == Kind::Rejected => outcomes[place] = failure.into(),
+                Err(failure) => {
+                    outcomes[place] = failure.into();
+                    break;
+                }
+            }
+        }
+        let (places, reports): (Vec<_>, Vec<_>) = reports.into_iter().unzip();
+        // librdkafka reports on each message within `message.timeout.ms`.
+        for (place, report) in places.into_iter().zip(join_all(reports).await) {
+            outcomes[place] = match report {
+                Ok(Ok(_)) => Outcome::Done,
+                Ok(Err((error, _))) => self.failure_of(&producer, &error, of_content).into(),
+                Err(_) => Failure::new(Kind::Retry, "the producer has ended").into(),
+            };
+        }
+        if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Done)) {
+            producer.forget_error();
+        }
+        outcomes
+    }
+
+    fn queue(&self, producer: &Producer, message: &Message) -> Result<DeliveryFuture, Failure> {
+        let (settings, rejected) = (&self.settings, |reason| Failure::new(Kind::Rejected, reason));
+        let topic = settings.topic.address(message, unescaped).map_err(rejected)?;
+        check_topic(&topic).map_err(rejected)?;
+        let key = settings
+            .key
+            .value(message, unescaped)
+            .map_err(rejected)?
+            .filter(|key| !key.is_empty());
+        let body = settings
+            .body
+            .as_ref()
+            .map(|body| body.render(message))
+            .transpose()
+            .map_err(rejected)?;
+        let record = FutureRecord {
+            topic: &topic,
+            partition: None,
+            payload: Some(body.as_deref().unwrap_or(&message.publication.payload)),
+            key: key.as_deref(),
+            timestamp: Some(message.time_ms() as i64),
+            headers: Some(headers_of(message)),
+        };
+        producer
+            .queue(record)
+            .map_err(|error| self.failure_of(producer, &error, Kind::Rejected))
+    }
+
+    fn failure_of(&self, producer: &Producer, error: &KafkaError, of_content: Kind) -> Failure {
+        let code = error.rdkafka_error_code().unwrap_or(Code::Unknown);
+        let kind = match code {
+            Code::MessageSizeTooLarge | Code::MessageBatchTooLarge => of_content,
+            Code::InvalidMessage | Code::InvalidRecord | Code::InvalidTimestamp => of_content,
+            Code::UnknownTopic
+            | Code::UnknownTopicOrPartition
+            | Code::InvalidTopic
+            | Code::TopicAuthorizationFailed => match self.settings.topic.has_placeholders() {
+                true => Kind::Doubtful,
+                false => Kind::Blocked,
+            },
+            Code::ClusterAuthorizationFailed | Code::PolicyViolation | Code::UnsupportedCompressionType => {
+                Kind::Blocked
+            }
+            Code::UnsupportedVersion | Code::UnsupportedForMessageFormat | Code::InvalidRequiredAcks => {
+                Kind::Blocked
+            }
+            _ => Kind::Retry,
+        };
+        if kind == Kind::Doubtful {
+            producer.note_unknown_topic();
+        }
+        // A message only times out. The cause is the last error of a connection.
+        match producer.last_error().filter(|_| kind == Kind::Retry) {
+            Some(cause) => Failure::new(cause.kind, format!("{code}: {}", cause.text)),
+            None => Failure::new(kind, code),
+        }
+    }
+}
+
+fn headers_of(message: &Message) -> OwnedHeaders {
+    let (id, properties, stored) = (message.id(), message.properties(), &message.publication);
+    let own = [
+        ("mqtt-id", Some(id.as_bytes())),
+        ("mqtt-topic", Some(stored.topic.as_bytes())),
+        ("mqtt-client", Some(stored.publisher.as_bytes())),
+        ("mqtt-user", message.user().map(str::as_bytes)),
+        (
+            "mqtt-content-type",
+            properties.content_type.as_deref().map(str::as_bytes),
+        ),
+        (
+            "mqtt-response-topic",
+            properties.response_topic.as_deref().map(str::as_bytes),
+        ),
+        ("mqtt-correlation-data", properties.correlation_data.as_deref()),
+    ];
+    let mut headers = OwnedHeaders::new_with_capacity(own.len() + properties.user_properties.len());
+    for (key, value) in own.into_iter().filter(|(_, value)| value.is_some()) {
+        headers = headers.insert(Header { key, value });
+    }
+    for (name, value) in &properties.user_properties {
+        let key = &format!(
+            "{}{name}",
+            if name.starts_with(OWN_PREFIX) {
+                OWN_PREFIX
+            } else {
+                ""
+            }
+        );
+        headers = headers.insert(Header {
+            key,
+            value: Some(&**value),
+        });
+    }
+    headers
+}

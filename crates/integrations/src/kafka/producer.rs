@@ -1,0 +1,103 @@
+//! One producer of librdkafka, from its start until it is replaced.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
+use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer as _};
+use rdkafka::{ClientConfig, ClientContext};
+use tracing::debug;
+
+use crate::failure::{Failure, Kind};
+
+const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Failures of unknown topics after which the producer is replaced. It never forgets a topic, and
+/// devices may choose the names.
+const UNKNOWN_TOPICS_MAX: usize = 10_000;
+
+type LastError = Arc<Mutex<Option<Arc<Failure>>>>;
+
+pub(super) struct Producer {
+    /// `None` only while it is dropped.
+    inner: Option<FutureProducer<Observer>>,
+    last_error: LastError,
+    unknown_topics: AtomicUsize,
+}
+
+/// Gets the errors of connections, which the reports of messages lack.
+struct Observer(LastError);
+
+impl ClientContext for Observer {
+    fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
+        debug!(facility, ?message, "librdkafka");
+    }
+
+    fn error(&self, error: KafkaError, reason: &str) {
+        let kind = match error.rdkafka_error_code() {
+            // It follows the error that has the cause.
+            Some(Code::AllBrokersDown) => return,
+            Some(Code::Authentication | Code::SaslAuthenticationFailed | Code::SSL) => Kind::Blocked,
+            _ => Kind::Retry,
+        };
+        *self.0.lock() = Some(Arc::new(Failure::new(kind, reason)));
+    }
+}
+
+impl Producer {
+    pub(super) fn new(config: &ClientConfig) -> KafkaResult<Self> {
+        let last_error = LastError::default();
+        Ok(Self {
+            inner: Some(config.create_with_context(Observer(Arc::clone(&last_error)))?),
+            last_error,
+            unknown_topics: AtomicUsize::new(0),
+        })
+    }
+
+    fn inner(&self) -> &FutureProducer<Observer> {
+        self.inner.as_ref().expect("only `drop` takes it")
+    }
+
+    /// Whether it has to be replaced. A fatal error, such as a gap in its sequence, ends it.
+    pub(super) fn is_spent(&self) -> bool {
+        self.inner().client().fatal_error().is_some()
+            || self.unknown_topics.load(Relaxed) >= UNKNOWN_TOPICS_MAX
+    }
+
+    pub(super) fn queue(&self, record: FutureRecord<'_, [u8], [u8]>) -> KafkaResult<DeliveryFuture> {
+        self.inner().send_result(record).map_err(|(error, _)| error)
+    }
+
+    /// Asks a server about a topic, or about all. Blocks.
+    pub(super) fn look_up(&self, topic: Option<&str>) -> KafkaResult<()> {
+        let metadata = self.inner().client().fetch_metadata(topic, LOOK_UP_TIMEOUT)?;
+        let error = topic
+            .and(metadata.topics().first())
+            .and_then(|topic| topic.error());
+        error.map_or(Ok(()), |error| Err(KafkaError::MetadataFetch(error.into())))
+    }
+
+    pub(super) fn note_unknown_topic(&self) {
+        self.unknown_topics.fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn last_error(&self) -> Option<Arc<Failure>> {
+        self.last_error.lock().clone()
+    }
+
+    pub(super) fn forget_error(&self) {
+        *self.last_error.lock() = None;
+    }
+}
+
+impl Drop for Producer {
+    /// librdkafka waits for its threads, and they may wait for a name server.
+    fn drop(&mut self) {
+        let inner = self.inner.take();
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn_blocking(move || drop(inner));
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! The settings of a Kafka target.
+
+use config::Integration;
+use rdkafka::ClientConfig;
+use rdkafka::error::KafkaError;
+
+use crate::definition::{Mistake, or_default};
+use crate::secrets;
+use crate::target::BATCH_MESSAGES;
+use crate::template::{Body, Template};
+
+const TOPIC_BYTES_MAX: usize = 249;
+/// Settings that the guarantees depend on, with their aliases, and those that run other code.
+const FIXED: [&str; 8] = [
+    "acks",
+    "request.required.acks",
+    "enable.idempotence",
+    "transactional.id",
+    "delivery.report.only.error",
+    "message.timeout.ms",
+    "delivery.timeout.ms",
+    "plugin.library.paths",
+];
+
+pub(super) struct Settings {
+    pub(super) client: ClientConfig,
+    pub(super) topic: Template,
+    pub(super) key: Template,
+    pub(super) body: Option<Body>,
+    pub(super) batch_max: usize,
+}
+
+impl Settings {
+    pub(super) fn of(entry: &Integration) -> Result<Self, Mistake> {
+        if entry.servers.is_empty() {
+            return Err((
+                "servers",
+                "is missing: add `servers = [\"HOST:9092\"]`".to_owned(),
+            ));
+        }
+        let topic = entry
+            .topic
+            .as_deref()
+            .ok_or("is missing: add the topic in Kafka".to_owned())
+            .and_then(Template::parse);
+        let topic = topic.and_then(|topic| check_topic(&topic.with_sample("x")).map(|()| topic));
+        let topic = topic.map_err(|message| ("topic", message))?;
+        let mut client = client_config(entry, !topic.has_placeholders());
+        add_security(entry, &mut client)?;
+        for (name, value) in &entry.options {
+            if FIXED.contains(&name.as_str()) {
+                return Err(("options", format!("{name:?} cannot be changed")));
+            }
+            client.set(name, value);
+        }
+        // The text of the error would repeat the value, which may be a secret.
+        client.create_native_config().map_err(|error| match error {
+            KafkaError::ClientConfig(_, reason, name, _) => ("options", format!("{name:?}: {reason}")),
+            other => ("options", other.to_string()),
+        })?;
+        Ok(Self {
+            client,
+            topic,
+            key: Template::parse(&entry.key).map_err(|message| ("key", message))?,
+            body: entry
+                .body
+                .as_deref()
+                .map(Body::parse)
+                .transpose()
+                .map_err(|message| ("body", message))?,
+            batch_max: or_default(entry.batch_max, BATCH_MESSAGES),
+        })
+    }
+}
+
+fn client_config(entry: &Integration, may_create_topics: bool) -> ClientConfig {
+    let timeout_ms = entry.timeout.get().as_millis();
+    let mut client = ClientConfig::new();
+    client
+        .set("bootstrap.servers", entry.servers.join(","))
+        .set("client.id", "flotilla")
+        .set("enable.idempotence", "true")
+        .set("acks", "all")
+        // The partitioner of the Java client.
+        .set("partitioner", "murmur2_random")
+        .set("compression.codec", entry.compression.as_str())
+        .set("allow.auto.create.topics", may_create_topics.to_string())
+        .set("message.timeout.ms", timeout_ms.to_string())
+        // An unknown topic has to be reported before its messages time out.
+        .set(
+            "topic.metadata.propagation.max.ms",
+            (timeout_ms / 3).min(3000).to_string(),
+        )
+        .set("linger.ms", "2")
+        .set("socket.keepalive.enable", "true")
+        .set("socket.nagle.disable", "true")
+        .set("enable.metrics.push", "false");
+    client
+}
+
+fn add_security(entry: &Integration, client: &mut ClientConfig) -> Result<(), Mistake> {
+    let has_tls = entry.tls || entry.tls_ca.is_some() || entry.tls_cert.is_some();
+    if has_tls {
+        // librdkafka reads the files itself, but explains less.
+        secrets::tls_config(&secrets::tls_options(entry))?;
+        // A static OpenSSL does not know where the system has its authorities.
+        client.set("ssl.ca.location", "probe");
+    }
+    for (name, file) in [
+        ("ssl.ca.location", &entry.tls_ca),
+        ("ssl.certificate.location", &entry.tls_cert),
+        ("ssl.key.location", &entry.tls_key),
+    ] {
+        if let Some(file) = file {
+            client.set(name, file.to_string_lossy());
+        }
+    }
+    let protocol = match (&entry.username, secrets::password(entry)?) {
+        (Some(user), Some(password)) => {
+            client.set("sasl.mechanism", entry.sasl.as_str().to_ascii_uppercase());
+            client.set("sasl.username", user).set("sasl.password", password);
+            if has_tls { "sasl_ssl" } else { "sasl_plaintext" }
+        }
+        (Some(_), None) => {
+            return Err((
+                "password_file",
+                "is missing: `username` needs a password".to_owned(),
+            ));
+        }
+        (None, Some(_)) => return Err(("username", "is missing: a password needs it".to_owned())),
+        (None, None) if has_tls => "ssl",
+        (None, None) => "plaintext",
+    };
+    client.set("security.protocol", protocol);
+    Ok(())
+}
+
+pub(super) fn check_topic(name: &str) -> Result<(), String> {
+    let is_plain = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    match is_plain && name.len() <= TOPIC_BYTES_MAX && !matches!(name, "" | "." | "..") {
+        true => Ok(()),
+        false => Err(format!(
+            "{name:?} is no topic in Kafka: it has up to {TOPIC_BYTES_MAX} letters, digits, `.`, `_` and `-`"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::definition::entry;
+
+    fn settings(text: &str) -> Result<Settings, Mistake> {
+        Settings::of(&entry(&format!("servers = ['h:1']\n{text}")))
+    }
+
+    #[test]
+    fn devices_cannot_create_topics() {
+        for (topic, expected) in [("t", "true"), ("t-${topic[1]}", "false")] {
+            let settings = settings(&format!("topic = '{topic}'")).unwrap();
+            assert_eq!(settings.client.get("allow.auto.create.topics"), Some(expected));
+        }
+    }
+
+    #[test]
+    fn this_build_has_every_compression_and_login_of_the_configuration() {
+        for (compression, sasl) in [
+            ("gzip", "plain"),
+            ("snappy", "scram-sha-256"),
+            ("lz4", "scram-sha-512"),
+            ("zstd", "plain"),
+        ] {
+            let text = format!(
+                "topic = 't'\ncompression = '{compression}'\nsasl = '{sasl}'\nusername = 'u'\npassword = 'p'"
+            );
+            let mut client = settings(&text).unwrap().client;
+            client
+                .remove("bootstrap.servers")
+                .set("security.protocol", "sasl_ssl");
+            assert!(
+                super::super::Producer::new(&client).is_ok(),
+                "{compression} {sasl}"
+            );
+        }
+    }
+
+    #[test]
+    fn mistakes_name_their_key() {
+        for (text, key) in [
+            ("", "topic"),
+            ("topic = 'a/b'", "topic"),
+            ("topic = 't'\nkey = '${what}'", "key"),
+            ("topic = 't'\noptions = { acks = '0' }", "options"),
+            ("topic = 't'\noptions = { 'no.such' = '1' }", "options"),
+            ("topic = 't'\nusername = 'u'", "password_file"),
+        ] {
+            assert_eq!(settings(text).err().map(|(key, _)| key), Some(key), "{text}");
+        }
+    }
+}

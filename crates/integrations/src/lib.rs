@@ -1,0 +1,34 @@
+//! Integrations: bridges to other brokers, HTTP endpoints, PostgreSQL tables and Kafka topics.
+//!
+//! An integration is a declared group on the stream `$integration/NAME`. Every node that has it in
+//! its configuration is a candidate (`candidacy`), and one of them runs it (`run`). That node has a
+//! `lane` for each partition, which borrows messages, keeps them in a `window`, and gives batches to
+//! the [`Target`]. A target sends a batch, and classifies the result of each message.
+
+mod bridge;
+mod candidacy;
+mod definition;
+mod failure;
+mod health;
+mod http;
+#[cfg(feature = "kafka")]
+mod kafka;
+mod lane;
+mod manager;
+mod message;
+mod metrics;
+mod pace;
+mod partition;
+mod postgres;
+mod run;
+mod secrets;
+mod target;
+mod template;
+mod window;
+
+pub use definition::Definition;
+pub use failure::{Failure, Kind, Outcome};
+pub use manager::{Integrations, Trial};
+pub use message::Message;
+pub use secrets::without_secrets;
+pub use target::{Context, Target};

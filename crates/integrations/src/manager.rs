@@ -1,0 +1,174 @@
+//! The integrations of this node's configuration.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::operator::Operator;
+use cluster::proto::Publication;
+use futures_util::future::join;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::candidacy::{self, Channels};
+use crate::definition::Definition;
+use crate::failure::{Failure, Kind, Outcome};
+use crate::health::{Health, Source};
+use crate::message::Message;
+use crate::metrics::Counters;
+use crate::target::{Context, Target};
+
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(15);
+const TRIAL_RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// The integrations of a node. Each runs in a task of its own.
+pub struct Integrations {
+    operator: Operator,
+    entries: Mutex<BTreeMap<String, Entry>>,
+    tasks: TaskTracker,
+    stop: CancellationToken,
+    /// Trials take turns, since those of a bridge have one client id.
+    trials: Semaphore,
+}
+
+struct Entry {
+    definition: watch::Sender<Arc<Definition>>,
+    declared: watch::Receiver<Option<u64>>,
+    stop: CancellationToken,
+}
+
+/// The result of sending one message on an operator's request.
+#[derive(Debug)]
+pub struct Trial {
+    /// The id that the message had.
+    pub id: String,
+    /// `None`: the target has confirmed it.
+    pub failure: Option<Arc<Failure>>,
+}
+
+impl Integrations {
+    /// A node without integrations.
+    pub fn new(operator: Operator) -> Self {
+        Self {
+            operator,
+            entries: Mutex::default(),
+            tasks: TaskTracker::new(),
+            stop: CancellationToken::new(),
+            trials: Semaphore::new(1),
+        }
+    }
+
+    /// Makes these the node's integrations. Unchanged ones keep running, and the backlogs of
+    /// removed ones stay.
+    pub fn configure(&self, definitions: Vec<Definition>) {
+        let mut entries = self.entries.lock();
+        let mut before = std::mem::take(&mut *entries);
+        for definition in definitions {
+            let name = definition.name.clone();
+            let entry = match before.remove(&name) {
+                Some(entry) if entry.definition.borrow().fingerprint == definition.fingerprint => entry,
+                Some(entry) => {
+                    entry.definition.send_replace(Arc::new(definition));
+                    entry
+                }
+                None => self.begin(definition),
+            };
+            entries.insert(name, entry);
+        }
+        before.into_values().for_each(|entry| entry.stop.cancel());
+    }
+
+    fn begin(&self, definition: Definition) -> Entry {
+        let (definition, current) = watch::channel(Arc::new(definition));
+        let (done, declared) = watch::channel(None);
+        let stop = self.stop.child_token();
+        let channels = Channels {
+            definition: current,
+            declared: done,
+            stop: stop.clone(),
+        };
+        self.tasks.spawn(candidacy::run(self.operator.clone(), channels));
+        Entry {
+            definition,
+            declared,
+            stop,
+        }
+    }
+
+    /// Whether each integration has been declared, so that messages for it are stored.
+    pub fn are_declared(&self) -> bool {
+        self.entries
+            .lock()
+            .values()
+            .all(|entry| entry.declared.borrow().is_some())
+    }
+
+    /// Waits until the cluster has the present definitions, or for this time.
+    pub async fn declared(&self, limit: Duration) {
+        let wanted = |entry: &Entry| (entry.declared.clone(), entry.definition.borrow().fingerprint);
+        let wanted: Vec<_> = self.entries.lock().values().map(wanted).collect();
+        let all = async {
+            for (mut declared, fingerprint) in wanted {
+                // An error means that the integration was removed.
+                let _ = declared.wait_for(|declared| *declared == Some(fingerprint)).await;
+            }
+        };
+        // The declarations go on in the background.
+        let _ = timeout(limit, all).await;
+    }
+
+    /// Sends one message straight to the target of this node's entry. `None`: there is none.
+    pub async fn try_message(&self, name: &str, publication: Publication) -> Option<Trial> {
+        let definition = Arc::clone(&self.entries.lock().get(name)?.definition.borrow());
+        let context = Context {
+            operator: self.operator.clone(),
+            stream: None,
+            health: Arc::new(Health::new(name, Counters::new(name), 0)),
+            closing: CancellationToken::new(),
+        };
+        // Offsets of stored messages never get that high.
+        let offset = u64::MAX - u64::from(self.operator.cluster().node_id().0 as u16);
+        let mut id = String::new();
+        let trial = async {
+            let _turn = self.trials.acquire().await;
+            let message = Arc::new(Message::unstored(publication, offset, self.operator.now_ms()));
+            id = message.id();
+            let target = (definition.open)();
+            join(send_one(&*target, &context, message), target.serve(&context))
+                .await
+                .0
+        };
+        let silence = || {
+            Some(Arc::new(Failure::new(
+                Kind::Retry,
+                format!("no answer within {TRIAL_TIMEOUT:?}"),
+            )))
+        };
+        let failure = timeout(TRIAL_TIMEOUT, trial).await.unwrap_or_else(|_| silence());
+        Some(Trial { id, failure })
+    }
+
+    /// Commits the positions, and hands the integrations over to other nodes.
+    pub async fn shutdown(&self) {
+        self.stop.cancel();
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+}
+
+async fn send_one(target: &dyn Target, context: &Context, message: Arc<Message>) -> Option<Arc<Failure>> {
+    let (batch, _closing) = ([message], context.closing.drop_guard_ref());
+    loop {
+        match target.send(&batch).await.pop() {
+            Some(Outcome::Done) => return None,
+            Some(Outcome::Failed(failure)) => return Some(failure),
+            _ => match context.health.failure_of(Source::Connection) {
+                Some(failure) => return Some(failure),
+                None => sleep(TRIAL_RETRY_DELAY).await,
+            },
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! A message as targets get it.
+
+use std::fmt::Write;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use bytes::Bytes;
+use cluster::proto::{Publication, StreamRecord};
+use mqtt_codec::MessageProperties;
+use mqtt_topic::TopicName;
+use time::OffsetDateTime;
+
+const OFFSET_BITS: u32 = 38;
+const PARTITION_BITS: u32 = 4;
+
+/// A message of an integration's backlog.
+#[derive(Debug)]
+pub struct Message {
+    /// Topic, payload, properties and publisher.
+    pub publication: Publication,
+    pub(crate) record: StreamRecord,
+    pub(crate) offset: u64,
+    origin: Origin,
+}
+
+/// The bits of an id that tell the partitions of all streams of all clusters apart.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Origin(u64);
+
+impl Origin {
+    pub(crate) fn new(cluster: &str, stream: u64, partition: usize) -> Self {
+        let hash = u64::from(short_hash(format!("{cluster}/{stream}").as_bytes()) as u32);
+        Self(hash << PARTITION_BITS | partition as u64)
+    }
+}
+
+/// The first bits of SHA-256.
+pub(crate) fn short_hash(bytes: &[u8]) -> u64 {
+    let hash = digest(&SHA256, bytes);
+    hash.as_ref()[..8]
+        .iter()
+        .fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+impl Message {
+    /// The error has the record, which is damaged.
+    pub(crate) fn new(origin: Origin, offset: u64, record: StreamRecord) -> Result<Self, StreamRecord> {
+        match cluster::publication_of(&record) {
+            Ok(publication) => Ok(Self {
+                publication,
+                record,
+                offset,
+                origin,
+            }),
+            Err(_) => Err(record),
+        }
+    }
+
+    /// A message that is in no backlog.
+    pub(crate) fn unstored(publication: Publication, offset: u64, now_ms: u64) -> Self {
+        Self {
+            record: cluster::record_of(&publication, now_ms),
+            publication,
+            offset,
+            origin: Origin::default(),
+        }
+    }
+
+    /// A UUID of version 7: the time of arrival, the origin, and the offset. It stays the same on
+    /// every retry and on every node.
+    pub fn id(&self) -> String {
+        let offset = u128::from(self.offset) & ((1 << OFFSET_BITS) - 1);
+        let rest = u128::from(self.origin.0) << OFFSET_BITS | offset;
+        let (time, high, low) = (self.time_ms(), (rest >> 62) as u16, rest as u64 & (u64::MAX >> 2));
+        let (version, variant) = (0x7000 | high, 1 << 63 | low);
+        let mut id = String::with_capacity(36);
+        // Writing to a String cannot fail.
+        let _ = write!(
+            id,
+            "{:08x}-{:04x}-{version:04x}-{:04x}-{:012x}",
+            (time >> 16) as u32,
+            time as u16,
+            variant >> 48,
+            variant & 0xFFFF_FFFF_FFFF
+        );
+        id
+    }
+
+    /// The time of arrival, in milliseconds since the Unix epoch.
+    pub(crate) fn time_ms(&self) -> u64 {
+        self.record.stored_at_ms
+    }
+
+    /// The time of arrival in RFC 3339.
+    pub(crate) fn time(&self) -> String {
+        let at = OffsetDateTime::from_unix_timestamp((self.time_ms() / 1000) as i64);
+        let at = at.unwrap_or(OffsetDateTime::UNIX_EPOCH);
+        let (year, month, day) = at.to_calendar_date();
+        let ((hour, minute, second), month, milli) = (at.to_hms(), month as u8, self.time_ms() % 1000);
+        format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
+    }
+
+    pub(crate) fn user(&self) -> Option<&str> {
+        Some(self.record.user.as_str()).filter(|user| !user.is_empty())
+    }
+
+    pub(crate) fn properties(&self) -> MessageProperties {
+        let wire = self.publication.properties.clone();
+        mqtt_codec::Publication::with_properties(TopicName::empty(), wire, None, Bytes::new()).properties()
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.record.publication.len()
+    }
+
+    /// A message for tests.
+    #[cfg(test)]
+    pub(crate) fn example(offset: u64, client: &str, topic: &str, payload: &[u8]) -> Self {
+        let publication = Publication {
+            topic: topic.to_owned(),
+            payload: Bytes::copy_from_slice(payload),
+            publisher: client.to_owned(),
+            qos: 1,
+            ..Publication::default()
+        };
+        Self::unstored(publication, offset, 1_772_352_000_007)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn an_id_is_a_uuid_with_the_time_and_differs_by_cluster_stream_partition_and_offset() {
+        let id = |cluster, stream, partition, offset| {
+            let record = Message::example(0, "c", "t", b"").record;
+            Message::new(Origin::new(cluster, stream, partition), offset, record)
+                .unwrap()
+                .id()
+        };
+        let plain = Message::example(5, "c", "t", b"");
+        assert_eq!(plain.id(), "019ca869-5007-7000-8000-000000000005");
+        assert_eq!(plain.time(), "2026-03-01T08:00:00.007Z");
+        let ids = [
+            id("a", 1, 0, 0),
+            id("b", 1, 0, 0),
+            id("a", 2, 0, 0),
+            id("a", 1, 15, 0),
+            id("a", 1, 0, 1 << 37),
+        ];
+        assert_eq!(BTreeSet::from(ids.clone()).len(), 5);
+        assert!(
+            ids.iter()
+                .all(|id| id.len() == 36 && id.starts_with("019ca869-5007-7")),
+            "{ids:?}"
+        );
+    }
+}

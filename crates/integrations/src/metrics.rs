@@ -1,0 +1,40 @@
+//! The counters of an integration on this node.
+
+use metrics::{Counter, counter, describe_counter};
+
+const MESSAGES: &str = "flotilla_integration_messages_total";
+const FAILURES: &str = "flotilla_integration_failures_total";
+const SESSIONS_LOST: &str = "flotilla_integration_sessions_lost_total";
+
+#[derive(Clone)]
+pub(crate) struct Counters {
+    pub(crate) delivered: Counter,
+    pub(crate) rejected: Counter,
+    /// Messages from a bridge's remote broker that were published here.
+    pub(crate) received: Counter,
+    /// Such messages that this broker does not accept.
+    pub(crate) refused: Counter,
+    pub(crate) failures: Counter,
+    pub(crate) sessions_lost: Counter,
+}
+
+impl Counters {
+    pub(crate) fn new(name: &str) -> Self {
+        describe_counter!(MESSAGES, "Messages of an integration on this node, by result");
+        describe_counter!(FAILURES, "Failed attempts to reach the target of an integration");
+        describe_counter!(
+            SESSIONS_LOST,
+            "Connections at which the remote broker had lost a bridge's session"
+        );
+        let messages =
+            |result: &'static str| counter!(MESSAGES, "integration" => name.to_owned(), "result" => result);
+        Self {
+            delivered: messages("delivered"),
+            rejected: messages("rejected"),
+            received: messages("received"),
+            refused: messages("refused"),
+            failures: counter!(FAILURES, "integration" => name.to_owned()),
+            sessions_lost: counter!(SESSIONS_LOST, "integration" => name.to_owned()),
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Connection URLs as libpq reads them. The client library knows none of its keys for certificates.
+
+use std::path::PathBuf;
+
+use config::Integration;
+use flotilla_client::net::TlsOptions;
+use percent_encoding::percent_decode_str;
+use rustls::ClientConfig;
+use tokio_postgres::Config;
+use tokio_postgres::config::{SslMode, TargetSessionAttrs};
+
+use crate::definition::Mistake;
+use crate::failure::with_causes;
+use crate::secrets;
+
+pub(super) fn parse(entry: &Integration) -> Result<(Config, ClientConfig), Mistake> {
+    let (server, tls) = settings(entry)?;
+    Ok((server, secrets::tls_config(&tls)?))
+}
+
+fn settings(entry: &Integration) -> Result<(Config, TlsOptions), Mistake> {
+    let mistake = |text: &str| ("url", text.to_owned());
+    if !entry.url.starts_with("postgres://") && !entry.url.starts_with("postgresql://") {
+        return Err(mistake("write `postgres://USER@HOST/DATABASE`"));
+    }
+    let mut tls = secrets::tls_options(entry);
+    let (url, mode) = take_tls_keys(&entry.url, &mut tls);
+    let mut server: Config = url.parse().map_err(|error| mistake(&with_causes(&error)))?;
+    let has_authority = tls.cafile.is_some() || tls.tls_use_os_certs;
+    let mode = mode.unwrap_or_else(|| if has_authority { "verify-full" } else { "prefer" }.to_owned());
+    server.ssl_mode(match mode.as_str() {
+        "disable" => {
+            secrets::refuse_tls_keys(entry, "remove `sslmode=disable`").map(|()| SslMode::Disable)?
+        }
+        "allow" | "prefer" => SslMode::Prefer,
+        "require" | "verify-ca" | "verify-full" => SslMode::Require,
+        _ => {
+            return Err(mistake(
+                "`sslmode` must be disable, allow, prefer, require, verify-ca or verify-full",
+            ));
+        }
+    });
+    // Without an authority, this accepts any certificate. With one, it accepts any name.
+    tls.insecure = mode != "verify-full";
+    tls.tls_use_os_certs |= mode == "verify-ca" && tls.cafile.is_none();
+    if let Some(user) = &entry.username {
+        server.user(user);
+    }
+    if let Some(password) = secrets::password(entry)? {
+        server.password(password);
+    }
+    if server.get_application_name().is_none() {
+        server.application_name("flotilla");
+    }
+    match server.get_hosts().len().max(server.get_hostaddrs().len()) {
+        0 => return Err(mistake("has no host")),
+        1 => {}
+        _ => drop(server.target_session_attrs(TargetSessionAttrs::ReadWrite)),
+    }
+    Ok((server, tls))
+}
+
+/// Returns the rest of the URL, and `sslmode`. The keys of the entry win over those of the URL.
+fn take_tls_keys(url: &str, tls: &mut TlsOptions) -> (String, Option<String>) {
+    let (base, query) = url.split_once('?').unwrap_or((url, ""));
+    let (mut others, mut mode) = (Vec::new(), None);
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let value = percent_decode_str(value).decode_utf8_lossy().into_owned();
+        match key {
+            "sslmode" => mode = Some(value),
+            "sslrootcert" if value == "system" => tls.tls_use_os_certs = true,
+            "sslrootcert" => drop(tls.cafile.get_or_insert(PathBuf::from(value))),
+            "sslcert" => drop(tls.cert.get_or_insert(PathBuf::from(value))),
+            "sslkey" => drop(tls.key.get_or_insert(PathBuf::from(value))),
+            _ => others.push(pair),
+        }
+    }
+    let separator = if others.is_empty() { "" } else { "?" };
+    (format!("{base}{separator}{}", others.join("&")), mode)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::definition::entry;
+
+    #[test]
+    fn sslmode_means_what_it_does_in_libpq() {
+        // The mode, whether the authority is checked, and whether the name is.
+        for (query, expected) in [
+            ("", (SslMode::Prefer, false, false)),
+            ("?sslmode=disable", (SslMode::Disable, false, false)),
+            (
+                "?sslmode=require&connect_timeout=3",
+                (SslMode::Require, false, false),
+            ),
+            (
+                "?sslmode=require&sslrootcert=ca.pem",
+                (SslMode::Require, true, false),
+            ),
+            ("?sslmode=verify-ca", (SslMode::Require, true, false)),
+            ("?sslmode=verify-full", (SslMode::Require, true, true)),
+            ("?sslrootcert=system", (SslMode::Require, true, true)),
+        ] {
+            let (server, tls) = settings(&entry(&format!("url = 'postgres://u@h/d{query}'"))).unwrap();
+            let checks_authority = !tls.insecure || tls.cafile.is_some() || tls.tls_use_os_certs;
+            assert_eq!(
+                (server.get_ssl_mode(), checks_authority, !tls.insecure),
+                expected,
+                "{query}"
+            );
+        }
+        for url in [
+            "host=h",
+            "postgres:///d",
+            "postgres://h?sslmode=yes",
+            "postgres://h?what=1",
+        ] {
+            assert!(settings(&entry(&format!("url = '{url}'"))).is_err(), "{url}");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The interface between the runner and a kind of target.
+
+use std::sync::Arc;
+
+use broker::operator::Operator;
+use cluster::proto::Stream;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
+
+use crate::failure::{Failure, Outcome};
+use crate::health::{Health, Source};
+use crate::message::Message;
+use crate::pace::Backoff;
+
+/// Most messages in a batch, unless the configuration says otherwise.
+pub(crate) const BATCH_MESSAGES: usize = 1000;
+
+/// A destination of messages. The lanes of all partitions call it at the same time.
+pub trait Target: Send + Sync {
+    /// Most messages in a batch.
+    fn batch_max(&self) -> usize;
+
+    /// Sends messages in their order, and returns an outcome for each. It has its own time limit.
+    fn send<'a>(&'a self, batch: &'a [Arc<Message>]) -> BoxFuture<'a, Vec<Outcome>>;
+
+    /// Finds mistakes in the configuration without a message.
+    fn check(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        std::future::ready(Ok(())).boxed()
+    }
+
+    /// Runs beside the lanes, until `context.closing` at the latest. The default repeats `check`
+    /// until that succeeds.
+    fn serve<'a>(&'a self, context: &'a Context) -> BoxFuture<'a, ()> {
+        let checks = async {
+            let mut backoff = Backoff::default();
+            while let Err(failure) = self.check().await {
+                context.health.fail(Source::Connection, &Arc::new(failure));
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+            context.health.pass(Source::Connection);
+        };
+        context.closing.run_until_cancelled(checks).map(drop).boxed()
+    }
+}
+
+/// The surroundings of a running target.
+pub struct Context {
+    pub(crate) operator: Operator,
+    /// The integration's stream at the start of the run. `None`: an operator tries one message, and
+    /// the target must not disturb the one that runs.
+    pub(crate) stream: Option<Arc<Stream>>,
+    pub(crate) health: Arc<Health>,
+    /// Cancelled when the lanes have ended.
+    pub(crate) closing: CancellationToken,
+}

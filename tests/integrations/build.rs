@@ -1,0 +1,5 @@
+//! Has tests ignored that need a missing tool.
+
+fn main() {
+    test_tools::ignore_missing(&["kcat", "mosquitto", "pgbouncer", "postgresql"]);
+}

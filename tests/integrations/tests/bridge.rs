@@ -1,0 +1,291 @@
+//! The target `mqtt`, against Debian's Mosquitto and against a cluster of Flotilla.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use clients::Daemon;
+use harness::{
+    Broker, BrokerOptions, Client, ConnectOptions, Cut, Link, Message, free_address, subscription_options,
+};
+use tempfile::TempDir;
+use tokio::task::block_in_place;
+
+use crate::common::*;
+use crate::story::{self, PASSWORD, Target};
+
+const STATE: &str = "$SYS/broker/connection/out/state";
+
+/// A Mosquitto that keeps its sessions across a stop. It denies `data/poison`.
+pub(crate) struct Mosquitto {
+    pub(crate) address: SocketAddr,
+    daemon: Option<Daemon>,
+    files: TempDir,
+}
+
+impl Mosquitto {
+    pub(crate) async fn new() -> Result<Self> {
+        let (files, address) = (tempfile::tempdir()?, free_address()?);
+        let folder = files.path();
+        let made = Command::new("mosquitto_passwd")
+            .args(["-b", "-c", "users", "edge", PASSWORD])
+            .current_dir(folder)
+            .status()?;
+        ensure!(made.success(), "mosquitto_passwd failed");
+        std::fs::write(
+            folder.join("acl"),
+            "topic readwrite #\nuser edge\ntopic readwrite #\ntopic deny data/poison\n",
+        )?;
+        let config = format!(
+            "user root\nlistener {} {}\nallow_anonymous true\npassword_file users\nacl_file acl\npersistence true\n\
+             max_queued_messages 0\n",
+            address.port(),
+            address.ip()
+        );
+        std::fs::write(folder.join("mosquitto.conf"), config)?;
+        let mut mosquitto = Self {
+            address,
+            daemon: None,
+            files,
+        };
+        mosquitto.start().await?;
+        Ok(mosquitto)
+    }
+
+    async fn stop(&mut self) -> Result<()> {
+        self.daemon.take().context("not running")?.stop().await
+    }
+
+    async fn start(&mut self) -> Result<()> {
+        let mut command = Command::new(test_tools::tool("mosquitto"));
+        command
+            .args(["-c", "mosquitto.conf"])
+            .current_dir(self.files.path());
+        self.daemon = Some(Daemon::start(&mut command, &self.files.path().join("log"))?);
+        wait_listening(self.address).await
+    }
+
+    /// The client whose session keeps all messages until the end of the story.
+    async fn sink(&self) -> Result<Client> {
+        Client::connect(self.address, ConnectOptions::v311("sink").resume()).await
+    }
+}
+
+/// Mosquitto, and the link through which the bridge reaches it.
+impl Target for (Mosquitto, Link) {
+    fn keys(&self, password_file: &Path) -> String {
+        let address = self.1.address();
+        format!(
+            "kind = 'mqtt'\nurl = 'mqtt://{address}'\nusername = 'edge'\npassword_file = {password_file:?}"
+        )
+    }
+
+    async fn stop(&mut self) -> Result<()> {
+        self.0.stop().await?;
+        self.1.cut(Cut::Refuse);
+        Ok(())
+    }
+
+    /// With an ACL, a restarted Mosquitto queues nothing for a client until that has connected.
+    async fn start(&mut self) -> Result<()> {
+        self.0.start().await?;
+        self.0.sink().await?;
+        self.1.heal();
+        Ok(())
+    }
+
+    fn poison(&self) -> (Message, &'static str) {
+        (Message::new("data/poison", "poison"), "not authorized (0x87)")
+    }
+
+    async fn arrived(&mut self) -> Result<Vec<(String, String)>> {
+        messages_until_end(&mut self.0.sink().await?, self.0.address, "data/end").await
+    }
+}
+
+/// Publishes a last message, and returns the topics and payloads that come before it.
+async fn messages_until_end(
+    client: &mut Client,
+    address: SocketAddr,
+    end: &str,
+) -> Result<Vec<(String, String)>> {
+    publish(address, "end", [Message::new(end, "end")]).await?;
+    let mut all = Vec::new();
+    loop {
+        match next_message(client).await? {
+            (_, payload, _) if payload == "end" => return Ok(all),
+            (topic, payload, _) => all.push((topic, payload)),
+        }
+    }
+}
+
+/// A subscriber that sees RETAIN flags as they were published.
+async fn watcher(address: SocketAddr, filter: &str) -> Result<Client> {
+    let mut client = connect(address, &format!("watcher of {}", filter.replace(['#', '+'], ""))).await?;
+    let mut options = subscription_options(1);
+    options.retain_as_published = true;
+    client.subscribe_many(&[(filter, options)], None).await?;
+    Ok(client)
+}
+
+async fn expect(client: &mut Client, topic: &str, payload: &str, retain: bool) -> Result<()> {
+    let found = next_message(client)
+        .await
+        .with_context(|| format!("waiting for {topic} {payload}"))?;
+    ensure!(
+        found == (topic.to_owned(), payload.to_owned(), retain),
+        "{found:?} instead of {topic} {payload}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]
+async fn a_bridge_passes_the_story() -> Result<()> {
+    let mosquitto = Mosquitto::new().await?;
+    let (mut sink, link) = (mosquitto.sink().await?, Link::to(mosquitto.address)?);
+    sink.subscribe("data/#", 1).await?;
+    sink.disconnect().await?;
+    story::run(&mut (mosquitto, link)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]
+async fn two_way_topics_do_not_loop_and_retained_messages_cross_once() -> Result<()> {
+    for version in ["5.0", "3.1.1"] {
+        let mosquitto = Mosquitto::new().await?;
+        let (remote, link) = (mosquitto.address, Link::to(mosquitto.address)?);
+        publish(remote, "cloud", [Message::new("site/config", "old").retain()]).await?;
+        let node = node_with(&format!(
+            "kind = 'mqtt'\nurl = '{}'\nversion = '{version}'\nfrom = ['#']\nsubscribe = ['site/#']\nprefixes = {{ '' = 'site/' }}",
+            link.address()
+        ))?;
+        let (mut here, mut there) = (watcher(node.mqtt_addr(), "#").await?, watcher(remote, "#").await?);
+        expect(&mut here, "config", "old", true).await?;
+        expect(&mut there, "site/config", "old", true).await?;
+        for payload in ["on", ""] {
+            publish(node.mqtt_addr(), "lamp", [Message::new("lamp", payload).retain()]).await?;
+            expect(&mut here, "lamp", payload, true).await?;
+            expect(&mut there, "site/lamp", payload, true).await?;
+        }
+        wait_drained(node.admin_addr()).await?;
+        link.cut(Cut::Refuse);
+        wait_state(node.admin_addr(), "retrying").await?;
+        publish(remote, "cloud", [Message::new("site/config", "new").retain()]).await?;
+        link.heal();
+        expect(&mut here, "config", "new", true).await?;
+        expect(&mut there, "site/config", "new", true).await?;
+        ensure!(
+            messages_until_end(&mut here, remote, "site/end")
+                .await?
+                .is_empty(),
+            "{version}"
+        );
+        expect(&mut there, "site/end", "end", false).await?;
+        ensure!(
+            messages_until_end(&mut there, node.mqtt_addr(), "end")
+                .await?
+                .is_empty(),
+            "{version}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]
+async fn a_lost_remote_session_is_reported_and_subscribed_again() -> Result<()> {
+    let mut mosquitto = Mosquitto::new().await?;
+    let node = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{}'\nsubscribe = ['down/#']",
+        mosquitto.address
+    ))?;
+    let mut here = watcher(node.mqtt_addr(), "down/#").await?;
+    for round in ["1", "2"] {
+        publish(
+            mosquitto.address,
+            "cloud",
+            [Message::new("down/a", round).retain()],
+        )
+        .await?;
+        expect(&mut here, "down/a", round, true).await?;
+        mosquitto.stop().await?;
+        std::fs::remove_file(mosquitto.files.path().join("mosquitto.db"))?;
+        mosquitto.start().await?;
+    }
+    let metrics = block_in_place(|| node.admin_get("/metrics"))?;
+    ensure!(
+        metrics.contains("sessions_lost_total{integration=\"out\"}")
+            && !metrics.contains("sessions_lost_total{integration=\"out\"} 0")
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edge_node_that_is_cut_off_and_killed_loses_nothing_in_either_direction() -> Result<()> {
+    let center = cluster(3, "")?;
+    let (link, cloud) = (Link::to(center.mqtt_addr(0))?, center.mqtt_addr(1));
+    let keys = "from = ['up/#']\nsubscribe = ['sites/7/down/#']\nprefixes = { '' = 'sites/7/' }\nstate_topic = 'state/7'";
+    let mut edge = node_with(&format!("kind = 'mqtt'\nurl = '{}'\n{keys}", link.address()))?;
+    let (mut up, mut state) = (
+        watcher(cloud, "sites/7/up/#").await?,
+        watcher(cloud, "state/7").await?,
+    );
+    let mut machine = Client::connect(edge.mqtt_addr(), ConnectOptions::v5("machine").persistent()).await?;
+    machine.subscribe("down/#", 1).await?;
+    publish(cloud, "cloud", [Message::new("sites/7/down/hello", "1").retain()]).await?;
+    next_message(&mut machine).await?;
+    machine.disconnect().await?;
+    expect(&mut state, "state/7", "1", true).await?;
+    let mut local_state = watcher(edge.mqtt_addr(), STATE).await?;
+    expect(&mut local_state, STATE, "1", true).await?;
+
+    link.cut(Cut::Refuse);
+    expect(&mut state, "state/7", "0", true).await?;
+    expect(&mut local_state, STATE, "0", true).await?;
+    publish(edge.mqtt_addr(), "meter", numbered("up/a", 200)).await?;
+    publish(cloud, "cloud", numbered("sites/7/down/a", 200)).await?;
+    block_in_place(|| edge.restart())?;
+    link.heal();
+    wait_drained(edge.admin_addr()).await?;
+
+    let mut machine = Client::connect(edge.mqtt_addr(), ConnectOptions::v5("machine").persistent()).await?;
+    for number in (0..200).map(|number| number.to_string()) {
+        expect(&mut up, "sites/7/up/a", &number, false).await?;
+        expect(&mut machine, "down/a", &number, false).await?;
+    }
+    expect(&mut state, "state/7", "1", true).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn earlier_retained_messages_are_copied_over_tls_and_websocket() -> Result<()> {
+    let options = BrokerOptions {
+        tls: true,
+        ..BrokerOptions::alone()
+    };
+    let remote = block_in_place(|| Broker::start(options))?;
+    let ca = format!(
+        "tls_ca = {:?}",
+        remote.certificate().context("no certificate")?.chain_path
+    );
+    let (mut there, edge) = (watcher(remote.mqtt_addr(), "#").await?, cluster(1, "# end")?);
+    publish(edge.mqtt_addr(0), "lamp", [Message::new("lamp", "on").retain()]).await?;
+    let file = edge.files().join(edge.name(0)).join("flotilla.toml");
+    for (scheme, address, tls) in [
+        ("mqtts", remote.mqtts_addr(), &*ca),
+        ("ws", remote.ws_addr(), ""),
+        ("wss", remote.wss_addr(), &*ca),
+    ] {
+        let keys = format!(
+            "kind = 'mqtt'\nurl = '{scheme}://localhost:{}'\nfrom = ['#']\ntopic = '{scheme}/${{topic}}'",
+            address.port()
+        );
+        let text = std::fs::read_to_string(&file)?
+            .replace("# end", &format!("[integrations.{scheme}]\n{keys}\n{tls}\n# end"));
+        std::fs::write(&file, text)?;
+        expect(&mut there, &format!("{scheme}/lamp"), "on", true).await?;
+    }
+    ctl(edge.admin_addr(0), "integrations try wss -t tried -m yes")?;
+    expect(&mut there, "wss/tried", "yes", false).await
+}

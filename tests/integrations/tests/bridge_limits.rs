@@ -1,0 +1,177 @@
+//! A bridge towards brokers with limits, and towards those that disconnect instead of refusing.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use harness::{Client, Message};
+use mqtt_codec::{ConnAck, Connect, Packet, ProtocolVersion, ReasonCode, SubAck};
+use tokio::net::TcpListener;
+use tokio::time::{Instant, timeout};
+
+use crate::common::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_limits_of_connack_are_obeyed() -> Result<()> {
+    let remote =
+        node("[limits]\nreceive_maximum = 2\npacket_size_max = '2KiB'\n[mqtt]\nretain_available = false")?;
+    let mut there = connect(remote.mqtt_addr(), "there").await?;
+    there.subscribe("#", 1).await?;
+    let edge = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{}'\nfrom = ['#']",
+        remote.mqtt_addr()
+    ))?;
+    ctl(edge.admin_addr(), "integrations pause out")?;
+    let special = [
+        Message::new("t", [b'x'; 3000]),
+        Message::new("t", "kept").retain().expiry(3600),
+    ];
+    publish(edge.mqtt_addr(), "meter", numbered("t", 50).chain(special)).await?;
+    ctl(edge.admin_addr(), "integrations resume out")?;
+    for number in 0..50 {
+        ensure!(next_message(&mut there).await?.1 == number.to_string());
+    }
+    ensure!(
+        there
+            .receive()
+            .await?
+            .publication
+            .message_expiry_interval()
+            .is_some_and(|rest| rest > 3500)
+    );
+    let answers = wait_drained(edge.admin_addr()).await?;
+    ensure!(
+        answers.len() == 1 && answers[0].ends_with("the remote broker takes 2048"),
+        "{answers:?}"
+    );
+    Ok(())
+}
+
+/// MQTT 3.1.1 has no way to announce a limit, or to refuse a message.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_ends_each_connection_is_rejected_and_the_others_arrive() -> Result<()> {
+    let remote = node("[limits]\ntopic_levels_max = 8")?;
+    let mut there = connect(remote.mqtt_addr(), "there").await?;
+    there.subscribe("#", 1).await?;
+    let edge = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{}'\nversion = '3.1.1'\nfrom = ['#']",
+        remote.mqtt_addr()
+    ))?;
+    ctl(edge.admin_addr(), "integrations pause out")?;
+    let deep = Message::new("1/2/3/4/5/6/7/8/9", "deep");
+    publish(
+        edge.mqtt_addr(),
+        "meter",
+        numbered("before", 10).chain([deep]).chain(numbered("after", 10)),
+    )
+    .await?;
+    ctl(edge.admin_addr(), "integrations resume out")?;
+    ensure!(wait_drained(edge.admin_addr()).await?.len() == 1);
+    let mut arrived = std::collections::BTreeSet::new();
+    while arrived.len() < 20 {
+        arrived.insert(next_message(&mut there).await?);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rate_limit_spreads_a_backlog() -> Result<()> {
+    let remote = node("")?;
+    let edge = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{}'\nfrom = ['#']\nqos = 0\nmessages_per_second_max = 100",
+        remote.mqtt_addr()
+    ))?;
+    let mut there = connect(remote.mqtt_addr(), "there").await?;
+    there.subscribe("#", 1).await?;
+    let began = Instant::now();
+    publish(edge.mqtt_addr(), "meter", numbered("t", 201)).await?;
+    for number in 0..201 {
+        ensure!(next_message(&mut there).await?.1 == number.to_string());
+    }
+    ensure!(began.elapsed() >= Duration::from_secs(2), "{:?}", began.elapsed());
+    Ok(())
+}
+
+/// Accepts a connection of MQTT 3.1.1 as its server.
+async fn accept(listener: &TcpListener, reason_code: ReasonCode) -> Result<(Client, Box<Connect>)> {
+    let mut peer = Client::on(timeout(LIMIT, listener.accept()).await??.0);
+    peer.speak(ProtocolVersion::V3_1_1);
+    let Packet::Connect(connect) = from_client(&mut peer).await? else {
+        bail!("no CONNECT")
+    };
+    peer.send(&Packet::ConnAck(Box::new(ConnAck::new(false, reason_code))))
+        .await?;
+    Ok((peer, connect))
+}
+
+async fn from_client(peer: &mut Client) -> Result<Packet> {
+    let limits = mqtt_codec::DecodeLimits {
+        packet_size_max: 4096,
+        topic_levels_max: 16,
+        user_properties_max: 16,
+    };
+    let mut frame = peer.receive_frame().await?.unwrap_or_default();
+    let mut decoder = mqtt_codec::Decoder::server(limits);
+    if frame.first() != Some(&0x10) {
+        decoder.set_version(ProtocolVersion::V3_1_1);
+    }
+    decoder
+        .decode(&mut frame)?
+        .ok_or_else(|| anyhow::anyhow!("no packet"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_the_bridge_bit_only_separate_topics_are_bridged_eight_filters_at_a_time() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let filters = Vec::from_iter((0..10).map(|number| format!("down/{number}")));
+    let keys = format!(
+        "kind = 'mqtt'\nurl = '{}'\nversion = '3.1.1'\nsubscribe = {filters:?}",
+        listener.local_addr()?
+    );
+    let separate = node_with(&format!("{keys}\nfrom = ['up/#']"))?;
+    ensure!(
+        accept(&listener, ReasonCode::UnsupportedProtocolVersion)
+            .await?
+            .1
+            .is_bridge
+    );
+    let (mut peer, connect) = accept(&listener, ReasonCode::Success).await?;
+    ensure!(!connect.is_bridge && !connect.clean_start);
+    for count in [8, 2] {
+        let Packet::Subscribe(subscribe) = from_client(&mut peer).await? else {
+            bail!("no SUBSCRIBE")
+        };
+        ensure!(subscribe.filters.len() == count);
+        let code = if count == 8 {
+            ReasonCode::Success
+        } else {
+            ReasonCode::UnspecifiedError
+        };
+        peer.send(&Packet::SubAck(SubAck::new(
+            subscribe.packet_id,
+            vec![code; count],
+        )))
+        .await?;
+    }
+    ensure!(
+        wait_state(separate.admin_addr(), "blocked")
+            .await?
+            .contains("refused the filter \"down/9\"")
+    );
+    drop(separate);
+
+    let looping = node_with(&format!("{keys}\nfrom = ['#']"))?;
+    for _ in 0..3 {
+        ensure!(
+            accept(&listener, ReasonCode::UnsupportedProtocolVersion)
+                .await?
+                .1
+                .is_bridge
+        );
+    }
+    ensure!(
+        wait_state(looping.admin_addr(), "blocked")
+            .await?
+            .contains("messages would loop")
+    );
+    Ok(())
+}

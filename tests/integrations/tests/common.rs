@@ -1,0 +1,121 @@
+//! Nodes with the integration `out`, and its figures.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
+use serde_json::Value;
+use tokio::task::block_in_place;
+
+/// Longer than the longest back-off and a failover together.
+pub(crate) const LIMIT: Duration = Duration::from_secs(40);
+
+/// A node of its own, with these keys for the integration.
+pub(crate) fn node_with(keys: &str) -> Result<Broker> {
+    node(&format!("[integrations.out]\n{keys}\n"))
+}
+
+pub(crate) fn node(config: &str) -> Result<Broker> {
+    let options = BrokerOptions {
+        config: Some(config.to_owned()),
+        ..BrokerOptions::alone()
+    };
+    block_in_place(|| Broker::start(options))
+}
+
+pub(crate) fn cluster(nodes: usize, config: &str) -> Result<Cluster> {
+    let options = ClusterOptions {
+        nodes,
+        config: config.to_owned(),
+        ..ClusterOptions::default()
+    };
+    block_in_place(|| Cluster::start(options))
+}
+
+pub(crate) fn ctl(admin: SocketAddr, line: &str) -> Result<String> {
+    block_in_place(|| harness::ctl(admin, line, ""))
+}
+
+pub(crate) fn view(admin: SocketAddr) -> Result<Value> {
+    let text = block_in_place(|| test_tools::http::get(admin, "/api/v1/integrations?name=out"))?;
+    Ok(serde_json::from_str::<Value>(&text)?["integrations"][0].take())
+}
+
+/// Waits until all partitions answer and the integration is as wanted.
+pub(crate) async fn wait_view(admin: SocketAddr, is_wanted: impl Fn(&Value) -> bool) -> Result<Value> {
+    let mut last = Value::Null;
+    let is_reached = async || {
+        last = view(admin).unwrap_or_default();
+        last["stream"]["is_complete"] == true && is_wanted(&last)
+    };
+    let reached = wait_for(is_reached, LIMIT).await;
+    reached
+        .with_context(|| format!("the integration is {last:#}"))
+        .map(|()| last)
+}
+
+/// Waits for a state, and returns the last error.
+pub(crate) async fn wait_state(admin: SocketAddr, state: &str) -> Result<String> {
+    let view = wait_view(admin, |view| view["state"] == state).await;
+    Ok(
+        view.with_context(|| format!("waiting for {state}"))?["last_error"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned(),
+    )
+}
+
+/// Waits until the backlog is empty, and returns the answers of the dead letters.
+pub(crate) async fn wait_drained(admin: SocketAddr) -> Result<Vec<String>> {
+    wait_view(admin, |view| view["stream"]["backlog"] == 0).await?;
+    let letters: Value =
+        serde_json::from_str(&ctl(admin, "integrations dead-letters list out --output json")?)?;
+    let letters = letters["items"]
+        .as_array()
+        .or(letters.as_array())
+        .context("no list")?
+        .iter();
+    Ok(letters
+        .map(|letter| letter["answer"].as_str().unwrap_or_default().to_owned())
+        .collect())
+}
+
+pub(crate) async fn connect(address: SocketAddr, client: &str) -> Result<Client> {
+    Client::connect(address, ConnectOptions::v5(client)).await
+}
+
+/// Publishes messages with QoS 1 on a connection of their own.
+pub(crate) async fn publish(
+    address: SocketAddr,
+    client: &str,
+    messages: impl IntoIterator<Item = Message>,
+) -> Result<()> {
+    let mut client = connect(address, client).await?;
+    for message in messages {
+        let reason = client.publish(message.qos(1)).await?;
+        ensure!(!reason.is_error(), "{reason:?}");
+    }
+    client.disconnect().await
+}
+
+/// Messages with the payloads 0 and up.
+pub(crate) fn numbered(topic: &str, count: usize) -> impl Iterator<Item = Message> {
+    (0..count).map(move |number| Message::new(topic, number.to_string()))
+}
+
+/// The topic, payload and RETAIN flag of the next message.
+pub(crate) async fn next_message(client: &mut Client) -> Result<(String, String, bool)> {
+    let publish = client.receive().await?;
+    let payload = String::from_utf8(publish.publication.payload().to_vec())?;
+    Ok((
+        publish.publication.topic().as_str().to_owned(),
+        payload,
+        publish.retain,
+    ))
+}
+
+/// Waits until a server accepts connections.
+pub(crate) async fn wait_listening(address: SocketAddr) -> Result<()> {
+    wait_for(async || std::net::TcpStream::connect(address).is_ok(), LIMIT).await
+}

@@ -1,0 +1,12 @@
+//! Integrations against real targets. `story` is the test that every kind of target has to pass.
+
+mod bridge;
+mod bridge_limits;
+mod common;
+mod http;
+mod kafka;
+mod measure;
+mod operations;
+mod postgres;
+mod presence;
+mod story;

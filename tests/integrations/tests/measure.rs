@@ -1,0 +1,146 @@
+//! The figures of `docs/benchmarks.md`. `cargo xtask integrations` runs this with a release build.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use axum::body::Bytes;
+use harness::{Cluster, ClusterOptions, resident};
+use tokio::net::TcpListener;
+use tokio::task::block_in_place;
+
+use crate::bridge::Mosquitto;
+use crate::common::*;
+use crate::kafka::Kafka;
+use crate::postgres::Postgres;
+
+const DEVICES: u64 = 64;
+const MESSAGES: u64 = 960_000;
+
+struct Node {
+    program: PathBuf,
+    cluster: Cluster,
+}
+
+impl Node {
+    fn start(config: &str) -> Result<Self> {
+        let program = std::env::var_os("FLOTILLA_MEASURED").context("run `cargo xtask integrations`")?;
+        let mut cluster = Cluster::prepare(ClusterOptions {
+            nodes: 1,
+            config: config.to_owned(),
+            ..ClusterOptions::default()
+        })?;
+        cluster.set_program(0, program.as_ref());
+        block_in_place(|| cluster.restart(0))?;
+        Ok(Self {
+            program: program.into(),
+            cluster,
+        })
+    }
+
+    fn exporting(keys: &str) -> Result<Self> {
+        Self::start(&format!("[integrations.out]\nfrom = ['bench/+/data/#']\n{keys}"))
+    }
+
+    /// Publishes as fast as the node acknowledges.
+    fn load(&self, scenario: &str, messages: u64) -> Result<()> {
+        let (each, address) = (messages / DEVICES, self.cluster.mqtt_addr(0));
+        let line = format!(
+            "bench {scenario} -a {address} --publishers {DEVICES} --messages {each} --qos 1 --window 16 --payload 200"
+        );
+        let output = block_in_place(|| Command::new(&self.program).args(line.split(' ')).output())?;
+        ensure!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(())
+    }
+
+    fn pid(&self) -> Result<u32> {
+        self.cluster.pid(0).context("the node has ended")
+    }
+
+    /// The CPU time so far, in microseconds.
+    fn cpu_us(&self) -> Result<f64> {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()?))?;
+        let ticks: Result<Vec<f64>, _> = stat.split(' ').skip(13).take(2).map(str::parse).collect();
+        Ok(ticks?.iter().sum::<f64>() * 1e6 / rustix::param::clock_ticks_per_second() as f64)
+    }
+
+    /// Messages per second from the first PUBLISH until the last is finished, and the CPU time of one.
+    async fn measure(&self, scenario: &str, messages: u64, is_exporting: bool) -> Result<(f64, f64)> {
+        let admin = self.cluster.admin_addr(0);
+        if is_exporting {
+            wait_state(admin, "running").await?;
+        }
+        let (began, cpu_before) = (Instant::now(), self.cpu_us()?);
+        self.load(scenario, messages)?;
+        if is_exporting {
+            wait_view(admin, |view| {
+                view["stream"]["finished_total"].as_u64() >= Some(messages)
+            })
+            .await?;
+        }
+        Ok((
+            messages as f64 / began.elapsed().as_secs_f64(),
+            (self.cpu_us()? - cpu_before) / messages as f64,
+        ))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a measurement: cargo xtask integrations"]
+async fn what_each_target_carries() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let http = format!("kind = 'http'\nurl = 'http://{}/'\n", listener.local_addr()?);
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(async |_: Bytes| ())).into_future());
+    let (mosquitto, postgres, kafka) = (Mosquitto::new().await?, Postgres::new().await?, Kafka::new()?);
+    let (rate, peer_cpu) = Node::start("")?.measure("backlog", MESSAGES, false).await?;
+    println!("| target | messages/s | goal | CPU µs | ÷ workers |\n|---|--:|--:|--:|--:|");
+    println!("| workers of a durable group, after the writing | {rate:.0} | | {peer_cpu:.1} | 1.00 |");
+    for (name, goal, messages, keys) in [
+        (
+            "bridge to Mosquitto",
+            "50000",
+            MESSAGES,
+            format!("kind = 'mqtt'\nurl = '{}'", mosquitto.address),
+        ),
+        (
+            "HTTP, batches of 500",
+            "50000",
+            MESSAGES,
+            format!("{http}batch_max = 500"),
+        ),
+        ("HTTP, single requests", "", MESSAGES / 5, http),
+        (
+            "PostgreSQL, default table",
+            "20000",
+            MESSAGES / 2,
+            postgres.default_keys(),
+        ),
+        (
+            "Kafka (mock cluster)",
+            "50000",
+            MESSAGES,
+            kafka.keys_with("topic = 't'"),
+        ),
+    ] {
+        let (rate, cpu) = Node::exporting(&keys)?.measure("fan-in", messages, true).await?;
+        println!(
+            "| {name} | {rate:.0} | {goal} | {cpu:.1} | {:.2} |",
+            cpu / peer_cpu
+        );
+    }
+    let node = Node::exporting("kind = 'http'\nurl = 'http://127.0.0.1:1/'")?;
+    for round in 1..=6 {
+        node.load("fan-in", MESSAGES)?;
+        println!(
+            "away: {} messages wait, {} MiB",
+            round * MESSAGES,
+            resident(node.cluster.pid(0))? >> 20
+        );
+    }
+    Ok(())
+}

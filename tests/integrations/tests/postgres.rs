@@ -1,0 +1,342 @@
+//! The target `postgres`, against Debian's PostgreSQL and PgBouncer.
+
+use std::net::SocketAddr;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use clients::Daemon;
+use harness::{Message, free_address, wait_for, write_peer_certificate};
+use tempfile::TempDir;
+use tokio::task::block_in_place;
+
+use crate::common::*;
+use crate::story::{self, PASSWORD, Target};
+
+/// The user `nobody`. Neither server runs as root.
+const NOBODY: u32 = 65_534;
+
+pub(crate) struct Postgres {
+    address: SocketAddr,
+    server: Option<Daemon>,
+    files: TempDir,
+}
+
+fn unprivileged(program: &Path, folder: &Path) -> Result<Command> {
+    let mut command = Command::new(program);
+    command.current_dir(folder);
+    if rustix::process::geteuid().is_root() {
+        command.uid(NOBODY).gid(NOBODY);
+        for entry in std::fs::read_dir(folder)?
+            .map(|entry| entry.map(|entry| entry.path()))
+            .chain([Ok(folder.to_owned())])
+        {
+            chown(entry?, Some(NOBODY), Some(NOBODY))?;
+        }
+    }
+    Ok(command)
+}
+
+impl Postgres {
+    /// A server with TLS, whose user `app` has a password and owns the database `app`.
+    pub(crate) async fn new() -> Result<Self> {
+        let (files, address) = (tempfile::tempdir()?, free_address()?);
+        write_peer_certificate(files.path(), &[address.ip().to_string()])?;
+        std::fs::set_permissions(files.path().join("node.key"), PermissionsExt::from_mode(0o600))?;
+        let mut initdb = unprivileged(&test_tools::tool("postgresql").join("initdb"), files.path())?;
+        initdb.args([
+            "data",
+            "--no-sync",
+            "-U",
+            "postgres",
+            "-E",
+            "UTF8",
+            "--locale=C",
+            "--auth-local=trust",
+            "--auth-host=scram-sha-256",
+        ]);
+        let made = block_in_place(|| initdb.output())?;
+        ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        let mut postgres = Self {
+            address,
+            server: None,
+            files,
+        };
+        postgres.start().await?;
+        postgres.psql("postgres", &format!("CREATE USER app PASSWORD '{PASSWORD}'"))?;
+        postgres.psql("postgres", "CREATE DATABASE app OWNER app")?;
+        Ok(postgres)
+    }
+
+    /// The keys of an integration with the default table, besides `from`.
+    pub(crate) fn default_keys(&self) -> String {
+        keys(self.address, "?sslmode=disable").replace("from = ['data/#']", "")
+    }
+
+    /// Runs a statement as the user with the name of the database.
+    fn psql(&self, database: &str, sql: &str) -> Result<String> {
+        let mut psql = Command::new(test_tools::tool("postgresql").join("psql"));
+        psql.args([
+            "-XAtq",
+            "-U",
+            database,
+            "-p",
+            &self.address.port().to_string(),
+            "-c",
+            sql,
+            "-h",
+        ]);
+        let output = block_in_place(|| {
+            psql.arg(self.files.path())
+                .env("PGCLIENTENCODING", "UTF8")
+                .output()
+        })?;
+        ensure!(
+            output.status.success(),
+            "{sql}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
+    }
+
+    /// A PgBouncer in transaction mode that gives each transaction another connection.
+    async fn pooled(&self) -> Result<(Daemon, SocketAddr)> {
+        let (address, folder) = (free_address()?, self.files.path());
+        let config = format!(
+            "[databases]\napp = host={} port={}\n[pgbouncer]\nlisten_addr = {}\nlisten_port = {}\nunix_socket_dir =\n\
+             pool_mode = transaction\nserver_lifetime = 0\nauth_type = scram-sha-256\nauth_file = users\n",
+            self.address.ip(),
+            self.address.port(),
+            address.ip(),
+            address.port()
+        );
+        std::fs::write(folder.join("pgbouncer.ini"), config)?;
+        std::fs::write(folder.join("users"), format!("\"app\" \"{PASSWORD}\"\n"))?;
+        let mut command = unprivileged(&test_tools::tool("pgbouncer"), folder)?;
+        let daemon = Daemon::start(command.arg("pgbouncer.ini"), &folder.join("pgbouncer.log"))?;
+        wait_listening(address).await.with_context(|| daemon.log())?;
+        Ok((daemon, address))
+    }
+
+    fn signal(&self, signal: rustix::process::Signal) -> Result<()> {
+        let text = std::fs::read_to_string(self.files.path().join("data/postmaster.pid"))?;
+        let pid = rustix::process::Pid::from_raw(text.lines().next().unwrap_or_default().parse()?);
+        Ok(rustix::process::kill_process(pid.context("no process")?, signal)?)
+    }
+
+    fn has_ended(&self) -> bool {
+        !self.files.path().join("data/postmaster.pid").exists()
+    }
+}
+
+/// A killed server would leave its shared memory behind.
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        if self.signal(rustix::process::Signal::QUIT).is_ok() {
+            let ended = wait_for(async || self.has_ended(), LIMIT);
+            block_in_place(|| tokio::runtime::Handle::current().block_on(ended)).ok();
+        }
+    }
+}
+
+fn keys(address: SocketAddr, query: &str) -> String {
+    format!(
+        "kind = 'postgres'\nfrom = ['data/#']\nurl = 'postgres://app:right%20horse@{address}/app{query}'\n"
+    )
+}
+
+impl Target for Postgres {
+    fn keys(&self, password_file: &Path) -> String {
+        let columns = "{ id = '${id}', topic = '${topic}', number = '${payload}' }";
+        let url = format!("postgres://app@{}/app", self.address);
+        format!(
+            "kind = 'postgres'\nurl = '{url}'\npassword_file = {password_file:?}\ntable = 'readings'\ncolumns = {columns}"
+        )
+    }
+
+    async fn stop(&mut self) -> Result<()> {
+        self.signal(rustix::process::Signal::INT)?;
+        wait_for(async || self.has_ended(), LIMIT).await
+    }
+
+    async fn start(&mut self) -> Result<()> {
+        let folder = self.files.path();
+        let mut command = unprivileged(&test_tools::tool("postgresql").join("postgres"), folder)?;
+        command.args([
+            "-D",
+            "data",
+            "-h",
+            &self.address.ip().to_string(),
+            "-p",
+            &self.address.port().to_string(),
+            "-k",
+        ]);
+        command
+            .arg(folder)
+            .args(["-l", "--ssl-cert-file=../node.pem", "--ssl-key-file=../node.key"]);
+        let server = Daemon::start(&mut command, &folder.join("postgres.log"))?;
+        server.logged("ready to accept connections", 1).await?;
+        self.server = Some(server);
+        Ok(())
+    }
+
+    fn poison(&self) -> (Message, &'static str) {
+        (
+            Message::new("data/poison", "poison"),
+            "invalid input syntax for type integer",
+        )
+    }
+
+    async fn arrived(&mut self) -> Result<Vec<(String, String)>> {
+        let rows = self.psql("app", "SELECT topic, number FROM readings ORDER BY place")?;
+        let rows = rows.lines().filter_map(|row| row.split_once('|'));
+        Ok(rows
+            .map(|(topic, number)| (topic.to_owned(), number.to_owned()))
+            .collect())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "postgresql", ignore = "needs postgresql")]
+async fn postgresql_passes_the_story() -> Result<()> {
+    let mut postgres = Postgres::new().await?;
+    postgres.psql(
+        "app",
+        "CREATE TABLE readings (id uuid PRIMARY KEY, place bigserial, topic text, number int)",
+    )?;
+    story::run(&mut postgres).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(
+    any(missing = "postgresql", missing = "pgbouncer"),
+    ignore = "needs postgresql and pgbouncer"
+)]
+async fn the_default_table_is_made_once_and_filled_without_duplicates_through_pgbouncer() -> Result<()> {
+    let postgres = Postgres::new().await?;
+    let (_pgbouncer, pooled) = postgres.pooled().await?;
+    let rival = keys(postgres.address, "").replace("data/#", "other/#");
+    let node = node_with(&format!(
+        "{}keep_for = '1h'\n[integrations.rival]\n{rival}",
+        keys(pooled, "")
+    ))?;
+    let nasty = "'); DROP TABLE mqtt_messages; -- \\ \" {NULL}";
+    let binary = Message::new("data/ü", [0, 255, 39]).user_property("k", nasty);
+    publish(
+        node.mqtt_addr(),
+        nasty,
+        numbered("data/1", 50).chain([binary, Message::new("other/1", "")]),
+    )
+    .await?;
+    wait_drained(node.admin_addr()).await?;
+    ctl(node.admin_addr(), "integrations rewind out --to 1h")?;
+    wait_view(node.admin_addr(), |view| view["stream"]["finished_total"] == 102).await?;
+    wait_for(
+        async || {
+            postgres
+                .psql("app", "SELECT count(*) FROM mqtt_messages")
+                .is_ok_and(|count| count == "52")
+        },
+        LIMIT,
+    )
+    .await?;
+    let columns = "client, payload, properties #>> '{user_properties,0,1}', qos, retain, username IS NULL, now() - time < '1h'";
+    let row = postgres.psql(
+        "app",
+        &format!("SELECT {columns} FROM mqtt_messages WHERE topic = 'data/ü'"),
+    )?;
+    ensure!(row == format!("{nasty}|\\x00ff27|{nasty}|1|f|t|t"), "{row}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "postgresql", ignore = "needs postgresql")]
+async fn a_wrong_table_blocks_and_only_a_wrong_row_is_rejected() -> Result<()> {
+    let postgres = Postgres::new().await?;
+    let columns =
+        "table = 'public.My Table'\ncolumns = { name = '${payload.name}', data = '${payload_json}' }";
+    let node = node_with(&(keys(postgres.address, "") + columns))?;
+    let payloads = [
+        r#"{"name":"a"}"#,
+        r#"{"name":"too long"}"#,
+        r#"{"name":"\u0000"}"#,
+        r#"{"x":"\u0000"}"#,
+        "text",
+        "{}",
+    ];
+    publish(
+        node.mqtt_addr(),
+        "meter",
+        payloads.map(|payload| Message::new("data/1", payload)),
+    )
+    .await?;
+    let is_blocked_by = async |error: &str| {
+        let has_error = |view: &serde_json::Value| {
+            view["last_error"]
+                .as_str()
+                .is_some_and(|text| text.contains(error))
+        };
+        wait_view(node.admin_addr(), |view| {
+            view["state"] == "blocked" && has_error(view)
+        })
+        .await
+    };
+    is_blocked_by("does not exist").await?;
+    postgres.psql(
+        "app",
+        "CREATE TABLE \"My Table\" (name varchar(5), data jsonb, extra int NOT NULL)",
+    )?;
+    is_blocked_by("\"extra\"").await?;
+    postgres.psql("app", "ALTER TABLE \"My Table\" DROP extra")?;
+    let answers = wait_drained(node.admin_addr()).await?;
+    let expected = ["value too long", "has a NUL", "22P05", "not JSON"];
+    ensure!(
+        answers.len() == 4
+            && answers
+                .iter()
+                .zip(expected)
+                .all(|(answer, part)| answer.contains(part)),
+        "{answers:?}"
+    );
+    ensure!(postgres.psql("app", "SELECT * FROM \"My Table\"")? == "a|{\"name\": \"a\"}\n|{}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "postgresql", ignore = "needs postgresql")]
+async fn certificates_are_verified_and_a_read_only_session_is_replaced() -> Result<()> {
+    let (postgres, stranger) = (Postgres::new().await?, tempfile::tempdir()?);
+    write_peer_certificate(stranger.path(), &["localhost".to_owned()])?;
+    let verified = |folder: &Path| {
+        keys(
+            postgres.address,
+            &format!("?sslmode=verify-full&sslrootcert={}/ca.pem", folder.display()),
+        )
+    };
+    let suspicious = node_with(&verified(stranger.path()))?;
+    ensure!(
+        wait_state(suspicious.admin_addr(), "blocked")
+            .await?
+            .contains("certificate")
+    );
+
+    postgres.psql("app", "CREATE TABLE t (number int)")?;
+    postgres.psql(
+        "postgres",
+        "ALTER DATABASE app SET default_transaction_read_only = on",
+    )?;
+    let node =
+        node_with(&(verified(postgres.files.path()) + "table = 't'\ncolumns = { number = '${payload}' }"))?;
+    publish(node.mqtt_addr(), "meter", numbered("data/1", 1)).await?;
+    ensure!(wait_state(node.admin_addr(), "retrying").await?.contains("25006"));
+    postgres.psql(
+        "postgres",
+        "ALTER DATABASE app RESET default_transaction_read_only",
+    )?;
+    ensure!(
+        wait_drained(node.admin_addr()).await?.is_empty() && postgres.psql("app", "SELECT * FROM t")? == "0"
+    );
+    Ok(())
+}
