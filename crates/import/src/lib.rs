@@ -80,7 +80,7 @@ fn write(output: &mut Output, target: &Target, check: Check) -> anyhow::Result<(
     let Some(folder) = &target.out else {
         ensure!(
             output.files.is_empty(),
-            "the result includes files of users or rules: specify a directory with `--out DIRECTORY`"
+            "the result includes files of users, rules or passwords: specify a directory with `--out DIRECTORY`"
         );
         let toml = output.configuration(Path::new(""));
         io::stdout().write_all(toml.as_bytes())?;

@@ -2,6 +2,7 @@
 //! or a finding that says what to do.
 
 mod access;
+mod bridge;
 mod dynamic_security;
 mod files;
 mod limits;
@@ -18,6 +19,7 @@ use anyhow::Context;
 use super::findings::{Findings, SourceLine, with_causes};
 use super::output::{Destination, Output};
 use access::Security;
+use bridge::Bridge;
 use line::Line;
 use listener::Listener;
 use words::{Counterpart, counterpart};
@@ -36,6 +38,7 @@ struct Import {
     /// Users and rules for all listeners. Not used with `per_listener_settings`.
     security: Security,
     limits: limits::Limits,
+    bridges: Vec<Bridge>,
 }
 
 /// The context of the next line in one file. An included file starts with the default listener, and
@@ -44,7 +47,8 @@ struct Cursor {
     is_included: bool,
     /// Index of the listener that the next lines configure.
     listener: usize,
-    is_in_bridge: bool,
+    /// Index of the bridge that the next lines configure. A `listener` does not end it.
+    bridge: Option<usize>,
 }
 
 /// Converts the file and those that it includes.
@@ -61,9 +65,13 @@ pub(super) fn import(conf: &Path, destination: Destination) -> anyhow::Result<(O
         per_listener: false,
         security: Security::default(),
         limits: limits::Limits::default(),
+        bridges: Vec::new(),
     };
     import.file(conf, false)?;
     import.finish();
+    for bridge in import.bridges {
+        bridge.finish(&mut import.output, &mut import.findings);
+    }
     Ok((import.output, import.findings))
 }
 
@@ -73,7 +81,7 @@ impl Import {
         let mut cursor = Cursor {
             is_included,
             listener: 0,
-            is_in_bridge: false,
+            bridge: None,
         };
         for (number, text) in text_file::lines(&text) {
             if let Some(line) = Line::parse(text, SourceLine::new(path, number)) {
@@ -84,28 +92,25 @@ impl Import {
     }
 
     fn line(&mut self, line: &Line<'_>, cursor: &mut Cursor) {
-        if cursor.is_in_bridge && words::is_bridge_option(line.key) {
-            return self.findings.warning(&line.place, "connection", words::BRIDGE);
-        }
         match line.key {
             "include_dir" => return self.include(line, cursor),
             "connection" => {
-                cursor.is_in_bridge = true;
-                return self.findings.warning(&line.place, "connection", words::BRIDGE);
+                cursor.bridge = Some(self.bridges.len());
+                return self.bridges.push(Bridge::begin(line));
             }
             "listener" => {
-                cursor.is_in_bridge = false;
                 cursor.listener = self.listeners.len();
                 self.listeners.push(Listener::begin(line));
                 return;
             }
             _ => {}
         }
-        let is_converted = self.read_access(line, cursor.listener)
+        let is_converted = self.read_bridge(line, cursor.bridge)
+            || self.read_access(line, cursor.listener)
             || self.read_listener(line, cursor.listener)
             || self.read_limit(line);
         if !is_converted {
-            self.report_unsupported(line);
+            self.report(line, counterpart(line));
         }
         let is_missing = || !line.path(&self.main).exists();
         if words::FILES.contains(&line.key) && is_missing() {
@@ -124,10 +129,24 @@ impl Import {
         }
     }
 
-    /// Reports a line without a corresponding configuration key.
-    fn report_unsupported(&mut self, line: &Line<'_>) {
+    fn read_bridge(&mut self, line: &Line<'_>, bridge: Option<usize>) -> bool {
+        let Some(bridge) = bridge.filter(|_| words::is_bridge_option(line.key)) else {
+            return false;
+        };
+        match self.bridges[bridge].take(line, &self.main) {
+            Ok(counterpart) => self.report(line, counterpart),
+            Err(problem) => {
+                let text = format!("{problem}; the line is left out");
+                self.findings.warning(&line.place, line.key, text);
+            }
+        }
+        true
+    }
+
+    /// Reports how the effect of a line differs in this broker.
+    fn report(&mut self, line: &Line<'_>, counterpart: Counterpart) {
         let (place, key) = (&line.place, line.key);
-        match counterpart(line) {
+        match counterpart {
             Counterpart::Same => {}
             Counterpart::Other(what_to_do) => self.findings.note(place, key, what_to_do),
             Counterpart::Missing(what_to_do) => self.findings.warning(place, key, what_to_do),

@@ -36,13 +36,15 @@ impl User {
 }
 
 /// A configuration with its password and rules files. Listeners are written first, then the other
-/// sections in the order in which they were first used.
+/// sections in the order in which they were first used, then the integrations.
 #[derive(Debug)]
 pub(super) struct Output {
     /// Description of the imported file, for comments.
     source: &'static str,
     sections: Vec<(&'static str, Lines)>,
     pub(super) listeners: Vec<Lines>,
+    /// Integrations, with their names.
+    pub(super) integrations: Vec<(String, Lines)>,
     /// The users and the text of the rules for all listeners, until they are placed.
     pub(super) users: Option<Vec<User>>,
     pub(super) rules: Option<String>,
@@ -99,6 +101,7 @@ impl Output {
             source,
             sections: Vec::new(),
             listeners: Vec::new(),
+            integrations: Vec::new(),
             users: None,
             rules: None,
             files: Vec::new(),
@@ -228,7 +231,8 @@ impl Output {
     /// The text of the configuration, with its other files in `folder`.
     pub(super) fn configuration(&mut self, folder: &Path) -> String {
         let sections = self.sections.iter_mut().map(|(_, lines)| lines);
-        for lines in sections.chain(&mut self.listeners) {
+        let integrations = self.integrations.iter_mut().map(|(_, lines)| lines);
+        for lines in sections.chain(&mut self.listeners).chain(integrations) {
             for key in ["password_file", "rules"] {
                 let name = lines.get(key).map(|value| value.trim_matches('"'));
                 if let Some(file) = self.files.iter().find(|file| Some(file.name.as_str()) == name) {
@@ -245,7 +249,11 @@ impl Output {
             .sections
             .iter()
             .map(|(name, lines)| (format!("[{name}]"), lines));
-        for (head, lines) in listeners.chain(sections) {
+        let integrations = self
+            .integrations
+            .iter()
+            .map(|(name, lines)| (format!("[integrations.{name}]"), lines));
+        for (head, lines) in listeners.chain(sections).chain(integrations) {
             // Writing to a String cannot fail.
             let _ = write!(text, "\n{head}\n");
             for (key, value) in &lines.0 {

@@ -168,7 +168,7 @@ fn import_with_errors_writes_nothing() {
     assert!(text(&refused.stderr).contains("mosquitto.conf:2: error: `allow_anonymous`"));
     assert!(!out.exists());
     let incomplete = import(
-        "port 1884\nbind_address 127.0.0.1\nallow_anonymous true\nconnection far\naddress a.example\n",
+        "port 1884\nbind_address 127.0.0.1\nallow_anonymous true\nconnection far\naddress a.example\ntopic #\nstart_type lazy\n",
     );
     assert_eq!(incomplete.status.code(), Some(2));
     assert!(out.join("flotilla.toml").exists());
@@ -181,4 +181,27 @@ fn import_with_errors_writes_nothing() {
     std::fs::remove_dir_all(&out).unwrap();
     let good = import("port 1884\nbind_address 127.0.0.1\nallow_anonymous true\n");
     assert_eq!(good.status.code(), Some(0), "{}", text(&good.stderr));
+}
+
+#[test]
+fn import_writes_the_password_of_a_bridge_only_to_a_private_file() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let folder = tempfile::tempdir().unwrap();
+    let (conf, out) = (folder.path().join("mosquitto.conf"), folder.path().join("out"));
+    let bridge = "connection far\naddress a.example\ntopic # both 1\nusername site\npassword hunter2\n";
+    std::fs::write(&conf, bridge).unwrap();
+    let import = ["import", "mosquitto", "--conf", conf.to_str().unwrap()];
+    let printed = output_of(&import);
+    assert!(printed.stdout.is_empty() && text(&printed.stderr).contains("--out"));
+    let written = output_of(&[&import[..], &["--out", out.to_str().unwrap()]].concat());
+    assert_eq!(written.status.code(), Some(0), "{}", text(&written.stderr));
+    let toml = std::fs::read_to_string(out.join("flotilla.toml")).unwrap();
+    assert!(
+        toml.contains("[integrations.far]") && !toml.contains("hunter2"),
+        "{toml}"
+    );
+    let password = out.join("password-far");
+    assert_eq!(std::fs::read_to_string(&password).unwrap(), "hunter2\n");
+    assert_eq!(password.metadata().unwrap().permissions().mode() & 0o077, 0);
 }

@@ -24,6 +24,11 @@ impl<'a> Line<'a> {
         Some(Self { place, key, value })
     }
 
+    /// The whole value, including what may be a comment.
+    pub(super) fn value(&self) -> &'a str {
+        self.value
+    }
+
     /// The first word of the value. For numbers, booleans and choices, mosquitto ignores the rest,
     /// which may be a comment.
     pub(super) fn word(&self) -> &'a str {

@@ -1,5 +1,7 @@
 //! Conversions of complete files.
 
+mod bridges;
+
 use std::path::PathBuf;
 
 use config::{AuthMethod, Config, WideSubscriptions};
@@ -284,7 +286,7 @@ fn unsupported_options_share_findings() {
          connection to-centre\n\
          address centre.example:8883\n\
          topic # out 1\n\
-         bridge_cafile ca.pem\n\
+         start_type lazy\n\
          retain_available false\n",
     );
     assert_eq!(config.listeners.len(), 1);
@@ -293,18 +295,17 @@ fn unsupported_options_share_findings() {
         !config.mqtt.retain_available,
         "options that follow a bridge must be converted"
     );
-    let warned = [4, 5, 6, 11, 12, 13, 14, 15, 16];
+    let warned = [4, 5, 6, 11, 12, 16];
     assert_eq!(lines(&findings, Severity::Warning), warned, "{findings}");
     assert_eq!(
         lines(&findings, Severity::Note),
-        [0, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16]
+        [0, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 16]
     );
     let about = |line: usize| {
         let mut all = findings.iter();
         let found = all.find(|finding| finding.places.iter().any(|place| place.line == line));
         found.unwrap().to_string()
     };
-    assert_eq!(about(13), about(16));
     assert_eq!(about(7), about(8));
     assert!(about(11).contains("`many` is not a number"), "{}", about(11));
 }

@@ -2,17 +2,17 @@
 
 use super::line::Line;
 
-pub(super) const BRIDGE: &str = "bridges to other brokers are not supported: configure the bridge \
-                                 on the other broker, with this one as its remote";
-
 /// Options whose files are named by the new configuration, too.
-pub(super) const FILES: [&str; 6] = [
+pub(super) const FILES: [&str; 9] = [
     "certfile",
     "keyfile",
     "cafile",
     "crlfile",
     "password_file",
     "acl_file",
+    "bridge_cafile",
+    "bridge_certfile",
+    "bridge_keyfile",
 ];
 
 /// How an option relates to this broker.
@@ -55,6 +55,39 @@ pub(super) fn is_bridge_option(key: &str) -> bool {
         "try_private",
     ];
     BRIDGE_OPTIONS.contains(&key) || key.starts_with("bridge_") || key.starts_with("local_")
+}
+
+/// Finds the counterpart of a bridge's option without a corresponding configuration key.
+pub(super) fn bridge_counterpart(line: &Line<'_>) -> Counterpart {
+    use Counterpart::{Missing, Other, Same};
+    let is_on = line.boolean().unwrap_or(true);
+    match line.key {
+        // They only matter for further addresses and a lazy start, which are reported.
+        "round_robin" | "idle_timeout" | "threshold" => Same,
+        "bridge_attempt_unsubscribe" | "local_clientid" => Same,
+        "cleansession" | "local_cleansession" | "bridge_insecure" | "bridge_require_ocsp" if !is_on => Same,
+        "try_private" if is_on => Same,
+        "start_type" if line.word() == "automatic" => Same,
+        "bridge_tls_version" if line.word() == "tlsv1.2" => Same,
+        "cleansession" | "local_cleansession" => {
+            Other("not configurable: messages are kept while the bridge is disconnected")
+        }
+        "try_private" => Other("not configurable: the bridge bit is tried where it is needed"),
+        "restart_timeout" => Other("not configurable: the bridge reconnects with an exponential back-off"),
+        "start_type" => Missing("not supported: the bridge stays connected, and always reconnects"),
+        "local_username" | "local_password" => {
+            Missing("not supported: access rules do not apply to a bridge, so check `from` and `subscribe`")
+        }
+        "bridge_insecure" => {
+            Missing("not supported: the remote broker's certificate has to name the host in `url`")
+        }
+        "bridge_require_ocsp" => {
+            Missing("not supported: a revoked certificate of the remote broker is accepted")
+        }
+        "bridge_tls_version" => Missing("not configurable: the bridge accepts TLS 1.2 and 1.3"),
+        "bridge_bind_address" => Missing("not supported: the routing table chooses the local address"),
+        _ => Missing("not converted: see `docs/bridges.md` for the keys of a bridge"),
+    }
 }
 
 /// Finds the counterpart of an option without a corresponding configuration key.
