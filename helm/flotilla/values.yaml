@@ -8,6 +8,9 @@ replicaCount: 3
 ## @param config Configuration of the broker by section and key, such as `limits: {connections_max: 500}`. See docs/configuration.md
 config: {}
 ## @extra config.streams List of declared streams and groups, such as `[{name: "$share/workers/jobs/#"}]`. Removing an entry deletes nothing
+## @extra config.integrations Bridges, HTTP endpoints, PostgreSQL tables and Kafka topics by name, each with the keys of `[integrations.NAME]`. A change restarts no pod
+## @param integrationSecrets Names of secrets for `config.integrations`. Each key is the file `/etc/flotilla/integrations/SECRET/KEY`, reloaded when it changes
+integrationSecrets: []
 ## @param zoneFromPodLabel Label of the pod with its zone. Copies are placed in different zones. Kubernetes 1.35 and later sets this label; empty: no zones
 zoneFromPodLabel: topology.kubernetes.io/zone
 ## @param clusterDomain DNS domain of the Kubernetes cluster
@@ -310,7 +313,7 @@ networkPolicy:
   adminFrom: []
   ## @param networkPolicy.extraIngress Additional ingress rules
   extraIngress: []
-  ## @param networkPolicy.extraEgress Additional egress rules
+  ## @param networkPolicy.extraEgress Additional egress rules, such as those for the targets of `config.integrations`
   extraEgress: []
 
 ## @section Watching

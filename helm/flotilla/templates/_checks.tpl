@@ -47,6 +47,7 @@
 {{- fail "access.rules, access.existingSecret, config.access.rules and config.access.mosquitto_acl exclude each other" -}}
 {{- end -}}
 {{- include "flotilla.checkStreams" . -}}
+{{- include "flotilla.checkIntegrations" . -}}
 {{- $listeners := include "flotilla.listeners" . | fromJsonArray -}}
 {{- if not $listeners -}}
 {{- fail "listeners: all are disabled, so no client could connect; enable one" -}}
@@ -120,6 +121,36 @@
 {{- end -}}
 {{- if gt (int .partitions) $shards -}}
 {{- fail (printf "%s.partitions: %d is more than config.storage.shards (%d)" $path (int .partitions) $shards) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The same for integrations. Only a node checks their addresses, placeholders and files. */}}
+{{- define "flotilla.checkIntegrations" -}}
+{{- range $name, $entry := .Values.config.integrations -}}
+{{- $path := printf "config.integrations.%s" $name -}}
+{{- if not (or $entry.from $entry.subscribe) -}}
+{{- fail (printf "%s.from: is missing: add topic filters, such as [\"sensors/#\"]" $path) -}}
+{{- end -}}
+{{- $address := ternary "servers" "url" (eq $entry.kind "kafka") -}}
+{{- if not (get $entry $address) -}}
+{{- fail (printf "%s.%s: is missing: the kind `%s` needs the address of its target" $path $address $entry.kind) -}}
+{{- end -}}
+{{- if hasKey $entry "password" -}}
+{{- fail (printf "%s.password: would be readable in the ConfigMap: add a secret to integrationSecrets, and set password_file to /etc/flotilla/integrations/SECRET/KEY" $path) -}}
+{{- end -}}
+{{- if ne (empty $entry.tls_cert) (empty $entry.tls_key) -}}
+{{- fail (printf "%s: set both tls_cert and tls_key, or neither" $path) -}}
+{{- end -}}
+{{- range $key := list "password_file" "token_file" "secret_file" "tls_ca" "tls_cert" "tls_key" -}}
+{{- $file := get $entry $key -}}
+{{- if and $file (not (isAbs $file)) -}}
+{{- fail (printf "%s.%s: needs an absolute path, such as /etc/flotilla/integrations/SECRET/KEY" $path $key) -}}
+{{- end -}}
+{{- $isListed := has (trimPrefix "/etc/flotilla/integrations/" (dir $file)) (default list $.Values.integrationSecrets) -}}
+{{- if and (hasPrefix "/etc/flotilla/integrations/" $file) (not $isListed) -}}
+{{- fail (printf "%s.%s: %s is not mounted: write /etc/flotilla/integrations/SECRET/KEY, and add SECRET to integrationSecrets" $path $key $file) -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -97,7 +97,7 @@ yes
 
 {{/* Sections of the broker's configuration by name, as JSON. */}}
 {{- define "flotilla.sections" -}}
-{{- $config := omit (deepCopy .Values.config) "streams" -}}
+{{- $config := omit (deepCopy .Values.config) "streams" "integrations" -}}
 {{- $node := mergeOverwrite (default dict $config.node) (dict "data_dir" "/var/lib/flotilla" "stop_timeout" (printf "%ds" (int .Values.drain.stopSeconds))) -}}
 {{- $log := mergeOverwrite (dict "format" "json") (default dict $config.log) -}}
 {{- $seed := printf "dns:%s:%d" (include "flotilla.domain" .) (int .Values.cluster.port) -}}
@@ -143,6 +143,23 @@ key = "/etc/flotilla/cluster-tls/tls.key"
 {{- end }}
 {{- end -}}
 
+{{/* Integrations. Their tables, such as `headers`, are written inline. */}}
+{{- define "flotilla.toml.integrations" -}}
+{{- range $name, $integration := .Values.config.integrations }}
+
+[integrations.{{ $name }}]
+{{- include "flotilla.toml.section" $integration }}
+{{- end }}
+{{- end -}}
+
+{{/* Secrets of integrations by volume name, as JSON. The name of a secret may be too long for a
+     volume, or have dots. */}}
+{{- define "flotilla.integrationVolumes" -}}
+{{- $volumes := dict -}}
+{{- range .Values.integrationSecrets -}}{{- $_ := set $volumes (print "integration-" (sha256sum . | trunc 10)) . -}}{{- end -}}
+{{- toJson $volumes -}}
+{{- end -}}
+
 {{/* The broker's configuration file. Settings that differ between pods are passed as environment
      variables. */}}
 {{- define "flotilla.toml" -}}
@@ -155,9 +172,11 @@ key = "/etc/flotilla/cluster-tls/tls.key"
 {{- end }}
 {{- include "flotilla.toml.blocks" . }}
 {{- include "flotilla.toml.streams" . }}
+{{- include "flotilla.toml.integrations" . }}
 {{- end -}}
 
-{{/* Keys that a running broker reloads: those marked with an arrow in docs/configuration.md. */}}
+{{/* Keys that a running broker reloads: those marked with an arrow in docs/configuration.md. All
+     keys of integrations are reloaded, too. */}}
 {{- define "flotilla.reloadable" -}}
 drain:
   - connections_per_second
@@ -223,15 +242,15 @@ log:
 {{- define "flotilla.configChecksum" -}}
 {{- $sections := include "flotilla.sections" . | fromJson -}}
 {{- $_ := unset $sections.cluster "expect" -}}
-{{- $streams := include "flotilla.toml.streams" . -}}
+{{- $entries := print (include "flotilla.toml.streams" .) (include "flotilla.toml.integrations" .) -}}
 {{- /* With `watch_files = "0s"`, nodes do not reload changes by themselves, so every change has to
        restart them. */}}
 {{- if not (regexMatch "^(0+[a-z]+)+$" (default "" $sections.node.watch_files)) -}}
-{{- $streams = "" -}}
+{{- $entries = "" -}}
 {{- range $section, $keys := include "flotilla.reloadable" . | fromYaml -}}
 {{- range $key := $keys -}}{{- $_ := unset (default dict (index $sections $section)) $key -}}{{- end -}}
 {{- if not (index $sections $section) -}}{{- $_ := unset $sections $section -}}{{- end -}}
 {{- end -}}
 {{- end -}}
-{{- print (toJson $sections) (include "flotilla.toml.blocks" .) $streams | sha256sum -}}
+{{- print (toJson $sections) (include "flotilla.toml.blocks" .) $entries | sha256sum -}}
 {{- end -}}

@@ -227,6 +227,11 @@ spec:
               mountPath: /etc/flotilla/{{ $volume }}
               readOnly: true
             {{- end }}
+            {{- range $volume, $secret := include "flotilla.integrationVolumes" . | fromJson }}
+            - name: {{ $volume }}
+              mountPath: /etc/flotilla/integrations/{{ $secret }}
+              readOnly: true
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -261,6 +266,12 @@ spec:
         - name: {{ $volume }}
           secret:
             secretName: {{ $secret }}
+            defaultMode: 0440
+        {{- end }}
+        {{- range $volume, $secret := include "flotilla.integrationVolumes" . | fromJson }}
+        - name: {{ $volume }}
+          secret:
+            secretName: {{ quote $secret }}
             defaultMode: 0440
         {{- end }}
         {{- if not .Values.persistence.enabled }}

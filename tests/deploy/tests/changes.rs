@@ -8,6 +8,8 @@ use anyhow::{Context, Result, ensure};
 use deploy::{KubernetesApi, read, render, tool};
 use serde_json::{Value, json};
 
+use crate::integrations::INTEGRATION;
+
 /// The chart's own secret, which cert-manager can also write.
 const OWN: &str = "flotilla-cluster-tls";
 /// `OLD` and `NEW` in place of certificates, and both together, in base64.
@@ -377,6 +379,16 @@ fn the_notes_suggest_to_scale_in_only_where_that_is_permitted() -> Result<()> {
             None => ensure!(!notes.contains("scale-in"), "{values}: {notes}"),
         }
     }
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn the_notes_warn_if_the_network_policy_keeps_integrations_from_their_targets() -> Result<()> {
+    let (helm, told) = (tool("helm"), "the targets of config.integrations");
+    ensure!(notes(&helm, INTEGRATION)?.contains(told), "no warning");
+    let permitted = format!("{INTEGRATION},networkPolicy.extraEgress[0].ports[0].port=443");
+    ensure!(!notes(&helm, &permitted)?.contains(told), "a needless warning");
     Ok(())
 }
 

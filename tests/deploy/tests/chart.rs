@@ -5,6 +5,7 @@ use anyhow::{Context, Result, ensure};
 use deploy::{broker_config, names, object, read, render, render_case, root, run, run_with, tool};
 use harness::program;
 
+use crate::integrations::INTEGRATION;
 use crate::mounted::write_files_of;
 
 /// Findings of checkov that are accepted, and the reason.
@@ -405,7 +406,7 @@ fn the_schema_has_every_configuration_key_of_the_broker_and_no_other() -> Result
     let reference = read("docs/configuration.md")?;
     for line in reference.lines() {
         if let Some(heading) = line.strip_prefix("## ") {
-            section = heading.trim_matches(|c: char| "`[]".contains(c));
+            section = section_of(heading);
         }
         let key = line.strip_prefix("| `").and_then(|rest| rest.split_once('`'));
         let known = properties_of(sections, section).is_some();
@@ -431,6 +432,13 @@ fn the_schema_has_every_configuration_key_of_the_broker_and_no_other() -> Result
     Ok(())
 }
 
+/// The section that a heading of the reference names.
+fn section_of(heading: &str) -> &str {
+    heading
+        .trim_matches(|c: char| "`[]".contains(c))
+        .trim_end_matches(".NAME")
+}
+
 /// Keys that a running broker reloads, as the reference marks them.
 fn marked_as_reloadable() -> Result<Vec<String>> {
     let mut marked = Vec::new();
@@ -438,7 +446,7 @@ fn marked_as_reloadable() -> Result<Vec<String>> {
     let reference = read("docs/configuration.md")?;
     for line in reference.lines() {
         if let Some(heading) = line.strip_prefix("## ") {
-            section = heading.trim_matches(|c: char| "`[]".contains(c));
+            section = section_of(heading);
         }
         let key = line.strip_prefix("| `").and_then(|rest| rest.split_once("` ↻ |"));
         marked.extend(key.map(|(key, _)| format!("{section}.{key}")));
@@ -460,7 +468,14 @@ fn the_chart_knows_which_settings_the_broker_reloads() -> Result<()> {
             None => section = line.trim_end_matches(':'),
         }
     }
-    let marked = marked_as_reloadable()?;
+    // The chart takes all keys of integrations as reloadable.
+    let schema: serde_json::Value = serde_json::from_str(&read("helm/flotilla/values.schema.json")?)?;
+    let keys =
+        keys_of(&schema["properties"]["config"]["properties"]["integrations"]).context("integrations")?;
+    listed.extend(keys.keys().map(|key| format!("integrations.{key}")));
+    let mut marked = marked_as_reloadable()?;
+    listed.sort();
+    marked.sort();
     ensure!(
         marked.len() > 30,
         "docs/configuration.md marks too few reloadable keys: {marked:?}"
@@ -490,6 +505,7 @@ fn only_settings_that_need_a_restart_roll_the_pods() -> Result<()> {
         "config.queues.when_full=drop-new",
         "config.queues.disk_bytes_max=1GiB",
         "config.streams[0].name=$queue/jobs",
+        INTEGRATION,
         "config.overload.memory_max=1GiB",
         "config.drain.connections_per_second=50",
         "config.log.level=debug",
@@ -506,6 +522,7 @@ fn only_settings_that_need_a_restart_roll_the_pods() -> Result<()> {
         "config.limits.handshakes_max=500",
         "config.queues.node_bytes_max=1GiB",
         "config.log.format=text",
+        "config.mqtt.presence_events=true",
         "config.storage.checkpoint_interval=5m",
         "config.tenants.from={user}",
         "listeners.mqtt.tcpKeepalive=30s",
@@ -529,6 +546,7 @@ fn every_changed_setting_rolls_nodes_that_do_not_watch_their_files() -> Result<(
     for change in [
         "config.limits.connections_max=500",
         "config.streams[0].name=$queue/jobs",
+        INTEGRATION,
     ] {
         let (_, new_pods) = configured(&helm, &format!("{blind},{change}"))?;
         ensure!(
@@ -539,9 +557,12 @@ fn every_changed_setting_rolls_nodes_that_do_not_watch_their_files() -> Result<(
     Ok(())
 }
 
-/// Properties of an object, or of the items of a list.
+/// Properties of an object, of the items of a list, or of named entries.
 fn keys_of(schema: &serde_json::Value) -> Option<&serde_json::Map<String, serde_json::Value>> {
-    schema.get("items").unwrap_or(schema)["properties"].as_object()
+    let named = schema["patternProperties"]
+        .as_object()
+        .and_then(|patterns| patterns.values().next());
+    schema.get("items").or(named).unwrap_or(schema)["properties"].as_object()
 }
 
 /// Properties of a section. `auth.http` lies within `auth`.

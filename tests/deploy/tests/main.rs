@@ -5,6 +5,7 @@ mod backup;
 mod changes;
 mod chart;
 mod image;
+mod integrations;
 mod kept;
 mod mounted;
 mod packages;

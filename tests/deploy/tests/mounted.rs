@@ -32,6 +32,7 @@ pub(crate) fn write_files_of(config: &str, folder: &str) -> Result<()> {
             name if name.ends_with("tokens/publish") => "p".repeat(32) + " commands/#",
             // Secrets have a minimum length.
             name if name.contains("jwt") || name.contains("tokens") => "k".repeat(32),
+            name if name.starts_with("/integrations/") => "secret".to_owned(),
             // Users and rules may be empty.
             _ => String::new(),
         };

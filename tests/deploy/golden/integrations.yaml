@@ -1,0 +1,532 @@
+---
+# Source: flotilla/templates/networkpolicy.yaml
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: flotilla
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.2.0
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: flotilla
+      app.kubernetes.io/instance: flotilla
+  policyTypes: [Ingress, Egress]
+  ingress:
+    # Only other nodes.
+    - from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: flotilla
+              app.kubernetes.io/instance: flotilla
+      ports:
+        - port: 7883
+          protocol: TCP
+    - from:
+        - namespaceSelector: {}
+      ports:
+        - port: 9100
+          protocol: TCP
+    # mqtt
+    - ports:
+        - port: 1883
+          protocol: TCP
+      from:
+        - podSelector: {}
+    # ws
+    - ports:
+        - port: 8083
+          protocol: TCP
+      from:
+        - podSelector: {}
+  egress:
+    - to:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: flotilla
+              app.kubernetes.io/instance: flotilla
+      ports:
+        - port: 7883
+          protocol: TCP
+    # DNS, wherever it runs in the Kubernetes cluster.
+    - ports:
+        - port: 53
+          protocol: UDP
+        - port: 53
+          protocol: TCP
+        - port: 5353
+          protocol: UDP
+        - port: 5353
+          protocol: TCP
+    - ports:
+      - port: 443
+      - port: 8883
+    - ports:
+      - port: 5432
+      to:
+      - namespaceSelector:
+          matchLabels:
+            kubernetes.io/metadata.name: data
+---
+# Source: flotilla/templates/pdb.yaml
+# A shard with 3 replicas tolerates the loss of 1.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: flotilla
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.2.0
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: flotilla
+      app.kubernetes.io/instance: flotilla
+---
+# Source: flotilla/templates/serviceaccount.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: flotilla
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.2.0
+automountServiceAccountToken: false
+---
+# Source: flotilla/templates/cluster-tls.yaml
+apiVersion: v1
+kind: Secret
+metadata:
+  name: flotilla-cluster-tls
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.2.0
+  annotations:
+    helm.sh/resource-policy: keep
+type: kubernetes.io/tls
+data:
+  ca.crt: MADE
+  tls.crt: MADE
+  tls.key: MADE
+---
+# Source: flotilla/templates/configmap.yaml
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: flotilla
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.2.0
+data:
+  flotilla.toml: |
+    # Generated from the values of the chart. All keys: docs/configuration.md.
+    [admin]
+    bind = "0.0.0.0:9100"
+    [cluster]
+    expect = 3
+    listen = "0.0.0.0:7883"
+    seeds = ["dns:flotilla-headless.mqtt.svc.cluster.local:7883"]
+    [log]
+    format = "json"
+    [mqtt]
+    presence_events = true
+    [node]
+    data_dir = "/var/lib/flotilla"
+    stop_timeout = "30s"
+    [cluster.tls]
+    ca = "/etc/flotilla/cluster-tls/ca.crt"
+    certificate = "/etc/flotilla/cluster-tls/tls.crt"
+    key = "/etc/flotilla/cluster-tls/tls.key"
+    [[listeners]]
+    bind = "0.0.0.0:1883"
+    insecure = true
+    name = "mqtt"
+    protocol = "tcp"
+    [[listeners]]
+    bind = "0.0.0.0:8083"
+    insecure = true
+    name = "ws"
+    protocol = "ws"
+    [integrations.alarm-hook]
+    body = "{\"device\": \"${client}\",\n \"topic\": \"${topic}\"}\n"
+    from = ["alarms/#"]
+    headers = { X-Device = "${client}", "x.source" = "flotilla" }
+    kind = "http"
+    token_file = "/etc/flotilla/integrations/targets/hook"
+    url = "https://hooks.example/alarms?site=${topic[1]}\u0026level=high"
+    [integrations.centre]
+    from = ["sensors/#"]
+    kind = "mqtt"
+    messages_per_second_max = 2000000
+    prefixes = { "" = "sites/7/", "sensors/raw/" = "raw/7/" }
+    subscribe = ["sites/7/commands/#"]
+    tls_ca = "/etc/flotilla/integrations/centre.example-tls/ca.crt"
+    tls_cert = "/etc/flotilla/integrations/centre.example-tls/tls.crt"
+    tls_key = "/etc/flotilla/integrations/centre.example-tls/tls.key"
+    url = "mqtts://centre.example:8883"
+    version = "3.1.1"
+    [integrations.history]
+    columns = { device = "${client}", event = "${payload}" }
+    from = ["$SYS/brokers/+/clients/#"]
+    kind = "postgres"
+    password_file = "/etc/flotilla/integrations/targets/history"
+    table = "public.presence"
+    url = "postgres://flotilla@postgres.data.svc/fleet"
+---
+# Source: flotilla/templates/services.yaml
+# DNS names for connections between nodes. Also published for pods that are not ready, since a node
+# needs the others to become ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: flotilla-headless
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.2.0
+    app.kubernetes.io/component: peers
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+  ports:
+    - name: peers
+      port: 7883
+      targetPort: peers
+---
+# Source: flotilla/templates/services.yaml
+# Health checks, metrics, API and dashboard.
+apiVersion: v1
+kind: Service
+metadata:
+  name: flotilla-admin
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.2.0
+    app.kubernetes.io/component: admin
+spec:
+  type: ClusterIP
+  selector:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+  ports:
+    - name: admin
+      port: 9100
+      targetPort: admin
+---
+# Source: flotilla/templates/services.yaml
+apiVersion: v1
+kind: Service
+metadata:
+  name: flotilla-mqtt
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.2.0
+    app.kubernetes.io/component: mqtt
+spec:
+  type: ClusterIP
+  selector:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+  ports:
+    - name: mqtt
+      port: 1883
+      targetPort: mqtt
+---
+# Source: flotilla/templates/services.yaml
+apiVersion: v1
+kind: Service
+metadata:
+  name: flotilla-ws
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.2.0
+    app.kubernetes.io/component: ws
+spec:
+  type: ClusterIP
+  selector:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+  ports:
+    - name: ws
+      port: 8083
+      targetPort: ws
+---
+# Source: flotilla/templates/statefulset.yaml
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: flotilla
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.2.0
+  annotations:
+    checksum/pods: c0233b5636091c9a84444b1c86492c31f89248abb9351d391d4a70c308194ffc
+spec:
+  serviceName: flotilla-headless
+  replicas: 3
+  # Nodes only become ready when a majority is running, so they have to start in parallel.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate:
+      partition: 0
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: flotilla
+      app.kubernetes.io/instance: flotilla
+  persistentVolumeClaimRetentionPolicy:
+    whenDeleted: Retain
+    whenScaled: Retain
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: flotilla
+        app.kubernetes.io/instance: flotilla
+      annotations:
+        kubectl.kubernetes.io/default-container: flotilla
+        checksum/config: fbcab64a979b54b1bd0dcc224e97693eff324421b3b33568407f086a6fe5a8c1
+    spec:
+      serviceAccountName: flotilla
+      automountServiceAccountToken: false
+      # Kubernetes would set variables for other services, which could be mistaken for settings.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 58
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: flotilla
+              app.kubernetes.io/instance: flotilla
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: flotilla
+              app.kubernetes.io/instance: flotilla
+      containers:
+        - name: flotilla
+          image: flotilla:0.2.0
+          imagePullPolicy: IfNotPresent
+          args: [start, --config, /etc/flotilla/config/flotilla.toml]
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: FLOTILLA__NODE__NAME
+              value: $(POD_NAME)
+            # The DNS name stays the same when the pod gets another address. Nodes resolve it for
+            # each connection.
+            - name: FLOTILLA__CLUSTER__ADVERTISE
+              value: $(POD_NAME).flotilla-headless.mqtt.svc.cluster.local:7883
+            - name: FLOTILLA__CLUSTER__ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
+            # For `flotilla ctl` in the pod: kubectl exec POD -- flotilla ctl cluster status
+            - name: FLOTILLA_ADMIN
+              value: "127.0.0.1:9100"
+          ports:
+            - name: mqtt
+              containerPort: 1883
+            - name: ws
+              containerPort: 8083
+            - name: peers
+              containerPort: 7883
+            - name: admin
+              containerPort: 9100
+          # Succeeds once the node has been ready: its data is loaded, and the cluster has a
+          # majority.
+          startupProbe:
+            httpGet:
+              path: /startupz
+              port: admin
+            periodSeconds: 5
+            failureThreshold: 720
+            timeoutSeconds: 2
+          # Succeeds while the node can serve clients: it is a member, holds its lease, and is not
+          # stopping.
+          readinessProbe:
+            httpGet:
+              path: /readyz
+              port: admin
+            periodSeconds: 3
+            failureThreshold: 2
+            timeoutSeconds: 2
+          # Succeeds while the process responds, independently of the cluster.
+          livenessProbe:
+            httpGet:
+              path: /livez
+              port: admin
+            periodSeconds: 10
+            failureThreshold: 6
+            timeoutSeconds: 5
+          # Gives load balancers time to notice that the pod was removed from its services. SIGTERM
+          # follows.
+          lifecycle:
+            preStop:
+              sleep:
+                seconds: 8
+          resources:
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 250m
+              memory: 512Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/flotilla
+            # Mounted as folders, since Kubernetes does not update files mounted with subPath.
+            - name: config
+              mountPath: /etc/flotilla/config
+              readOnly: true
+            - name: cluster-tls
+              mountPath: /etc/flotilla/cluster-tls
+              readOnly: true
+            - name: integration-26cafb9400
+              mountPath: /etc/flotilla/integrations/targets
+              readOnly: true
+            - name: integration-b39cfe6563
+              mountPath: /etc/flotilla/integrations/centre.example-tls
+              readOnly: true
+      volumes:
+        - name: config
+          configMap:
+            name: flotilla
+        - name: cluster-tls
+          secret:
+            secretName: flotilla-cluster-tls
+            defaultMode: 0440
+        - name: integration-26cafb9400
+          secret:
+            secretName: "targets"
+            defaultMode: 0440
+        - name: integration-b39cfe6563
+          secret:
+            secretName: "centre.example-tls"
+            defaultMode: 0440
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+        labels:
+          app.kubernetes.io/name: flotilla
+          app.kubernetes.io/instance: flotilla
+      spec:
+        accessModes:
+          - ReadWriteOnce
+        resources:
+          requests:
+            storage: 10Gi
+---
+# Source: flotilla/templates/tests/cluster.yaml
+# A single container that is kept until the next test: older versions of `helm test --logs` only
+# show one container, and read its log after the test.
+apiVersion: v1
+kind: Pod
+metadata:
+  name: flotilla-test
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla-test
+    app.kubernetes.io/instance: flotilla
+  annotations:
+    helm.sh/hook: test
+    helm.sh/hook-delete-policy: before-hook-creation
+spec:
+  restartPolicy: Never
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  securityContext:
+    fsGroup: 65532
+    fsGroupChangePolicy: OnRootMismatch
+    runAsGroup: 65532
+    runAsNonRoot: true
+    runAsUser: 65532
+    seccompProfile:
+      type: RuntimeDefault
+  containers:
+    - name: smoke-test
+      image: flotilla:0.2.0
+      imagePullPolicy: IfNotPresent
+      args:
+        - smoke-test
+        - --admin=flotilla-admin:9100
+        - --mqtt=flotilla-mqtt:1883
+        - "--topic=flotilla-smoke-test"
+      resources:
+        requests:
+          cpu: 50m
+          memory: 64Mi
+        limits:
+          memory: 256Mi
+      securityContext:
+        allowPrivilegeEscalation: false
+        capabilities:
+          drop:
+          - ALL
+        readOnlyRootFilesystem: true
