@@ -890,7 +890,7 @@ tests:
           - exp_labels: {severity: warning, stream: $share/workers/jobs}
             exp_annotations:
               summary: $share/workers/jobs has 3 dead letters
-              description: Their delivery has failed too often. They wait until an operator requeues or discards them.
+              description: Their delivery has failed too often, or an integration's target has rejected them. They wait until an operator requeues or discards them.
               runbook_url: http://127.0.0.1:9100/runbooks/FlotillaDeadLetters.md
 
   - name: an old message is a problem in a group, and not in a stream
@@ -919,8 +919,164 @@ tests:
           - exp_labels: {severity: warning, stream: $share/workers/jobs}
             exp_annotations:
               summary: A message has waited in $share/workers/jobs for 25m 0s
-              description: The members of the group are absent, too slow, or do not acknowledge.
+              description: The members of the group are absent, too slow, or do not acknowledge. An integration is failing, paused or too slow.
               runbook_url: http://127.0.0.1:9100/runbooks/FlotillaBacklogOld.md
+
+  - name: a blocked integration is one alert, also while another node takes over its report
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x60
+      - series: flotilla_integration_state{job="flotilla",instance="a",integration="history",state="blocked"}
+        values: 0x4 1x5 stale
+      - series: flotilla_integration_state{job="flotilla",instance="b",integration="history",state="blocked"}
+        values: _x12 1x17 0x10
+      - series: flotilla_integration_state{job="flotilla",instance="a",integration="brief",state="blocked"}
+        values: 0x4 1x1 0x30
+      - series: flotilla_integration_state{job="flotilla",instance="a",integration="resting",state="paused"}
+        values: 1x60
+    promql_expr_test:
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - labels: '{alertname="FlotillaIntegrationBlocked",integration="history"}'
+            value: 1
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 11m
+        exp_samples:
+          - labels: '{alertname="FlotillaIntegrationBlocked",integration="history"}'
+            value: 1
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 13m
+        exp_samples:
+          - labels: '{alertname="FlotillaIntegrationBlocked",integration="history"}'
+            value: 1
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - labels: '{alertname="FlotillaIntegrationBlocked",integration="history"}'
+            value: 1
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 31m
+    alert_rule_test:
+      - alertname: FlotillaIntegrationBlocked
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: critical, integration: history}
+            exp_annotations:
+              summary: Integration history is blocked
+              description: Its credentials, address, table or topic are wrong. It keeps its backlog. `flotilla ctl integrations` shows the error.
+              runbook_url: http://127.0.0.1:9100/runbooks/FlotillaIntegrationBlocked.md
+
+  - name: an integration retries for long, or alternates between retrying and blocked
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x60
+      - series: flotilla_integration_state{job="flotilla",instance="a",integration="hook",state="retrying"}
+        values: 1x7 stale
+      - series: flotilla_integration_state{job="flotilla",instance="b",integration="hook",state="retrying"}
+        values: _x9 1x10 0x10
+      - series: flotilla_integration_state{job="flotilla",instance="a",integration="brief",state="retrying"}
+        values: 1x10 0x20
+      - series: flotilla_integration_state{job="flotilla",instance="a",integration="mixed",state="retrying"}
+        values: 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 0x10
+      - series: flotilla_integration_state{job="flotilla",instance="a",integration="mixed",state="blocked"}
+        values: 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0x10
+    promql_expr_test:
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - labels: '{alertname="FlotillaIntegrationRetrying",integration="hook"}'
+            value: 1
+          - labels: '{alertname="FlotillaIntegrationRetrying",integration="mixed"}'
+            value: 1
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+
+  - name: an integration without an entry alerts until it is deleted
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x60
+      - series: flotilla_integration_state{job="flotilla",instance="a",integration="old",state="unconfigured"}
+        values: 0x4 1x20 stale
+    promql_expr_test:
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 19m
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 21m
+        exp_samples:
+          - labels: '{alertname="FlotillaIntegrationUnconfigured",integration="old"}'
+            value: 1
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 29m
+
+  - name: entries of an integration differ for longer than a rollout
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x60
+      - series: flotilla_integration_differing_nodes{job="flotilla",instance="a",integration="centre"}
+        values: 1x14 stale
+      - series: flotilla_integration_differing_nodes{job="flotilla",instance="b",integration="centre"}
+        values: _x16 2x20 0x10
+      - series: flotilla_integration_differing_nodes{job="flotilla",instance="a",integration="rolled"}
+        values: 2x10 1x10 0x30
+    promql_expr_test:
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 29m
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 31m
+        exp_samples:
+          - labels: '{alertname="FlotillaIntegrationEntriesDiffer",integration="centre"}'
+            value: 1
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+
+  - name: a bridge loses its remote session, or messages that this broker refuses
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x60
+      - series: flotilla_integration_sessions_lost_total{job="flotilla",instance="a",integration="centre"}
+        values: 3x30
+      - series: flotilla_integration_sessions_lost_total{job="flotilla",instance="b",integration="centre"}
+        values: 0x4 1x25
+      - series: flotilla_integration_messages_total{job="flotilla",instance="a",integration="centre",result="refused"}
+        values: 0x9 7x20
+      - series: flotilla_integration_messages_total{job="flotilla",instance="a",integration="hook",result="rejected"}
+        values: 0+5x30
+    promql_expr_test:
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - labels: '{alertname="FlotillaBridgeLostMessages",integration="centre",cause="session_lost"}'
+            value: 1
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - labels: '{alertname="FlotillaBridgeLostMessages",integration="centre",cause="session_lost"}'
+            value: 1
+          - labels: '{alertname="FlotillaBridgeLostMessages",integration="centre",cause="refused"}'
+            value: 1
+      - expr: count by (alertname, instance, integration, cause) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+    alert_rule_test:
+      - alertname: FlotillaBridgeLostMessages
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: warning, integration: centre, cause: session_lost}
+            exp_annotations:
+              summary: "Bridge centre has lost messages of the remote broker: session_lost"
+              description: With `session_lost`, the remote broker forgot its session. With `refused`, this broker did not accept them.
+              runbook_url: http://127.0.0.1:9100/runbooks/FlotillaBridgeLostMessages.md
 
   - name: the runbook of a dead node comes from a live node, also after all targets are gone
     interval: 1m

@@ -425,7 +425,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.stream }} has {{ $value | printf "%.0f" }} dead letters'
-          description: Their delivery has failed too often. They wait until an operator requeues or discards them.
+          description: Their delivery has failed too often, or an integration's target has rejected them. They wait until an operator requeues or discards them.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaDeadLetters.md'
       - alert: FlotillaBacklogOld
         expr: |
@@ -437,8 +437,78 @@ groups:
           severity: warning
         annotations:
           summary: A message has waited in {{ $labels.stream }} for {{ $value | humanizeDuration }}
-          description: The members of the group are absent, too slow, or do not acknowledge.
+          description: The members of the group are absent, too slow, or do not acknowledge. An integration is failing, paused or too slow.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaBacklogOld.md'
+
+  # One node at a time reports the state of an integration. `max` joins their series, and
+  # `last_over_time` covers the gap between two of them.
+  - name: flotilla-integrations
+    rules:
+      - alert: FlotillaIntegrationBlocked
+        expr: |
+          max by (namespace, release, integration) (
+            last_over_time(flotilla_integration_state{job="flotilla",state="blocked"}[2m])
+          ) > 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: Integration {{ $labels.integration }} is blocked
+          description: Its credentials, address, table or topic are wrong. It keeps its backlog. `flotilla ctl integrations` shows the error.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaIntegrationBlocked.md'
+      - alert: FlotillaIntegrationRetrying
+        # Also covers an integration that alternates between both states.
+        expr: |
+          max by (namespace, release, integration) (
+            last_over_time(flotilla_integration_state{job="flotilla",state=~"retrying|blocked"}[2m])
+          ) > 0
+          unless on (namespace, release, integration) ALERTS{alertname="FlotillaIntegrationBlocked",alertstate="firing"}
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Integration {{ $labels.integration }} has been failing for 15 minutes
+          description: Its target is unreachable or busy. It keeps its backlog, and retries by itself.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaIntegrationRetrying.md'
+      - alert: FlotillaIntegrationUnconfigured
+        expr: |
+          max by (namespace, release, integration) (
+            last_over_time(flotilla_integration_state{job="flotilla",state="unconfigured"}[2m])
+          ) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Integration {{ $labels.integration }} is in no node's configuration
+          description: It still collects messages, and delivers none. Restore its entry, or delete it.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaIntegrationUnconfigured.md'
+      - alert: FlotillaIntegrationEntriesDiffer
+        expr: |
+          max by (namespace, release, integration) (
+            last_over_time(flotilla_integration_differing_nodes{job="flotilla"}[2m])
+          ) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: Nodes have had different entries for integration {{ $labels.integration }} for half an hour
+          description: Its target or its messages may change when another node takes it over.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaIntegrationEntriesDiffer.md'
+      - alert: FlotillaBridgeLostMessages
+        expr: |
+          label_replace(sum by (namespace, release, integration) (
+            increase(flotilla_integration_sessions_lost_total{job="flotilla"}[10m])
+          ), "cause", "session_lost", "", "") > 0
+          or label_replace(sum by (namespace, release, integration) (
+            increase(flotilla_integration_messages_total{job="flotilla",result="refused"}[10m])
+          ), "cause", "refused", "", "") > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Bridge {{ $labels.integration }} has lost messages of the remote broker: {{ $labels.cause }}"
+          description: With `session_lost`, the remote broker forgot its session. With `refused`, this broker did not accept them.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaBridgeLostMessages.md'
 
   # These rules also use metrics of the kubelet, kube-state-metrics and cert-manager.
   - name: flotilla-kubernetes
