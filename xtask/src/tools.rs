@@ -1,7 +1,7 @@
 //! Installs external tools. The tests with real clients need Debian's mosquitto, HAProxy and
 //! Chromium, two releases of Paho (Python), MQTT.js and Node-RED (Node). Those of integrations need
-//! PostgreSQL, PgBouncer and kcat. The fuzzer and librdkafka need a C++ compiler, and `verify` needs
-//! cargo-deny (Python). An error names the missing tool and says how to install it.
+//! PostgreSQL, PgBouncer and kcat. The fuzzer and librdkafka need a C++ compiler, and `verify`
+//! needs cargo-deny (Python). An error names the missing tool and says how to install it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

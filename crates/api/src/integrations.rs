@@ -59,8 +59,8 @@ pub struct IntegrationView {
     /// Time of `last_error`, in milliseconds since the Unix epoch.
     #[schema(required)]
     pub last_error_at_ms: Option<u64>,
-    /// Its backlog: the group `$integration/NAME`. The routes of streams rewind and delete it, and
-    /// have its dead letters.
+    /// The group `$integration/NAME`, which has its backlog. The routes of streams rewind and
+    /// delete it, and have its dead letters.
     pub stream: StreamView,
 }
 

@@ -1,4 +1,5 @@
-//! The connection to a broker over TCP, TLS or WebSocket. The load generator and bridges use it, too.
+//! The connection to a broker over TCP, TLS or WebSocket. The load generator and bridges use it,
+//! too.
 
 mod connection;
 mod stream;

@@ -79,8 +79,8 @@ section! {
         packet_size_max: ByteSize = ByteSize::from_mib(256), ByteSize::from_bytes(64) => ByteSize::from_mib(256);
         /// mqtt: the Keep Alive of the connection.
         keep_alive: TimeSpan = TimeSpan::from_secs(60), TimeSpan::from_secs(1) => TimeSpan::from_secs(65_535);
-        /// mqtt: time for which the remote broker keeps messages for `subscribe` while the bridge is
-        /// away. Only 5.0 can ask for it.
+        /// mqtt: time for which the remote broker keeps messages for `subscribe` while the bridge
+        /// is away. Only 5.0 can ask for it.
         session_expiry: TimeSpan = TimeSpan::from_days(7), TimeSpan::ZERO => TimeSpan::from_days(3650);
         /// mqtt: protocol name to offer in the TLS handshake.
         alpn: Option<String> = None;
@@ -97,8 +97,8 @@ section! {
         token_file: Option<PathBuf> = None;
         /// http: another header for that token, which then is sent without `Bearer`.
         token_header: Option<String> = None;
-        /// http: file with `whsec_` keys, one in each line. Requests are signed with all of them, as
-        /// in Standard Webhooks.
+        /// http: file with `whsec_` keys, one in each line. Requests are signed with all of them,
+        /// as in Standard Webhooks.
         secret_file: Option<PathBuf> = None;
         /// postgres: the table, or `SCHEMA.TABLE`. It is created if it is missing and `columns` is
         /// not set.

@@ -81,7 +81,8 @@ async fn declare(
                 if !std::mem::replace(&mut is_reported, true) {
                     warn!(integration = definition.name, %error, "integration does not collect messages yet: retrying");
                 }
-                // An upgrade waits for this node's readiness, so that must not wait for the upgrade.
+                // An upgrade waits for this node's readiness, so that must not wait for the
+                // upgrade.
                 if known.is_none() && !matches!(error, StreamError::Unavailable(_)) {
                     done.send_replace(Some(definition.fingerprint));
                 }

@@ -2,8 +2,8 @@
 //!
 //! An integration is a declared group on the stream `$integration/NAME`. Every node that has it in
 //! its configuration is a candidate (`candidacy`), and one of them runs it (`run`). That node has a
-//! `lane` for each partition, which borrows messages, keeps them in a `window`, and gives batches to
-//! the [`Target`]. A target sends a batch, and classifies the result of each message.
+//! `lane` for each partition, which borrows messages, keeps them in a `window`, and gives batches
+//! to the [`Target`]. A target sends a batch, and classifies the result of each message.
 
 mod bridge;
 mod candidacy;

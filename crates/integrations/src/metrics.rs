@@ -12,7 +12,7 @@ pub(crate) struct Counters {
     pub(crate) rejected: Counter,
     /// Messages from a bridge's remote broker that were published here.
     pub(crate) received: Counter,
-    /// Such messages that this broker does not accept.
+    /// Messages from there that this broker has refused.
     pub(crate) refused: Counter,
     pub(crate) failures: Counter,
     pub(crate) sessions_lost: Counter,

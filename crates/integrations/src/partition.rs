@@ -100,7 +100,8 @@ impl Partition {
         } else {
             0
         };
-        // An open request also keeps the loans alive. One with far less credit would starve the lane.
+        // An open request also keeps the loans alive. One with far less credit would starve the
+        // lane.
         if self.request.as_ref().is_none_or(|(open, _)| credit > 4 * open) {
             self.request = Some((credit, self.ask(credit, false)));
         }

@@ -1,7 +1,7 @@
 //! The unfinished messages of one partition: which are sent next, and what their results mean.
 //!
-//! A doubtful answer, such as "not authorized", may be about the message or about the configuration.
-//! The message is rejected only if it fails, another one passes, and it fails again.
+//! A doubtful answer, such as "not authorized", may be about the message or about the
+//! configuration. The message is rejected only if it fails, another one passes, and it fails again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -76,7 +76,7 @@ struct Earlier {
 }
 
 pub(crate) struct Window {
-    /// In the order of their offsets.
+    /// Sorted by offset.
     entries: VecDeque<Entry>,
     bytes: usize,
     /// Most messages in the next batch. Failures lower it, and successes raise it.

@@ -120,7 +120,7 @@ async fn serve(
     tokio::spawn(release_idle_hash_memory());
     let started = Instant::now();
     let mut stop_signals = StopSignals::listen()?;
-    let mut reload_signal = signal(SignalKind::hangup())?;
+    let reload_signal = signal(SignalKind::hangup())?;
 
     // Before the broker: its recovery may take a while, and health checks have to be answered
     // meanwhile.
@@ -135,7 +135,7 @@ async fn serve(
         ControlFlow::Continue(broker) => broker,
         ControlFlow::Break(next) => return Ok(stop_signals.overrule(next).await),
     };
-    let mut restart = pin!(broker.cluster().restart_requested());
+    let restart = broker.cluster().restart_requested();
     let integrations = start_integrations(&broker, definitions).await;
     report.broker_listens(&broker);
     let listeners = listener_views(&config, &broker);
@@ -163,31 +163,38 @@ async fn serve(
     set_health_checks(&health, &broker, &integrations);
     systemd.ready();
 
-    let (reason, next) = loop {
-        tokio::select! {
-            name = stop_signals.next() => break (name, AfterStop::Exit),
-            () = &mut restart => break ("none: the node restarts itself", AfterStop::Restart),
-            // The result is logged and counted by the reloader.
-            _ = reload_signal.recv() => drop(reloader.reload("SIGHUP").await),
-        }
-    };
+    let (reason, next) = run_until_stopped(&mut stop_signals, restart, reload_signal, &reloader).await;
     info!(signal = reason, limit = ?stop_timeout, "stopping");
     health.set_stopping();
     if matches!(next, AfterStop::Exit) {
         systemd.stopping();
     }
-    let is_interrupted = stop_within(
-        stop_broker(&broker, &integrations),
-        stop_timeout,
-        &mut stop_signals,
-    )
-    .await;
+    let stop = stop_broker(&broker, &integrations);
+    let is_interrupted = stop_within(stop, stop_timeout, &mut stop_signals).await;
     admin.shutdown().await;
     Ok(if is_interrupted {
         AfterStop::Exit
     } else {
         stop_signals.overrule(next).await
     })
+}
+
+/// Reloads on SIGHUP until the node has to stop. Returns the signal's name, and the next step.
+async fn run_until_stopped(
+    stop_signals: &mut StopSignals,
+    restart: impl Future<Output = ()>,
+    mut reload_signal: Signal,
+    reloader: &Reloader,
+) -> (&'static str, AfterStop) {
+    let mut restart = pin!(restart);
+    loop {
+        tokio::select! {
+            name = stop_signals.next() => return (name, AfterStop::Exit),
+            () = &mut restart => return ("none: the node restarts itself", AfterStop::Restart),
+            // The result is logged and counted by the reloader.
+            _ = reload_signal.recv() => drop(reloader.reload("SIGHUP").await),
+        }
+    }
 }
 
 /// Connects the API to the log and the configuration.

@@ -69,7 +69,8 @@ impl Node {
         Ok(ticks?.iter().sum::<f64>() * 1e6 / rustix::param::clock_ticks_per_second() as f64)
     }
 
-    /// Messages per second from the first PUBLISH until the last is finished, and the CPU time of one.
+    /// Messages per second from the first PUBLISH until the last is finished, and the CPU time of
+    /// one.
     async fn measure(&self, scenario: &str, messages: u64, is_exporting: bool) -> Result<(f64, f64)> {
         let admin = self.cluster.admin_addr(0);
         if is_exporting {

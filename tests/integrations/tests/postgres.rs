@@ -242,7 +242,8 @@ async fn the_default_table_is_made_once_and_filled_without_duplicates_through_pg
         LIMIT,
     )
     .await?;
-    let columns = "client, payload, properties #>> '{user_properties,0,1}', qos, retain, username IS NULL, now() - time < '1h'";
+    let columns = "client, payload, properties #>> '{user_properties,0,1}', qos, retain, \
+                   username IS NULL, now() - time < '1h'";
     let row = postgres.psql(
         "app",
         &format!("SELECT {columns} FROM mqtt_messages WHERE topic = 'data/ü'"),

@@ -1,5 +1,5 @@
-//! Three nodes under load. The running node is killed, the target stops for a while, its password is
-//! wrong for a while, and it rejects one message. Every other acknowledged message arrives.
+//! Three nodes under load. The running node is killed, the target stops for a while, its password
+//! is wrong for a while, and it rejects one message. Every other acknowledged message arrives.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,7 +1,8 @@
 //! Publishes messages from the outboxes of the replicated state: QoS 2 messages of persistent
-//! publishers after PUBREL, wills, presence events, and messages that disconnected members of shared
-//! subscriptions did not receive. A message is sent to all its destinations before it is marked as
-//! done. After a failure it is sent again, and destinations that already have it ignore it.
+//! publishers after PUBREL, wills, presence events, and messages that disconnected members of
+//! shared subscriptions did not receive. A message is sent to all its destinations before it is
+//! marked as done. After a failure it is sent again, and destinations that already have it ignore
+//! it.
 
 use std::iter::Peekable;
 use std::net::{IpAddr, Ipv4Addr};

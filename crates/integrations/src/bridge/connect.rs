@@ -34,7 +34,8 @@ pub(super) async fn connect(
             .await?
         }
         Err(refusal) if is_bridge && refusal.may_be_version => {
-            let advice = "without the bridge bit, messages would loop: use `version = \"5.0\"`, or separate `from` and `subscribe`";
+            let advice = "without the bridge bit, messages would loop: \
+                          use `version = \"5.0\"`, or separate `from` and `subscribe`";
             return Err(Failure::new(
                 refusal.failure.kind,
                 format!("{}; {advice}", refusal.failure.text),

@@ -33,8 +33,8 @@ pub(super) struct Link<'a> {
     keep_alive: Duration,
     ping_at: Instant,
     is_pinging: bool,
-    /// The last answer, or the last time at which none was awaited.
-    progress_at: Instant,
+    /// The start of the wait for the next answer.
+    waiting_since: Option<Instant>,
     /// The socket has not taken all bytes. Its progress counts then, since the line is slow.
     is_write_blocked: bool,
 }
@@ -62,7 +62,7 @@ impl<'a> Link<'a> {
             keep_alive,
             ping_at: Instant::now() + keep_alive,
             is_pinging: false,
-            progress_at: Instant::now(),
+            waiting_since: None,
             is_write_blocked: false,
         };
         link.announce(b"1");
@@ -85,51 +85,56 @@ impl<'a> Link<'a> {
 
     async fn step(&mut self, jobs: &mut mpsc::Receiver<Job>) -> Result<(), Failure> {
         let (may_read, now) = (self.inbound.has_room(), Instant::now());
-        let is_waiting = self.is_pinging || self.outbound.is_busy() || self.subscriptions.is_busy();
-        // An answer may be unread while reads are paused.
-        if !is_waiting || !may_read {
-            self.progress_at = now;
-        }
-        let silent_at = self.progress_at + self.settings.timeout;
-        if now >= silent_at {
-            let text = format!(
-                "no answer from {} within {:?}",
-                self.settings.remote, self.settings.timeout
-            );
-            return Err(Failure::new(Kind::Retry, text));
-        }
-        if now >= self.ping_at {
-            (self.ping_at, self.is_pinging) = (now + self.keep_alive, true);
-            self.queue(&Packet::PingReq)?;
-        }
-        while let Some(packet) = self.subscriptions.next_request(now) {
-            self.queue(&packet)?;
-        }
-        self.outbound.advance(&mut self.connection);
-        let due = self
-            .subscriptions
-            .retry_at
-            .into_iter()
-            .chain([silent_at])
-            .fold(self.ping_at, Instant::min);
+        self.queue_requests(now)?;
+        let silent_at = self.answer_deadline(may_read, now)?;
+        let due = [silent_at, self.subscriptions.retry_at].into_iter().flatten();
+        let due = due.fold(self.ping_at, Instant::min);
         let (connection, is_blocked) = (&mut self.connection, &mut self.is_write_blocked);
         tokio::select! {
             biased;
             () = self.context.closing.cancelled() => {}
             stored = self.inbound.stored() => self.acknowledge(stored)?,
-            Some(job) = jobs.recv(), if !self.outbound.is_busy() => {
-                self.outbound.begin(job);
-                self.progress_at = if is_waiting { self.progress_at } else { Instant::now() };
-            }
+            Some(job) = jobs.recv(), if !self.outbound.is_busy() => self.outbound.begin(job),
             moved = poll_fn(|cx| poll_io(connection, is_blocked, may_read, cx)) => {
-                let remote = &self.settings.remote;
-                let is_progress = moved.map_err(|error| Failure::new(Kind::Dropped, format!("{remote}: {error}")))?;
-                self.progress_at = if is_progress || !is_waiting { Instant::now() } else { self.progress_at };
+                let broken = |error| Failure::new(Kind::Dropped, format!("{}: {error}", self.settings.remote));
+                if moved.map_err(broken)? {
+                    self.waiting_since = None;
+                }
                 self.receive_all()?;
             }
-            () = sleep_until(due) => self.progress_at = if is_waiting && may_read { self.progress_at } else { Instant::now() },
+            () = sleep_until(due) => {}
         }
         Ok(())
+    }
+
+    fn queue_requests(&mut self, now: Instant) -> Result<(), Failure> {
+        if now >= self.ping_at {
+            (self.ping_at, self.is_pinging) = (now + self.keep_alive, true);
+            self.queue(&Packet::PingReq)?;
+        }
+        if let Some(packet) = self.subscriptions.next_request(now) {
+            self.queue(&packet)?;
+        }
+        // With QoS 0, a written message is as good as an answer.
+        if self.outbound.advance(&mut self.connection) {
+            self.waiting_since = None;
+        }
+        Ok(())
+    }
+
+    /// The time by which an answer has to come. The error says that it has passed.
+    fn answer_deadline(&mut self, may_read: bool, now: Instant) -> Result<Option<Instant>, Failure> {
+        let is_waiting = self.is_pinging || self.outbound.is_busy() || self.subscriptions.is_busy();
+        // An answer may be unread while reads are paused.
+        self.waiting_since = (is_waiting && may_read).then(|| self.waiting_since.unwrap_or(now));
+        let Settings { remote, timeout, .. } = self.settings;
+        match self.waiting_since.map(|since| since + *timeout) {
+            Some(deadline) if now >= deadline => Err(Failure::new(
+                Kind::Retry,
+                format!("no answer from {remote} within {timeout:?}"),
+            )),
+            deadline => Ok(deadline),
+        }
     }
 
     fn receive_all(&mut self) -> Result<(), Failure> {
@@ -138,33 +143,25 @@ impl<'a> Link<'a> {
             .next_packet()
             .map_err(|error| Failure::new(Kind::Retry, error))?
         {
+            // Some brokers discard messages, and go on answering everything else.
+            if matches!(packet, Packet::PubAck(_)) || !self.outbound.is_busy() {
+                self.waiting_since = None;
+            }
             match packet {
-                Packet::Publish(publish) if publish.qos != QoS::ExactlyOnce => {
-                    self.inbound.add(publish);
-                    // The answer to a ping may be far behind.
-                    if self.outbound.is_busy() {
-                        continue;
-                    }
-                }
-                Packet::PingResp => {
-                    self.is_pinging = false;
-                    if self.outbound.is_busy() {
-                        continue;
-                    }
-                }
+                Packet::Publish(publish) if publish.qos != QoS::ExactlyOnce => self.inbound.add(publish),
+                Packet::PingResp => self.is_pinging = false,
                 Packet::PubAck(ack) => self.outbound.acknowledged(&ack),
                 Packet::SubAck(ack) => self.subscriptions.answered(ack.packet_id, &ack.reason_codes),
                 Packet::UnsubAck(ack) => self.subscriptions.answered(ack.packet_id, &[]),
                 Packet::Disconnect(disconnect) => return Err(failure_of(&disconnect)),
                 other => {
-                    let name = other.packet_type().name();
-                    return Err(Failure::new(
-                        Kind::Retry,
-                        format!("the remote broker sent an unexpected {name}"),
-                    ));
+                    let text = format!(
+                        "the remote broker sent an unexpected {}",
+                        other.packet_type().name()
+                    );
+                    return Err(Failure::new(Kind::Retry, text));
                 }
             }
-            self.progress_at = Instant::now();
         }
         Ok(())
     }

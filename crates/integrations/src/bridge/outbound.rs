@@ -68,12 +68,14 @@ impl<'a> Outbound<'a> {
         });
     }
 
-    /// Queues messages as far as the window has room, and answers a batch that is complete.
-    pub(super) fn advance(&mut self, connection: &mut Connection) {
+    /// Queues messages as far as the window has room, and answers a batch that is complete. True:
+    /// messages with QoS 0 were written.
+    pub(super) fn advance(&mut self, connection: &mut Connection) -> bool {
         let Some(mut batch) = self.batch.take() else {
-            return;
+            return false;
         };
-        if self.qos == QoS::AtMostOnce && connection.unwritten() == 0 {
+        let is_written = self.qos == QoS::AtMostOnce && connection.unwritten() == 0;
+        if is_written {
             for outcome in &mut batch.outcomes {
                 outcome.get_or_insert(Outcome::Done);
             }
@@ -93,6 +95,7 @@ impl<'a> Outbound<'a> {
             0 => batch.answer(&Outcome::Untried),
             _ => self.batch = Some(batch),
         }
+        is_written
     }
 
     fn packet(&self, message: &Message, place: usize) -> Result<Packet, String> {

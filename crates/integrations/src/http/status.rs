@@ -6,7 +6,8 @@ use hyper::StatusCode;
 
 use crate::failure::Kind;
 
-/// The kind of a failure. `None`: success. `has_varying_head`: the URL or a header has placeholders.
+/// The kind of a failure. `None`: success. `has_varying_head`: the URL or a header has
+/// placeholders.
 pub(super) fn kind_of(status: StatusCode, has_varying_head: bool) -> Option<Kind> {
     Some(match status.as_u16() {
         200..=299 => return None,

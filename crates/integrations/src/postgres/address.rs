@@ -40,7 +40,7 @@ fn settings(entry: &Integration) -> Result<(Config, TlsOptions), Mistake> {
             ));
         }
     });
-    // Without an authority, this accepts any certificate. With one, it accepts any name.
+    // This flag accepts any host name, and any certificate if no authority is named.
     tls.insecure = mode != "verify-full";
     tls.tls_use_os_certs |= mode == "verify-ca" && tls.cafile.is_none();
     if let Some(user) = &entry.username {

@@ -99,7 +99,7 @@ impl Table {
             );
             let created = client.batch_execute(&create).await;
             types = self.describe(client).await?;
-            // Of two clients that create it at the same time, one gets a unique violation.
+            // A concurrent CREATE TABLE can fail with a unique violation.
             if let (Err(error), true) = (created, types.is_empty()) {
                 return Err(self.setup_failure(&error));
             }

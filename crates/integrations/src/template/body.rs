@@ -10,7 +10,7 @@ use crate::message::Message;
 #[derive(Debug)]
 pub(crate) struct Body {
     template: Template,
-    /// For JSON: whether each part begins inside a string.
+    /// Whether each part begins inside a string. `None`: the template is not JSON.
     in_string: Option<Vec<bool>>,
 }
 
@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn a_device_s_text_stays_text_inside_and_outside_of_strings() {
-        let template = r#"{"a": ${client}, "b": "\"${client}!", "n": ${payload.n}, "s": "${payload_json}", "u": ${user}}"#;
+        let template = r#"{"a": ${client}, "b": "\"${client}!", "n": ${payload.n},
+            "s": "${payload_json}", "u": ${user}}"#;
         let expected =
             json!({"a": NASTY, "b": format!("\"{NASTY}!"), "n": [1], "s": "{\"n\":[1]}", "u": null});
         assert_eq!(json_of(template, br#"{"n":[1]}"#), Ok(expected));

@@ -198,7 +198,8 @@ proptest! {
     ) {
         // The last messages are the evidence against the bad ones.
         let all = messages.iter().copied().chain([(0, false), (1, false), (2, false)]);
-        let all: Vec<_> = all.map(|(client, is_bad)| (["a", "b", "c"][client], if is_bad { "bad" } else { "good" })).collect();
+        let topic = |is_bad| if is_bad { "bad" } else { "good" };
+        let all: Vec<_> = all.map(|(client, is_bad)| (["a", "b", "c"][client], topic(is_bad))).collect();
         let mut rig = Rig::new(all.iter().copied());
         let mut outages = outages.into_iter();
         let mut target = |batch: &[Arc<Message>]| {

@@ -1,7 +1,7 @@
 //! Settings from environment variables: `FLOTILLA__SECTION__KEY=value`,
 //! `FLOTILLA__CLUSTER__TLS__KEY=value` for the section `[cluster.tls]`, and
-//! `FLOTILLA__LISTENERS__NAME__KEY=value` for the listener with that name. Integrations have names in
-//! the same way.
+//! `FLOTILLA__LISTENERS__NAME__KEY=value` for the listener with that name. Integrations have names
+//! in the same way.
 
 use std::collections::BTreeMap;
 
