@@ -55,7 +55,7 @@ pub async fn look(node: usize, topic: &str) -> Result<Option<u64>> {
 }
 
 /// Repeats an attempt until the node serves it. A missing answer is an error at once.
-async fn at_last<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+pub(crate) async fn at_last<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
     let begun = Instant::now();
     loop {
         let error = match attempt().await {

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use harness::{Client, ConnectOptions, Message};
 
-use crate::{World, connect_at_last};
+use crate::dial::at_last;
+use crate::{World, connect, connect_at_last};
 
 /// More than a replicated queue takes in one page.
 const TOPICS: usize = 260;
@@ -48,8 +49,12 @@ impl Rollout {
         let options = ConnectOptions::v5(&self.root);
         let mut resumed = connect_at_last(self.world.any_node(), options.clone().persistent()).await?;
         expect_all(&mut resumed).await.context("the resumed device")?;
-        let mut new = connect_at_last(self.world.any_node(), options).await?;
-        subscribe(&mut new, &self.root).await?;
+        let node = self.world.any_node();
+        let mut new = at_last(async || {
+            let (mut new, _) = connect(node, options.clone()).await?;
+            subscribe(&mut new, &self.root).await.map(|()| new)
+        })
+        .await?;
         expect_all(&mut new).await.context("the new device")
     }
 }

@@ -16,7 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::balanced_run;
-use crate::{World, connect, connect_at_last};
+use crate::dial::at_last;
+use crate::{World, connect};
 
 const SETTLED_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -161,8 +162,14 @@ impl Log {
     async fn subscribe(&self, receiver: &str, filter: String, offset: Option<&str>) -> Result<Subscriber> {
         let client_id = self.client_id(receiver);
         let options = ConnectOptions::v5(&client_id).persistent();
-        let mut client = connect_at_last(self.world.any_node(), options).await?;
-        let granted = client.subscribe_from(&filter, 1, offset).await?;
+        let node = self.world.any_node();
+        // A shard may still be electing its leader after the last fault.
+        let (client, granted) = at_last(async || {
+            let (mut client, _) = connect(node, options.clone()).await?;
+            let granted = client.subscribe_from(&filter, 1, offset).await?;
+            Ok((client, granted))
+        })
+        .await?;
         ensure!(granted as u8 == 1, "{filter}: granted {granted:?}");
         client.disconnect().await?;
         Ok(Subscriber::new(
