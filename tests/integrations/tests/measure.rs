@@ -15,8 +15,7 @@ use crate::common::*;
 use crate::kafka::Kafka;
 use crate::postgres::Postgres;
 
-const DEVICES: u64 = 64;
-const MESSAGES: u64 = 960_000;
+const LOAD: &str = "--json --publishers 64 --qos 1 --window 16 --payload 200 --warm-up 0";
 
 struct Node {
     program: PathBuf,
@@ -40,22 +39,20 @@ impl Node {
     }
 
     fn exporting(keys: &str) -> Result<Self> {
-        Self::start(&format!("[integrations.out]\nfrom = ['bench/+/data/#']\n{keys}"))
+        Self::start(&format!("[integrations.out]\nfrom = ['bench/#']\n{keys}"))
     }
 
-    /// Publishes as fast as the node acknowledges.
-    fn load(&self, scenario: &str, messages: u64) -> Result<()> {
-        let (each, address) = (messages / DEVICES, self.cluster.mqtt_addr(0));
-        let line = format!(
-            "bench {scenario} -a {address} --publishers {DEVICES} --messages {each} --qos 1 --window 16 --payload 200"
-        );
+    /// Publishes as fast as the node acknowledges. Returns the number of messages.
+    fn load(&self, scenario: &str) -> Result<u64> {
+        let line = format!("bench {scenario} {LOAD} --address {}", self.cluster.mqtt_addr(0));
         let output = block_in_place(|| Command::new(&self.program).args(line.split(' ')).output())?;
         ensure!(
             output.status.success(),
             "{}",
             String::from_utf8_lossy(&output.stderr)
         );
-        Ok(())
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+        report["published"].as_u64().context("the report has no count")
     }
 
     fn pid(&self) -> Result<u32> {
@@ -71,18 +68,17 @@ impl Node {
 
     /// Messages per second from the first PUBLISH until the last is finished, and the CPU time of
     /// one.
-    async fn measure(&self, scenario: &str, messages: u64, is_exporting: bool) -> Result<(f64, f64)> {
+    async fn measure(&self, scenario: &str, is_exporting: bool) -> Result<(f64, f64)> {
         let admin = self.cluster.admin_addr(0);
         if is_exporting {
             wait_state(admin, "running").await?;
         }
         let (began, cpu_before) = (Instant::now(), self.cpu_us()?);
-        self.load(scenario, messages)?;
+        let messages = self.load(scenario)?;
         if is_exporting {
-            wait_view(admin, |view| {
-                view["stream"]["finished_total"].as_u64() >= Some(messages)
-            })
-            .await?;
+            let is_done =
+                |view: &serde_json::Value| view["stream"]["finished_total"].as_u64() >= Some(messages);
+            wait_view(admin, is_done).await?;
         }
         Ok((
             messages as f64 / began.elapsed().as_secs_f64(),
@@ -98,48 +94,32 @@ async fn what_each_target_carries() -> Result<()> {
     let http = format!("kind = 'http'\nurl = 'http://{}/'\n", listener.local_addr()?);
     tokio::spawn(axum::serve(listener, axum::Router::new().fallback(async |_: Bytes| ())).into_future());
     let (mosquitto, postgres, kafka) = (Mosquitto::new().await?, Postgres::new().await?, Kafka::new()?);
-    let (rate, peer_cpu) = Node::start("")?.measure("backlog", MESSAGES, false).await?;
+    let (rate, peer_cpu) = Node::start("")?
+        .measure("workers --persistent --seconds 4", false)
+        .await?;
     println!("| target | messages/s | goal | CPU µs | ÷ workers |\n|---|--:|--:|--:|--:|");
-    println!("| workers of a durable group, after the writing | {rate:.0} | | {peer_cpu:.1} | 1.00 |");
-    for (name, goal, messages, keys) in [
-        (
-            "bridge to Mosquitto",
-            "50000",
-            MESSAGES,
-            format!("kind = 'mqtt'\nurl = '{}'", mosquitto.address),
-        ),
-        (
-            "HTTP, batches of 500",
-            "50000",
-            MESSAGES,
-            format!("{http}batch_max = 500"),
-        ),
-        ("HTTP, single requests", "", MESSAGES / 5, http),
-        (
-            "PostgreSQL, default table",
-            "20000",
-            MESSAGES / 2,
-            postgres.default_keys(),
-        ),
-        (
-            "Kafka (mock cluster)",
-            "50000",
-            MESSAGES,
-            kafka.keys_with("topic = 't'"),
-        ),
+    println!("| 4 workers of a durable group | {rate:.0} | | {peer_cpu:.1} | 1.00 |");
+    let bridge = format!("kind = 'mqtt'\nurl = '{}'", mosquitto.address);
+    for (name, goal, keys) in [
+        ("bridge to Mosquitto", "50000", bridge),
+        ("HTTP, batches of 500", "50000", format!("{http}batch_max = 500")),
+        ("HTTP, single requests", "", http),
+        ("PostgreSQL, default table", "20000", postgres.default_keys()),
+        ("Kafka, mock cluster", "50000", kafka.keys_with("topic = 't'")),
     ] {
-        let (rate, cpu) = Node::exporting(&keys)?.measure("fan-in", messages, true).await?;
+        let (rate, cpu) = Node::exporting(&keys)?
+            .measure("fan-in --seconds 3", true)
+            .await?;
         println!(
             "| {name} | {rate:.0} | {goal} | {cpu:.1} | {:.2} |",
             cpu / peer_cpu
         );
     }
-    let node = Node::exporting("kind = 'http'\nurl = 'http://127.0.0.1:1/'")?;
-    for round in 1..=6 {
-        node.load("fan-in", MESSAGES)?;
+    let (node, mut waiting) = (Node::exporting("kind = 'http'\nurl = 'http://127.0.0.1:1/'")?, 0);
+    for _ in 0..6 {
+        waiting += node.load("fan-in --seconds 6")?;
         println!(
-            "away: {} messages wait, {} MiB",
-            round * MESSAGES,
+            "away: {waiting} messages wait, {} MiB",
             resident(node.cluster.pid(0))? >> 20
         );
     }

@@ -168,6 +168,13 @@ impl Connection {
         }
     }
 
+    /// Sends TCP's delayed acknowledgement now. A broker with Nagle's algorithm, such as Mosquitto,
+    /// waits 40 ms for it before it sends further small packets.
+    pub fn hurry(&self) {
+        // A broken socket fails at the next read.
+        let _ = self.stream.socket().set_quickack(true);
+    }
+
     /// Closes the sending direction.
     pub async fn shutdown(&mut self) -> io::Result<()> {
         self.stream.shutdown().await

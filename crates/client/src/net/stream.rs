@@ -68,6 +68,14 @@ impl Stream {
         Ok(Self::WebSocket(Box::new(socket)))
     }
 
+    pub(super) fn socket(&self) -> &TcpStream {
+        match self {
+            Self::Tcp(stream) => stream,
+            Self::Tls(stream) => stream.get_ref().0,
+            Self::WebSocket(stream) => stream.inner().socket(),
+        }
+    }
+
     async fn connect_socket(target: &Target) -> anyhow::Result<Self> {
         let address = target.address.as_ref();
         let tcp = connect_tcp(address, target.bind)

@@ -25,6 +25,10 @@ pub(super) struct WebSocket {
 }
 
 impl WebSocket {
+    pub(super) fn inner(&self) -> &Stream {
+        self.socket.get_ref()
+    }
+
     pub(super) async fn upgrade(stream: Stream, address: &str, path: &str) -> anyhow::Result<Self> {
         let request =
             ClientRequestBuilder::new(format!("ws://{address}{path}").parse()?).with_sub_protocol("mqtt");

@@ -91,6 +91,10 @@ impl<'a> Outbound<'a> {
             batch.in_flight += usize::from(queued.is_ok());
             batch.outcomes.push(queued.err().map(Outcome::rejected));
         }
+        // No further message will carry TCP's acknowledgement.
+        if batch.in_flight > 0 && connection.unwritten() == 0 {
+            connection.hurry();
+        }
         match batch.in_flight {
             0 => batch.answer(&Outcome::Untried),
             _ => self.batch = Some(batch),
