@@ -5,13 +5,15 @@
 //!
 //! Messages of streams are lent to the session. They share its window, but bring their packet ids.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use mqtt_codec::{PacketId, Publication, QoS};
 use smallvec::SmallVec;
 
 /// Number of deliveries after which packet ids repeat.
 const PACKET_IDS: u64 = 65_535;
+/// Slots for messages of shared subscriptions that a session keeps after a burst.
+const SHARED_KEPT: usize = 32;
 
 /// The packet id of a delivery.
 pub fn packet_id_of(sequence: u64) -> PacketId {
@@ -117,8 +119,8 @@ pub(crate) struct Outbound {
     durable: bool,
     finished: Vec<(u64, u64)>,
     /// Unacknowledged messages of shared subscriptions. Another member gets them if this client
-    /// leaves. Only for sessions in memory. They are boxed, because the map moves its values often.
-    shared: BTreeMap<u64, Box<Delivery>>,
+    /// leaves. Only for sessions in memory. Ordered by number, like the acknowledgements.
+    shared: VecDeque<(u64, Delivery)>,
     /// The packet ids of lent messages: those in flight, and those acknowledged but not reported.
     lent: BTreeSet<u16>,
     acknowledged: Vec<PacketId>,
@@ -136,7 +138,7 @@ impl Outbound {
             storing: VecDeque::new(),
             durable,
             finished: Vec::new(),
-            shared: BTreeMap::new(),
+            shared: VecDeque::new(),
             lent: BTreeSet::new(),
             acknowledged: Vec::new(),
             queue: VecDeque::new(),
@@ -219,7 +221,21 @@ impl Outbound {
     }
 
     pub(crate) fn remember_shared(&mut self, sequence: u64, delivery: Delivery) {
-        self.shared.insert(sequence, Box::new(delivery));
+        self.shared.push_back((sequence, delivery));
+    }
+
+    fn forget_shared(&mut self, sequence: u64) {
+        if self
+            .shared
+            .pop_front_if(|(first, _)| *first == sequence)
+            .is_none()
+            && let Ok(place) = self.shared.binary_search_by_key(&sequence, |(number, _)| *number)
+        {
+            self.shared.remove(place);
+        }
+        if self.shared.is_empty() {
+            self.shared.shrink_to(SHARED_KEPT);
+        }
     }
 
     /// The delivery in flight with this packet id.
@@ -244,7 +260,7 @@ impl Outbound {
         *slot = stage;
         if stage == DeliveryStage::Done {
             self.in_flight -= 1;
-            self.shared.remove(&sequence);
+            self.forget_shared(sequence);
             self.finish(sequence);
             self.advance();
         }
@@ -328,7 +344,7 @@ impl Outbound {
     /// Removes the unacknowledged messages of shared subscriptions, oldest first: those sent and
     /// those queued.
     pub(crate) fn take_shared(&mut self) -> Vec<Delivery> {
-        let sent = std::mem::take(&mut self.shared).into_values().map(|sent| *sent);
+        let sent = std::mem::take(&mut self.shared).into_iter().map(|(_, sent)| sent);
         let queued = self.queue.drain(..).filter(|delivery| delivery.share.is_some());
         let all = sent.chain(queued).collect();
         self.queue_bytes = 0;

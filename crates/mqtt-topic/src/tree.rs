@@ -139,8 +139,12 @@ impl<V> FilterTree<V> {
     /// Calls `visit` with the value of every filter that matches the topic. Filters with a leading
     /// wildcard do not match topics that begin with `$`. [MQTT-4.7.2-1]
     pub fn for_each_match<'a>(&'a self, topic: &str, mut visit: impl FnMut(&'a V)) {
+        if self.is_empty() {
+            return;
+        }
+        // Levels are short, so a plain scan beats the `memchr` of a single `char`.
         let levels: SmallVec<[u32; 16]> = topic
-            .split('/')
+            .split(['/'])
             .map(|level| self.levels.find(level).unwrap_or(NONE))
             .collect();
         let dollar = topic.starts_with('$');

@@ -93,7 +93,7 @@ fn the_main_paths_take_few_allocations() {
         (
             "a shared subscription",
             count("$share/g/t/+", 1, true, |_| 0),
-            2.9,
+            1.9,
         ),
         ("a persistent session", count("t/+", 1, false, |_| 0), 66.0),
     ];

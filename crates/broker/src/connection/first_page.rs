@@ -29,7 +29,8 @@ pub(super) async fn announce(
     let cluster = &reader.node.cluster;
     if unannounced.is_some() || !cluster.is_alone() {
         let filters: Vec<&str> = filters.iter().map(|filter| &**filter).collect();
-        let announced = cluster.routes().announced(&filters, unannounced).await;
+        // Boxed, because this future is moved and its waits take kilobytes.
+        let announced = Box::pin(cluster.routes().announced(&filters, unannounced)).await;
         if !cluster.is_alone() {
             reader.node.metrics.announced(announced.is_ok());
         }

@@ -284,9 +284,9 @@ impl<S: Stream> Connection<S> {
             .iter()
             .filter_map(|entry| entry.subscription.as_ref());
         let filters = entered.map(|subscription| subscription.name.clone()).collect();
-        let announcing = announce(reader, (filters, unannounced), cursors.collect(), room);
-        let mut announcing = async {
-            let told = announcing.await?;
+        let cursors = cursors.collect();
+        let mut announcing = async move {
+            let told = announce(reader, (filters, unannounced), cursors, room).await?;
             join(joinings).await.map(|()| told)
         }
         .boxed();

@@ -88,7 +88,7 @@ impl Origins {
             self.entry = CurrentEntry::New;
             applied.sequence = origin.sequence;
             let oldest = (origin.sequence.saturating_sub(ANSWERED_MAX - 1), 0);
-            applied.answers = applied.answers.split_off(&oldest);
+            applied.answers.extract_if(..oldest, |_, _| true).for_each(drop);
         }
         self.nodes.push(applied);
         if self.nodes.len() > nodes_max {

@@ -465,11 +465,14 @@ impl Proposer {
         };
         let flight = position.and_then(|position| queue.flights.remove(position));
         queue.bytes -= flight.as_ref().map_or(0, |flight| flight.bytes);
+        let has_work = !queue.waiting.is_empty() || queue.failed || queue.stopping;
         drop(queue);
         if let Some(flight) = &flight {
             self.commits.record(flight.made.elapsed());
         }
-        self.changed.notify_one();
+        if has_work {
+            self.changed.notify_one();
+        }
         let mut responses = responses.into_iter();
         for (count, done) in flight.into_iter().flat_map(|flight| flight.waiting) {
             done(Ok(responses.by_ref().take(count).collect()));

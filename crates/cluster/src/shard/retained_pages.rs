@@ -156,10 +156,11 @@ impl Shards {
                     continue;
                 }
                 if answers.last().is_none_or(|(part, _)| *part != (number, shard)) {
-                    answers = self.ask_ahead(barrier, reads, number, room.messages).await?;
+                    // Boxed, so that a read of local replicas does not carry the calls' state.
+                    answers = Box::pin(self.ask_ahead(barrier, reads, number, room.messages)).await?;
                 }
                 let (read, (_, answer)) = (&mut reads[number], answers.pop().unwrap_or_default());
-                let Some(answer) = self.with_withheld(read, answer, room.waits).await? else {
+                let Some(answer) = Box::pin(self.with_withheld(read, answer, room.waits)).await? else {
                     return Ok(page);
                 };
                 if read.take(number, answer.publications, &mut room, &mut page) && !answer.more {
