@@ -15,6 +15,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     && RUSTFLAGS="-C target-feature=+crt-static" cargo build --release \
         --locked --bin flotilla --features flotilla/kafka-static --target "$target" \
     && mkdir -p /image/usr/bin /image/var/lib/flotilla \
+    && cp --parents /etc/ssl/certs/ca-certificates.crt /usr/share/doc/ca-certificates/copyright /image \
     && cp "target/$target/release/flotilla" /image/usr/bin/
 
 FROM scratch

@@ -122,7 +122,12 @@ fn check_oci_layout(release: &Release) -> Result<()> {
         .shell(&format!("cat {}", blob(&index["manifests"][0])?))?
         .parse()?;
     blob(&manifest["config"])?;
-    blob(&manifest["layers"][0])?;
+    let layer = blob(&manifest["layers"][0])?;
+    let authorities = release.shell(&format!("tar -xzOf {layer} ./etc/ssl/certs/ca-certificates.crt"))?;
+    ensure!(
+        authorities.contains("BEGIN CERTIFICATE"),
+        "the image trusts no authority"
+    );
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::binary::Binary;
@@ -13,6 +13,9 @@ use super::files::{self, Packer};
 /// User and group of the process.
 const USER: u32 = 65532;
 const MEDIA_TYPE: &str = "application/vnd.oci.image";
+/// Debian's public certificate authorities. The machine's own bundle may also have private ones.
+const AUTHORITIES: &str = "/usr/share/ca-certificates/mozilla";
+const AUTHORITIES_LICENSE: &str = "usr/share/doc/ca-certificates/copyright";
 const SECOND_NS: u64 = 1_000_000_000;
 
 /// Writes the image. Returns its path.
@@ -68,7 +71,25 @@ pub(super) fn write_root(binary: &Binary, root: &Path) -> Result<()> {
     for library in &binary.libraries {
         files::copy_program(Path::new(library), &root.join(library.trim_start_matches('/')))?;
     }
+    write_authorities(root).context("the image needs certificate authorities: install ca-certificates")?;
     Ok(std::fs::create_dir_all(root.join("var/lib/flotilla"))?)
+}
+
+/// Writes the bundle with which a node verifies the targets of integrations.
+fn write_authorities(root: &Path) -> Result<()> {
+    let mut certificates = Vec::new();
+    for entry in std::fs::read_dir(AUTHORITIES)? {
+        certificates.push(std::fs::read_to_string(entry?.path())?);
+    }
+    certificates.sort();
+    files::write(
+        &root.join("etc/ssl/certs/ca-certificates.crt"),
+        certificates.concat(),
+    )?;
+    files::copy(
+        &Path::new("/").join(AUTHORITIES_LICENSE),
+        &root.join(AUTHORITIES_LICENSE),
+    )
 }
 
 /// Packs the only layer. Everything belongs to root, except for the data directory.
