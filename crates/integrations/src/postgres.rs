@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use config::Integration;
 use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_postgres::{Client, Error};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::task::AbortOnDropHandle;
@@ -20,6 +21,10 @@ use crate::message::Message;
 use crate::secrets::without_secrets;
 use crate::target::{BATCH_MESSAGES, Target};
 use table::{Insert, Table};
+
+/// Time after which the types of the columns are read again, since an operator may change them.
+const DESCRIPTION_AGE_MAX: Duration = Duration::from_secs(1);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Settings {
     server: tokio_postgres::Config,
@@ -51,11 +56,71 @@ struct Postgres {
     session: Mutex<Option<Session>>,
 }
 
-/// A connection, and the statement for the table as it was then.
+/// A connection, and the statement for the table as it was at `described_at`.
 struct Session {
     client: Client,
     insert: Insert,
-    _connection: AbortOnDropHandle<Result<(), Error>>,
+    described_at: Instant,
+    connection: AbortOnDropHandle<Result<(), Error>>,
+}
+
+/// A session with a running statement. Dropping it cancels the statement: a server that waits for
+/// a lock does not notice a closed connection, so retries would use up all of its connections.
+struct Busy<'a> {
+    session: Option<Session>,
+    tls: &'a MakeRustlsConnect,
+}
+
+impl Drop for Busy<'_> {
+    fn drop(&mut self) {
+        let (Some(session), Ok(runtime)) = (self.session.take(), Handle::try_current()) else {
+            return;
+        };
+        let tls = self.tls.clone();
+        runtime.spawn(async move {
+            let cancelling = async {
+                session.client.cancel_token().cancel_query(tls).await?;
+                // PgBouncer passes the request on only while the connection is open.
+                session.client.batch_execute("").await
+            };
+            // The next attempt reports a server that does not answer.
+            let _ = timeout(CANCEL_TIMEOUT, cancelling).await;
+            session.connection.abort();
+        });
+    }
+}
+
+impl Session {
+    /// Inserts the messages that fit the columns, and sets the outcomes of the others.
+    async fn insert(
+        &mut self,
+        table: &Table,
+        batch: &[Arc<Message>],
+        outcomes: &mut [Outcome],
+    ) -> Result<(), Failure> {
+        if self.described_at.elapsed() >= DESCRIPTION_AGE_MAX {
+            (self.insert, self.described_at) = (table.open(&self.client).await?, Instant::now());
+        }
+        let mut rows = self.insert.rows();
+        for (message, outcome) in batch.iter().zip(outcomes) {
+            if let Err(reason) = rows.add(table, message) {
+                *outcome = Outcome::rejected(reason);
+            }
+        }
+        // A statement without a name also works through PgBouncer's transaction mode.
+        let Err(error) = self
+            .client
+            .execute_typed(&self.insert.sql, &rows.parameters())
+            .await
+        else {
+            return Ok(());
+        };
+        let failure = failure_of(&error, table).shared_by(rows.len());
+        if failure.kind == Kind::Rejected && table.open(&self.client).await?.sql != self.insert.sql {
+            return Err(Failure::new(Kind::Retry, "the type of a column has changed"));
+        }
+        Err(failure)
+    }
 }
 
 impl Target for Postgres {
@@ -81,35 +146,26 @@ impl Target for Postgres {
 }
 
 impl Postgres {
-    /// Inserts the messages that fit the columns, and sets the outcomes of the others.
+    /// Runs one statement within the time limit, on a new connection if there is none.
     async fn insert(&self, batch: &[Arc<Message>], outcomes: &mut [Outcome]) -> Result<(), Failure> {
+        let Settings { table, tls, .. } = &*self.settings;
         let mut slot = self.session.lock().await;
         let inserting = async {
             let session = match slot.take().filter(|session| !session.client.is_closed()) {
                 Some(session) => session,
                 None => self.connect().await?,
             };
-            let mut rows = session.insert.rows();
-            for (message, outcome) in batch.iter().zip(outcomes) {
-                if let Err(reason) = rows.add(&self.settings.table, message) {
-                    *outcome = Outcome::rejected(reason);
-                }
-            }
-            // A statement without a name also works through PgBouncer's transaction mode.
-            let result = session
-                .client
-                .execute_typed(&session.insert.sql, &rows.parameters())
-                .await;
-            let failure = result.err().map(|error| failure_of(&error, &self.settings.table));
+            let mut busy = Busy { session: None, tls };
+            let result = busy.session.insert(session).insert(table, batch, outcomes).await;
             // Other failures may come from a changed table, or from a server that is no longer the
             // primary.
-            if failure
-                .as_ref()
-                .is_none_or(|failure| matches!(failure.kind, Kind::Rejected | Kind::Doubtful))
-            {
-                *slot = Some(session);
-            }
-            failure.map_or(Ok(()), |failure| Err(failure.shared_by(rows.len())))
+            let is_of_rows =
+                |failure: &Failure| matches!(failure.kind, Kind::Rejected | Kind::Doubtful | Kind::Split);
+            *slot = busy
+                .session
+                .take()
+                .filter(|_| result.as_ref().err().is_none_or(is_of_rows));
+            result
         };
         let limit = self.settings.timeout;
         let result = timeout(limit, inserting).await;
@@ -142,7 +198,8 @@ impl Postgres {
         Ok(Session {
             insert: self.settings.table.open(&client).await?,
             client,
-            _connection: connection,
+            described_at: Instant::now(),
+            connection,
         })
     }
 }
@@ -169,9 +226,14 @@ fn kind_of(code: &str, is_filled: bool, has_constraint: bool) -> Kind {
         ("23502", _) if !is_filled => Kind::Blocked,
         // No partition has room for the row.
         ("23514", _) if !has_constraint => Kind::Doubtful,
-        // A trigger has raised an exception.
-        (_, "P0") => Kind::Doubtful,
-        (_, "22" | "23" | "44" | "54") => Kind::Rejected,
+        // A sequence is used up.
+        ("2200H", _) => Kind::Blocked,
+        // The syntax of a value, row-level security, a limit, or a trigger's exception. Each code
+        // also stands for faults that concern all rows.
+        ("42601" | "42501", _) | (_, "54" | "P0") => Kind::Doubtful,
+        // Extensions report a bad value this way, and poolers a lost server.
+        ("XX000", _) => Kind::Dropped,
+        (_, "22" | "23" | "44") => Kind::Rejected,
         (_, "0A" | "28" | "3D" | "3F" | "42") => Kind::Blocked,
         _ => Kind::Retry,
     }
@@ -184,12 +246,11 @@ mod tests {
     #[test]
     fn only_a_row_s_own_fault_rejects_it() {
         for (codes, kind) in [
-            (&["22P02", "22P05", "23502", "23514", "54000"][..], Kind::Rejected),
-            (&["42P01", "42703", "42501", "28P01"], Kind::Blocked),
-            (
-                &["25006", "40P01", "53100", "57P01", "08P01", "XX000"],
-                Kind::Retry,
-            ),
+            (&["22P02", "22P05", "23502", "23514"][..], Kind::Rejected),
+            (&["42601", "42501", "54000", "P0001"], Kind::Doubtful),
+            (&["XX000"], Kind::Dropped),
+            (&["42P01", "42703", "2200H", "28P01"], Kind::Blocked),
+            (&["25006", "40P01", "53100", "57P01", "08P01"], Kind::Retry),
         ] {
             codes
                 .iter()

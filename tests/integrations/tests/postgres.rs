@@ -341,3 +341,73 @@ async fn certificates_are_verified_and_a_read_only_session_is_replaced() -> Resu
     );
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "postgresql", ignore = "needs postgresql")]
+async fn no_row_holds_up_the_others_and_none_is_cut() -> Result<()> {
+    let postgres = Postgres::new().await?;
+    postgres.psql(
+        "app",
+        "CREATE DOMAIN short AS varchar(5); CREATE TABLE t (name short, words tsvector); \
+         ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; \
+         CREATE POLICY p ON t USING (name <> 'deny')",
+    )?;
+    let columns = "table = 't'\ncolumns = { name = '${topic[1]}', words = '${payload}' }";
+    let node = node_with(&(keys(postgres.address, "") + columns))?;
+    for (topic, payload, answer) in [
+        ("data/too long", "a", "22001"),
+        ("data/bad", "'", "42601"),
+        ("data/deny", "a", "42501"),
+    ] {
+        publish(
+            node.mqtt_addr(),
+            "meter",
+            [Message::new(topic, payload), Message::new("data/good", "a")],
+        )
+        .await?;
+        let answers = wait_drained(node.admin_addr()).await?;
+        ensure!(
+            answers.last().is_some_and(|last| last.contains(answer)),
+            "{answers:?}"
+        );
+    }
+    ensure!(postgres.psql("app", "SELECT name, count(*) FROM t GROUP BY name")? == "good|3");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "postgresql", ignore = "needs postgresql")]
+async fn a_second_host_is_used_and_a_widened_column_takes_its_values_at_once() -> Result<()> {
+    let postgres = Postgres::new().await?;
+    postgres.psql("app", "CREATE TABLE t (number int)")?;
+    let keys = keys(postgres.address, "").replace('@', &format!("@{},", free_address()?));
+    let node = node_with(&(keys + "table = 't'\ncolumns = { number = '${payload}' }"))?;
+    wait_state(node.admin_addr(), "running").await?;
+    postgres.psql("app", "ALTER TABLE t ALTER number TYPE bigint")?;
+    publish(node.mqtt_addr(), "meter", [Message::new("data/1", "5000000000")]).await?;
+    ensure!(wait_drained(node.admin_addr()).await?.is_empty());
+    ensure!(postgres.psql("app", "SELECT * FROM t")? == "5000000000");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "postgresql", ignore = "needs postgresql")]
+async fn a_statement_that_times_out_is_cancelled() -> Result<()> {
+    let postgres = Postgres::new().await?;
+    // The first two attempts hang.
+    postgres.psql(
+        "app",
+        "CREATE SEQUENCE s; \
+         CREATE TABLE t (number int, slow text DEFAULT pg_sleep(600 * (nextval('s') < 3)::int)::text)",
+    )?;
+    let columns = "table = 't'\ncolumns = { number = '${payload}' }\ntimeout = '2s'";
+    let node = node_with(&(keys(postgres.address, "") + columns))?;
+    publish(node.mqtt_addr(), "meter", numbered("data/1", 1)).await?;
+    ensure!(wait_drained(node.admin_addr()).await?.is_empty());
+    let sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'flotilla'";
+    wait_for(
+        async || postgres.psql("app", sessions).is_ok_and(|count| count == "1"),
+        LIMIT,
+    )
+    .await
+}

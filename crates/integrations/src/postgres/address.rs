@@ -55,7 +55,13 @@ fn settings(entry: &Integration) -> Result<(Config, TlsOptions), Mistake> {
     match server.get_hosts().len().max(server.get_hostaddrs().len()) {
         0 => return Err(mistake("has no host")),
         1 => {}
-        _ => drop(server.target_session_attrs(TargetSessionAttrs::ReadWrite)),
+        hosts => {
+            server.target_session_attrs(TargetSessionAttrs::ReadWrite);
+            // A silent host must leave time for the others.
+            if server.get_connect_timeout().is_none() {
+                server.connect_timeout(entry.timeout.get() / (hosts as u32 + 1));
+            }
+        }
     }
     Ok((server, tls))
 }
@@ -118,6 +124,17 @@ mod tests {
             "postgres://h?what=1",
         ] {
             assert!(settings(&entry(&format!("url = '{url}'"))).is_err(), "{url}");
+        }
+    }
+
+    #[test]
+    fn several_hosts_share_the_timeout() {
+        for (query, seconds) in [("", 10), ("?connect_timeout=3", 3)] {
+            let (server, _) = settings(&entry(&format!("url = 'postgres://u@a,b/d{query}'"))).unwrap();
+            assert_eq!(
+                server.get_connect_timeout().map(|time| time.as_secs()),
+                Some(seconds)
+            );
         }
     }
 }

@@ -23,9 +23,14 @@ const DEFAULT_COLUMNS: [(&str, &str, &str); 9] = [
     ("payload", "bytea NOT NULL", "${payload}"),
     ("properties", "jsonb", "${properties}"),
 ];
-/// The types have no lengths, since a cast to `varchar(5)` would cut a text silently.
-const DESCRIBE: &str = "SELECT attname::text, format_type(atttypid, -1) FROM pg_attribute \
-                        WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped";
+/// The columns and their types. A cast to `varchar(5)` would cut a text silently, so the types have
+/// no lengths, and a domain is replaced by its base type.
+const DESCRIBE: &str = "\
+    WITH RECURSIVE c(name, type) AS ( \
+        SELECT attname, atttypid FROM pg_attribute \
+        WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped \
+        UNION ALL SELECT name, typbasetype FROM c JOIN pg_type t ON t.oid = type AND typtype = 'd') \
+    SELECT name::text, format_type(type, -1) FROM c JOIN pg_type t ON t.oid = type AND typtype <> 'd'";
 
 pub(super) struct Table {
     /// The name, quoted for SQL.
@@ -121,10 +126,9 @@ impl Table {
     /// No message is at fault before the first row.
     fn setup_failure(&self, error: &tokio_postgres::Error) -> Failure {
         let failure = failure_of(error, self);
-        let kind = if failure.kind == Kind::Blocked {
-            Kind::Blocked
-        } else {
-            Kind::Retry
+        let kind = match failure.kind {
+            Kind::Blocked | Kind::Doubtful => Kind::Blocked,
+            _ => Kind::Retry,
         };
         Failure { kind, ..failure }
     }
