@@ -33,6 +33,8 @@ use endpoint::{Endpoint, Head};
 const SINGLES_MAX: usize = 256;
 /// A batch ends with the message that reaches this size. Many servers take no more than 1 MB.
 const BATCH_BYTES: usize = 512 << 10;
+/// A server may refuse a body of this size by closing the connection, before its 413 is read.
+const LARGE_BYTES: usize = 64 << 10;
 /// The part of a response that is read. A longer one costs its connection.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 /// Shorter than the time after which common servers close an idle connection.
@@ -176,6 +178,7 @@ impl Http {
     }
 
     async fn exchange(&self, head: &Head, id: &str, body: Vec<u8>) -> Result<(), Failure> {
+        let is_large = body.len() >= LARGE_BYTES;
         let request = self
             .endpoint
             .request(head, id, body.into(), self.clock.wall_ms() / 1000);
@@ -187,7 +190,11 @@ impl Http {
             response.map_err(|_| Failure::new(Kind::Retry, format!("no response within {limit:?}")))?;
         let response = response.map_err(|error| {
             let cause = std::error::Error::source(&error).unwrap_or(&error);
-            Failure::new(kind_of_connect(cause), with_causes(cause))
+            let kind = match kind_of_connect(cause) {
+                Kind::Retry if is_large && !error.is_connect() => Kind::Dropped,
+                kind => kind,
+            };
+            Failure::new(kind, with_causes(cause))
         })?;
         let (parts, mut body) = response.into_parts();
         let mut answer = Vec::new();

@@ -150,8 +150,10 @@ impl Kafka {
     }
 
     fn failure_of(&self, producer: &Producer, error: &KafkaError, of_content: Kind) -> Failure {
-        let code = error.rdkafka_error_code().unwrap_or(Code::Unknown);
+        let code = producer.fatal_error().or(error.rdkafka_error_code());
+        let code = code.unwrap_or(Code::Unknown);
         let kind = match code {
+            Code::InvalidDifferentRecord => Kind::Split,
             Code::MessageSizeTooLarge | Code::MessageBatchTooLarge => of_content,
             Code::InvalidMessage | Code::InvalidRecord | Code::InvalidTimestamp => of_content,
             Code::UnknownTopic
@@ -164,9 +166,10 @@ impl Kafka {
             Code::ClusterAuthorizationFailed | Code::PolicyViolation | Code::UnsupportedCompressionType => {
                 Kind::Blocked
             }
-            Code::UnsupportedVersion | Code::UnsupportedForMessageFormat | Code::InvalidRequiredAcks => {
-                Kind::Blocked
-            }
+            Code::UnsupportedVersion
+            | Code::UnsupportedFeature
+            | Code::UnsupportedForMessageFormat
+            | Code::InvalidRequiredAcks => Kind::Blocked,
             _ => Kind::Retry,
         };
         if kind == Kind::Doubtful {

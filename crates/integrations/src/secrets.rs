@@ -45,17 +45,19 @@ pub(crate) fn password(entry: &Integration) -> Result<Option<String>, Mistake> {
     }
 }
 
-/// A URL for display. Its login and its query may be secrets.
+/// A URL for display. Its login and its query may be secrets, and so may the path of a webhook.
 pub fn without_secrets(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else {
         return if url.is_empty() { "" } else { "***" }.to_owned();
     };
-    let (rest, query) = rest
-        .split_once('?')
-        .map_or((rest, ""), |(rest, _)| (rest, "?***"));
-    match rest.rsplit_once('@') {
-        Some((_, rest)) => format!("{scheme}://***@{rest}{query}"),
-        None => format!("{scheme}://{rest}{query}"),
+    let is_end = |letter| letter == '?' || letter == '/' && scheme.starts_with("http");
+    let (shown, hidden) = rest.split_at(rest.find(is_end).map_or(rest.len(), |place| place + 1));
+    let end = if hidden.is_empty() { "" } else { "***" };
+    match shown.rsplit_once('@') {
+        // The cut may be inside a password.
+        _ if hidden.contains('@') => format!("{scheme}://***"),
+        Some((_, shown)) => format!("{scheme}://***@{shown}{end}"),
+        None => format!("{scheme}://{shown}{end}"),
     }
 }
 
@@ -114,5 +116,22 @@ mod tests {
         }
         assert!(read("\n").unwrap_err().ends_with("is empty"));
         assert!(read("user\nsecret").unwrap_err().contains("line 2"));
+    }
+
+    #[test]
+    fn a_displayed_url_has_no_part_that_may_be_a_secret() {
+        for (url, shown) in [
+            ("https://h/hooks/secret", "https://h/***"),
+            ("http://h:1/", "http://h:1/"),
+            ("http://h?key=secret", "http://h?***"),
+            (
+                "postgres://u:secret@h/d?password=secret",
+                "postgres://***@h/d?***",
+            ),
+            ("postgres://u:secret?x@h/d", "postgres://***"),
+            ("wss://h/mqtt", "wss://h/mqtt"),
+        ] {
+            assert_eq!(without_secrets(url), shown);
+        }
     }
 }

@@ -29,7 +29,7 @@ pub(crate) struct Request {
 
 /// A server that keeps all requests. Its responses have `Retry-After: 2` with the status 429.
 pub(crate) struct Server {
-    link: Link,
+    pub(crate) link: Link,
     requests: Arc<Mutex<Vec<Request>>>,
 }
 
@@ -310,5 +310,45 @@ async fn a_silent_target_holds_up_no_other_integration() -> Result<()> {
     publish(node.mqtt_addr(), "meter", numbered("data/1", 200)).await?;
     wait_for(async || healthy.payloads().len() == 200, LIMIT).await?;
     ensure!(wait_state(node.admin_addr(), "retrying").await? == "no response within 1s");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_payload_has_a_length_and_both_kinds_of_login() -> Result<()> {
+    let (server, token) = (Server::start(|_, _| 200).await?, tempfile::NamedTempFile::new()?);
+    std::fs::write(&token, "key\n")?;
+    let keys = "format = 'raw'\nusername = 'u'\npassword = 'p'\ntoken_header = 'x-key'";
+    let node = node_with(&format!(
+        "{}{keys}\ntoken_file = {:?}",
+        server.keys("/"),
+        token.path()
+    ))?;
+    publish(node.mqtt_addr(), "meter", [Message::new("data/1", "")]).await?;
+    wait_drained(node.admin_addr()).await?;
+    let request = server.requests().remove(0);
+    let headers = ["content-length", "authorization", "x-key"].map(|name| request.header(name));
+    ensure!(headers == ["0", "Basic dTpw", "key"], "{request:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_body_that_is_too_large_to_get_an_answer_holds_up_no_other() -> Result<()> {
+    // The panic ends the connection's task without a response.
+    let handler = async |body: Bytes| assert!(body.len() < 100_000);
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let keys = format!(
+        "kind = 'http'\nfrom = ['data/#']\nurl = 'http://{}/'",
+        listener.local_addr()?
+    );
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(handler)).into_future());
+    let node = node_with(&keys)?;
+    let large = Message::new("data/large", "x".repeat(200_000));
+    publish(
+        node.mqtt_addr(),
+        "meter",
+        [large].into_iter().chain(numbered("data/1", 5)),
+    )
+    .await?;
+    ensure!(wait_drained(node.admin_addr()).await?.len() == 1);
     Ok(())
 }

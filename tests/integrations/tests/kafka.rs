@@ -176,3 +176,21 @@ async fn a_topic_from_a_device_s_text_is_checked_and_not_created() -> Result<()>
     ensure!(kafka.read("%s")?.starts_with(b"x"));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_topic_blocks_until_it_exists() -> Result<()> {
+    let kafka = Kafka::new()?;
+    kafka
+        .0
+        .topic_error("t", RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART)?;
+    let node = node_with(&kafka.keys_with("from = ['data/#']\ntopic = 't'\ntimeout = '6s'"))?;
+    publish(node.mqtt_addr(), "meter", numbered("data/1", 3)).await?;
+    ensure!(
+        wait_state(node.admin_addr(), "blocked")
+            .await?
+            .contains("Unknown")
+    );
+    kafka.0.topic_error("t", RD_KAFKA_RESP_ERR_NO_ERROR)?;
+    ensure!(wait_drained(node.admin_addr()).await?.is_empty());
+    Ok(())
+}

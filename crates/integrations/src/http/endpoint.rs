@@ -10,7 +10,9 @@ use bytes::Bytes;
 use config::{BodyFormat, Integration};
 use flotilla_client::net::TlsOptions;
 use http_body_util::Full;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT};
+use hyper::header::{
+    AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
+};
 use hyper::{Method, Request, Uri};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
 use rustls::ClientConfig;
@@ -212,6 +214,8 @@ impl Endpoint {
         for (name, value) in &head.headers {
             headers.insert(name, HeaderValue::from_bytes(value)?);
         }
+        // hyper omits it for an empty body, which some servers refuse.
+        headers.insert(CONTENT_LENGTH, body.len().into());
         headers.insert("webhook-id", id.try_into()?);
         headers.insert("webhook-timestamp", now_s.into());
         if !self.keys.is_empty() {

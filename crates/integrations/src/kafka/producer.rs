@@ -60,10 +60,14 @@ impl Producer {
         self.inner.as_ref().expect("only `drop` takes it")
     }
 
-    /// Whether it has to be replaced. A fatal error, such as a gap in its sequence, ends it.
+    /// The error that has ended it, such as a gap in its sequence.
+    pub(super) fn fatal_error(&self) -> Option<Code> {
+        self.inner().client().fatal_error().map(|(code, _)| code)
+    }
+
+    /// Whether it has to be replaced.
     pub(super) fn is_spent(&self) -> bool {
-        self.inner().client().fatal_error().is_some()
-            || self.unknown_topics.load(Relaxed) >= UNKNOWN_TOPICS_MAX
+        self.fatal_error().is_some() || self.unknown_topics.load(Relaxed) >= UNKNOWN_TOPICS_MAX
     }
 
     pub(super) fn queue(&self, record: FutureRecord<'_, [u8], [u8]>) -> KafkaResult<DeliveryFuture> {
@@ -98,6 +102,26 @@ impl Drop for Producer {
         let inner = self.inner.take();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn_blocking(move || drop(inner));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_login_or_handshake_blocks_and_stays_the_cause() {
+        for (code, kind) in [
+            (Code::Authentication, Kind::Blocked),
+            (Code::SSL, Kind::Blocked),
+            (Code::BrokerTransportFailure, Kind::Retry),
+        ] {
+            let observer = Observer(LastError::default());
+            observer.error(KafkaError::Global(code), "cause");
+            observer.error(KafkaError::Global(Code::AllBrokersDown), "effect");
+            let failure = observer.0.lock().clone().unwrap();
+            assert_eq!((failure.kind, &*failure.text), (kind, "cause"));
         }
     }
 }

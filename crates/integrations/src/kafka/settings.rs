@@ -10,6 +10,7 @@ use crate::target::BATCH_MESSAGES;
 use crate::template::{Body, Template};
 
 const TOPIC_BYTES_MAX: usize = 249;
+const CREATES_TOPICS: &str = "allow.auto.create.topics";
 /// Settings that the guarantees depend on, with their aliases, and those that run other code.
 const FIXED: [&str; 8] = [
     "acks",
@@ -48,7 +49,7 @@ impl Settings {
         let mut client = client_config(entry, !topic.has_placeholders());
         add_security(entry, &mut client)?;
         for (name, value) in &entry.options {
-            if FIXED.contains(&name.as_str()) {
+            if FIXED.contains(&name.as_str()) || name == CREATES_TOPICS && topic.has_placeholders() {
                 return Err(("options", format!("{name:?} cannot be changed")));
             }
             client.set(name, value);
@@ -84,7 +85,7 @@ fn client_config(entry: &Integration, may_create_topics: bool) -> ClientConfig {
         // The partitioner of the Java client.
         .set("partitioner", "murmur2_random")
         .set("compression.codec", entry.compression.as_str())
-        .set("allow.auto.create.topics", may_create_topics.to_string())
+        .set(CREATES_TOPICS, may_create_topics.to_string())
         .set("message.timeout.ms", timeout_ms.to_string())
         // An unknown topic has to be reported before its messages time out.
         .set(
@@ -92,6 +93,7 @@ fn client_config(entry: &Integration, may_create_topics: bool) -> ClientConfig {
             (timeout_ms / 3).min(3000).to_string(),
         )
         .set("linger.ms", "2")
+        .set("queue.buffering.max.kbytes", "65536")
         .set("socket.keepalive.enable", "true")
         .set("socket.nagle.disable", "true")
         .set("enable.metrics.push", "false");
@@ -194,6 +196,10 @@ mod tests {
             ("topic = 't'\nkey = '${what}'", "key"),
             ("topic = 't'\noptions = { acks = '0' }", "options"),
             ("topic = 't'\noptions = { 'no.such' = '1' }", "options"),
+            (
+                "topic = '${client}'\noptions = { 'allow.auto.create.topics' = 'true' }",
+                "options",
+            ),
             ("topic = 't'\nusername = 'u'", "password_file"),
         ] {
             assert_eq!(settings(text).err().map(|(key, _)| key), Some(key), "{text}");
