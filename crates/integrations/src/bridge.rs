@@ -104,8 +104,11 @@ impl Target for Bridge {
 impl Bridge {
     async fn keep_connected(&self, context: &Context, state: watch::Sender<State>) {
         let (mut backoff, mut queue) = (Backoff::default(), self.queue.lock().await);
+        // The settings may have changed since the last run. With two-way topics, a repeated
+        // retained message could replace a newer one in the backlog, which would be worse.
+        let mut is_session_unknown = !self.settings.topics.may_loop;
         loop {
-            let connecting = connect::connect(&self.settings, context);
+            let connecting = connect::connect(&self.settings, context, &mut is_session_unknown);
             let failure = match context.closing.run_until_cancelled(connecting).await {
                 None => return,
                 Some(Err(failure)) => Arc::new(failure),
@@ -113,11 +116,20 @@ impl Bridge {
                     let since = Instant::now();
                     context.health.pass(Source::Connection);
                     self.is_connected.send_replace(true);
-                    let mut link = Link::new(&self.settings, context, &state, connection, &ack);
+                    let mut link = Link::new(
+                        &self.settings,
+                        context,
+                        &state,
+                        connection,
+                        &ack,
+                        is_session_unknown,
+                    );
                     let failure = link.run(&mut queue).await;
+                    is_session_unknown &= !link.has_subscribed();
                     self.is_connected.send_replace(false);
                     while queue.try_recv().is_ok() {}
-                    if link.has_delivered() || since.elapsed() >= STABLE_AFTER {
+                    // If a message has ended the connection, the lane backs off instead.
+                    if link.has_sent() || since.elapsed() >= STABLE_AFTER {
                         backoff = Backoff::default();
                     }
                     let Some(failure) = link.end(failure).await else {

@@ -61,7 +61,12 @@ impl Health {
         self.counters.failures.increment(1);
         let mut inner = self.inner.lock();
         inner.unwell.insert(source, Some(Arc::clone(failure)));
-        inner.failing_since.get_or_insert_with(Instant::now);
+        // Another node would get the same answer, and would begin with further dead letters.
+        match (source, failure.kind) {
+            (_, Kind::Rejected) => inner.failing_since = None,
+            (Source::Subscriptions, _) => {}
+            _ => drop(inner.failing_since.get_or_insert_with(Instant::now)),
+        }
         if inner.note(&failure.text) {
             inner.is_reported = true;
             warn!(integration = self.name, error = ?for_log(source, failure),
@@ -113,7 +118,7 @@ impl Health {
         self.inner.lock().error.clone()
     }
 
-    /// The time for which nothing has worked.
+    /// The time for which nothing has worked, for a reason that may lie with this node.
     pub(crate) fn failing_for(&self) -> Duration {
         self.inner
             .lock()
@@ -141,5 +146,28 @@ impl Inner {
             self.logged_at = Some(now);
         }
         is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_message_or_filter_is_no_reason_to_change_the_node() {
+        for (source, kind, counts) in [
+            (Source::Lane(0), Kind::Rejected, false),
+            (Source::Subscriptions, Kind::Blocked, false),
+            (Source::Lane(0), Kind::Blocked, true),
+            (Source::Connection, Kind::Retry, true),
+        ] {
+            let health = Health::new("out", Counters::new("out"), 1);
+            health.fail(source, &Arc::new(Failure::new(kind, "no")));
+            assert_eq!(
+                health.inner.lock().failing_since.is_some(),
+                counts,
+                "{source:?} {kind:?}"
+            );
+        }
     }
 }

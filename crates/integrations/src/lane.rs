@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::proto::OffsetRecord;
-use futures_util::FutureExt;
+use config::IntegrationKind;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::failure::{Failure, Kind, Outcome};
+use crate::failure::{Failure, Kind};
 use crate::health::Source;
 use crate::message::{Message, Origin};
 use crate::pace::Backoff;
 use crate::partition::{Event, Partition};
+use crate::probe::Probe;
 use crate::run::{Attempt, Run};
 use crate::window::{Settled, Window};
 
@@ -35,6 +36,7 @@ struct Lane<'a> {
     origin: Origin,
     partition: Partition,
     window: Window,
+    probe: &'a Probe,
     sending: Option<BoxFuture<'a, Attempt>>,
     backoff: Backoff,
     retry_at: Instant,
@@ -45,12 +47,15 @@ struct Lane<'a> {
 /// Runs the lane of a partition until the run stops.
 pub(crate) async fn run(run: &Run, place: usize) {
     let (cluster, now_ms) = (run.context.operator.cluster(), run.context.operator.now_ms());
+    let origin = Origin::new(&cluster.cluster_id(), run.stream.id, place);
+    let probe = Probe::new(run.stream.shard(place), origin);
     let mut lane = Lane {
         run,
         source: Source::Lane(place),
-        origin: Origin::new(&cluster.cluster_id(), run.stream.id, place),
+        origin,
         partition: Partition::new(cluster, &run.stream, place, now_ms),
         window: Window::new(),
+        probe: &probe,
         sending: None,
         backoff: Backoff::default(),
         retry_at: Instant::now(),
@@ -101,7 +106,12 @@ impl Lane<'_> {
 
     fn take(&mut self, records: Vec<OffsetRecord>) {
         for lent in records {
-            match Message::new(self.origin, lent.offset, lent.record.unwrap_or_default()) {
+            let mut record = lent.record.unwrap_or_default();
+            // A bridge keeps one order for all publishers.
+            if self.run.definition.kind == IntegrationKind::Mqtt {
+                record.publisher_key = 0;
+            }
+            match Message::new(self.origin, lent.offset, record) {
                 Ok(message) => self.window.add(message),
                 Err(record) => self.bury(lent.offset, record, "the stored message is damaged"),
             }
@@ -115,9 +125,19 @@ impl Lane<'_> {
         let expired = self.window.expire(self.run.context.operator.now_ms());
         self.finish(&expired);
         let batch = self.window.next_batch(self.run.batch_max());
-        if !batch.is_empty() {
-            self.sending = Some(self.run.attempt(batch).boxed());
+        if batch.is_empty() {
+            return;
         }
+        let (run, probe) = (self.run, self.probe);
+        let search = self.window.search_for(&batch, run.passed());
+        self.sending = Some(Box::pin(async move {
+            let attempt = run.attempt(batch).await;
+            // The probe comes second, so that a target that has recovered gets all in order.
+            if let Some(search) = search.filter(|_| attempt.is_in_doubt()) {
+                probe.send(run, &search).await;
+            }
+            attempt
+        }));
     }
 
     fn settle(&mut self, attempt: &Attempt) {
@@ -125,19 +145,16 @@ impl Lane<'_> {
             .window
             .settle(&attempt.batch, &attempt.outcomes, attempt.evidence);
         self.finish(&settled);
-        let has_passed = attempt
-            .outcomes
-            .iter()
-            .any(|outcome| matches!(outcome, Outcome::Done));
         let (health, now) = (&self.run.context.health, Instant::now());
-        if has_passed {
+        let has_advanced = attempt.has_passed() || !settled.rejected.is_empty();
+        if has_advanced {
             self.backoff = Backoff::default();
             health.progress();
         }
         self.is_stalled = match &settled.failure {
             Some(failure) if failure.kind == Kind::Split => false,
             Some(failure) => self.fail(failure, now),
-            None if has_passed || !settled.rejected.is_empty() => {
+            None if has_advanced => {
                 if !self.window.has_doubts() {
                     health.pass(self.source);
                 }

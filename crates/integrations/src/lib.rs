@@ -20,6 +20,7 @@ mod metrics;
 mod pace;
 mod partition;
 mod postgres;
+mod probe;
 mod run;
 mod secrets;
 mod target;

@@ -99,6 +99,10 @@ impl Message {
         format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
     }
 
+    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
+        (1..=now_ms).contains(&self.record.expires_at_ms)
+    }
+
     pub(crate) fn user(&self) -> Option<&str> {
         Some(self.record.user.as_str()).filter(|user| !user.is_empty())
     }

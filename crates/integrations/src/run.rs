@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::definition::Definition;
-use crate::failure::Outcome;
+use crate::failure::{Kind, Outcome};
 use crate::health::Health;
 use crate::lane;
 use crate::message::Message;
@@ -41,6 +41,22 @@ pub(crate) struct Attempt {
     pub(crate) batch: Vec<Arc<Message>>,
     pub(crate) outcomes: Vec<Outcome>,
     pub(crate) evidence: Evidence,
+}
+
+impl Attempt {
+    /// Whether it has failed as a whole, and the answer does not say who is at fault.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        let first = self.outcomes.iter().find_map(Outcome::failure);
+        !self.has_passed()
+            && first.is_some_and(|failure| matches!(failure.kind, Kind::Doubtful | Kind::Dropped))
+    }
+
+    /// Whether the target has taken any of its messages.
+    pub(crate) fn has_passed(&self) -> bool {
+        self.outcomes
+            .iter()
+            .any(|outcome| matches!(outcome, Outcome::Done))
+    }
 }
 
 impl Run {
@@ -105,16 +121,22 @@ impl Run {
         if due > now {
             sleep_until(due).await;
         }
-        let (number, passed) = (self.begun.fetch_add(1, Relaxed) + 1, self.passed.load(Relaxed));
+        let (number, passed) = (self.begun.fetch_add(1, Relaxed) + 1, self.passed());
         let outcomes = self.target.send(&batch).await;
-        if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Done)) {
-            self.passed.fetch_max(number, Relaxed);
-        }
         let begun = self.begun.load(Relaxed);
-        Attempt {
+        let attempt = Attempt {
             batch,
             outcomes,
             evidence: Evidence { passed, begun },
+        };
+        if attempt.has_passed() {
+            self.passed.fetch_max(number, Relaxed);
         }
+        attempt
+    }
+
+    /// The number of the last attempt that has delivered anything.
+    pub(crate) fn passed(&self) -> u64 {
+        self.passed.load(Relaxed)
     }
 }

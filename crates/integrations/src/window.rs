@@ -10,6 +10,7 @@ use foldhash::{HashMap, HashSet};
 
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
+use crate::probe::Search;
 
 #[cfg(test)]
 mod tests;
@@ -131,8 +132,7 @@ impl Window {
     pub(crate) fn expire(&mut self, now_ms: u64) -> Settled {
         let mut settled = Settled::default();
         self.entries.retain(|entry| {
-            let is_over =
-                entry.state != State::Ahead && (1..=now_ms).contains(&entry.message.record.expires_at_ms);
+            let is_over = entry.state != State::Ahead && entry.message.has_expired(now_ms);
             if is_over {
                 self.bytes -= entry.message.size();
                 settled.expired.push(entry.message.offset);
@@ -185,7 +185,10 @@ impl Window {
             return free;
         }
         let topics: HashSet<u32> = doubted.iter().map(|entry| entry.topic()).collect();
-        let probe = waiting().find(|entry| !topics.contains(&entry.topic()));
+        // The publishers of a bridge have one key, so their names tell them apart.
+        let names: HashSet<&str> = doubted.iter().map(|entry| entry.client()).collect();
+        let unlike = waiting().filter(|entry| !topics.contains(&entry.topic()));
+        let probe = unlike.min_by_key(|entry| names.contains(entry.client()));
         let delivered = || self.entries.iter().rfind(|entry| entry.state == State::Ahead);
         Vec::from_iter(probe.or_else(delivered).or_else(|| waiting().next()))
     }
@@ -221,6 +224,22 @@ impl Window {
     /// Whether a message waits for evidence.
     pub(crate) fn has_doubts(&self) -> bool {
         self.entries.iter().any(|entry| entry.doubt().is_some())
+    }
+
+    /// The place to look for evidence, if the window is full and has brought none against the first
+    /// message of this batch. `passed` is as in `Evidence`.
+    pub(crate) fn search_for(&self, batch: &[Arc<Message>], passed: u64) -> Option<Search> {
+        let first = batch.first().filter(|_| self.room() == 0)?;
+        let entry = self
+            .entries
+            .iter()
+            .find(|entry| entry.message.offset == first.offset)?;
+        let doubt = entry.doubt()?;
+        (doubt.failures > FAILURES_BEFORE_OVERTAKING && passed <= doubt.failed_after).then(|| Search {
+            from: self.entries.back().unwrap_or(entry).message.offset + 1,
+            publisher: first.publication.publisher.clone(),
+            topics: self.entries.iter().map(Entry::topic).collect(),
+        })
     }
 
     fn apply(
@@ -287,6 +306,10 @@ impl Entry {
 
     fn publisher(&self) -> u32 {
         self.message.record.publisher_key
+    }
+
+    fn client(&self) -> &str {
+        &self.message.publication.publisher
     }
 
     fn topic(&self) -> u32 {
@@ -377,7 +400,13 @@ impl Judge {
         if doubt.strikes < strikes_max {
             return Some(State::Doubted(doubt));
         }
-        self.rejections_in_a_row += 1;
+        // A denied topic needs its proof only once for many messages.
+        let is_proven = strikes_max > 0 && kind == Kind::Doubtful;
+        self.rejections_in_a_row = if is_proven {
+            0
+        } else {
+            self.rejections_in_a_row + 1
+        };
         if kind == Kind::Doubtful {
             if self.bad_topics.len() == BAD_TOPICS_MAX {
                 self.bad_topics.clear();

@@ -130,6 +130,8 @@ impl ReasonCode {
             PacketType::ConnAck => {
                 matches!(self.code(), 0x00 | 0x80..=0x8A | 0x8C | 0x90 | 0x95 | 0x97 | 0x99..=0x9D | 0x9F)
             }
+            // The standard does not list it, but Mosquitto sends it for `message_size_limit`.
+            PacketType::PubAck | PacketType::PubRec if self == Self::PacketTooLarge => from_server,
             PacketType::PubAck | PacketType::PubRec => {
                 matches!(
                     self.code(),

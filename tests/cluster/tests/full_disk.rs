@@ -10,7 +10,8 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::*;
 use harness::{
-    Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, LIMIT, Message, wait_for,
+    Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Cut, LIMIT, Link, Message,
+    wait_for,
 };
 use mqtt_codec::ReasonCode;
 use tempfile::TempDir;
@@ -162,4 +163,44 @@ async fn a_single_node_serves_reads_on_a_full_disk_and_recovers_with_free_space(
         ensure!(received.publication.payload() == expected, "{received:?}");
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mount", ignore = "needs the right to mount a file system")]
+async fn a_bridge_sends_its_backlog_from_a_full_disk_and_loses_no_incoming_message() -> Result<()> {
+    let files = TempDir::with_prefix("flotilla-test-")?;
+    let disk = SmallDisk::mount(&files.path().join("data"))?;
+    let remote = block_in_place(|| Broker::start(BrokerOptions::alone()))?;
+    let link = Link::to(remote.mqtt_addr())?;
+    let keys = "kind = 'mqtt'\nfrom = ['up']\nsubscribe = ['down']\nmessages_per_second_max = 20";
+    let options = BrokerOptions {
+        data_dir: Some(disk.0.clone()),
+        config: Some(format!("[integrations.out]\n{keys}\nurl = '{}'", link.address())),
+        ..BrokerOptions::alone()
+    };
+    let edge = block_in_place(|| Broker::start(options))?;
+    let mut here = Client::connect(edge.mqtt_addr(), ConnectOptions::v5("here")).await?;
+    let mut there = Client::connect(remote.mqtt_addr(), ConnectOptions::v5("there")).await?;
+    here.subscribe("down", 1).await?;
+    there.subscribe("up", 1).await?;
+    publish(&remote, Message::new("down", "hello").qos(1).retain()).await?;
+    here.receive().await?;
+
+    link.cut(Cut::Silent);
+    for number in 0..30 {
+        publish(&edge, Message::new("up", [number]).qos(1)).await?;
+        publish(&remote, Message::new("down", vec![number; 100_000]).qos(1)).await?;
+    }
+    block_in_place(|| disk.fill())?;
+    wait_for(async || edge.log().contains("the disk is nearly full"), LIMIT).await?;
+    link.heal();
+    let expect_all = async |client: &mut Client| {
+        for number in 0..30 {
+            while client.receive().await?.publication.payload()[0] != number {}
+        }
+        anyhow::Ok(())
+    };
+    expect_all(&mut there).await.context("outgoing")?;
+    std::fs::remove_file(disk.ballast())?;
+    expect_all(&mut here).await.context("incoming")
 }

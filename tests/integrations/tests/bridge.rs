@@ -17,7 +17,8 @@ use crate::story::{self, PASSWORD, Target};
 
 const STATE: &str = "$SYS/broker/connection/out/state";
 
-/// A Mosquitto that keeps its sessions across a stop. It denies `data/poison`.
+/// A Mosquitto that keeps its sessions across a stop. It denies `data/poison`, and then
+/// closes the connection.
 pub(crate) struct Mosquitto {
     pub(crate) address: SocketAddr,
     daemon: Option<Daemon>,
@@ -39,7 +40,7 @@ impl Mosquitto {
         )?;
         let config = format!(
             "user root\nlistener {} {}\nallow_anonymous true\npassword_file users\nacl_file acl\npersistence true\n\
-             max_queued_messages 0\n",
+             max_queued_messages 0\nmessage_size_limit 700000\n",
             address.port(),
             address.ip()
         );
@@ -304,4 +305,83 @@ async fn earlier_retained_messages_are_copied_over_tls_and_websocket() -> Result
     }
     ctl(edge.admin_addr(0), "integrations try wss -t tried -m yes")?;
     expect(&mut there, "wss/tried", "yes", false).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]
+async fn more_refused_messages_than_a_lane_holds_do_not_stop_the_others() -> Result<()> {
+    let mosquitto = Mosquitto::new().await?;
+    let mut there = watcher(mosquitto.address, "data/#").await?;
+    let node = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{}'\nfrom = ['data/#']\nusername = 'edge'\npassword = '{PASSWORD}'",
+        mosquitto.address
+    ))?;
+    let denied = (0..8).map(|_| Message::new("data/poison", vec![0; 600_000]));
+    let large = Message::new("data/large", vec![0; 800_000]);
+    publish(node.mqtt_addr(), "camera", denied.chain([large])).await?;
+    publish(node.mqtt_addr(), "meter", numbered("data/1", 2)).await?;
+    let answers = wait_drained(node.admin_addr()).await?;
+    ensure!(answers.len() == 9 && answers[8].contains("0x95"), "{answers:?}");
+    for payload in ["0", "0", "1"] {
+        expect(&mut there, "data/1", payload, false).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_queue_of_an_absent_device_holds_up_no_incoming_message() -> Result<()> {
+    let remote = node("")?;
+    let edge = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{}'\nsubscribe = ['down/#']\n[queues]\nmessages_max = 5\nwhen_full = 'drop-new'",
+        remote.mqtt_addr()
+    ))?;
+    let mut absent = Client::connect(edge.mqtt_addr(), ConnectOptions::v5("absent").persistent()).await?;
+    absent.subscribe("down/absent", 1).await?;
+    absent.disconnect().await?;
+    let mut here = watcher(edge.mqtt_addr(), "down/here").await?;
+    for round in ["1", "2", "3"] {
+        let last = Message::new("down/here", round).retain();
+        publish(
+            remote.mqtt_addr(),
+            "cloud",
+            numbered("down/absent", 10).chain([last]),
+        )
+        .await?;
+        skip_to(&mut here, "down/here", round).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]
+async fn incoming_messages_survive_the_death_of_the_running_node() -> Result<()> {
+    let mosquitto = Mosquitto::new().await?;
+    let remote = mosquitto.address;
+    let mut nodes = cluster(
+        3,
+        &format!("[integrations.out]\nkind = 'mqtt'\nurl = '{remote}'\nsubscribe = ['down/#']"),
+    )?;
+    let runner = runner_of(&nodes).await?;
+    let options = || ConnectOptions::v5("machine").persistent();
+    let survivor = nodes.mqtt_addr((runner + 1) % 3);
+    let mut machine = Client::connect(survivor, options()).await?;
+    machine.subscribe("down/#", 1).await?;
+    publish(remote, "cloud", [Message::new("down/hello", "0").retain()]).await?;
+    next_message(&mut machine).await?;
+    machine.disconnect().await?;
+
+    let mut witness = watcher(survivor, "down/a").await?;
+    let sending = tokio::spawn(publish(remote, "cloud", numbered("down/a", 3000)));
+    skip_to(&mut witness, "down/a", "100").await?;
+    block_in_place(|| nodes.kill9(runner));
+    sending.await??;
+    wait_view(nodes.admin_addr((runner + 1) % 3), |view| {
+        view["node"] != nodes.name(runner) && view["state"] == "running"
+    })
+    .await?;
+    let mut machine = Client::connect(survivor, options()).await?;
+    for number in 0..3000 {
+        skip_to(&mut machine, "down/a", &number.to_string()).await?;
+    }
+    Ok(())
 }

@@ -91,15 +91,20 @@ async fn the_rate_limit_spreads_a_backlog() -> Result<()> {
     Ok(())
 }
 
-/// Accepts a connection of MQTT 3.1.1 as its server.
+/// Accepts a connection of MQTT 3.1.1 as its server, without a session.
 async fn accept(listener: &TcpListener, reason_code: ReasonCode) -> Result<(Client, Box<Connect>)> {
+    accept_with(listener, Some(ConnAck::new(false, reason_code))).await
+}
+
+async fn accept_with(listener: &TcpListener, answer: Option<ConnAck>) -> Result<(Client, Box<Connect>)> {
     let mut peer = Client::on(timeout(LIMIT, listener.accept()).await??.0);
     peer.speak(ProtocolVersion::V3_1_1);
     let Packet::Connect(connect) = from_client(&mut peer).await? else {
         bail!("no CONNECT")
     };
-    peer.send(&Packet::ConnAck(Box::new(ConnAck::new(false, reason_code))))
-        .await?;
+    if let Some(answer) = answer {
+        peer.send(&Packet::ConnAck(Box::new(answer))).await?;
+    }
     Ok((peer, connect))
 }
 
@@ -173,5 +178,45 @@ async fn without_the_bridge_bit_only_separate_topics_are_bridged_eight_filters_a
             .await?
             .contains("messages would loop")
     );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_that_an_unanswered_connect_may_have_made_is_subscribed_again() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let keys = "kind = 'mqtt'\nversion = '3.1.1'\nsubscribe = ['down']\ntimeout = '2s'\nkeep_alive = '1s'";
+    let _edge = node_with(&format!("{keys}\nurl = '{}'", listener.local_addr()?))?;
+    for has_session in [false, true] {
+        let _unanswered = accept_with(&listener, None).await?;
+        let (mut peer, _) =
+            accept_with(&listener, Some(ConnAck::new(has_session, ReasonCode::Success))).await?;
+        let Packet::Subscribe(subscribe) = from_client(&mut peer).await? else {
+            bail!("no SUBSCRIBE")
+        };
+        peer.send(&Packet::SubAck(SubAck::new(
+            subscribe.packet_id,
+            vec![ReasonCode::Success],
+        )))
+        .await?;
+        ensure!(from_client(&mut peer).await? == Packet::PingReq);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broken_connection_keeps_the_order_of_different_publishers() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let keys = "kind = 'mqtt'\nversion = '3.1.1'\nfrom = ['lamp']\nin_flight_max = 1";
+    let edge = node_with(&format!("{keys}\nurl = '{}'", listener.local_addr()?))?;
+    for client in ["first", "second"] {
+        publish(edge.mqtt_addr(), client, [Message::new("lamp", client)]).await?;
+    }
+    for _ in 0..3 {
+        let packet = from_client(&mut accept(&listener, ReasonCode::Success).await?.0).await?;
+        ensure!(
+            matches!(&packet, Packet::Publish(sent) if sent.publication.payload() == "first"),
+            "{packet:?}"
+        );
+    }
     Ok(())
 }

@@ -55,6 +55,14 @@ pub(crate) async fn wait_view(admin: SocketAddr, is_wanted: impl Fn(&Value) -> b
         .map(|()| last)
 }
 
+/// The one of three nodes that runs the integration.
+pub(crate) async fn runner_of(cluster: &Cluster) -> Result<usize> {
+    let view = wait_view(cluster.admin_addr(0), |view| view["state"] == "running").await?;
+    (0..3)
+        .find(|node| view["node"] == cluster.name(*node))
+        .context("no runner")
+}
+
 /// Waits for a state, and returns the last error.
 pub(crate) async fn wait_state(admin: SocketAddr, state: &str) -> Result<String> {
     let view = wait_view(admin, |view| view["state"] == state).await;

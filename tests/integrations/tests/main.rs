@@ -10,3 +10,4 @@ mod operations;
 mod postgres;
 mod presence;
 mod story;
+mod tls;

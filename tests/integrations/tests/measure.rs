@@ -115,6 +115,16 @@ async fn what_each_target_carries() -> Result<()> {
             cpu / peer_cpu
         );
     }
+    let unmatched =
+        Node::start("[integrations.out]\nfrom = ['other/#']\nkind = 'http'\nurl = 'http://127.0.0.1:1/'")?;
+    let plain = Node::start("")?;
+    for _ in 0..5 {
+        let cpu = async |node: &Node| anyhow::Ok(node.measure("fan-in --seconds 2", false).await?.1);
+        println!(
+            "other topics, CPU ÷ a node without integrations: {:.2}",
+            cpu(&unmatched).await? / cpu(&plain).await?
+        );
+    }
     let (node, mut waiting) = (Node::exporting("kind = 'http'\nurl = 'http://127.0.0.1:1/'")?, 0);
     for _ in 0..6 {
         waiting += node.load("fan-in --seconds 6")?;

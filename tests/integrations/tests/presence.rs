@@ -22,6 +22,22 @@ fn events(server: &Server) -> Vec<String> {
             (levels[4], &event["clientid"], &event["username"]),
             ("hall%2F7%2B", &DEVICE.into(), &"ada".into())
         );
+        let own: &[&str] = match levels[5] {
+            "connected" => &["keepalive", "clean_start", "expiry_interval"],
+            _ => &["reason", "disconnected_at"],
+        };
+        for field in ["ipaddress", "sockport", "proto_name", "proto_ver"]
+            .iter()
+            .chain(own)
+        {
+            assert!(!event[field].is_null(), "{field}: {event}");
+        }
+        let times = [
+            &1_700_000_000_000_u64.into(),
+            &event["connected_at"],
+            &event["ts"],
+        ];
+        assert!(times.map(Value::as_u64).is_sorted(), "{event}");
         format!(
             "{} {} {}",
             levels[5],

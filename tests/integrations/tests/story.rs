@@ -102,14 +102,11 @@ pub(crate) async fn run(target: &mut impl Target) -> Result<()> {
 /// Returns the admin address of another node.
 async fn kill_the_runner(cluster: &mut Cluster, fleet: &Fleet) -> Result<SocketAddr> {
     fleet.is_delivered(cluster.admin_addr(0)).await?;
-    let view = wait_view(cluster.admin_addr(0), |view| view["node"].is_string()).await?;
-    let runner = (0..3)
-        .find(|node| view["node"] == cluster.name(*node))
-        .context("no runner")?;
+    let runner = runner_of(cluster).await?;
     let (admin, killed_at) = (cluster.admin_addr((runner + 1) % 3), Instant::now());
     block_in_place(|| cluster.kill9(runner));
     wait_view(admin, |now| {
-        now["node"] != view["node"] && now["state"] == "running"
+        now["node"] != cluster.name(runner) && now["state"] == "running"
     })
     .await?;
     fleet.is_delivered(admin).await?;

@@ -15,13 +15,16 @@ use crate::target::Context;
 
 const READ_BYTES: usize = 32 << 10;
 
+/// Sets `is_session_unknown` if a CONNECT stays unanswered. It may have replaced an expired session
+/// by an empty one, which the next CONNACK reports as present.
 pub(super) async fn connect(
     settings: &Settings,
     context: &Context,
+    is_session_unknown: &mut bool,
 ) -> Result<(Connection, Box<ConnAck>), Failure> {
     let connect = packet(settings, context);
     let is_bridge = connect.is_bridge;
-    let answer = match handshake(settings, connect.clone()).await? {
+    let answer = match handshake(settings, connect.clone(), is_session_unknown).await? {
         // Brokers that do not know the bridge bit refuse the version, or close the connection.
         Err(refusal) if is_bridge && refusal.may_be_version && !settings.topics.may_loop => {
             handshake(
@@ -30,6 +33,7 @@ pub(super) async fn connect(
                     is_bridge: false,
                     ..connect
                 },
+                is_session_unknown,
             )
             .await?
         }
@@ -93,12 +97,15 @@ fn packet(settings: &Settings, context: &Context) -> Connect {
 async fn handshake(
     settings: &Settings,
     connect: Connect,
+    is_session_unknown: &mut bool,
 ) -> Result<Result<(Connection, Box<ConnAck>), Refusal>, Failure> {
     let (remote, limit) = (&settings.remote, settings.timeout);
+    let mut is_open = false;
     let exchange = async {
         let opened = Connection::open(remote, settings.version, READ_BYTES).await;
         let mut connection =
             opened.map_err(|error| Failure::new(kind_of_connect(error.as_ref()), format!("{error:#}")))?;
+        is_open = true;
         let answer = async {
             connection.send(&Packet::Connect(Box::new(connect))).await?;
             connection.receive().await
@@ -128,7 +135,9 @@ async fn handshake(
             format!("no CONNACK from {remote} within {limit:?}"),
         ))
     };
-    timeout(limit, exchange).await.unwrap_or_else(silence)
+    let answer = timeout(limit, exchange).await;
+    *is_session_unknown |= is_open && answer.is_err();
+    answer.unwrap_or_else(silence)
 }
 
 fn refusal_of(ack: &ConnAck) -> Refusal {
@@ -137,6 +146,8 @@ fn refusal_of(ack: &ConnAck) -> Refusal {
         UnspecifiedError | ServerUnavailable | ServerBusy | ServerShuttingDown => (Kind::Retry, ""),
         QuotaExceeded | ConnectionRateExceeded | UseAnotherServer => (Kind::Retry, ""),
         UnsupportedProtocolVersion => (Kind::Blocked, "Check `version`"),
+        RetainNotSupported => (Kind::Blocked, "Set `retain = false`, or remove `state_topic`"),
+        QoSNotSupported => (Kind::Blocked, "Set `qos = 0`, or remove `state_topic`"),
         BadUserNameOrPassword | NotAuthorized => {
             (Kind::Blocked, "Check `username`, its password and `client_id`")
         }

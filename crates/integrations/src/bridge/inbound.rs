@@ -27,6 +27,13 @@ pub(super) struct Inbound<'a> {
     ids: Vec<PacketId>,
     bytes: usize,
     storing: Option<BoxFuture<'a, Vec<PacketId>>>,
+    /// A message has found no room. It and all later ones stay unacknowledged.
+    has_skipped: bool,
+}
+
+/// Whether the received messages wait for space on the disk.
+pub(super) fn waits_for_disk(context: &Context) -> bool {
+    context.operator.cluster().is_short_of_disk() && context.health.failure_of(Source::Inbound).is_some()
 }
 
 impl<'a> Inbound<'a> {
@@ -39,6 +46,7 @@ impl<'a> Inbound<'a> {
             ids: Vec::new(),
             bytes: 0,
             storing: None,
+            has_skipped: false,
         }
     }
 
@@ -46,7 +54,21 @@ impl<'a> Inbound<'a> {
         self.waiting.len() < MESSAGES_MAX && self.bytes < BYTES_MAX
     }
 
+    /// Whether the skipped messages are next. Only a new connection brings them again.
+    pub(super) fn needs_redelivery(&self) -> bool {
+        self.has_skipped && !self.is_busy()
+    }
+
+    fn is_busy(&self) -> bool {
+        self.storing.is_some() || !self.waiting.is_empty()
+    }
+
     pub(super) fn add(&mut self, publish: Publish) {
+        self.has_skipped |= !self.has_room() && waits_for_disk(self.context);
+        if self.has_skipped {
+            let is_lost = publish.packet_id.is_none();
+            return self.context.health.counters.refused.increment(is_lost.into());
+        }
         let publication = publish.publication;
         self.bytes += publication.size();
         self.ids.extend(publish.packet_id);
@@ -77,21 +99,24 @@ impl<'a> Inbound<'a> {
     /// Publishes all that was received.
     pub(super) async fn drain(&mut self) -> Vec<PacketId> {
         let mut ids = Vec::new();
-        while self.storing.is_some() || !self.waiting.is_empty() {
+        while self.is_busy() {
             ids.extend(self.stored().await);
         }
         ids
     }
 }
 
-/// Publishes messages in order. After a failure it repeats them from there on.
+/// Publishes messages in order. A failed one is repeated alone, and then those behind it.
 async fn publish(context: &Context, mut messages: Vec<NewMessage>) {
     let (Some(stream), health) = (&context.stream, &context.health) else {
         return;
     };
-    let mut backoff = Backoff::default();
-    loop {
-        let outcomes = context.operator.publish_as(&stream.name, messages.clone()).await;
+    let (mut backoff, mut count) = (Backoff::default(), messages.len());
+    while count > 0 {
+        let outcomes = context
+            .operator
+            .publish_as(&stream.name, messages[..count].to_vec())
+            .await;
         let failed = outcomes
             .iter()
             .position(|outcome| matches!(outcome, Outcome::Failed(_)));
@@ -108,8 +133,11 @@ async fn publish(context: &Context, mut messages: Vec<NewMessage>) {
             }
         }
         let Some(Outcome::Failed(reason)) = failed.map(|place| &outcomes[place]) else {
-            return health.pass(Source::Inbound);
+            health.pass(Source::Inbound);
+            count = messages.len();
+            continue;
         };
+        count = 1;
         let failure = Failure::new(
             Kind::Retry,
             format!("cannot publish a message of the remote broker yet: {reason}"),

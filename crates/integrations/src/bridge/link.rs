@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Job;
-use super::inbound::Inbound;
+use super::inbound::{Inbound, waits_for_disk};
 use super::outbound::Outbound;
 use super::settings::Settings;
 use super::state::State;
@@ -46,6 +46,7 @@ impl<'a> Link<'a> {
         state: &'a watch::Sender<State>,
         connection: Connection,
         ack: &ConnAck,
+        is_session_unknown: bool,
     ) -> Self {
         state.send_modify(|state| state.is_connected = Some(true));
         let demanded = ack.properties.server_keep_alive.filter(|seconds| *seconds > 0);
@@ -58,7 +59,13 @@ impl<'a> Link<'a> {
             connection,
             outbound: Outbound::new(settings, &context.operator, &ack.properties),
             inbound: Inbound::new(settings, context),
-            subscriptions: Subscriptions::new(settings, context, state, ack.session_present),
+            subscriptions: Subscriptions::new(
+                settings,
+                context,
+                state,
+                ack.session_present,
+                is_session_unknown,
+            ),
             keep_alive,
             ping_at: Instant::now() + keep_alive,
             is_pinging: false,
@@ -69,8 +76,12 @@ impl<'a> Link<'a> {
         link
     }
 
-    pub(super) fn has_delivered(&self) -> bool {
-        self.outbound.has_delivered
+    pub(super) fn has_subscribed(&self) -> bool {
+        self.subscriptions.is_complete()
+    }
+
+    pub(super) fn has_sent(&self) -> bool {
+        self.outbound.has_sent
     }
 
     /// Runs until the connection fails. `None`: the integration stops.
@@ -84,9 +95,17 @@ impl<'a> Link<'a> {
     }
 
     async fn step(&mut self, jobs: &mut mpsc::Receiver<Job>) -> Result<(), Failure> {
-        let (may_read, now) = (self.inbound.has_room(), Instant::now());
+        if self.inbound.needs_redelivery() && self.connection.unwritten() == 0 {
+            return Err(Failure::new(
+                Kind::Retry,
+                "reconnecting to get the skipped messages again",
+            ));
+        }
+        let (has_room, context, now) = (self.inbound.has_room(), self.context, Instant::now());
+        // Acknowledgements of outgoing messages may free the disk, so they have to be read.
+        let may_read = || has_room || waits_for_disk(context);
         self.queue_requests(now)?;
-        let silent_at = self.answer_deadline(may_read, now)?;
+        let silent_at = self.answer_deadline(may_read(), now)?;
         let due = [silent_at, self.subscriptions.retry_at].into_iter().flatten();
         let due = due.fold(self.ping_at, Instant::min);
         let (connection, is_blocked) = (&mut self.connection, &mut self.is_write_blocked);
@@ -95,7 +114,7 @@ impl<'a> Link<'a> {
             () = self.context.closing.cancelled() => {}
             stored = self.inbound.stored() => self.acknowledge(stored)?,
             Some(job) = jobs.recv(), if !self.outbound.is_busy() => self.outbound.begin(job),
-            moved = poll_fn(|cx| poll_io(connection, is_blocked, may_read, cx)) => {
+            moved = poll_fn(|cx| poll_io(connection, is_blocked, may_read(), cx)) => {
                 let broken = |error| Failure::new(Kind::Dropped, format!("{}: {error}", self.settings.remote));
                 if moved.map_err(broken)? {
                     self.waiting_since = None;
@@ -141,7 +160,7 @@ impl<'a> Link<'a> {
         while let Some(packet) = self
             .connection
             .next_packet()
-            .map_err(|error| Failure::new(Kind::Retry, error))?
+            .map_err(|error| Failure::new(Kind::Dropped, error))?
         {
             // Some brokers discard messages, and go on answering everything else.
             if matches!(packet, Packet::PubAck(_)) || !self.outbound.is_busy() {

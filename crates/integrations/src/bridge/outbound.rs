@@ -20,7 +20,7 @@ pub(super) struct Outbound<'a> {
     packet_size_max: usize,
     qos: QoS,
     pub(super) may_retain: bool,
-    pub(super) has_delivered: bool,
+    pub(super) has_sent: bool,
     batch: Option<Batch>,
 }
 
@@ -50,7 +50,7 @@ impl<'a> Outbound<'a> {
             packet_size_max: packet_size_max as usize,
             qos: settings.qos.min(remote.maximum_qos.unwrap_or(QoS::ExactlyOnce)),
             may_retain: settings.entry.retain && remote.retain_available != Some(false),
-            has_delivered: false,
+            has_sent: false,
             batch: None,
         }
     }
@@ -60,6 +60,7 @@ impl<'a> Outbound<'a> {
     }
 
     pub(super) fn begin(&mut self, job: Job) {
+        self.has_sent = true;
         self.batch = Some(Batch {
             outcomes: Vec::with_capacity(job.0.len()),
             job,
@@ -140,7 +141,9 @@ impl<'a> Outbound<'a> {
         };
         let kind = match ack.reason_code {
             code if !code.is_error() => None,
-            ReasonCode::TopicNameInvalid | ReasonCode::PayloadFormatInvalid => Some(Kind::Rejected),
+            ReasonCode::TopicNameInvalid | ReasonCode::PayloadFormatInvalid | ReasonCode::PacketTooLarge => {
+                Some(Kind::Rejected)
+            }
             ReasonCode::NotAuthorized | ReasonCode::ImplementationSpecificError => Some(Kind::Doubtful),
             _ => Some(Kind::Retry),
         };
@@ -150,7 +153,6 @@ impl<'a> Outbound<'a> {
         }));
         batch.in_flight -= 1;
         batch.is_cut |= kind == Some(Kind::Retry);
-        self.has_delivered |= kind.is_none();
     }
 
     /// Answers the batch of a connection that has ended.

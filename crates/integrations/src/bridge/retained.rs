@@ -1,5 +1,7 @@
 //! Puts the retained messages that exist before a filter of a bridge into its backlog, once.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use cluster::proto::{FilterList, Publication, Stream, change_integration::Field};
 use cluster::{Cluster, StreamError};
@@ -15,6 +17,9 @@ const PAGE_MESSAGES: usize = 256;
 /// Size from which a log entry gets no further messages.
 const ENTRY_BYTES: usize = 512 << 10;
 
+/// The last copied topic of each filter. A retry continues behind it.
+type Cursors = BTreeMap<String, String>;
+
 pub(super) async fn copy(settings: &Settings, context: &Context) {
     let Some(name) = context
         .stream
@@ -25,6 +30,7 @@ pub(super) async fn copy(settings: &Settings, context: &Context) {
         return;
     };
     let (streams, mut backoff) = (context.operator.cluster().streams(), Backoff::default());
+    let mut cursors = Cursors::new();
     loop {
         let generation = streams.generation();
         match streams
@@ -33,36 +39,44 @@ pub(super) async fn copy(settings: &Settings, context: &Context) {
         {
             None => streams.changed(generation).await,
             Some(stream) => {
-                if let Err(error) = copy_new_filters(context, &stream).await {
+                if let Err(error) = copy_new_filters(context, &stream, &mut cursors).await {
                     warn!(integration = settings.name, %error, "cannot copy the retained messages yet: retrying");
                     sleep(backoff.next_delay()).await;
+                } else {
+                    cursors.clear();
                 }
             }
         }
     }
 }
 
-async fn copy_new_filters(context: &Context, stream: &Stream) -> Result<(), StreamError> {
+async fn copy_new_filters(
+    context: &Context,
+    stream: &Stream,
+    cursors: &mut Cursors,
+) -> Result<(), StreamError> {
     let cluster = context.operator.cluster();
     for filter in stream
         .filters
         .iter()
         .filter(|filter| !stream.copied_filters.contains(filter))
     {
-        let mut behind = String::new();
+        let behind = cursors.entry(filter.clone()).or_default();
         loop {
             let mut page = cluster
                 .shards()
-                .retained_page(filter, &behind, PAGE_MESSAGES)
+                .retained_page(filter, behind, PAGE_MESSAGES)
                 .await?;
-            let Some(last) = page.last() else { break };
-            behind.clone_from(&last.topic);
+            let Some(last) = page.last().map(|last| last.topic.clone()) else {
+                break;
+            };
             // A device may publish between the read and the append. The remote broker would then
             // end with the older value.
             while !page.is_empty() {
                 append(context, stream, &page).await?;
                 page = changed(cluster, page).await?;
             }
+            *behind = last;
         }
     }
     let filters = stream.filters.clone();

@@ -11,6 +11,8 @@ use tokio::time::{sleep, timeout};
 use crate::target::Context;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The state topic is read this often. A replaced runner may have written it last.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const LAST_RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Default)]
@@ -42,8 +44,22 @@ pub(super) async fn record(mut current: watch::Receiver<State>, context: &Contex
             let state = current.borrow_and_update().clone();
             if !catch_up(&mut recorded, state, stream, context).await {
                 sleep(RETRY_DELAY).await;
-            } else if current.changed().await.is_err() {
-                return;
+                continue;
+            }
+            match timeout(CHECK_INTERVAL, current.changed()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(_)) => return,
+                Err(_) => {
+                    let stored = context
+                        .operator
+                        .cluster()
+                        .shards()
+                        .retained(&topic_of(stream), 1)
+                        .await;
+                    if let Ok([message]) = stored.as_deref() {
+                        recorded.is_connected = recorded.is_connected.map(|_| message.payload == "1");
+                    }
+                }
             }
         }
     };
@@ -58,6 +74,13 @@ pub(super) async fn record(mut current: watch::Receiver<State>, context: &Contex
         catch_up(&mut recorded, last, stream, context),
     )
     .await;
+}
+
+fn topic_of(stream: &Stream) -> String {
+    format!(
+        "$SYS/broker/connection/{}/state",
+        stream.integration().unwrap_or_default()
+    )
 }
 
 /// False: it has to be repeated.
@@ -76,10 +99,7 @@ async fn catch_up(recorded: &mut State, state: State, stream: &Stream, context: 
     }
     if recorded.is_connected != state.is_connected {
         let message = NewMessage {
-            topic: format!(
-                "$SYS/broker/connection/{}/state",
-                stream.integration().unwrap_or_default()
-            ),
+            topic: topic_of(stream),
             payload: Bytes::from_static(if state.is_connected == Some(true) {
                 b"1"
             } else {

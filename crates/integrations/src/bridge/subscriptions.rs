@@ -1,5 +1,6 @@
-//! Makes the session at the remote broker have the configured subscriptions. One that it has is not
-//! repeated, since that would bring its retained messages again.
+//! Makes the session at the remote broker have the configured subscriptions. With MQTT 5.0, each
+//! connection repeats them. Before that version, a repetition brings the retained messages again,
+//! so it needs a doubt about the session.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,8 @@ pub(super) struct Subscriptions<'a> {
     state: &'a watch::Sender<State>,
     /// The filters of the open request, and whether it subscribes.
     open: Option<(Vec<String>, bool)>,
+    /// Filters that the session is known to have, with the present options.
+    confirmed: Vec<String>,
     /// Filters that the remote broker has refused, and the time at which they are tried again.
     refused: Vec<String>,
     pub(super) retry_at: Option<Instant>,
@@ -41,6 +44,7 @@ impl<'a> Subscriptions<'a> {
         context: &'a Context,
         state: &'a watch::Sender<State>,
         has_session: bool,
+        is_session_unknown: bool,
     ) -> Self {
         if !has_session && !state.borrow().remote_filters.is_empty() {
             state.send_modify(|state| state.remote_filters.clear());
@@ -57,10 +61,19 @@ impl<'a> Subscriptions<'a> {
             context,
             state,
             open: None,
+            confirmed: match is_session_unknown || settings.version == ProtocolVersion::V5 {
+                true => Vec::new(),
+                false => state.borrow().remote_filters.clone(),
+            },
             refused: Vec::new(),
             retry_at: None,
             is_complete: context.stream.is_none(),
         }
+    }
+
+    /// Whether the remote broker has answered for all filters.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_complete
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -84,7 +97,7 @@ impl<'a> Subscriptions<'a> {
                 .filter(|filter| !without.contains(filter) && !self.refused.contains(filter));
             filters.take(FILTERS_PER_PACKET).cloned().collect()
         };
-        let (missing, surplus) = (part(wanted, &present), part(&present, wanted));
+        let (missing, surplus) = (part(wanted, &self.confirmed), part(&present, wanted));
         self.is_complete = missing.is_empty() && surplus.is_empty();
         if self.is_complete {
             if self.refused.is_empty() {
@@ -163,7 +176,13 @@ impl<'a> Subscriptions<'a> {
                     self.refused.push(filter);
                     self.retry_at = Some(Instant::now() + RETRY_DELAY);
                 }
-                _ => self.state.send_modify(|state| state.remote_filters.push(filter)),
+                _ => {
+                    if !self.state.borrow().remote_filters.contains(&filter) {
+                        self.state
+                            .send_modify(|state| state.remote_filters.push(filter.clone()));
+                    }
+                    self.confirmed.push(filter);
+                }
             }
         }
     }

@@ -155,6 +155,23 @@ fn a_broken_connection_changes_no_order() {
 }
 
 #[test]
+fn with_one_order_for_all_another_publisher_is_tried_first() {
+    let mut rig = Rig::new([]);
+    for offset in 0..100 {
+        let client = if offset < 99 { "denied" } else { "other" };
+        let mut message = Message::example(offset, client, &offset.to_string(), b"");
+        message.record.publisher_key = 0;
+        rig.window.add(message);
+    }
+    rig.window.limit = 1;
+    rig.run(4, |batch| match batch[0].offset {
+        99 => vec![Outcome::Done],
+        _ => vec![failed(Kind::Doubtful)],
+    });
+    assert_eq!(rig.taken, [99]);
+}
+
+#[test]
 fn a_denied_topic_is_rejected_at_once_after_its_first_message() {
     let mut rig = one_bad(3, 1);
     rig.run(10, each(Kind::Doubtful));

@@ -79,7 +79,9 @@ impl Operator {
             let results = tokio::time::timeout(RESULTS_TIMEOUT, self.send(publisher, batch, retain)).await;
             for (position, index) in indexes.into_iter().enumerate() {
                 outcomes[index] = match &results {
-                    Ok(results) => results.get(position).map_or_else(unanswered, outcome_of),
+                    Ok(results) => results
+                        .get(position)
+                        .map_or_else(unanswered, |result| outcome_of(result, publisher)),
                     Err(_) => unanswered(),
                 };
             }
@@ -236,12 +238,18 @@ fn is_retained(message: &Option<LiveMessage>) -> bool {
     message.as_ref().is_some_and(|message| message.retain)
 }
 
-fn outcome_of(result: &RoutingResult) -> Outcome {
+fn outcome_of(result: &RoutingResult, publisher: &str) -> Outcome {
+    // A bridge repeats a failed message, so one absent device would hold up all others.
+    let lasting = if publisher == PUBLISHER {
+        Outcome::Failed
+    } else {
+        Outcome::Refused
+    };
     let failure = match result.reason_code {
-        _ if result.is_full() => return Outcome::Failed(Cause::queues_full().to_string()),
+        _ if result.is_full() => return lasting(Cause::queues_full().to_string()),
         ReasonCode::Success => return Outcome::Done(true),
         ReasonCode::NoMatchingSubscribers => return Outcome::Done(false),
-        REFUSED => "refused by the shard of its topic",
+        REFUSED => return lasting("refused by the shard of its topic".to_owned()),
         ReasonCode::QuotaExceeded => "a destination is congested: try again later",
         _ => return unanswered(),
     };
