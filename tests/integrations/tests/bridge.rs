@@ -27,6 +27,11 @@ pub(crate) struct Mosquitto {
 
 impl Mosquitto {
     pub(crate) async fn new() -> Result<Self> {
+        Self::with("").await
+    }
+
+    /// One with further lines in its configuration.
+    pub(crate) async fn with(more: &str) -> Result<Self> {
         let (files, address) = (tempfile::tempdir()?, free_address()?);
         let folder = files.path();
         let made = Command::new("mosquitto_passwd")
@@ -40,7 +45,7 @@ impl Mosquitto {
         )?;
         let config = format!(
             "user root\nlistener {} {}\nallow_anonymous true\npassword_file users\nacl_file acl\npersistence true\n\
-             max_queued_messages 0\nmessage_size_limit 700000\n",
+             max_queued_messages 0\nmessage_size_limit 700000\n{more}",
             address.port(),
             address.ip()
         );

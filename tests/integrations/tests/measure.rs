@@ -99,9 +99,21 @@ async fn what_each_target_carries() -> Result<()> {
         .await?;
     println!("| target | messages/s | goal | CPU µs | ÷ workers |\n|---|--:|--:|--:|--:|");
     println!("| 4 workers of a durable group | {rate:.0} | | {peer_cpu:.1} | 1.00 |");
-    let bridge = format!("kind = 'mqtt'\nurl = '{}'", mosquitto.address);
+    let wide = Mosquitto::with("max_inflight_messages 1000\n").await?;
+    let plain = Node::start("")?;
+    let bridge = |address| format!("kind = 'mqtt'\nurl = '{address}'");
     for (name, goal, keys) in [
-        ("bridge to Mosquitto", "50000", bridge),
+        (
+            "bridge to Mosquitto, its default window of 20",
+            "50000",
+            bridge(mosquitto.address),
+        ),
+        (
+            "bridge to Mosquitto, window of 1,000",
+            "50000",
+            bridge(wide.address),
+        ),
+        ("bridge to Flotilla", "50000", bridge(plain.cluster.mqtt_addr(0))),
         ("HTTP, batches of 500", "50000", format!("{http}batch_max = 500")),
         ("HTTP, single requests", "", http),
         ("PostgreSQL, default table", "20000", postgres.default_keys()),
@@ -115,14 +127,18 @@ async fn what_each_target_carries() -> Result<()> {
             cpu / peer_cpu
         );
     }
+    measure_absent_target(&plain).await
+}
+
+/// The cost of an integration whose target is away: for other topics, and for its own.
+async fn measure_absent_target(plain: &Node) -> Result<()> {
     let unmatched =
         Node::start("[integrations.out]\nfrom = ['other/#']\nkind = 'http'\nurl = 'http://127.0.0.1:1/'")?;
-    let plain = Node::start("")?;
     for _ in 0..5 {
         let cpu = async |node: &Node| anyhow::Ok(node.measure("fan-in --seconds 2", false).await?.1);
         println!(
             "other topics, CPU ÷ a node without integrations: {:.2}",
-            cpu(&unmatched).await? / cpu(&plain).await?
+            cpu(&unmatched).await? / cpu(plain).await?
         );
     }
     let (node, mut waiting) = (Node::exporting("kind = 'http'\nurl = 'http://127.0.0.1:1/'")?, 0);
