@@ -156,7 +156,8 @@ impl Postgres {
                 None => self.connect().await?,
             };
             let mut busy = Busy { session: None, tls };
-            let result = busy.session.insert(session).insert(table, batch, outcomes).await;
+            let session = busy.session.insert(session);
+            let result = session.insert(table, batch, outcomes).await;
             // Other failures may come from a changed table, or from a server that is no longer the
             // primary.
             let is_of_rows =

@@ -15,10 +15,12 @@ use crate::run::{Attempt, Run};
 
 /// Pages of the backlog that one search reads. The next search continues behind them.
 const PAGES_MAX: usize = 256;
+/// Refused topics after which the searches begin anew.
 const REFUSED_MAX: usize = 4096;
+/// Further attempts for one message while the target reconnects.
 const RETRIES_MAX: usize = 10;
 
-/// The end of a window, and the marks of the messages that fail in it.
+/// The offset behind a window, the publisher of its doubted message, and the keys of its topics.
 pub(crate) struct Search {
     pub(crate) from: u64,
     pub(crate) publisher: String,
@@ -53,17 +55,17 @@ impl Probe {
     /// Sends one message. `run` records its success as evidence.
     pub(crate) async fn send(&self, run: &Run, search: &Search) {
         let mut pass = self.pass.lock().await;
-        let Some(message) = self
-            .find(run, search, &pass)
-            .await
-            .filter(|_| pass.refused.len() < REFUSED_MAX)
-        else {
+        let found = match pass.refused.len() < REFUSED_MAX {
+            true => self.find(run, search, &pass).await,
+            false => None,
+        };
+        let Some(message) = found else {
             *pass = Pass::default();
             return;
         };
         let (offset, topic) = (message.offset, message.record.topic_key);
         let attempt = attempt(run, message).await;
-        // One that passes serves again, so that no other is sent twice.
+        // The next search reuses a delivered message, so that no other is sent twice.
         pass.next = offset;
         if let Some(failure) = attempt.outcomes.iter().find_map(Outcome::failure) {
             pass.next += 1;

@@ -49,17 +49,7 @@ pub(super) async fn record(mut current: watch::Receiver<State>, context: &Contex
             match timeout(CHECK_INTERVAL, current.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return,
-                Err(_) => {
-                    let stored = context
-                        .operator
-                        .cluster()
-                        .shards()
-                        .retained(&topic_of(stream), 1)
-                        .await;
-                    if let Ok([message]) = stored.as_deref() {
-                        recorded.is_connected = recorded.is_connected.map(|_| message.payload == "1");
-                    }
-                }
+                Err(_) => read_back(&mut recorded, stream, context).await,
             }
         }
     };
@@ -74,6 +64,14 @@ pub(super) async fn record(mut current: watch::Receiver<State>, context: &Contex
         catch_up(&mut recorded, last, stream, context),
     )
     .await;
+}
+
+/// Replaces the recorded state of the connection by the one that the state topic retains.
+async fn read_back(recorded: &mut State, stream: &Stream, context: &Context) {
+    let shards = context.operator.cluster().shards();
+    if let Ok([message]) = shards.retained(&topic_of(stream), 1).await.as_deref() {
+        recorded.is_connected = recorded.is_connected.map(|_| message.payload == "1");
+    }
 }
 
 fn topic_of(stream: &Stream) -> String {

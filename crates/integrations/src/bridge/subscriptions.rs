@@ -1,6 +1,6 @@
 //! Makes the session at the remote broker have the configured subscriptions. With MQTT 5.0, each
 //! connection repeats them. Before that version, a repetition brings the retained messages again,
-//! so it needs a doubt about the session.
+//! so they are repeated only if the session may lack them.
 
 use std::sync::Arc;
 use std::time::Duration;
