@@ -29,7 +29,7 @@ use crate::log::LogControl;
 use crate::streams::Declarer;
 use crate::{files_limit, tokens};
 use admin::SharedBroker;
-use stamps::{Stamps, files};
+pub(crate) use stamps::{Stamps, files};
 
 /// The key with the number of nodes that form a new cluster. Afterwards it has no effect, so a
 /// changed value does not require a restart. The Helm chart changes it whenever the cluster is
@@ -75,10 +75,10 @@ struct Metrics {
 
 impl Reloader {
     /// Counts the start as the first successful reload, which declares the configured streams.
-    /// Blocks while it looks at the files.
+    /// `read` is the state of the files before the start, which may have taken minutes.
     pub(crate) fn new(
         flags: ConfigFlags,
-        (config, settings): (Config, Vec<Setting>),
+        (config, settings, read): (Config, Vec<Setting>, Stamps),
         (broker, integrations): (SharedBroker, Arc<Integrations>),
         log: Arc<LogControl>,
         tokens: Tokens,
@@ -88,7 +88,6 @@ impl Reloader {
         metrics.succeeded(&certificates, now_s(&broker));
         tokio::spawn(expiry::watch(Arc::clone(&certificates)));
         let files = files(flags.config.as_deref(), &config);
-        let read = Stamps::of(&files);
         Self {
             flags,
             declarer: Declarer::start(config.streams.clone(), Arc::clone(&broker)),
@@ -159,22 +158,25 @@ impl Reloader {
     }
 
     async fn read_again(&self, state: &mut State) -> Result<ReloadView, String> {
-        let (flags, files) = (self.flags.clone(), Arc::clone(&state.files));
+        let (flags, watched) = (self.flags.clone(), Arc::clone(&state.files));
         let loading = tokio::task::spawn_blocking(move || {
             // Taken before the files are read: a file that changes in between causes another
             // reload.
-            let stamps = Stamps::of(&files);
-            (stamps, config::load(&flags))
+            let stamps = Stamps::of(&watched);
+            let loaded = config::load(&flags);
+            let named = loaded.as_ref().map(|loaded| files(None, &loaded.config));
+            let with_named = stamps.with(&named.unwrap_or_default());
+            (stamps, with_named, loaded)
         });
-        let (stamps, loaded) = loading.await.map_err(|error| error.to_string())?;
+        let (stamps, with_named, loaded) = loading.await.map_err(|error| error.to_string())?;
         let outcome = self
             .take_over(state, loaded.map_err(|mistakes| mistakes.to_string()))
             .await;
         match outcome {
             Ok(mut view) => {
                 view.changed.splice(0..0, stamps.changed_since(&state.read));
-                (state.read, state.failed) = (stamps, None);
-                self.update_watched_files(state).await;
+                state.files = files(self.flags.config.as_deref(), &state.config);
+                (state.read, state.failed) = (with_named.only(&state.files), None);
                 self.metrics.succeeded(&self.certificates, now_s(&self.broker));
                 Ok(view)
             }
@@ -290,19 +292,6 @@ impl Reloader {
         }
         settings.extend(blocks);
         Ok(())
-    }
-
-    /// Watches the files that the new configuration names, if they differ. They were read a moment
-    /// ago.
-    async fn update_watched_files(&self, state: &mut State) {
-        let now = files(self.flags.config.as_deref(), &state.config);
-        if now == state.files {
-            return;
-        }
-        let looked_at = Arc::clone(&now);
-        if let Ok(read) = tokio::task::spawn_blocking(move || Stamps::of(&looked_at)).await {
-            (state.files, state.read) = (now, read);
-        }
     }
 
     /// Checks the files at this interval, until the process ends. After a change, waits until they

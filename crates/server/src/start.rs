@@ -29,7 +29,7 @@ use crate::arguments::ConfigFlags;
 use crate::build::BUILD;
 use crate::log::LogControl;
 use crate::notify::Notifier;
-use crate::reload::{Reloader, read_integrations};
+use crate::reload::{self, Reloader, Stamps, read_integrations};
 use crate::tokens;
 use crate::{config, files_limit, log, metrics};
 use report::StartReport;
@@ -121,6 +121,7 @@ async fn serve(
     let started = Instant::now();
     let mut stop_signals = StopSignals::listen()?;
     let reload_signal = signal(SignalKind::hangup())?;
+    let stamps = Stamps::of(&reload::files(flags.config.as_deref(), &loaded.config));
 
     // Before the broker: its recovery may take a while, and health checks have to be answered
     // meanwhile.
@@ -143,7 +144,7 @@ async fn serve(
     let broker: SharedBroker = Arc::new(RwLock::new(Some(broker)));
     let reloader = Arc::new(Reloader::new(
         flags,
-        (config.clone(), settings),
+        (config.clone(), settings, stamps),
         (Arc::clone(&broker), Arc::clone(&integrations)),
         Arc::clone(&log),
         admin.tokens(),

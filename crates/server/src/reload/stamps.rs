@@ -9,7 +9,7 @@ use std::sync::Arc;
 use broker::config::{Config, Integration, Listener};
 
 /// The configuration file and all files that it names and that can be reloaded.
-pub(super) fn files(file: Option<&Path>, config: &Config) -> Arc<[PathBuf]> {
+pub(crate) fn files(file: Option<&Path>, config: &Config) -> Arc<[PathBuf]> {
     let named = [
         &config.auth.password_file,
         &config.access.rules,
@@ -56,7 +56,7 @@ pub(super) fn files(file: Option<&Path>, config: &Config) -> Arc<[PathBuf]> {
 
 /// Metadata of each reloadable file. `None` for a missing file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Stamps(BTreeMap<PathBuf, Option<Stamp>>);
+pub(crate) struct Stamps(BTreeMap<PathBuf, Option<Stamp>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stamp {
@@ -68,8 +68,21 @@ struct Stamp {
 
 impl Stamps {
     /// Reads the metadata of the files. Blocks.
-    pub(super) fn of(files: &[PathBuf]) -> Self {
+    pub(crate) fn of(files: &[PathBuf]) -> Self {
         Self(files.iter().map(|path| (path.clone(), stamp(path))).collect())
+    }
+
+    /// Adds further files. Known ones keep their metadata, so that no change is lost. Blocks.
+    pub(super) fn with(&self, files: &[PathBuf]) -> Self {
+        let mut all = Self::of(files);
+        all.0.extend(self.0.clone());
+        all
+    }
+
+    /// Leaves out all other files.
+    pub(super) fn only(mut self, files: &[PathBuf]) -> Self {
+        self.0.retain(|path, _| files.contains(path));
+        self
     }
 
     /// The files whose metadata changed.
@@ -135,5 +148,17 @@ mod tests {
         assert_ne!(none, there);
         std::fs::remove_file(folder.path().join("rules")).unwrap();
         assert_eq!(look(), none);
+    }
+
+    #[test]
+    fn a_change_during_a_reload_that_names_other_files_is_detected() {
+        let folder = tempfile::tempdir().unwrap();
+        let paths = ["removed", "kept", "added"].map(|name| folder.path().join(name));
+        let (before, after) = (&paths[..2], &paths[1..]);
+        let read = Stamps::of(before);
+        assert_eq!(read.with(after).only(after), Stamps::of(after));
+        std::fs::write(&paths[1], "").unwrap();
+        let changed = Stamps::of(after).changed_since(&read.with(after).only(after));
+        assert_eq!(changed, [paths[1].display().to_string()]);
     }
 }
