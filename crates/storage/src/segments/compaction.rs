@@ -6,9 +6,14 @@ use super::format::Place;
 use super::{Segment, SegmentKey, Segments};
 use crate::StorageError;
 
-/// Segments are copied when at most one in this many of their bytes is needed. So compaction adds
-/// at most half to the bytes written.
+/// Segments are copied when at most one in this many of their bytes is needed. That adds at most
+/// half to the bytes written.
 const SPARSE: u64 = 3;
+/// A segment is also copied when at most one in this many of its records is needed, since each
+/// record takes memory. A slow stream leaves such segments: its single messages, and their blocks.
+const THIN: usize = 16;
+/// Fewer records take too little memory to be worth a copy.
+const THIN_RECORDS_MIN: usize = 1024;
 /// Compaction has to free at least this part of a full segment.
 const GAIN_PART: u64 = 16;
 /// This many small segments in a row are joined, whatever that frees.
@@ -31,7 +36,7 @@ impl Segments {
         }
         let mut copied = 0;
         // The last run goes first, so that the positions of the others stay valid.
-        for run in kept.sparse_runs(&live).into_iter().rev() {
+        for run in kept.sparse_runs(&live, needed).into_iter().rev() {
             let bytes: u64 = live[run.clone()].iter().sum();
             if copied >= self.directory.file_bytes()
                 || self.directory.space()?.free_bytes < bytes + FREE_BYTES_MIN
@@ -51,7 +56,7 @@ impl Segments {
     }
 
     /// Neighbouring segments that are worth copying to one. `live` has each one's needed bytes.
-    fn sparse_runs(&self, live: &[u64]) -> Vec<Range<usize>> {
+    fn sparse_runs(&self, live: &[u64], keys: &[SegmentKey]) -> Vec<Range<usize>> {
         let file_bytes = self.directory.file_bytes();
         let is_small =
             |position: usize| live[position] * SPARSE <= file_bytes.max(self.list[position].length.into());
@@ -68,6 +73,10 @@ impl Segments {
                 runs.push(start..end);
                 start = end;
             } else {
+                // The last segment still grows, and would be copied again and again.
+                if start + 1 < live.len() && is_thin(&self.list[start], keys) {
+                    runs.push(start..start + 1);
+                }
                 start += 1;
             }
         }
@@ -84,6 +93,11 @@ impl Segments {
         }
         writer.finish()
     }
+}
+
+fn is_thin(segment: &Segment, needed: &[SegmentKey]) -> bool {
+    let records = segment.places.len();
+    records >= THIN_RECORDS_MIN && needed_places(segment, needed).nth(records / THIN).is_none()
 }
 
 fn needed_places<'a>(segment: &'a Segment, needed: &'a [SegmentKey]) -> impl Iterator<Item = &'a Place> {

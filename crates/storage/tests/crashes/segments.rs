@@ -194,3 +194,35 @@ fn damage_anywhere_in_a_segment_is_an_error_that_names_the_file() {
         }
     }
 }
+
+/// A slow stream writes each message alone, and again in a block. So half of the bytes stay needed.
+#[test]
+fn many_dead_small_records_are_given_up_beside_few_large_ones() {
+    let disk = SimulatedDisk::new(1);
+    let kv = Files::Simulated(disk.clone())
+        .open_kv(Path::new("state"), 0)
+        .unwrap();
+    let mut writer = segment_dir(&disk)
+        .restore(&*kv, 1, "bodies", &[])
+        .unwrap()
+        .writer();
+    let keys = Vec::from_iter((0..20_000_u128).map(|number| *number.to_be_bytes().last_chunk().unwrap()));
+    let (mut blocks, block) = (Vec::new(), [7; 3000]);
+    for keys in keys.chunks(100) {
+        blocks.push(keys[0]);
+        writer.put(keys[0], &block).unwrap();
+        keys[1..].iter().for_each(|key| writer.put(*key, &[7]).unwrap());
+    }
+    let mut segments = writer.finish().unwrap();
+    for _ in files(&disk) {
+        segments = segments.compacted(&blocks).unwrap();
+    }
+    let indexed = keys.iter().filter(|key| segments.contains(key)).count();
+    assert!(indexed < keys.len() / 8, "{indexed}");
+    assert!(
+        blocks
+            .iter()
+            .all(|key| segments.read(key).unwrap().unwrap() == block[..])
+    );
+    assert_eq!(segments.compacted(&blocks).unwrap().keep(), segments.keep());
+}
