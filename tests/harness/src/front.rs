@@ -1,24 +1,30 @@
 //! Helpers for tests with a proxy in front of the broker.
 
-use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::{Mutex, PoisonError};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::ops::Range;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 
 use crate::{Broker, Client, ConnectOptions, LIMIT, Message, wait_for};
 
-/// A loopback address with a port that was free a moment ago. No port is returned twice: HAProxy
-/// would let two frontends share it.
+/// Below the ports that the kernel chooses by itself.
+const PORTS: Range<u16> = 24_000..28_000;
+
+/// A loopback address for a server that cannot choose its own port. No other test gets it until
+/// this process ends, also while the server is stopped.
 pub fn free_address() -> Result<SocketAddr> {
-    static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    loop {
-        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-        let mut returned = RETURNED.lock().unwrap_or_else(PoisonError::into_inner);
-        if returned.insert(address.port()) {
+    let first = std::process::id() as usize % PORTS.len();
+    for port in PORTS.cycle().skip(first).take(PORTS.len()) {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        // The UDP port of the same number is the lock between the processes of tests.
+        if let Ok(lock) = UdpSocket::bind(address)
+            && TcpListener::bind(address).is_ok()
+        {
+            std::mem::forget(lock);
             return Ok(address);
         }
     }
+    bail!("no port in {PORTS:?} is free")
 }
 
 /// Waits until clients can connect through a proxy. Then checks that the broker's log has a client
