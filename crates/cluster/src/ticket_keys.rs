@@ -51,13 +51,25 @@ impl TicketKeys {
     /// Time for which a ticket can be decrypted at least.
     pub const TICKET_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
-    /// Encrypts a ticket. It can only be opened with the same `context`. `None`: the system has no
-    /// random numbers.
-    pub fn seal(&self, context: &[u8], mut content: Vec<u8>, now_ms: u64) -> Option<Vec<u8>> {
+    /// Encrypts a ticket. It can only be opened with the same `context`. `resumed_key` is the id of
+    /// the key that opened the session's previous ticket.
+    ///
+    /// `None`: the system has no random numbers, or that key was dropped during the handshake. The
+    /// previous ticket may then be forged, and must not live on under a new key.
+    pub fn seal(
+        &self,
+        context: &[u8],
+        mut content: Vec<u8>,
+        resumed_key: Option<u64>,
+        now_ms: u64,
+    ) -> Option<Vec<u8>> {
         if self.ring.read().current(now_ms).is_none() {
             self.rotate(now_ms)?;
         }
         let ring = self.ring.read();
+        if resumed_key.is_some_and(|id| ring.find(id).is_none()) {
+            return None;
+        }
         let key = ring.current(now_ms)?;
         let sealed = key
             .cipher
@@ -66,9 +78,9 @@ impl TicketKeys {
         Some([&key.shared.id.to_be_bytes()[..], nonce.as_ref(), &content].concat())
     }
 
-    /// Decrypts a ticket. `None`: its key is unknown or expired, it was changed, or it has another
-    /// `context`.
-    pub fn open(&self, context: &[u8], ticket: &[u8], now_ms: u64) -> Option<Vec<u8>> {
+    /// Decrypts a ticket, and returns the id of its key and its content. `None`: its key is unknown
+    /// or expired, it was changed, or it has another `context`.
+    pub fn open(&self, context: &[u8], ticket: &[u8], now_ms: u64) -> Option<(u64, Vec<u8>)> {
         let (id, rest) = ticket.split_first_chunk()?;
         let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>()?;
         let ring = self.ring.read();
@@ -82,7 +94,7 @@ impl TicketKeys {
             .open_in_place(Nonce::from(nonce), Aad::from(context), &mut content);
         let length = opened.ok()?.len();
         content.truncate(length);
-        Some(content)
+        Some((key.shared.id, content))
     }
 
     /// Creates a key, unless another thread just did.
@@ -188,11 +200,12 @@ mod tests {
     const NOW_MS: u64 = 1_800_000_000_000;
 
     fn ticket(keys: &TicketKeys, now_ms: u64) -> Vec<u8> {
-        keys.seal(b"mqtts", b"session".to_vec(), now_ms).unwrap()
+        keys.seal(b"mqtts", b"session".to_vec(), None, now_ms).unwrap()
     }
 
     fn opens(keys: &TicketKeys, ticket: &[u8], now_ms: u64) -> bool {
-        keys.open(b"mqtts", ticket, now_ms).as_deref() == Some(b"session")
+        keys.open(b"mqtts", ticket, now_ms)
+            .is_some_and(|(_, content)| content == b"session")
     }
 
     fn share(from: &TicketKeys, to: &TicketKeys) -> bool {
@@ -258,6 +271,16 @@ mod tests {
         assert!(!share(&ahead, &behind), "it would pass them to the retired node");
         behind.prune(1, NOW_MS);
         assert!(share(&ahead, &behind) && opens(&behind, &new, NOW_MS));
+    }
+
+    #[test]
+    fn a_handshake_during_a_retirement_does_not_renew_its_ticket() {
+        let keys = TicketKeys::default();
+        let (key, content) = keys.open(b"mqtts", &ticket(&keys, NOW_MS), NOW_MS).unwrap();
+        let renew = || keys.seal(b"mqtts", content.clone(), Some(key), NOW_MS + ROTATION_MS);
+        assert!(renew().is_some());
+        keys.prune(1, NOW_MS);
+        assert_eq!(renew(), None);
     }
 
     #[test]

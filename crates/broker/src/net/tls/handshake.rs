@@ -51,6 +51,8 @@ pub(super) struct Session {
     /// Time of the full handshake, if it is resumed. Each resumption yields a new ticket, which
     /// keeps this time. Otherwise one stolen ticket could be renewed for ever.
     began_ms: Option<u64>,
+    /// Id of the key that opened its ticket, if it is resumed.
+    resumed_key: Option<u64>,
     chain: Option<Chain>,
 }
 
@@ -98,14 +100,17 @@ impl ProducesTickets for Handshake {
             content.put_u16(certificate.len() as u16);
         }
         content.put_slice(encoded);
-        let ticket = self
-            .keys
-            .seal(self.ticket_context.as_bytes(), content, self.now_ms)?;
+        let ticket = self.keys.seal(
+            self.ticket_context.as_bytes(),
+            content,
+            session.resumed_key,
+            self.now_ms,
+        )?;
         (ticket.len() <= bytes_max).then_some(ticket)
     }
 
     fn decrypt(&self, ticket: &[u8]) -> Option<Vec<u8>> {
-        let content = self
+        let (key, content) = self
             .keys
             .open(self.ticket_context.as_bytes(), ticket, self.now_ms)?;
         let mut rest = content.as_slice();
@@ -126,6 +131,7 @@ impl ProducesTickets for Handshake {
         };
         *self.session.lock() = Session {
             began_ms: Some(began_ms),
+            resumed_key: Some(key),
             chain,
         };
         Some(encoded.to_vec())
@@ -155,8 +161,8 @@ impl ClientCertVerifier for Handshake {
         let presented = iter::once(own).chain(others).map(|der| der.to_vec().into());
         let chain = trust.verify(presented.collect(), now).map_err(refusal)?;
         *self.session.lock() = Session {
-            began_ms: None,
             chain: Some(chain),
+            ..Session::default()
         };
         Ok(ClientCertVerified::assertion())
     }
