@@ -7,6 +7,8 @@ use crate::{step, test, tools, verify};
 
 /// Runs all checks and tests. It fails if a test was ignored because it lacks a tool or a right.
 pub(crate) fn run() -> Result<()> {
+    // Both sides may call apt-get, which does not run twice at a time.
+    tools::kafka_build()?;
     // Downloads wait while the lints compute. Tests that need a tool are then compiled only once.
     step::beside(tools::install_all, verify::check_sources)?;
     test::run()?;
