@@ -139,10 +139,14 @@ pub(crate) fn integration_state(stream: &Stream, election: Option<&Election>) ->
         Some(election) if election.is_settled && election.candidates == 0 => "unconfigured",
         _ if stream.is_paused => "paused",
         None => "unknown",
-        Some(election) => match election.report.as_ref().map(|report| report.state()) {
-            Some(IntegrationState::Blocked) => "blocked",
-            Some(IntegrationState::Retrying) => "retrying",
-            Some(IntegrationState::Running) if election.runner != 0 => "running",
+        Some(election) => match election
+            .report
+            .as_ref()
+            .map(|report| (report.state(), report.node))
+        {
+            Some((IntegrationState::Blocked, _)) => "blocked",
+            Some((IntegrationState::Retrying, _)) => "retrying",
+            Some((IntegrationState::Running, node)) if node == election.runner => "running",
             _ => "starting",
         },
     }

@@ -8,6 +8,6 @@ mod websocket;
 
 pub use crate::address::{Address, Defaults};
 pub use crate::refusal::describe;
-pub use connection::Connection;
+pub use connection::{Connection, Skipped};
 pub use stream::Target;
 pub use tls::TlsOptions;

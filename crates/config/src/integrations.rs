@@ -28,6 +28,8 @@ section! {
         /// mqtt, http, postgres: the target's address. That of `http` may have placeholders in its
         /// path and query.
         url: String = String::new();
+        /// mqtt, http, postgres: file with that address, if it is a secret.
+        url_file: Option<PathBuf> = None;
         /// User name at the target.
         username: Option<String> = None;
         /// Password at the target.
@@ -124,6 +126,7 @@ impl Integration {
     /// The keys that name files, with their values.
     pub fn files(&self) -> impl Iterator<Item = (&'static str, &PathBuf)> {
         let files = [
+            ("url_file", &self.url_file),
             ("password_file", &self.password_file),
             ("tls_ca", &self.tls_ca),
             ("tls_cert", &self.tls_cert),
@@ -166,11 +169,13 @@ impl Integration {
                 problem(key, message);
             }
         }
-        if self.password.is_some() && self.password_file.is_some() {
-            problem(
-                "password",
-                "is also given by `password_file`: remove one of them".into(),
-            );
+        for (key, is_set, file) in [
+            ("url", !self.url.is_empty(), &self.url_file),
+            ("password", self.password.is_some(), &self.password_file),
+        ] {
+            if is_set && file.is_some() {
+                problem(key, format!("is also given by `{key}_file`: remove one of them"));
+            }
         }
         match (&self.tls_cert, &self.tls_key) {
             (Some(_), None) => problem("tls_key", "is missing: `tls_cert` needs its private key".into()),

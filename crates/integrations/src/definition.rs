@@ -1,13 +1,14 @@
 //! An entry of the configuration after its checks, with the contents of its files.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use cluster::proto::{DeclareStream, Stream};
 use config::{Integration, IntegrationKind, Problem};
 
 use crate::message::short_hash;
 use crate::target::Target;
-use crate::{bridge, http, postgres};
+use crate::{bridge, http, postgres, secrets};
 
 /// Makes a new target, which is not connected yet.
 pub(crate) type Open = Box<dyn Fn() -> Box<dyn Target> + Send + Sync>;
@@ -22,8 +23,10 @@ pub struct Definition {
     /// The target's address, without secrets.
     pub(crate) address: String,
     pub(crate) declaration: DeclareStream,
+    /// All publishers share one order, so that both brokers end with equal retained messages.
+    pub(crate) has_one_order: bool,
     pub(crate) messages_per_second_max: u32,
-    /// A hash of the entry without its password, for comparisons between nodes.
+    /// A hash of `address` and the entry without its password, for comparisons between nodes.
     pub(crate) digest: u64,
     /// A hash of the entry and its files. A change restarts the integration.
     pub(crate) fingerprint: u64,
@@ -58,13 +61,12 @@ impl Definition {
         for (key, file) in entry.files() {
             contents.extend(text_file::read_bytes(file).map_err(|error| (key, error.to_string()))?);
         }
-        let (address, open) = match entry.kind.ok_or(("kind", "is missing".to_owned()))? {
-            IntegrationKind::Mqtt => bridge::prepare(name, entry)?,
-            IntegrationKind::Http => http::prepare(entry)?,
-            IntegrationKind::Postgres => postgres::prepare(entry)?,
-            IntegrationKind::Kafka => prepare_kafka(entry)?,
+        let (address, open) = match &entry.url_file {
+            Some(file) => prepare_with_url_from(file, name, entry)?,
+            None => prepare(name, entry)?,
         };
         Ok(Self {
+            digest: short_hash(format!("{entry:?}{address}").as_bytes()),
             address,
             fingerprint: short_hash(&contents),
             ..Self::with_target(name, entry, open)
@@ -78,6 +80,7 @@ impl Definition {
         open: Box<dyn Fn() -> Box<dyn Target> + Send + Sync>,
     ) -> Self {
         let kind = entry.kind.unwrap_or(IntegrationKind::Http);
+        let has_one_order = kind == IntegrationKind::Mqtt;
         let digest = short_hash(format!("{entry:?}").as_bytes());
         Self {
             name: name.to_owned(),
@@ -85,13 +88,12 @@ impl Definition {
             address: String::new(),
             declaration: DeclareStream {
                 filters: entry.from.clone(),
-                // One order for all publishers, so that the remote broker ends with the same
-                // retained messages.
-                partitions: (kind == IntegrationKind::Mqtt).then_some(1),
+                partitions: has_one_order.then_some(1),
                 keep_for_ms: entry.keep_for.get().as_millis() as u64,
                 bytes_max: entry.bytes_max.get(),
                 ..DeclareStream::default()
             },
+            has_one_order,
             messages_per_second_max: entry.messages_per_second_max,
             digest,
             fingerprint: digest,
@@ -109,6 +111,27 @@ impl Definition {
         (&own.filters, own.keep_for_ms, own.bytes_max)
             == (&stream.filters, stream.keep_for_ms, stream.bytes_max)
     }
+}
+
+/// Checks the keys of an entry's kind. Returns the address for display, and the maker of targets.
+fn prepare(name: &str, entry: &Integration) -> Result<(String, Open), Mistake> {
+    match entry.kind.ok_or(("kind", "is missing".to_owned()))? {
+        IntegrationKind::Mqtt => bridge::prepare(name, entry),
+        IntegrationKind::Http => http::prepare(entry),
+        IntegrationKind::Postgres => postgres::prepare(entry),
+        IntegrationKind::Kafka => prepare_kafka(entry),
+    }
+}
+
+fn prepare_with_url_from(file: &Path, name: &str, entry: &Integration) -> Result<(String, Open), Mistake> {
+    let entry = Integration {
+        url: secrets::line("url_file", file)?,
+        ..entry.clone()
+    };
+    prepare(name, &entry).map_err(|(key, message)| match key {
+        "url" => ("url_file", format!("{}: {message}", file.display())),
+        _ => (key, message),
+    })
 }
 
 #[cfg(feature = "kafka")]
@@ -133,4 +156,46 @@ pub(crate) fn or_default(value: impl Into<u32>, default: usize) -> usize {
 #[cfg(test)]
 pub(crate) fn entry(text: &str) -> Integration {
     toml::from_str(text).unwrap()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_url_file(kind: &str, content: &str) -> Result<Definition, Mistake> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, content).unwrap();
+        Definition::read(
+            "out",
+            &entry(&format!("kind = '{kind}'\nurl_file = {:?}", file.path())),
+        )
+    }
+
+    #[test]
+    fn an_address_from_a_file_is_used_and_its_secret_is_not_shown() {
+        for (kind, url) in [
+            ("http", "http://host:1/hooks/sesame"),
+            ("postgres", "postgres://app:sesame@host:1/db"),
+            ("mqtt", "mqtt://edge:sesame@host:1"),
+        ] {
+            let address = with_url_file(kind, &format!("\u{feff}{url} \r\n\r\n"))
+                .unwrap()
+                .address;
+            assert!(
+                address.contains("host:1") && !address.contains("sesame"),
+                "{address}"
+            );
+            for wrong in [
+                url.replace(":1", ":x"),
+                format!("x{url}"),
+                format!("{url}\n{url}"),
+            ] {
+                let (key, message) = with_url_file(kind, &wrong).err().unwrap();
+                assert!(
+                    key == "url_file" && !message.contains("sesame"),
+                    "{key}: {message}"
+                );
+            }
+        }
+    }
 }

@@ -96,6 +96,10 @@ impl Target for Http {
             outcomes
         })
     }
+
+    fn stop_sending(&self) {
+        self.requests.close();
+    }
 }
 
 impl Http {
@@ -146,8 +150,8 @@ impl Http {
     ) -> Vec<(Vec<usize>, Outcome)> {
         let mut results = Vec::new();
         for Request { head, places, body } in chain {
-            let _slot = self.requests.acquire().await;
-            if is_failing.load(Relaxed) {
+            let slot = self.requests.acquire().await;
+            if slot.is_err() || is_failing.load(Relaxed) {
                 break;
             }
             let (id, body) = match self.endpoint.batch_max {

@@ -154,8 +154,9 @@ impl Kafka {
         let code = code.unwrap_or(Code::Unknown);
         let kind = match code {
             Code::InvalidDifferentRecord => Kind::Split,
-            Code::MessageSizeTooLarge | Code::MessageBatchTooLarge => of_content,
-            Code::InvalidMessage | Code::InvalidRecord | Code::InvalidTimestamp => of_content,
+            Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidRecord => of_content,
+            // The timestamp is the broker's. After an outage, a whole backlog may be too old.
+            Code::InvalidTimestamp => Kind::Blocked,
             Code::UnknownTopic
             | Code::UnknownTopicOrPartition
             | Code::InvalidTopic
@@ -163,9 +164,7 @@ impl Kafka {
                 true => Kind::Doubtful,
                 false => Kind::Blocked,
             },
-            Code::ClusterAuthorizationFailed | Code::PolicyViolation | Code::UnsupportedCompressionType => {
-                Kind::Blocked
-            }
+            Code::ClusterAuthorizationFailed | Code::UnsupportedCompressionType => Kind::Blocked,
             Code::UnsupportedVersion
             | Code::UnsupportedFeature
             | Code::UnsupportedForMessageFormat

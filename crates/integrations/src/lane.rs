@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::proto::OffsetRecord;
-use config::IntegrationKind;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -48,7 +47,7 @@ struct Lane<'a> {
 pub(crate) async fn run(run: &Run, place: usize) {
     let (cluster, now_ms) = (run.context.operator.cluster(), run.context.operator.now_ms());
     let origin = Origin::new(&cluster.cluster_id(), run.stream.id, place);
-    let probe = Probe::new(run.stream.shard(place), origin);
+    let probe = Probe::new(place, origin);
     let mut lane = Lane {
         run,
         source: Source::Lane(place),
@@ -107,8 +106,7 @@ impl Lane<'_> {
     fn take(&mut self, records: Vec<OffsetRecord>) {
         for lent in records {
             let mut record = lent.record.unwrap_or_default();
-            // A bridge keeps one order for all publishers.
-            if self.run.definition.kind == IntegrationKind::Mqtt {
+            if self.run.definition.has_one_order {
                 record.publisher_key = 0;
             }
             match Message::new(self.origin, lent.offset, record) {

@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use cluster::ShardId;
-use cluster::proto::{ReadRecords, partition_request::Request};
+use cluster::proto::ReadRecords;
 use foldhash::HashSet;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -29,7 +28,7 @@ pub(crate) struct Search {
 
 /// Sends single messages of a partition ahead of their turn. They stay in the backlog.
 pub(crate) struct Probe {
-    shard: ShardId,
+    partition: usize,
     origin: Origin,
     pass: Mutex<Pass>,
 }
@@ -44,9 +43,9 @@ struct Pass {
 }
 
 impl Probe {
-    pub(crate) fn new(shard: ShardId, origin: Origin) -> Self {
+    pub(crate) fn new(partition: usize, origin: Origin) -> Self {
         Self {
-            shard,
+            partition,
             origin,
             pass: Mutex::default(),
         }
@@ -79,18 +78,15 @@ impl Probe {
     /// topic, or else the last of all.
     async fn find(&self, run: &Run, search: &Search, pass: &Pass) -> Option<Message> {
         let (operator, mut from) = (&run.context.operator, search.from.max(pass.next));
+        let streams = operator.cluster().streams();
         let (mut of_other_topic, mut last) = (None, None);
         for _ in 0..PAGES_MAX {
-            let read = Request::Read(ReadRecords {
+            let read = ReadRecords {
                 from,
                 count_max: u32::MAX,
                 ..ReadRecords::default()
-            });
-            let page = operator
-                .cluster()
-                .streams()
-                .ask(self.shard, run.stream.id, read)
-                .await?;
+            };
+            let page = streams.read(&run.stream, self.partition, read).await.ok()?;
             // The lane reports a damaged message when its turn comes.
             let open = page.records.into_iter().filter(|found| !found.is_finished);
             let open = open.filter_map(|found| Message::new(self.origin, found.offset, found.record?).ok());

@@ -87,9 +87,12 @@ impl Run {
     /// Delivers messages until `stop`.
     pub(crate) async fn deliver(self: Arc<Self>) {
         let lanes = join_all((0..self.stream.shards.len()).map(|place| lane::run(&self, place)));
-        let lanes = join(lanes, self.stop.run_until_cancelled(self.pause_when_gone()));
+        let stopping = async {
+            self.stop.run_until_cancelled(self.pause_when_gone()).await;
+            self.target.stop_sending();
+        };
         let closing = async {
-            lanes.await;
+            join(lanes, stopping).await;
             self.context.closing.cancel();
         };
         join(closing, self.target.serve(&self.context)).await;

@@ -24,6 +24,9 @@ pub trait Target: Send + Sync {
     /// Sends messages in their order, and returns an outcome for each. It has its own time limit.
     fn send<'a>(&'a self, batch: &'a [Arc<Message>]) -> BoxFuture<'a, Vec<Outcome>>;
 
+    /// Ends the open batches early, because the run stops. The rest of their messages is untried.
+    fn stop_sending(&self) {}
+
     /// Finds mistakes in the configuration without a message.
     fn check(&self) -> BoxFuture<'_, Result<(), Failure>> {
         std::future::ready(Ok(())).boxed()

@@ -133,8 +133,11 @@
 {{- fail (printf "%s.from: is missing: add topic filters, such as [\"sensors/#\"]" $path) -}}
 {{- end -}}
 {{- $address := ternary "servers" "url" (eq $entry.kind "kafka") -}}
-{{- if not (get $entry $address) -}}
+{{- if not (or (get $entry $address) $entry.url_file) -}}
 {{- fail (printf "%s.%s: is missing: the kind `%s` needs the address of its target" $path $address $entry.kind) -}}
+{{- end -}}
+{{- if and $entry.url $entry.url_file -}}
+{{- fail (printf "%s.url: is also given by url_file: remove one of them" $path) -}}
 {{- end -}}
 {{- if hasKey $entry "password" -}}
 {{- fail (printf "%s.password: would be readable in the ConfigMap: add a secret to integrationSecrets, and set password_file to /etc/flotilla/integrations/SECRET/KEY" $path) -}}
@@ -142,7 +145,7 @@
 {{- if ne (empty $entry.tls_cert) (empty $entry.tls_key) -}}
 {{- fail (printf "%s: set both tls_cert and tls_key, or neither" $path) -}}
 {{- end -}}
-{{- range $key := list "password_file" "token_file" "secret_file" "tls_ca" "tls_cert" "tls_key" -}}
+{{- range $key := list "url_file" "password_file" "token_file" "secret_file" "tls_ca" "tls_cert" "tls_key" -}}
 {{- $file := get $entry $key -}}
 {{- if and $file (not (isAbs $file)) -}}
 {{- fail (printf "%s.%s: needs an absolute path, such as /etc/flotilla/integrations/SECRET/KEY" $path $key) -}}

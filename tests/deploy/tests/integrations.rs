@@ -39,6 +39,7 @@ fn invalid_integrations_are_refused_by_the_chart() -> Result<()> {
         ("a.kind=smtp", "at '/config/integrations/a/kind'"),
         ("a.kind=kafka", "a.servers: is missing"),
         ("a.url=", "a.url: is missing"),
+        ("a.url_file=/x", "a.url: is also given by url_file"),
         ("a.from[0]=a/#/b", "at '/config/integrations/a/from/0'"),
         ("a.batchMax=5", "'batchMax' not allowed"),
         ("a.headers.x=5", "got number, want string"),

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use clients::Daemon;
 use harness::{
     Broker, BrokerOptions, Client, ConnectOptions, Cut, Link, Message, free_address, subscription_options,
+    wait_for,
 };
 use tempfile::TempDir;
 use tokio::task::block_in_place;
@@ -389,4 +390,48 @@ async fn incoming_messages_survive_the_death_of_the_running_node() -> Result<()>
         skip_to(&mut machine, "down/a", &number.to_string()).await?;
     }
     Ok(())
+}
+
+/// Mosquitto passes on a response topic with a wildcard, which MQTT forbids.
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]
+async fn an_invalid_message_of_a_remote_device_holds_up_no_other() -> Result<()> {
+    let mosquitto = Mosquitto::new().await?;
+    let remote = mosquitto.address;
+    publish(remote, "cloud", [Message::new("down/a", "0").retain()]).await?;
+    let edge = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{remote}'\nsubscribe = ['down/#']"
+    ))?;
+    let mut here = watcher(edge.mqtt_addr(), "down/#").await?;
+    skip_to(&mut here, "down/a", "0").await?;
+    let invalid = Message::new("down/b", "1").response_topic("answers/#");
+    publish(remote, "cloud", [invalid, Message::new("down/a", "2")]).await?;
+    skip_to(&mut here, "down/a", "2").await?;
+    wait_error(
+        edge.admin_addr(),
+        "wildcard in a response topic; its topic is down/b",
+    )
+    .await
+}
+
+/// A runner that was replaced may write its last state after the new one has connected.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_value_of_the_state_topic_is_corrected() -> Result<()> {
+    let remote = node("")?;
+    let edge = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{}'\nfrom = ['up']",
+        remote.mqtt_addr()
+    ))?;
+    let is_connected = async || {
+        let state = async { next_message(&mut watcher(edge.mqtt_addr(), STATE).await?).await };
+        state.await.is_ok_and(|(_, payload, _)| payload == "1")
+    };
+    wait_for(&is_connected, LIMIT).await?;
+    publish(
+        edge.mqtt_addr(),
+        "old runner",
+        [Message::new(STATE, "0").retain()],
+    )
+    .await?;
+    wait_for(&is_connected, LIMIT).await
 }

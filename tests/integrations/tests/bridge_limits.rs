@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use harness::{Client, Message};
+use harness::{Client, Message, resident_peak};
 use mqtt_codec::{ConnAck, Connect, Packet, ProtocolVersion, ReasonCode, SubAck};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, timeout};
@@ -219,4 +219,75 @@ async fn a_broken_connection_keeps_the_order_of_different_publishers() -> Result
         );
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_filter_that_ends_the_connection_is_named_and_no_message_gets_the_blame() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let keys = "kind = 'mqtt'\nversion = '3.1.1'\nfrom = ['up']\nsubscribe = ['down']\nkeep_alive = '1s'";
+    let edge = node_with(&format!("{keys}\nurl = '{}'", listener.local_addr()?))?;
+    publish(edge.mqtt_addr(), "meter", numbered("up", 1)).await?;
+    let (mut peer, _) = accept(&listener, ReasonCode::Success).await?;
+    ensure!(matches!(from_client(&mut peer).await?, Packet::Subscribe(_)));
+    ensure!(from_client(&mut peer).await? == Packet::PingReq);
+    drop(peer);
+    wait_error(edge.admin_addr(), "the filters [\"down\"] were unanswered").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_huge_or_invalid_incoming_message_is_acknowledged_in_order_and_never_buffered() -> Result<()> {
+    const HUGE_BYTES: usize = 128 << 20;
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let keys = "kind = 'mqtt'\nversion = '3.1.1'\nsubscribe = ['down']";
+    let edge = node_with(&format!("{keys}\nurl = '{}'", listener.local_addr()?))?;
+    let mut here = connect(edge.mqtt_addr(), "here").await?;
+    here.subscribe("#", 1).await?;
+    let (mut peer, _) = accept(&listener, ReasonCode::Success).await?;
+    ensure!(matches!(from_client(&mut peer).await?, Packet::Subscribe(_)));
+    let before = resident_peak(edge.pid())?;
+    let message = |id, payload: &[u8]| Message::new("down", payload).qos(1).packet_id(id);
+    peer.send_publish(message(1, b"first")).await?;
+    peer.send_publish(message(2, &vec![0; HUGE_BYTES])).await?;
+    // Packet id 3, with a wildcard as its topic.
+    peer.send_raw(b"\x32\x05\0\x01#\0\x03").await?;
+    peer.send_publish(message(4, b"last")).await?;
+    for id in 1..=4 {
+        let packet = from_client(&mut peer).await?;
+        ensure!(
+            matches!(&packet, Packet::PubAck(ack) if ack.packet_id.get() == id),
+            "{packet:?}"
+        );
+    }
+    for payload in ["first", "last"] {
+        ensure!(next_message(&mut here).await?.1 == payload);
+    }
+    let growth = resident_peak(edge.pid())?.saturating_sub(before);
+    ensure!(growth < HUGE_BYTES as u64 / 2, "{growth} bytes more memory");
+    ensure!(
+        edge.admin_get("/metrics")?
+            .contains("{integration=\"out\",result=\"refused\"} 2\n")
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ignored_subscribe_holds_up_outgoing_messages_only_for_the_timeout() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let keys = "kind = 'mqtt'\nversion = '3.1.1'\nfrom = ['up']\nsubscribe = ['down']";
+    let url = listener.local_addr()?;
+    let edge = node_with(&format!(
+        "{keys}\nurl = '{url}'\nkeep_alive = '1s'\ntimeout = '5s'"
+    ))?;
+    let (mut peer, _) = accept(&listener, ReasonCode::Success).await?;
+    publish(edge.mqtt_addr(), "meter", numbered("up", 1)).await?;
+    let answering = async {
+        loop {
+            match from_client(&mut peer).await? {
+                Packet::Publish(_) => return Ok(()),
+                Packet::PingReq => peer.send(&Packet::PingResp).await?,
+                _ => {}
+            }
+        }
+    };
+    timeout(LIMIT, answering).await?
 }

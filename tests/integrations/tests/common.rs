@@ -74,6 +74,16 @@ pub(crate) async fn wait_state(admin: SocketAddr, state: &str) -> Result<String>
     )
 }
 
+/// Waits until the last error contains a text.
+pub(crate) async fn wait_error(admin: SocketAddr, text: &str) -> Result<()> {
+    let has_text = |view: &Value| {
+        view["last_error"]
+            .as_str()
+            .is_some_and(|error| error.contains(text))
+    };
+    wait_view(admin, has_text).await.map(drop)
+}
+
 /// Waits until the backlog is empty, and returns the answers of the dead letters.
 pub(crate) async fn wait_drained(admin: SocketAddr) -> Result<Vec<String>> {
     wait_view(admin, |view| view["stream"]["backlog"] == 0).await?;
@@ -109,7 +119,14 @@ pub(crate) async fn publish(
 
 /// Messages with the payloads 0 and up.
 pub(crate) fn numbered(topic: &str, count: usize) -> impl Iterator<Item = Message> {
-    (0..count).map(move |number| Message::new(topic, number.to_string()))
+    numbers(count)
+        .into_iter()
+        .map(move |number| Message::new(topic, number))
+}
+
+/// The payloads of `numbered`.
+pub(crate) fn numbers(count: usize) -> Vec<String> {
+    (0..count).map(|number| number.to_string()).collect()
 }
 
 /// The topic, payload and RETAIN flag of the next message.

@@ -1,5 +1,6 @@
 //! The target `kafka`, against the mock cluster of librdkafka. `kcat` reads the records back.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
@@ -136,18 +137,21 @@ async fn a_refused_batch_and_a_fatal_error_lose_nothing_and_a_lone_refusal_rejec
     let kafka = Kafka::new()?;
     let node = node_with(&kafka.keys_with("from = ['data/#']\ntopic = 't'"))?;
     let (admin, too_large) = (node.admin_addr(), RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE);
+    let mut messages = numbered("data/1", 40);
     for errors in [
         &[too_large, too_large][..],
         &[RD_KAFKA_RESP_ERR_OUT_OF_ORDER_SEQUENCE_NUMBER],
     ] {
         ctl(admin, "integrations pause out")?;
-        publish(node.mqtt_addr(), "meter", numbered("data/1", 20)).await?;
+        publish(node.mqtt_addr(), "meter", messages.by_ref().take(20)).await?;
         kafka.fail_next(errors);
         ctl(admin, "integrations resume out")?;
         ensure!(wait_drained(admin).await?.is_empty());
     }
-    let numbers: String = (0..20).map(|number| format!("{number} ")).collect();
-    ensure!(kafka.read("%s ")? == numbers.repeat(2).as_bytes());
+    // A batch may overtake a refused one. Its messages are repeated, so the last copies count.
+    let (records, mut seen) = (String::from_utf8(kafka.read("%s\n")?)?, BTreeSet::new());
+    let last_copies = records.lines().rev().filter(|record| seen.insert(*record));
+    ensure!(last_copies.eq(numbers(40).iter().rev()), "{records}");
     kafka.fail_next(&[too_large, too_large]);
     publish(node.mqtt_addr(), "meter", numbered("data/1", 1)).await?;
     ensure!(wait_drained(admin).await?.len() == 1);
@@ -191,6 +195,19 @@ async fn a_missing_topic_blocks_until_it_exists() -> Result<()> {
             .contains("Unknown")
     );
     kafka.0.topic_error("t", RD_KAFKA_RESP_ERR_NO_ERROR)?;
+    ensure!(wait_drained(node.admin_addr()).await?.is_empty());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backlog_that_is_too_old_for_its_topic_blocks_and_makes_no_dead_letter() -> Result<()> {
+    let kafka = Kafka::new()?;
+    let node = node_with(&kafka.keys_with("from = ['data/#']\ntopic = 't'"))?;
+    kafka.fail_next(&[RD_KAFKA_RESP_ERR_INVALID_TIMESTAMP; 1000]);
+    publish(node.mqtt_addr(), "meter", numbered("data/1", 3)).await?;
+    let error = wait_state(node.admin_addr(), "blocked").await?;
+    ensure!(error.contains("InvalidTimestamp"), "{error}");
+    kafka.0.clear_request_errors(Produce);
     ensure!(wait_drained(node.admin_addr()).await?.is_empty());
     Ok(())
 }

@@ -142,8 +142,9 @@ async fn measure_absent_target(plain: &Node) -> Result<()> {
         );
     }
     let (node, mut waiting) = (Node::exporting("kind = 'http'\nurl = 'http://127.0.0.1:1/'")?, 0);
-    for _ in 0..6 {
-        waiting += node.load("fan-in --seconds 6")?;
+    // Caches and checkpoints reach their full size only after some million messages.
+    while waiting < 20_000_000 {
+        waiting += node.load("fan-in --seconds 10")?;
         println!(
             "away: {waiting} messages wait, {} MiB",
             resident(node.cluster.pid(0))? >> 20

@@ -8,8 +8,8 @@ use std::task::{Context, Poll, ready};
 use anyhow::Context as _;
 use bytes::{Buf, Bytes, BytesMut};
 use mqtt_codec::{
-    DecodeLimits, Decoder, PACKET_SIZE_MAX, Packet, PacketId, ProtocolVersion, Publication, PublishHead, QoS,
-    WriteQueue, encode, encode_publish,
+    DecodeLimits, Decoder, PACKET_SIZE_MAX, Packet, PacketId, ProtocolVersion, Publication, PublishHead,
+    PublishStart, QoS, WriteQueue, encode, encode_publish,
 };
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -17,6 +17,14 @@ use super::stream::{Stream, Target};
 
 /// Maximum number of buffers written by one system call.
 const SLICES_MAX: usize = 64;
+const NO_LIMITS: DecodeLimits = DecodeLimits {
+    packet_size_max: PACKET_SIZE_MAX,
+    topic_levels_max: u16::MAX,
+    user_properties_max: u16::MAX,
+};
+
+/// A PUBLISH that was not decoded, and the reason.
+pub type Skipped = (PublishStart, anyhow::Error);
 
 /// A connection to a broker. It keeps no session state, and leaves timeouts to its caller.
 #[derive(Debug)]
@@ -29,6 +37,7 @@ pub struct Connection {
     pending: Bytes,
     /// Bytes that the next packet has at least.
     packet_len_min: usize,
+    skip_len: usize,
     read_size: usize,
     out: WriteQueue,
 }
@@ -36,18 +45,14 @@ pub struct Connection {
 impl Connection {
     /// Opens a connection, ready for CONNECT. `read_size` is the size of one read in bytes.
     pub async fn open(target: &Target, version: ProtocolVersion, read_size: usize) -> anyhow::Result<Self> {
-        let limits = DecodeLimits {
-            packet_size_max: PACKET_SIZE_MAX,
-            topic_levels_max: u16::MAX,
-            user_properties_max: u16::MAX,
-        };
         Ok(Self {
             stream: Stream::connect(target).await?,
             version,
-            decoder: Decoder::client(version, limits),
+            decoder: Decoder::client(version, NO_LIMITS),
             input: BytesMut::new(),
             pending: Bytes::new(),
             packet_len_min: 0,
+            skip_len: 0,
             read_size,
             out: WriteQueue::new(),
         })
@@ -65,6 +70,11 @@ impl Connection {
     /// Number of bytes that are encoded but not written yet.
     pub fn unwritten(&self) -> usize {
         self.out.len()
+    }
+
+    /// Number of bytes of a skipped packet that are not discarded yet.
+    pub fn skip_len(&self) -> usize {
+        self.skip_len
     }
 
     /// Encodes a packet for the next flush.
@@ -145,6 +155,28 @@ impl Connection {
             _ => 0,
         };
         decoded.map_err(|error| anyhow::anyhow!("cannot decode a packet from the broker: {}", error.detail))
+    }
+
+    /// Like `next_packet`, but skips a PUBLISH that is invalid or larger than `size_max`. Its bytes
+    /// are discarded as they arrive, so all further packets must be taken with this method.
+    pub fn next_packet_or_skip(&mut self, size_max: u32) -> anyhow::Result<Option<Result<Packet, Skipped>>> {
+        let discarded = self.skip_len.min(self.pending.len());
+        self.pending.advance(discarded);
+        self.skip_len -= discarded;
+        let before = self.pending.clone();
+        self.decoder.set_packet_size_max(size_max);
+        let error = match self.next_packet() {
+            Ok(packet) => return Ok(packet.map(Ok)),
+            Err(error) => error,
+        };
+        let Ok(start) = PublishStart::decode(&before) else {
+            return Err(error);
+        };
+        // A decoder repeats its first error.
+        self.decoder = Decoder::client(self.version, NO_LIMITS);
+        self.pending = before;
+        self.skip_len = start.as_ref().map_or(0, |start| start.packet_len);
+        Ok(start.map(|start| Err((start, error))))
     }
 
     /// Sends one packet immediately.

@@ -1,9 +1,11 @@
 //! Publishes the messages of the remote broker here. Each is acknowledged once all its destinations
 //! have it.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use broker::operator::{NewMessage, Outcome};
+use flotilla_client::net::Skipped;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use mqtt_codec::{PacketId, Publish};
@@ -11,7 +13,7 @@ use tokio::time::sleep;
 
 use super::settings::Settings;
 use crate::failure::{Failure, Kind};
-use crate::health::Source;
+use crate::health::{Health, Source};
 use crate::lane::wait_for;
 use crate::pace::Backoff;
 use crate::target::Context;
@@ -51,7 +53,7 @@ impl<'a> Inbound<'a> {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.waiting.len() < MESSAGES_MAX && self.bytes < BYTES_MAX
+        self.waiting_count() < MESSAGES_MAX && self.bytes < BYTES_MAX
     }
 
     /// Whether the skipped messages are next. Only a new connection brings them again.
@@ -60,18 +62,40 @@ impl<'a> Inbound<'a> {
     }
 
     fn is_busy(&self) -> bool {
-        self.storing.is_some() || !self.waiting.is_empty()
+        self.storing.is_some() || self.waiting_count() > 0
+    }
+
+    /// A refused message has only an id here, and one with QoS 0 has none.
+    fn waiting_count(&self) -> usize {
+        self.waiting.len().max(self.ids.len())
+    }
+
+    /// Queues the acknowledgement of a message. False: the message has found no room.
+    fn admit(&mut self, id: Option<PacketId>) -> bool {
+        self.has_skipped |= !self.has_room() && waits_for_disk(self.context);
+        if self.has_skipped {
+            let is_lost = id.is_none();
+            self.context.health.counters.refused.increment(is_lost.into());
+        } else {
+            self.ids.extend(id);
+        }
+        !self.has_skipped
+    }
+
+    /// Drops a message that was not decoded. Without an acknowledgement, it would come first on
+    /// every new connection.
+    pub(super) fn refuse(&mut self, (start, reason): &Skipped) {
+        if self.admit(start.packet_id) {
+            note_refusal(&self.context.health, reason, &start.topic);
+        }
     }
 
     pub(super) fn add(&mut self, publish: Publish) {
-        self.has_skipped |= !self.has_room() && waits_for_disk(self.context);
-        if self.has_skipped {
-            let is_lost = publish.packet_id.is_none();
-            return self.context.health.counters.refused.increment(is_lost.into());
+        if !self.admit(publish.packet_id) {
+            return;
         }
         let publication = publish.publication;
         self.bytes += publication.size();
-        self.ids.extend(publish.packet_id);
         self.waiting.push(NewMessage {
             topic: self.settings.topics.to_local(publication.topic().as_str()),
             payload: publication.payload(),
@@ -86,7 +110,7 @@ impl<'a> Inbound<'a> {
     /// Waits until further messages are published, and returns their packet ids. It may be
     /// cancelled.
     pub(super) async fn stored(&mut self) -> Vec<PacketId> {
-        if self.storing.is_none() && !self.waiting.is_empty() {
+        if self.storing.is_none() && self.waiting_count() > 0 {
             let (messages, ids) = (std::mem::take(&mut self.waiting), std::mem::take(&mut self.ids));
             self.storing = Some(publish(self.context, messages).map(|()| ids).boxed());
             self.bytes = 0;
@@ -106,6 +130,12 @@ impl<'a> Inbound<'a> {
     }
 }
 
+fn note_refusal(health: &Health, reason: impl Display, topic: &str) {
+    health.counters.refused.increment(1);
+    let details = Failure::new(Kind::Rejected, format!("{reason}; its topic is {topic}"));
+    health.note("dropped a message of the remote broker", &details.text);
+}
+
 /// Publishes messages in order. A failed one is repeated alone, and then those behind it.
 async fn publish(context: &Context, mut messages: Vec<NewMessage>) {
     let (Some(stream), health) = (&context.stream, &context.health) else {
@@ -122,12 +152,7 @@ async fn publish(context: &Context, mut messages: Vec<NewMessage>) {
             .position(|outcome| matches!(outcome, Outcome::Failed(_)));
         for (message, outcome) in messages.drain(..failed.unwrap_or(outcomes.len())).zip(&outcomes) {
             if let Outcome::Refused(reason) = outcome {
-                health.counters.refused.increment(1);
-                let details = Failure::new(
-                    Kind::Rejected,
-                    format!("{reason}; its topic is {}", message.topic),
-                );
-                health.note("dropped a message of the remote broker", &details.text);
+                note_refusal(health, reason, &message.topic);
             } else {
                 health.counters.received.increment(1);
             }

@@ -91,7 +91,7 @@ impl<'a> Link<'a> {
         while result.is_ok() && !self.context.closing.is_cancelled() {
             result = self.step(jobs).await;
         }
-        result.err()
+        result.err().map(|failure| self.subscriptions.explain(failure))
     }
 
     async fn step(&mut self, jobs: &mut mpsc::Receiver<Job>) -> Result<(), Failure> {
@@ -106,14 +106,19 @@ impl<'a> Link<'a> {
         let may_read = || has_room || waits_for_disk(context);
         self.queue_requests(now)?;
         let silent_at = self.answer_deadline(may_read(), now)?;
-        let due = [silent_at, self.subscriptions.retry_at].into_iter().flatten();
+        // Some brokers disconnect for a filter. A message in flight would get the blame.
+        let held_until = self.subscriptions.answer_due().filter(|due| now < *due);
+        let may_send = !self.outbound.is_busy() && held_until.is_none();
+        let due = [silent_at, held_until, self.subscriptions.retry_at]
+            .into_iter()
+            .flatten();
         let due = due.fold(self.ping_at, Instant::min);
         let (connection, is_blocked) = (&mut self.connection, &mut self.is_write_blocked);
         tokio::select! {
             biased;
             () = self.context.closing.cancelled() => {}
             stored = self.inbound.stored() => self.acknowledge(stored)?,
-            Some(job) = jobs.recv(), if !self.outbound.is_busy() => self.outbound.begin(job),
+            Some(job) = jobs.recv(), if may_send => self.outbound.begin(job),
             moved = poll_fn(|cx| poll_io(connection, is_blocked, may_read(), cx)) => {
                 let broken = |error| Failure::new(Kind::Dropped, format!("{}: {error}", self.settings.remote));
                 if moved.map_err(broken)? {
@@ -157,29 +162,41 @@ impl<'a> Link<'a> {
     }
 
     fn receive_all(&mut self) -> Result<(), Failure> {
-        while let Some(packet) = self
-            .connection
-            .next_packet()
-            .map_err(|error| Failure::new(Kind::Dropped, error))?
-        {
+        // A prefix may shorten the topic. The exact limit applies when the message is published.
+        let size_max = self.context.operator.packet_size_max() + u32::from(u16::MAX);
+        let broken = |error| Failure::new(Kind::Dropped, error);
+        let skip_len = self.connection.skip_len();
+        while let Some(packet) = self.connection.next_packet_or_skip(size_max).map_err(broken)? {
             // Some brokers discard messages, and go on answering everything else.
-            if matches!(packet, Packet::PubAck(_)) || !self.outbound.is_busy() {
+            if matches!(packet, Ok(Packet::PubAck(_))) || !self.outbound.is_busy() {
                 self.waiting_since = None;
             }
             match packet {
-                Packet::Publish(publish) if publish.qos != QoS::ExactlyOnce => self.inbound.add(publish),
-                Packet::PingResp => self.is_pinging = false,
-                Packet::PubAck(ack) => self.outbound.acknowledged(&ack),
-                Packet::SubAck(ack) => self.subscriptions.answered(ack.packet_id, &ack.reason_codes),
-                Packet::UnsubAck(ack) => self.subscriptions.answered(ack.packet_id, &[]),
-                Packet::Disconnect(disconnect) => return Err(failure_of(&disconnect)),
-                other => {
-                    let text = format!(
-                        "the remote broker sent an unexpected {}",
-                        other.packet_type().name()
-                    );
-                    return Err(Failure::new(Kind::Retry, text));
-                }
+                Ok(packet) => self.receive(packet)?,
+                Err(skipped) => self.inbound.refuse(&skipped),
+            }
+        }
+        // Discarded bytes count as progress, since an answer may wait behind them.
+        if self.connection.skip_len() < skip_len {
+            self.waiting_since = None;
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self, packet: Packet) -> Result<(), Failure> {
+        match packet {
+            Packet::Publish(publish) if publish.qos != QoS::ExactlyOnce => self.inbound.add(publish),
+            Packet::PingResp => self.is_pinging = false,
+            Packet::PubAck(ack) => self.outbound.acknowledged(&ack),
+            Packet::SubAck(ack) => self.subscriptions.answered(ack.packet_id, &ack.reason_codes),
+            Packet::UnsubAck(ack) => self.subscriptions.answered(ack.packet_id, &[]),
+            Packet::Disconnect(disconnect) => return Err(failure_of(&disconnect)),
+            other => {
+                let text = format!(
+                    "the remote broker sent an unexpected {}",
+                    other.packet_type().name()
+                );
+                return Err(Failure::new(Kind::Retry, text));
             }
         }
         Ok(())

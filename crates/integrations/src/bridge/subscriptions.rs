@@ -30,6 +30,7 @@ pub(super) struct Subscriptions<'a> {
     state: &'a watch::Sender<State>,
     /// The filters of the open request, and whether it subscribes.
     open: Option<(Vec<String>, bool)>,
+    requested_at: Instant,
     /// Filters that the session is known to have, with the present options.
     confirmed: Vec<String>,
     /// Filters that the remote broker has refused, and the time at which they are tried again.
@@ -61,6 +62,7 @@ impl<'a> Subscriptions<'a> {
             context,
             state,
             open: None,
+            requested_at: Instant::now(),
             confirmed: match is_session_unknown || settings.version == ProtocolVersion::V5 {
                 true => Vec::new(),
                 false => state.borrow().remote_filters.clone(),
@@ -78,6 +80,22 @@ impl<'a> Subscriptions<'a> {
 
     pub(super) fn is_busy(&self) -> bool {
         self.open.is_some()
+    }
+
+    /// The time by which the open request should be answered.
+    pub(super) fn answer_due(&self) -> Option<Instant> {
+        self.is_busy().then(|| self.requested_at + self.settings.timeout)
+    }
+
+    /// Adds the filters of the open request to the failure of a connection. They may be its cause.
+    pub(super) fn explain(&self, failure: Failure) -> Failure {
+        match &self.open {
+            Some((filters, _)) => Failure::new(
+                failure.kind,
+                format!("{}; the filters {filters:?} were unanswered", failure.text),
+            ),
+            None => failure,
+        }
     }
 
     pub(super) fn next_request(&mut self, now: Instant) -> Option<Packet> {
@@ -109,7 +127,7 @@ impl<'a> Subscriptions<'a> {
         let subscribes = !missing.is_empty();
         let filters = if subscribes { missing } else { surplus };
         let packet = self.packet(&filters, subscribes);
-        self.open = Some((filters, subscribes));
+        (self.open, self.requested_at) = (Some((filters, subscribes)), now);
         packet
     }
 

@@ -4,6 +4,7 @@ use config::Integration;
 use rdkafka::ClientConfig;
 use rdkafka::error::KafkaError;
 
+use super::producer::Producer;
 use crate::definition::{Mistake, or_default};
 use crate::secrets;
 use crate::target::BATCH_MESSAGES;
@@ -54,11 +55,9 @@ impl Settings {
             }
             client.set(name, value);
         }
-        // The text of the error would repeat the value, which may be a secret.
-        client.create_native_config().map_err(|error| match error {
-            KafkaError::ClientConfig(_, reason, name, _) => ("options", format!("{name:?}: {reason}")),
-            other => ("options", other.to_string()),
-        })?;
+        if !entry.options.is_empty() {
+            check_options(client.clone())?;
+        }
         Ok(Self {
             client,
             topic,
@@ -94,10 +93,22 @@ fn client_config(entry: &Integration, may_create_topics: bool) -> ClientConfig {
         )
         .set("linger.ms", "2")
         .set("queue.buffering.max.kbytes", "65536")
+        // Azure drops a connection that is idle for four minutes.
+        .set("connections.max.idle.ms", "180000")
         .set("socket.keepalive.enable", "true")
         .set("socket.nagle.disable", "true")
         .set("enable.metrics.push", "false");
     client
+}
+
+/// Makes a producer without servers. Only that finds settings that contradict each other.
+fn check_options(mut client: ClientConfig) -> Result<(), Mistake> {
+    client.remove("bootstrap.servers").remove("metadata.broker.list");
+    Producer::new(&client).map(drop).map_err(|error| match error {
+        // The text of this error would repeat the value, which may be a secret.
+        KafkaError::ClientConfig(_, reason, name, _) => ("options", format!("{name:?}: {reason}")),
+        other => ("options", other.to_string()),
+    })
 }
 
 fn add_security(entry: &Integration, client: &mut ClientConfig) -> Result<(), Mistake> {
@@ -178,13 +189,8 @@ mod tests {
                 "topic = 't'\ncompression = '{compression}'\nsasl = '{sasl}'\nusername = 'u'\npassword = 'p'"
             );
             let mut client = settings(&text).unwrap().client;
-            client
-                .remove("bootstrap.servers")
-                .set("security.protocol", "sasl_ssl");
-            assert!(
-                super::super::Producer::new(&client).is_ok(),
-                "{compression} {sasl}"
-            );
+            client.set("security.protocol", "sasl_ssl");
+            assert_eq!(check_options(client), Ok(()), "{compression} {sasl}");
         }
     }
 
@@ -200,6 +206,8 @@ mod tests {
                 "topic = '${client}'\noptions = { 'allow.auto.create.topics' = 'true' }",
                 "options",
             ),
+            ("topic = 't'\noptions = { 'max.in.flight' = '6' }", "options"),
+            ("topic = 't'\noptions = { 'linger.ms' = '60000' }", "options"),
             ("topic = 't'\nusername = 'u'", "password_file"),
         ] {
             assert_eq!(settings(text).err().map(|(key, _)| key), Some(key), "{text}");

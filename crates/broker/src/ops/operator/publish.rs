@@ -90,6 +90,11 @@ impl Operator {
         outcomes
     }
 
+    /// The size in bytes beyond which a message is refused.
+    pub fn packet_size_max(&self) -> u32 {
+        self.node.live().limits.packet_size_max.as_u32()
+    }
+
     /// Publishes messages that are either all retained or all not retained.
     async fn send(&self, publisher: &str, messages: Vec<LiveMessage>, retain: bool) -> Vec<RoutingResult> {
         let login = proto::Login {

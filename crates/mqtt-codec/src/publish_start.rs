@@ -1,0 +1,89 @@
+//! The first fields of a PUBLISH, for a receiver that skips the packet instead of decoding it.
+
+use crate::error::DecodeError;
+use crate::packet::PacketType;
+use crate::reader::{Variable, variable};
+use crate::types::PacketId;
+
+/// The part of a PUBLISH that is enough to acknowledge it, and to find the next packet.
+#[derive(Debug, PartialEq, Eq)]
+pub struct PublishStart {
+    /// Size of the whole packet in bytes.
+    pub packet_len: usize,
+    /// The topic name, unchecked. Invalid UTF-8 is replaced.
+    pub topic: String,
+    /// `None` with QoS 0.
+    pub packet_id: Option<PacketId>,
+}
+
+impl PublishStart {
+    /// Reads the front of a stream. Returns `Ok(None)` if further bytes are needed.
+    ///
+    /// # Errors
+    /// The packet is no PUBLISH with QoS 0 or 1, or these fields are malformed.
+    pub fn decode(buffer: &[u8]) -> Result<Option<Self>, DecodeError> {
+        let Some((&first_byte, rest)) = buffer.split_first() else {
+            return Ok(None);
+        };
+        if PacketType::from_first_byte(first_byte) != Some(PacketType::Publish) || first_byte & 0b0100 != 0 {
+            return Err(DecodeError::protocol("the packet is not PUBLISH with QoS 0 or 1"));
+        }
+        let Variable::Complete { value, len, .. } = variable(rest)? else {
+            return Ok(None);
+        };
+        let packet_len = 1 + len + value as usize;
+        let body = &buffer[1 + len..packet_len.min(buffer.len())];
+        let has_id = first_byte & 0b0010 != 0;
+        let fields = || {
+            let (topic_len, rest) = body.split_first_chunk()?;
+            let (topic, rest) = rest.split_at_checked(u16::from_be_bytes(*topic_len).into())?;
+            let id = if has_id { *rest.first_chunk()? } else { [0; 2] };
+            Some((topic, PacketId::new(u16::from_be_bytes(id))))
+        };
+        match fields() {
+            None if buffer.len() < packet_len => Ok(None),
+            Some((topic, packet_id)) if packet_id.is_some() == has_id => Ok(Some(Self {
+                packet_len,
+                topic: String::from_utf8_lossy(topic).into_owned(),
+                packet_id,
+            })),
+            _ => Err(DecodeError::malformed(
+                "PUBLISH without its topic name or packet id",
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fields_are_known_before_the_payload_arrives() {
+        for (bytes, id) in [
+            (&b"\x32\x80\x01\0\x01t\0\x07"[..], 7),
+            (b"\x30\x80\x01\0\x01t", 0),
+        ] {
+            for len in 0..bytes.len() {
+                assert_eq!(PublishStart::decode(&bytes[..len]), Ok(None), "{len}");
+            }
+            let start = PublishStart::decode(bytes).unwrap().unwrap();
+            assert_eq!(
+                (start.packet_len, &*start.topic, start.packet_id),
+                (131, "t", PacketId::new(id))
+            );
+        }
+    }
+
+    #[test]
+    fn other_packets_and_broken_fields_are_errors() {
+        for (bytes, fault) in [
+            (&b"\x40\x02\0\x01"[..], "PUBACK"),
+            (b"\x34\x05\0\x01t\0\x01", "QoS 2"),
+            (b"\x32\x05\0\x01t\0\0", "packet id 0"),
+            (b"\x30\x03\0\x02t\xD0\0", "a topic that ends in the next packet"),
+        ] {
+            assert!(PublishStart::decode(bytes).is_err(), "{fault}");
+        }
+    }
+}
