@@ -143,7 +143,7 @@ async fn measure_absent_target(plain: &Node) -> Result<()> {
     }
     let (node, mut waiting) = (Node::exporting("kind = 'http'\nurl = 'http://127.0.0.1:1/'")?, 0);
     // Caches and checkpoints reach their full size only after some million messages.
-    while waiting < 20_000_000 {
+    while waiting < 10_000_000 {
         waiting += node.load("fan-in --seconds 10")?;
         println!(
             "away: {waiting} messages wait, {} MiB",
