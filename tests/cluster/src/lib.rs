@@ -115,9 +115,10 @@ pub async fn wait_audited(cluster: &Cluster, nodes: &[usize], event: &str, words
             .iter()
             .any(|node| is_audited(&cluster.log(*node), event, words))
     };
-    wait_for(written, RECOVERY)
-        .await
-        .with_context(|| format!("no `{event}` with {words:?} in the log of any of {nodes:?}"))
+    wait_for(written, RECOVERY).await.with_context(|| {
+        let logs: String = nodes.iter().map(|node| cluster.log(*node)).collect();
+        format!("no `{event}` with {words:?} in the log of any of {nodes:?}:\n{logs}")
+    })
 }
 
 /// Runs `flotilla ctl` against a node and waits for its end.
