@@ -335,6 +335,9 @@ impl<S: Stream> PendingConnection<'_, S> {
                     let unheard = connected.previous.filter(|previous| previous.epoch > answered);
                     if let Some(previous) = unheard {
                         self.notify_later(connect, previous);
+                    } else if let Some(silent) = owner.filter(|owner| owner.epoch > answered) {
+                        // The shard's answer does not always name an owner that lost its lease.
+                        self.audit_takeover(&connect.client, &connect.access, None, Some(silent.node_id()));
                     }
                     return Ok(connected);
                 }
