@@ -16,7 +16,7 @@ mod snapshot_sender;
 mod types;
 mod vote_pause;
 
-pub(crate) use group::{Group, META_GROUP, group_of};
+pub(crate) use group::{META_GROUP, RaftGroup, group_of};
 pub(crate) use heartbeat_answer::HeartbeatAnswers;
 pub(crate) use kept_log::KeptLog;
 pub(crate) use log_store::LogStore;

@@ -28,7 +28,7 @@ use storage::{GroupId, GroupLog, RaftLog};
 use crate::base::{NodeQueues, StartError, simulation_env, storage_failed};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
-use crate::raft::{Group, Machine, group_of};
+use crate::raft::{Machine, RaftGroup, group_of};
 
 pub(crate) use body_cache::Bodies;
 pub(crate) use machine::{RemoteOwners, Shard, ShardContext};
@@ -113,12 +113,12 @@ impl Shards {
     }
 
     /// This node's replicas of shards.
-    pub(crate) fn replicas(&self) -> impl Iterator<Item = Arc<Group<Shard>>> + '_ {
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = Arc<RaftGroup<Shard>>> + '_ {
         self.slots.iter().filter_map(|slot| slot.replica())
     }
 
     /// The replicas of the shards that this node leads.
-    pub(crate) fn led_here(&self) -> impl Iterator<Item = Arc<Group<Shard>>> + '_ {
+    pub(crate) fn led_here(&self) -> impl Iterator<Item = Arc<RaftGroup<Shard>>> + '_ {
         self.slots.iter().filter_map(|slot| slot.led_here())
     }
 
@@ -145,7 +145,7 @@ impl Shards {
     }
 
     /// Starts this node's replica of a shard from the disk.
-    pub(crate) async fn start_replica(&self, slot: &Arc<Slot>) -> Result<Arc<Group<Shard>>, StartError> {
+    pub(crate) async fn start_replica(&self, slot: &Arc<Slot>) -> Result<Arc<RaftGroup<Shard>>, StartError> {
         let (id, shard, context) = (group_of(slot.id), slot.id, self.context.clone());
         let log = self.log.group(id).map_err(storage_failed)?;
         let bodies_log = log.clone();
@@ -154,7 +154,8 @@ impl Shards {
         let machine = machine.inspect_err(|error| log.note_damage(error));
         let machine = Arc::new(machine.map_err(storage_failed)?);
         let (peers, faults) = (self.local.links.peers.clone(), self.local.config.faults);
-        let group = Arc::new(Group::start(id, log, machine, peers, self.local.volume.clone(), faults).await?);
+        let group =
+            Arc::new(RaftGroup::start(id, log, machine, peers, self.local.volume.clone(), faults).await?);
         slot.set_replica(Some(group.clone()));
         let here = |client: &str| self.shard_of_client(client) == slot.id;
         for (client, epoch, waker) in self.remote_queues.wakers(here) {

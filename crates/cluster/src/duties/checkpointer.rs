@@ -11,7 +11,7 @@ use crate::base::protocol::since;
 use crate::base::simulation_env;
 use crate::local::{Disk, LocalNode};
 use crate::meta::{Meta, MetaGroup};
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::shard::{Shard, Shards};
 use crate::time::Ticks;
 
@@ -94,7 +94,7 @@ impl Checkpointer<'_> {
     }
 
     /// Checkpoints a shard and purges its log. False: the disk has no room for the checkpoint.
-    async fn checkpoint_shard(&self, group: &Group<Shard>) -> bool {
+    async fn checkpoint_shard(&self, group: &RaftGroup<Shard>) -> bool {
         let bytes = group.machine.unwritten_state_bytes();
         let Some(_room) = self
             .local
@@ -115,7 +115,7 @@ impl Checkpointer<'_> {
         true
     }
 
-    async fn settle(&self, group: &Group<Shard>) {
+    async fn settle(&self, group: &RaftGroup<Shard>) {
         let machine = group.machine.clone();
         if let Ok(Err(error)) = simulation_env::blocking(move || machine.settle()).await {
             group.log.note_damage(&error);
@@ -144,7 +144,7 @@ impl Checkpointer<'_> {
     }
 }
 
-async fn checkpoint_meta(disk: &Disk, is_alone: bool, meta: &Group<Meta>) {
+async fn checkpoint_meta(disk: &Disk, is_alone: bool, meta: &RaftGroup<Meta>) {
     let Some(_room) = disk.room_for_checkpoint(is_alone, 0).await else {
         return;
     };

@@ -8,7 +8,7 @@ use cluster_proto::{ShardEntry, Tick, shard_command::Command};
 use prost::Message;
 
 use super::shard::ShardDuties;
-use crate::raft::{Group, stamped};
+use crate::raft::{RaftGroup, stamped};
 use crate::sessions::SESSIONS_PER_BATCH;
 use crate::shard::{Shard, Slot, command, propose_here};
 use crate::time::Clock;
@@ -20,7 +20,7 @@ const TICKS_PER_SIZE_STEP: usize = 20;
 impl ShardDuties<'_> {
     /// Proposes a tick, which advances the shard's time, if a deadline has passed. True: the tick
     /// covers only a part of the deadlines, and the next one must follow soon.
-    pub(super) async fn tick(&self, slot: &Slot, group: &Group<Shard>) -> bool {
+    pub(super) async fn tick(&self, slot: &Slot, group: &RaftGroup<Shard>) -> bool {
         if !self.local.clock.is_known() {
             return false;
         }

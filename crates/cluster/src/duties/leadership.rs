@@ -12,7 +12,7 @@ use crate::health::Health;
 use crate::local::LocalNode;
 use crate::membership::Membership;
 use crate::meta::MetaGroup;
-use crate::raft::{Group, Machine};
+use crate::raft::{Machine, RaftGroup};
 use crate::shard::{Shard, Shards, Slot};
 use crate::time::next_tick;
 
@@ -128,7 +128,7 @@ impl Leadership {
     pub(super) async fn transfer_to_preferred(
         &self,
         slot: &Slot,
-        group: &Group<Shard>,
+        group: &RaftGroup<Shard>,
         transfers: &mut Transfers,
     ) {
         let preferred = self.preferred_leader(slot.id);
@@ -148,7 +148,7 @@ impl Leadership {
 
 /// Transfers a group's leadership to one of `successors`. False: none of them is a voter that has
 /// caught up.
-async fn transfer_to_successor<M: Machine>(group: &Group<M>, successors: &[NodeId]) -> bool {
+async fn transfer_to_successor<M: Machine>(group: &RaftGroup<M>, successors: &[NodeId]) -> bool {
     let members = group.members();
     let successor = successors
         .iter()

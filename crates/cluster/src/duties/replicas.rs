@@ -17,7 +17,7 @@ use tracing::{error, info, warn};
 
 use super::shard::ShardDuties;
 use crate::base::{StartError, simulation_env};
-use crate::raft::{Group, LogStore, Machine, group_of};
+use crate::raft::{LogStore, Machine, RaftGroup, group_of};
 use crate::shard::{Shard, ShardContext, Slot, voters_in};
 
 /// A new group is initialized by its first replica. The other replicas do it after this time.
@@ -100,7 +100,7 @@ impl ShardDuties<'_> {
     async fn initialize(
         &self,
         shard: ShardId,
-        group: &Group<Shard>,
+        group: &RaftGroup<Shard>,
         initial: &[NodeId],
         waiting: &mut Uninitialized,
     ) {
@@ -149,7 +149,7 @@ impl ShardDuties<'_> {
 
     /// Begins to remove a replica once its group can do without it. This is the only place that
     /// deletes a copy.
-    async fn end_replica(&self, slot: &Arc<Slot>, group: Arc<Group<Shard>>, removals: &mut Removals) {
+    async fn end_replica(&self, slot: &Arc<Slot>, group: Arc<RaftGroup<Shard>>, removals: &mut Removals) {
         let applied = group.machine.applied_index();
         let Some(answer) = self.shards.ask_membership(slot).await else {
             return;

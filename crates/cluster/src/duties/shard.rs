@@ -17,7 +17,7 @@ use crate::base::protocol::since;
 use crate::health::Health;
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::sessions::Sessions;
 use crate::shard::{Shard, Shards, Slot};
 use crate::time::Ticks;
@@ -41,7 +41,7 @@ struct RoundState {
 }
 
 /// The shard's group if this node leads it. Tells the replica when its leadership begins or ends.
-fn led_group(slot: &Slot, led: &mut BTreeSet<ShardId>, is_starting: bool) -> Option<Arc<Group<Shard>>> {
+fn led_group(slot: &Slot, led: &mut BTreeSet<ShardId>, is_starting: bool) -> Option<Arc<RaftGroup<Shard>>> {
     let Some(group) = slot.led_here() else {
         if led.remove(&slot.id)
             && let Some(group) = slot.replica()
@@ -114,7 +114,7 @@ impl ShardDuties<'_> {
 
     /// Carries out the duties of a shard's leader once. True: some work is unfinished, and the next
     /// round should follow soon.
-    async fn lead(&self, slot: &Slot, group: &Group<Shard>, memory: &mut RoundState) -> bool {
+    async fn lead(&self, slot: &Slot, group: &RaftGroup<Shard>, memory: &mut RoundState) -> bool {
         let mut is_behind = self.sessions.end_dead_connections(slot, group);
         is_behind |= self.tick(slot, group).await;
         group.finish_abandoned_change().await;
@@ -155,7 +155,7 @@ impl ShardDuties<'_> {
 
     /// Takes one step from the group's membership to the shard's placement. Replicas are added
     /// before others are removed.
-    async fn reconcile_replicas(&self, slot: &Slot, group: &Group<Shard>) {
+    async fn reconcile_replicas(&self, slot: &Slot, group: &RaftGroup<Shard>) {
         // After a restart, the meta group's state is that of a checkpoint. An old placement would
         // take the votes of replicas that were added since.
         let committed = self.health.committed_meta();
@@ -199,7 +199,7 @@ impl ShardDuties<'_> {
     }
 
     /// Records the shard's committed voters in the meta group, for nodes without a replica.
-    async fn record_voters(&self, shard: ShardId, group: &Group<Shard>) {
+    async fn record_voters(&self, shard: ShardId, group: &RaftGroup<Shard>) {
         let members = group.members();
         let should_log = self.meta.read(|state| {
             let is_older = |known: &ShardVoters| {

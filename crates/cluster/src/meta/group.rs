@@ -21,7 +21,7 @@ use super::machine::Meta;
 use super::settings::configured_settings;
 use crate::base::{ProposeError, StartError};
 use crate::local::{Delivery, KnowsLeader, LocalNode, retry};
-use crate::raft::{Group, META_GROUP, Machine, Payload};
+use crate::raft::{META_GROUP, Machine, Payload, RaftGroup};
 
 /// Time limit for one command of the meta group.
 pub(crate) const META_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,7 +33,7 @@ const META_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct MetaGroup {
     pub(super) local: Arc<LocalNode>,
     /// This node's replica. Every member has one.
-    pub(crate) group: Arc<Group<Meta>>,
+    pub(crate) group: Arc<RaftGroup<Meta>>,
     /// The configured values of the settings that must agree between nodes.
     pub(crate) settings: NodeSettings,
     /// The node had a log of the meta group when it started. openraft's metrics may be late to say
@@ -48,7 +48,7 @@ pub(crate) struct MetaGroup {
 }
 
 impl MetaGroup {
-    pub(crate) async fn new(local: &Arc<LocalNode>, group: Group<Meta>) -> Result<Self, StartError> {
+    pub(crate) async fn new(local: &Arc<LocalNode>, group: RaftGroup<Meta>) -> Result<Self, StartError> {
         Ok(Self {
             local: local.clone(),
             settings: configured_settings(&local.config),

@@ -20,7 +20,7 @@ use super::Node;
 use crate::base::KickedBy;
 use crate::base::protocol::since;
 use crate::local::{CANNOT_CATCH_UP, failed};
-use crate::raft::{Group, META_GROUP, Machine, rpc};
+use crate::raft::{META_GROUP, Machine, RaftGroup, rpc};
 
 /// Time limit for a barrier. The node that asks repeats its request.
 const BARRIER_TIMEOUT: Duration = Duration::from_millis(900);
@@ -501,7 +501,7 @@ impl Node {
         }
     }
 
-    fn raft_call_of<M: Machine>(&self, replica: Arc<Group<M>>, call: RaftCall, reply: Reply) {
+    fn raft_call_of<M: Machine>(&self, replica: Arc<RaftGroup<M>>, call: RaftCall, reply: Reply) {
         let is_refused = match &call {
             // The leader transfers its leadership, which ends its lease, to a replica that has its
             // log. No vote pause is needed.
@@ -535,7 +535,7 @@ enum RaftCall {
 }
 
 impl RaftCall {
-    async fn make<M: Machine>(self, group: &Group<M>) -> call_response::Body {
+    async fn make<M: Machine>(self, group: &RaftGroup<M>) -> call_response::Body {
         let raft = &group.raft;
         let made = match self {
             RaftCall::Append { request, can_repeat } => {

@@ -21,7 +21,7 @@ use crate::local::{
 };
 use crate::membership::{OtherCluster, other_cluster};
 use crate::meta::{Meta, MetaGroup};
-use crate::raft::{Group, META_GROUP, Proposer};
+use crate::raft::{META_GROUP, Proposer, RaftGroup};
 use crate::shard::{Bodies, ForwardedEntry, RemoteOwners, ShardContext, Shards, Slot, run_forwarded};
 use crate::time::{Clock, ClockRecord, ClusterClock, record};
 
@@ -215,7 +215,7 @@ async fn assemble(
     let meta_log = files.log.group(META_GROUP).map_err(storage_failed)?;
     let volume = Volume::open(node_id, meta_log.clone()).map_err(storage_failed)?;
     let meta = open_meta(&shard_context, config.protocol)?;
-    let meta = Group::start(
+    let meta = RaftGroup::start(
         META_GROUP,
         meta_log,
         meta,

@@ -66,7 +66,7 @@ const DIVERGED: &str = "this node has applied entries that a majority has lost, 
     instead, stop all nodes and run `flotilla recover` here";
 
 /// A running replica of a group.
-pub(crate) struct Group<M: Machine> {
+pub(crate) struct RaftGroup<M: Machine> {
     pub(crate) id: GroupId,
     node: NodeId,
     pub(crate) raft: Raft<TypeConfig, StateMachine>,
@@ -98,7 +98,7 @@ pub(crate) struct Members {
     pub(crate) index: u64,
 }
 
-impl<M: Machine> Group<M> {
+impl<M: Machine> RaftGroup<M> {
     /// Starts a replica from the disk.
     pub(crate) async fn start(
         id: GroupId,

@@ -11,7 +11,7 @@ use cluster_state::meta::RouteTarget;
 
 use super::{CHANGES_MAX, Routes, Unannounced, within};
 use crate::base::ProposeError;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::shard::{Shard, Slot, command};
 
 /// Routes of a shard that are compared with its subscriptions in one round.
@@ -62,7 +62,7 @@ impl Routes {
     }
 
     /// Announces the filters that their subscribers' nodes have failed to announce.
-    async fn add_missing(&self, shard: ShardId, group: &Group<Shard>, before: &mut BTreeSet<String>) {
+    async fn add_missing(&self, shard: ShardId, group: &RaftGroup<Shard>, before: &mut BTreeSet<String>) {
         let (version, filters) = group
             .machine
             .read_applied(|state, index| (index, state.unannounced_routes(CHANGES_MAX)));
@@ -85,7 +85,7 @@ impl Routes {
     async fn remove_idle(
         &self,
         slot: &Slot,
-        group: &Group<Shard>,
+        group: &RaftGroup<Shard>,
         routed: &[String],
         before: &mut BTreeSet<String>,
     ) {
@@ -116,7 +116,7 @@ impl Routes {
     }
 
     /// Moves the routes of filters that have become keyed from the meta group to their holders.
-    async fn move_keyed(&self, shard: ShardId, group: &Group<Shard>, routed: &[String]) {
+    async fn move_keyed(&self, shard: ShardId, group: &RaftGroup<Shard>, routed: &[String]) {
         let patterns = self.patterns();
         let mut filters: Vec<String> = routed
             .iter()
@@ -243,7 +243,7 @@ impl Routes {
 
     /// Corrects the table where it differs from the members of shared subscriptions that this shard
     /// keeps.
-    async fn reconcile_shares(&self, slot: &Slot, group: &Group<Shard>) {
+    async fn reconcile_shares(&self, slot: &Slot, group: &RaftGroup<Shard>) {
         let (version, kept) = group.machine.read_applied(|state, index| {
             let members: BTreeMap<(String, String), ShareMember> = state
                 .shared_members(slot.id.0)

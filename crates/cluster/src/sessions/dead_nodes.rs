@@ -14,7 +14,7 @@ use cluster_state::OwnedSession;
 use tokio::sync::oneshot;
 
 use super::Sessions;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::shard::{Shard, Shards, Slot, command};
 
 /// Number of sessions that expire or lose their connection in one entry. Applying it takes about
@@ -26,7 +26,7 @@ const UNSORTED_WILLS_MAX: usize = 8;
 impl Sessions {
     /// Proposes to end connections to nodes that have restarted, failed or left. False: there are
     /// none.
-    pub(crate) fn end_dead_connections(&self, slot: &Slot, group: &Group<Shard>) -> bool {
+    pub(crate) fn end_dead_connections(&self, slot: &Slot, group: &RaftGroup<Shard>) -> bool {
         let connected: Vec<(u64, u64)> = group.machine.read(|state| state.connected_nodes().collect());
         let Some(over) = connected
             .into_iter()
@@ -72,7 +72,7 @@ impl Sessions {
     pub(crate) fn disconnect_commands(
         &self,
         slot: &Slot,
-        group: &Group<Shard>,
+        group: &RaftGroup<Shard>,
         over: NodeDown,
     ) -> Vec<ShardCommand> {
         let (node, incarnation) = (over.node, over.incarnation);

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::Shards;
 use super::machine::Shard;
 use super::slot::Slot;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 
 /// Sessions and deliveries handled at once. The shard may apply other entries between two slices.
 const SLICE: Slice = Slice {
@@ -45,7 +45,7 @@ impl Shards {
     }
 }
 
-async fn shorten(slot: &Slot, group: &Group<Shard>, thousandths: u64) -> u64 {
+async fn shorten(slot: &Slot, group: &RaftGroup<Shard>, thousandths: u64) -> u64 {
     let mut lengths = Vec::new();
     let mut behind = Some(Arc::from(""));
     while let Some(client) = behind {

@@ -9,12 +9,12 @@ use cluster_state::{Partition, ShardState};
 
 use super::{Shard, Shards};
 use crate::base::sum;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::time::Clock;
 
 impl Shards {
     /// This node's replica of a shard, unless it is still being filled or has left its group.
-    pub(crate) fn complete_replica(&self, shard: ShardId) -> Option<Arc<Group<Shard>>> {
+    pub(crate) fn complete_replica(&self, shard: ShardId) -> Option<Arc<RaftGroup<Shard>>> {
         let replica = self.slot(shard)?.replica()?;
         let is_complete = !replica.is_filling() && replica.members().voters.contains(&self.local.id);
         is_complete.then_some(replica)

@@ -15,7 +15,7 @@ use transport::Channel;
 
 use super::slot::Slot;
 use super::{Shard, Shards};
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -69,7 +69,7 @@ impl Shards {
 
     /// Once in each term, tells all other nodes with sessions of the shard to read their queues:
     /// the previous leader may have failed before its last notices.
-    pub(crate) fn notify_of_lead(self: &Arc<Self>, slot: &Slot, group: &Group<Shard>) {
+    pub(crate) fn notify_of_lead(self: &Arc<Self>, slot: &Slot, group: &RaftGroup<Shard>) {
         let term = group.term();
         let is_due = group.machine.has_effects() && slot.notified_term.swap(term, Ordering::Relaxed) != term;
         if !is_due || self.local.config.faults.leads_silently() {

@@ -18,7 +18,7 @@ use super::retained::{answer_bytes, withhold};
 use super::slot::Slot;
 use crate::base::{Fetch, ProposeError, Queued};
 use crate::local::{Delivery, failed, retry};
-use crate::raft::{Group, group_of};
+use crate::raft::{RaftGroup, group_of};
 
 /// Time limit for a short request to a leader, and for applying the log before a leader answers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -88,7 +88,10 @@ impl Shards {
 
     /// The group of a shard that this node leads, once it has applied everything committed before
     /// the call. The error is the answer to the node that asked.
-    pub(crate) async fn readable_leader(&self, shard: u32) -> Result<Arc<Group<Shard>>, call_response::Body> {
+    pub(crate) async fn readable_leader(
+        &self,
+        shard: u32,
+    ) -> Result<Arc<RaftGroup<Shard>>, call_response::Body> {
         let slot = self.slot_of_number(shard);
         let Some(group) = slot.and_then(|slot| slot.led_here()) else {
             return Err(not_leader(slot));

@@ -20,7 +20,7 @@ use super::retained::{answer_bytes, topic_after};
 use super::retained_barrier::RetainedBarrier;
 use crate::base::ProposeError;
 use crate::base::protocol::since;
-use crate::raft::{Group, Machine};
+use crate::raft::{Machine, RaftGroup};
 use crate::time::Clock;
 
 /// Number of look-ups before other tasks may run.
@@ -172,7 +172,7 @@ impl Shards {
     }
 
     /// This node's replica of a shard, if it has passed the barrier.
-    fn current_replica(&self, barrier: &RetainedBarrier, shard: u16) -> Option<Arc<Group<Shard>>> {
+    fn current_replica(&self, barrier: &RetainedBarrier, shard: u16) -> Option<Arc<RaftGroup<Shard>>> {
         let (replica, index) = (self.slot(ShardId(shard))?.replica()?, barrier.index(shard)?);
         (index.0 == 0 || replica.machine.applied_index() >= index).then_some(replica)
     }
@@ -180,7 +180,7 @@ impl Shards {
     /// Reads a part of a replica's messages. Returns an estimate of the look-ups.
     fn read_here(
         &self,
-        replica: &Group<Shard>,
+        replica: &RaftGroup<Shard>,
         number: usize,
         read: &mut RetainedRead,
         room: &mut RetainedRoom,

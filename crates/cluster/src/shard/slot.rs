@@ -20,7 +20,7 @@ use super::machine::Shard;
 use crate::base::FaultInjection;
 use crate::local::{KnowsLeader, failed};
 use crate::raft::{
-    Callback, EntryNumber, Group, Payload, Proposer, Responses, Target, TypeConfig, group_of, stamped,
+    Callback, EntryNumber, Payload, Proposer, RaftGroup, Responses, Target, TypeConfig, group_of, stamped,
 };
 use crate::time::{Clock, ClusterClock};
 
@@ -37,7 +37,7 @@ pub(crate) struct Slot {
     pub(crate) id: ShardId,
     pub(crate) proposer: Arc<Proposer>,
     /// This node's replica, if it has one.
-    replica: ArcSwapOption<Group<Shard>>,
+    replica: ArcSwapOption<RaftGroup<Shard>>,
     /// The leader as another node reported it; 0: unknown.
     hint: AtomicU64,
     /// Other live nodes with a replica. They are asked in turn while the leader is unknown.
@@ -101,23 +101,24 @@ impl Slot {
         (!is_under_way).then(|| CatchUpPermit(self.piece.clone()))
     }
 
-    pub(crate) fn replica(&self) -> Option<Arc<Group<Shard>>> {
+    pub(crate) fn replica(&self) -> Option<Arc<RaftGroup<Shard>>> {
         self.replica.load_full()
     }
 
     /// Whether this node's replica has a route for a topic.
     pub(crate) fn has_route_for(&self, topic: &str) -> bool {
         let replica = self.replica.load();
-        let has_route = |group: &Arc<Group<Shard>>| group.machine.read(|state| state.has_route_for(topic));
+        let has_route =
+            |group: &Arc<RaftGroup<Shard>>| group.machine.read(|state| state.has_route_for(topic));
         replica.as_ref().is_some_and(has_route)
     }
 
-    pub(crate) fn set_replica(&self, replica: Option<Arc<Group<Shard>>>) {
+    pub(crate) fn set_replica(&self, replica: Option<Arc<RaftGroup<Shard>>>) {
         self.replica.store(replica);
     }
 
     /// This node's replica, if it leads the shard.
-    pub(crate) fn led_here(&self) -> Option<Arc<Group<Shard>>> {
+    pub(crate) fn led_here(&self) -> Option<Arc<RaftGroup<Shard>>> {
         self.replica().filter(|group| group.leads())
     }
 
@@ -238,7 +239,7 @@ pub(crate) async fn run_forwarded(
 
 /// Proposes an entry to this node's replica. `ended` is called exactly once in any case.
 pub(crate) async fn propose_here(
-    group: &Group<Shard>,
+    group: &RaftGroup<Shard>,
     payload: Payload,
     ended: impl FnOnce(Result<Responses, ()>) + Send + 'static,
 ) {

@@ -20,7 +20,7 @@ use super::kept::Kept;
 use super::ledger::{Ledger, MemberId, id_of};
 use super::requests::{ANSWER_BYTES, POLL_TIMEOUT};
 use super::{Streams, reads};
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::shard::Shard;
 use crate::time::Clock;
 
@@ -77,7 +77,7 @@ impl Streams {
         self: &Arc<Self>,
         shard: ShardId,
         stream: u64,
-        group: Arc<Group<Shard>>,
+        group: Arc<RaftGroup<Shard>>,
         borrow: Borrow,
     ) -> oneshot::Receiver<Records> {
         let (reply, answer) = oneshot::channel();
@@ -110,7 +110,7 @@ struct Lender {
     streams: Arc<Streams>,
     shard: ShardId,
     stream: u64,
-    group: Arc<Group<Shard>>,
+    group: Arc<RaftGroup<Shard>>,
     ledger: Ledger,
     rewinds: u64,
     polls: BTreeMap<MemberId, Poll>,
@@ -126,7 +126,7 @@ struct Lender {
 }
 
 impl Lender {
-    fn new(streams: Arc<Streams>, (shard, stream): (ShardId, u64), group: Arc<Group<Shard>>) -> Self {
+    fn new(streams: Arc<Streams>, (shard, stream): (ShardId, u64), group: Arc<RaftGroup<Shard>>) -> Self {
         let has_backlog = group.machine.read(|state| {
             state
                 .partition(stream)

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::requests::{ANSWER_BYTES, POLL_TIMEOUT};
 use crate::base::FaultInjection;
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::shard::Shard;
 
 /// A page ends after the block that reaches this size or number of messages.
@@ -73,7 +73,7 @@ pub(super) fn report(error: &StorageError, stream: u64) {
 }
 
 pub(super) async fn records(
-    group: Arc<Group<Shard>>,
+    group: Arc<RaftGroup<Shard>>,
     stream: u64,
     read: ReadRecords,
     faults: FaultInjection,
@@ -115,7 +115,7 @@ pub(super) async fn records(
 }
 
 pub(super) async fn dead_letters(
-    group: Arc<Group<Shard>>,
+    group: Arc<RaftGroup<Shard>>,
     stream: u64,
     read: ReadDeadLetters,
 ) -> Option<Records> {
