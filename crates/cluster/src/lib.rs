@@ -58,7 +58,8 @@ pub use shard::{
 };
 pub use storage::LAYOUT;
 pub use streams::{
-    CANDIDATE_TIMEOUT, StreamError, StreamStatus, Streams, add_record, publication_of, record_body, record_of,
+    BorrowedPartition, CANDIDATE_TIMEOUT, Lent, StreamError, StreamStatus, Streams, add_record,
+    publication_of, record_body, record_of,
 };
 pub use ticket_keys::TicketKeys;
 pub use time::{BEAT, Clock, ClusterClock, SinceBoot, SystemClock, next_tick};

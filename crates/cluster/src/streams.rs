@@ -1,6 +1,7 @@
 //! Streams and the backlogs of groups: their definitions, requests to their partitions, and the
 //! lending of a group's messages to its members.
 
+mod borrower;
 mod budget;
 mod changes;
 mod election;
@@ -18,6 +19,7 @@ use std::sync::atomic::Ordering;
 
 use cluster_proto::Stream;
 
+pub use borrower::{BorrowedPartition, Lent};
 pub use election::CANDIDATE_TIMEOUT;
 pub use facts::StreamStatus;
 pub use records::{add_record, publication_of, record_body, record_of};

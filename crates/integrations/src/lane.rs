@@ -1,9 +1,12 @@
 //! Brings the messages of one partition to the target, one batch at a time.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cluster::proto::OffsetRecord;
+use cluster::proto::{Borrow, DeadLetter, StreamRecord};
+use cluster::{BorrowedPartition, Lent};
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -11,13 +14,14 @@ use crate::failure::{Failure, Kind};
 use crate::health::Source;
 use crate::message::{Message, Origin};
 use crate::pace::Backoff;
-use crate::partition::{Event, Partition};
 use crate::probe::Probe;
 use crate::run::{Attempt, Run};
 use crate::window::{Settled, Window};
 
 /// Time that a stopping lane gives its batch, and then its last commit.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for which finished messages are collected. After a crash they are sent again.
+const COMMIT_DELAY: Duration = Duration::from_millis(100);
 /// Pause after a batch of which nothing was sent.
 const UNTRIED_DELAY: Duration = Duration::from_millis(10);
 
@@ -33,7 +37,10 @@ struct Lane<'a> {
     run: &'a Run,
     source: Source,
     origin: Origin,
-    partition: Partition,
+    partition: BorrowedPartition,
+    /// The last request, without its offsets and credit.
+    member: Borrow,
+    commit_at: Instant,
     window: Window,
     probe: &'a Probe,
     sending: Option<BoxFuture<'a, Attempt>>,
@@ -43,16 +50,34 @@ struct Lane<'a> {
     is_stalled: bool,
 }
 
+/// News from the partition.
+enum Event {
+    /// `None`: the request has failed.
+    Answered(Option<Lent>),
+    CommitEnded {
+        has_succeeded: bool,
+    },
+}
+
 /// Runs the lane of a partition until the run stops.
 pub(crate) async fn run(run: &Run, place: usize) {
-    let (cluster, now_ms) = (run.context.operator.cluster(), run.context.operator.now_ms());
+    let cluster = run.context.operator.cluster();
     let origin = Origin::new(&cluster.cluster_id(), run.stream.id, place);
     let probe = Probe::new(place, origin);
     let mut lane = Lane {
         run,
         source: Source::Lane(place),
         origin,
-        partition: Partition::new(cluster, &run.stream, place, now_ms),
+        partition: BorrowedPartition::new(cluster.streams(), &run.stream, place),
+        member: Borrow {
+            // Members with one client id exclude each other, so two nodes never have messages.
+            client: run.stream.name.clone(),
+            epoch: cluster.node_id().0,
+            // It differs from that of this node's earlier runs.
+            membership: run.context.operator.now_ms(),
+            ..Borrow::default()
+        },
+        commit_at: Instant::now(),
         window: Window::new(),
         probe: &probe,
         sending: None,
@@ -66,8 +91,16 @@ pub(crate) async fn run(run: &Run, place: usize) {
     {
         lane.settle(&attempt);
     }
+    let last = lane.next_request(0);
     // Otherwise the partition notices the silence.
-    let _ = timeout(FINISH_TIMEOUT, lane.partition.leave()).await;
+    let _ = timeout(FINISH_TIMEOUT, lane.partition.leave(last, usize::MAX)).await;
+}
+
+fn poll_event(partition: &mut BorrowedPartition, cx: &mut Context<'_>) -> Poll<Event> {
+    match partition.poll_commit(cx) {
+        Poll::Ready(has_succeeded) => Poll::Ready(Event::CommitEnded { has_succeeded }),
+        Poll::Pending => partition.poll_answer(cx).map(Event::Answered),
+    }
 }
 
 impl Lane<'_> {
@@ -78,21 +111,19 @@ impl Lane<'_> {
             self.send();
         }
         let is_waiting = self.sending.is_none() && !self.window.is_empty();
-        let room = if self.is_stalled && !self.window.is_empty() {
-            0
-        } else {
-            self.window.room()
-        };
+        let credit = self.credit();
+        if self.partition.needs_request(credit) {
+            let request = self.next_request(credit);
+            self.partition.request_loans(request);
+        }
         tokio::select! {
             biased;
             () = self.run.stop.cancelled() => return false,
-            event = self.partition.next(room) => match event {
-                Event::Lent(records) => self.take(records),
-                Event::Rewound(records) => {
-                    (self.window, self.sending) = (Window::new(), None);
-                    self.take(records);
-                }
-                Event::Committed => {}
+            () = sleep_until(self.commit_at), if self.partition.may_commit() => self.partition.commit(),
+            event = poll_fn(|cx| poll_event(&mut self.partition, cx)) => match event {
+                Event::Answered(Some(lent)) => self.take(lent),
+                Event::Answered(None) => {}
+                Event::CommitEnded { has_succeeded } => self.schedule_commit(has_succeeded),
             },
             attempt = wait_for(self.sending.as_mut()) => {
                 self.sending = None;
@@ -103,15 +134,42 @@ impl Lane<'_> {
         true
     }
 
-    fn take(&mut self, records: Vec<OffsetRecord>) {
-        for lent in records {
+    /// The number of messages to ask the partition for.
+    fn credit(&self) -> u32 {
+        let is_held_up = self.is_stalled && !self.window.is_empty();
+        if is_held_up || self.partition.has_dead_letters() {
+            return 0;
+        }
+        self.window.room() as u32
+    }
+
+    fn next_request(&mut self, credit: u32) -> Borrow {
+        self.member.number += 1;
+        Borrow {
+            credit,
+            ..self.member.clone()
+        }
+    }
+
+    /// Sets the time of the next commit. Dead letters hold up borrowing, so they do not wait.
+    fn schedule_commit(&mut self, has_succeeded: bool) {
+        let has_more = has_succeeded && self.partition.has_dead_letters();
+        self.commit_at = Instant::now() + if has_more { Duration::ZERO } else { COMMIT_DELAY };
+    }
+
+    fn take(&mut self, answer: Lent) {
+        if answer.is_rewound {
+            self.window = Window::new();
+            self.sending = None;
+        }
+        for lent in answer.page.records {
             let mut record = lent.record.unwrap_or_default();
             if self.run.definition.has_one_order {
                 record.publisher_key = 0;
             }
             match Message::new(self.origin, lent.offset, record) {
                 Ok(message) => self.window.add(message),
-                Err(record) => self.bury(lent.offset, record, "the stored message is damaged"),
+                Err(record) => self.dead_letter(lent.offset, record, "the stored message is damaged"),
             }
         }
         if self.window.is_empty() {
@@ -126,7 +184,8 @@ impl Lane<'_> {
         if batch.is_empty() {
             return;
         }
-        let (run, probe) = (self.run, self.probe);
+        let run = self.run;
+        let probe = self.probe;
         let search = self.window.search_for(&batch, run.passed());
         self.sending = Some(Box::pin(async move {
             let attempt = run.attempt(batch).await;
@@ -143,7 +202,8 @@ impl Lane<'_> {
             .window
             .settle(&attempt.batch, &attempt.outcomes, attempt.evidence);
         self.finish(&settled);
-        let (health, now) = (&self.run.context.health, Instant::now());
+        let health = &self.run.context.health;
+        let now = Instant::now();
         let has_advanced = attempt.has_passed() || !settled.rejected.is_empty();
         if has_advanced {
             self.backoff = Backoff::default();
@@ -179,18 +239,30 @@ impl Lane<'_> {
     }
 
     fn finish(&mut self, settled: &Settled) {
-        self.partition.finish(&settled.delivered, &settled.expired);
+        for offset in &settled.delivered {
+            self.partition.finish(*offset);
+        }
+        for offset in &settled.expired {
+            self.partition.expire(*offset);
+        }
         let counters = &self.run.context.health.counters;
         counters.delivered.increment(settled.delivered.len() as u64);
         for (message, failure) in &settled.rejected {
-            self.bury(message.offset, message.record.clone(), &failure.text);
+            self.dead_letter(message.offset, message.record.clone(), &failure.text);
         }
     }
 
-    fn bury(&mut self, offset: u64, record: cluster::proto::StreamRecord, answer: &str) {
-        let (health, now_ms) = (&self.run.context.health, self.run.context.operator.now_ms());
+    fn dead_letter(&mut self, offset: u64, record: StreamRecord, answer: &str) {
+        let health = &self.run.context.health;
         health.counters.rejected.increment(1);
         health.note("a message became a dead letter", answer);
-        self.partition.bury(offset, record, answer, now_ms);
+        let letter = DeadLetter {
+            offset,
+            deliveries: 1,
+            member: self.member.client.clone(),
+            failed_at_ms: self.run.context.operator.now_ms(),
+            answer: answer.to_owned(),
+        };
+        self.partition.dead_letter(letter, record);
     }
 }

@@ -18,7 +18,6 @@ mod manager;
 mod message;
 mod metrics;
 mod pace;
-mod partition;
 mod postgres;
 mod probe;
 mod run;

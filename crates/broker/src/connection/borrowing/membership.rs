@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::Context;
 
 use bytestring::ByteString;
-use cluster::proto::{Borrow, ReadRecords, Stream, StreamPosition, partition_request::Request};
+use cluster::proto::{Borrow, ReadRecords, Stream, StreamPosition};
 use futures_util::future::join_all;
 use mqtt_codec::{PacketId, QoS};
 use mqtt_session::{Subscription, packet_id_of};
@@ -44,12 +44,33 @@ pub(super) struct Membership {
     /// Messages that are not sent yet, with the time of their arrival.
     waiting: VecDeque<(u64, Loan)>,
     waiting_bytes: usize,
-    /// Messages finished in the present and in the previous period, and the number of the period.
-    pace: (usize, usize, u64),
+    pace: FinishRate,
     commit_at: Option<u64>,
     /// The end of the head start, while there is room, and whether it is over.
     head_start: Option<(u64, bool)>,
     requests: u64,
+}
+
+/// The numbers of messages that were finished in the present and in the previous period.
+#[derive(Default)]
+struct FinishRate {
+    period: u64,
+    present: usize,
+    previous: usize,
+}
+
+impl FinishRate {
+    fn advance_to(&mut self, period: u64) {
+        if period != self.period {
+            self.previous = if period == self.period + 1 {
+                self.present
+            } else {
+                0
+            };
+            self.present = 0;
+            self.period = period;
+        }
+    }
 }
 
 impl Membership {
@@ -74,7 +95,7 @@ impl Membership {
             partitions: Vec::new(),
             waiting: VecDeque::new(),
             waiting_bytes: 0,
-            pace: (0, 0, 0),
+            pace: FinishRate::default(),
             commit_at: None,
             head_start: None,
             requests: 0,
@@ -92,25 +113,35 @@ impl Membership {
         let id = |stream: &Option<Arc<Stream>>| stream.as_ref().map(|stream| stream.id);
         if id(&stream) != id(&self.stream) {
             self.return_waiting(0);
-            let partitions = stream.iter().flat_map(|stream| {
-                let start = self.start().filter(|start| start.stream == stream.id);
-                let offset = move |place| {
-                    start
-                        .and_then(|start| start.offsets.get(place).copied())
-                        .unwrap_or(0)
-                };
-                (0..stream.shards.len()).map(move |place| Partition::new(stream, place, offset(place)))
-            });
-            self.partitions = partitions.collect();
-            (self.commit_at, self.head_start) = (None, None);
+            self.partitions = match &stream {
+                Some(stream) => self.partitions_of(stream),
+                None => Vec::new(),
+            };
+            self.commit_at = None;
+            self.head_start = None;
         }
         self.stream = stream;
+    }
+
+    /// The partitions of a stream. A reader continues at its stored offsets, if they are of this one.
+    fn partitions_of(&self, stream: &Stream) -> Vec<Partition> {
+        let offsets = match self.start() {
+            Some(start) if start.stream == stream.id => &start.offsets[..],
+            _ => &[],
+        };
+        let partition = |place| {
+            let next = offsets.get(place).copied().unwrap_or(0);
+            Partition::new(&self.borrower, stream, place, next)
+        };
+        (0..stream.shards.len()).map(partition).collect()
     }
 
     pub(super) fn retire(&mut self) {
         self.is_retiring = true;
         self.return_waiting(0);
-        self.partitions.iter_mut().for_each(Partition::report_now);
+        for partition in &mut self.partitions {
+            partition.loans.cancel_request();
+        }
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -157,7 +188,7 @@ impl Membership {
 
     /// Records what has become of a message, unless its group was rewound or replaced since.
     pub(super) fn end(&mut self, loan: &Loan, outcome: Outcome) {
-        self.pace.0 += usize::from(outcome != Outcome::Returned);
+        self.pace.present += usize::from(outcome != Outcome::Returned);
         if let Some(partition) = self
             .partitions
             .get_mut(loan.partition)
@@ -182,16 +213,11 @@ impl Membership {
     /// Takes in the answers of the partitions, and asks them again. `room`: the messages that the
     /// client can be sent now. True: messages have arrived.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, room: usize, steady: u64) -> bool {
-        let period = steady / PACE_MS;
-        self.pace = match period - self.pace.2 {
-            0 => self.pace,
-            1 => (0, self.pace.0, period),
-            _ => (0, 0, period),
-        };
+        self.pace.advance_to(steady / PACE_MS);
         let target = if self.is_retiring {
             0
         } else {
-            (room + self.pace.0.max(self.pace.1)).min(WAITING_MAX)
+            (room + self.pace.present.max(self.pace.previous)).min(WAITING_MAX)
         };
         if self.returns_at().is_some_and(|at| at <= steady) {
             self.return_waiting(self.has_suspect().into());
@@ -251,19 +277,21 @@ impl Membership {
     fn ask(&mut self, place: usize, target: usize, steady: u64) {
         let credit = self.credit(place, target, steady);
         // A member always has a request open, which keeps its loans alive.
-        if !self.partitions[place].needs_request(credit) || self.reader.is_some() && credit == 0 {
+        if !self.partitions[place].loans.needs_request(credit) || self.reader.is_some() && credit == 0 {
             return;
         }
-        let request = match self.start() {
-            Some(start) => Request::Read(ReadRecords {
+        if let Some(start) = self.start() {
+            let read = ReadRecords {
                 from: self.partitions[place].next,
                 from_ms: start.from_ms,
                 count_max: credit,
                 waits: true,
-            }),
-            None => Request::Borrow(self.borrow(place, credit)),
-        };
-        self.partitions[place].request(&self.borrower, request, credit);
+            };
+            self.partitions[place].loans.request_page(read);
+        } else {
+            let member = self.borrow(place, credit);
+            self.partitions[place].loans.request_loans(member);
+        }
     }
 
     fn borrow(&mut self, place: usize, credit: u32) -> Borrow {
@@ -283,17 +311,23 @@ impl Membership {
             is_qos_0: self.grant.qos == QoS::AtMostOnce,
             is_retiring: self.is_retiring,
             since_ms: *since_ms,
-            ..self.partitions[place].holdings()
+            declined: std::mem::take(&mut self.partitions[place].declined),
+            ..Borrow::default()
         }
     }
 
     /// Replicates which messages are finished, in batches.
     fn commit(&mut self, cx: &mut Context<'_>, steady: u64) {
-        self.partitions
-            .iter_mut()
-            .for_each(|partition| partition.poll_commit(cx));
-        if !self.partitions.iter().any(Partition::may_commit) {
-            return self.commit_at = None;
+        for partition in &mut self.partitions {
+            partition.poll_commit(cx);
+        }
+        if !self
+            .partitions
+            .iter()
+            .any(|partition| partition.loans.may_commit())
+        {
+            self.commit_at = None;
+            return;
         }
         if steady < *self.commit_at.get_or_insert(next_commit_ms(steady)) {
             return;
@@ -302,13 +336,11 @@ impl Membership {
         if self.reader.is_some() {
             return self.store_position();
         }
-        for partition in self
-            .partitions
-            .iter_mut()
-            .filter(|partition| partition.may_commit())
-        {
-            partition.commit(&self.borrower);
-            partition.poll_commit(cx);
+        for partition in &mut self.partitions {
+            if partition.loans.may_commit() {
+                partition.loans.commit();
+                partition.poll_commit(cx);
+            }
         }
     }
 
@@ -347,12 +379,7 @@ impl Membership {
             .collect();
         let leaving = self.partitions.into_iter().zip(last).map(|(partition, last)| {
             let sent: Vec<Loan> = sent.extract_if(.., |loan| partition.has_lent(loan)).collect();
-            partition.leave(
-                Arc::clone(&self.borrower),
-                last,
-                sent,
-                has_failed.then_some(deliveries_max),
-            )
+            partition.leave(&self.borrower, last, sent, has_failed.then_some(deliveries_max))
         });
         let leaving = join_all(leaving);
         self.borrower.node.finish_later(async { drop(leaving.await) });

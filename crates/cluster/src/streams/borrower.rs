@@ -1,0 +1,323 @@
+//! The borrower's side of lending: one member's requests to one partition, and the commits of the
+//! messages that it has finished. Connections and integrations decide when to ask and to commit.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use cluster_proto::{
+    Attempt, Borrow, DeadLetter, ReadRecords, Records, Settle, ShardCommand, ShardId, Stream, StreamRecord,
+    partition_command::Action, partition_request::Request,
+};
+use cluster_state::Offsets;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+
+use super::{Streams, record_body};
+
+/// Pause after a request without an answer.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Most dead letters in one commit, and most bytes before its last one.
+const LETTERS_MAX: usize = 256;
+const LETTERS_BYTES_MAX: usize = 512 << 10;
+
+/// A partition as one member or reader sees it. At most one request and one commit are open.
+pub struct BorrowedPartition {
+    streams: Arc<Streams>,
+    stream: u64,
+    shard: ShardId,
+    rewinds: u64,
+    /// Offsets whose end is not committed.
+    held: Offsets,
+    /// The part of `held` that waits for the next commit.
+    ended: Ended,
+    request: Option<OpenRequest>,
+    commit: Option<OpenCommit>,
+}
+
+/// A partition's answer to a request.
+pub struct Lent {
+    /// The messages, which the member holds from now on.
+    pub page: Records,
+    /// The most messages that the request has asked for.
+    pub credit: u32,
+    /// An operator has moved the position. All earlier loans are void.
+    pub is_rewound: bool,
+}
+
+struct OpenRequest {
+    credit: u32,
+    answer: BoxFuture<'static, Option<Records>>,
+}
+
+struct OpenCommit {
+    ended: Ended,
+    has_succeeded: oneshot::Receiver<bool>,
+}
+
+/// Messages that the member is done with.
+#[derive(Default)]
+struct Ended {
+    finished: Offsets,
+    expired: Offsets,
+    letters: Vec<(DeadLetter, StreamRecord)>,
+}
+
+impl BorrowedPartition {
+    /// A partition of a stream, without loans.
+    pub fn new(streams: &Arc<Streams>, stream: &Stream, partition: usize) -> Self {
+        Self {
+            streams: Arc::clone(streams),
+            stream: stream.id,
+            shard: stream.shard(partition),
+            rewinds: stream.rewinds,
+            held: Offsets::default(),
+            ended: Ended::default(),
+            request: None,
+            commit: None,
+        }
+    }
+
+    /// The id of the stream.
+    pub fn stream(&self) -> u64 {
+        self.stream
+    }
+
+    /// The number of rewinds for which the loans are valid.
+    pub fn rewinds(&self) -> u64 {
+        self.rewinds
+    }
+
+    /// The lowest offset whose end is not committed.
+    pub fn first_held(&self) -> Option<u64> {
+        self.held.first()
+    }
+
+    /// Whether a request is due. An open one with far less credit would starve the member.
+    pub fn needs_request(&self, credit: u32) -> bool {
+        self.request.as_ref().is_none_or(|open| credit > 4 * open.credit)
+    }
+
+    /// Replaces the open request. It states the held offsets, which keeps their loans alive.
+    pub fn request_loans(&mut self, member: Borrow) {
+        let borrow = Borrow {
+            held: self.held.encode(),
+            rewinds: self.rewinds,
+            ..member
+        };
+        self.open_request(borrow.credit, Request::Borrow(borrow));
+    }
+
+    /// Replaces the open request by that of a reader.
+    pub fn request_page(&mut self, read: ReadRecords) {
+        self.open_request(read.count_max, Request::Read(read));
+    }
+
+    fn open_request(&mut self, credit: u32, request: Request) {
+        let answer = ask(Arc::clone(&self.streams), self.shard, self.stream, request).boxed();
+        self.request = Some(OpenRequest { credit, answer });
+    }
+
+    /// Gives up the open request. The next one returns the loans of its answer.
+    pub fn cancel_request(&mut self) {
+        self.request = None;
+    }
+
+    /// Ready when the open request has ended, with `None` if it has failed. Pending without one.
+    pub fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Option<Lent>> {
+        let Some(request) = &mut self.request else {
+            return Poll::Pending;
+        };
+        let answer = ready!(request.answer.poll_unpin(cx));
+        let credit = request.credit;
+        self.request = None;
+        let Some(page) = answer else {
+            return Poll::Ready(None);
+        };
+        let is_rewound = page.rewinds != self.rewinds;
+        if is_rewound {
+            self.rewinds = page.rewinds;
+            self.held = Offsets::default();
+            self.ended = Ended::default();
+            self.commit = None;
+        }
+        for lent in &page.records {
+            self.held.add(lent.offset);
+        }
+        Poll::Ready(Some(Lent {
+            page,
+            credit,
+            is_rewound,
+        }))
+    }
+
+    /// Marks a message as finished, for the next commit.
+    pub fn finish(&mut self, offset: u64) {
+        self.ended.finished.add(offset);
+    }
+
+    /// Marks a message as expired, for the next commit.
+    pub fn expire(&mut self, offset: u64) {
+        self.ended.expired.add(offset);
+    }
+
+    /// Marks a message as a dead letter, for the next commit.
+    pub fn dead_letter(&mut self, letter: DeadLetter, record: StreamRecord) {
+        self.ended.letters.push((letter, record));
+    }
+
+    /// Ends a loan without a commit. The partition lends the message again, unless it is finished.
+    pub fn release(&mut self, offset: u64) {
+        self.held.remove(offset..offset + 1);
+    }
+
+    /// Releases the finished messages. A reader stores a position instead of committing them.
+    pub fn release_finished(&mut self) {
+        for range in std::mem::take(&mut self.ended).ranges() {
+            self.held.remove(range);
+        }
+    }
+
+    /// Whether dead letters wait for the next commit.
+    pub fn has_dead_letters(&self) -> bool {
+        !self.ended.letters.is_empty()
+    }
+
+    /// Whether messages wait for a commit, and none is open.
+    pub fn may_commit(&self) -> bool {
+        self.commit.is_none() && !self.ended.is_empty()
+    }
+
+    /// Proposes the ended messages, as far as one log entry holds them. Requires `may_commit`.
+    pub fn commit(&mut self) {
+        self.propose(Vec::new());
+    }
+
+    /// Proposes a member's last commit now, with its unacknowledged messages. It repeats the open
+    /// commit instead of waiting for it.
+    pub fn commit_last(&mut self, attempts: Vec<Attempt>) {
+        self.end_commit(false);
+        if !self.ended.is_empty() || !attempts.is_empty() {
+            self.propose(attempts);
+        }
+    }
+
+    fn propose(&mut self, attempts: Vec<Attempt>) {
+        let ended = self.ended.take_entry();
+        let commands = ended.commands(self.stream, self.rewinds, attempts);
+        let (done, has_succeeded) = oneshot::channel();
+        self.streams.shards.propose_batch(
+            self.shard,
+            commands,
+            // The member may have stopped waiting.
+            Box::new(move |responses| _ = done.send(responses.is_ok())),
+        );
+        self.commit = Some(OpenCommit { ended, has_succeeded });
+    }
+
+    /// Ready when the open commit has ended, with its success. Pending without one. The messages of
+    /// a failed commit wait for the next.
+    pub fn poll_commit(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        let Some(commit) = &mut self.commit else {
+            return Poll::Pending;
+        };
+        let has_succeeded = ready!(commit.has_succeeded.poll_unpin(cx)).unwrap_or(false);
+        self.end_commit(has_succeeded);
+        Poll::Ready(has_succeeded)
+    }
+
+    fn end_commit(&mut self, has_succeeded: bool) {
+        let Some(commit) = self.commit.take() else { return };
+        if has_succeeded {
+            for range in commit.ended.ranges() {
+                self.held.remove(range);
+            }
+        } else {
+            self.ended.append(commit.ended);
+        }
+    }
+
+    /// Commits the ended messages, and then tells the leader that the member has left. If all tries
+    /// fail, the leader notices the silence.
+    pub async fn leave(mut self, member: Borrow, tries_max: usize) {
+        self.cancel_request();
+        while self.commit.is_some() || !self.ended.is_empty() {
+            if self.may_commit() {
+                self.commit();
+            }
+            // After a failure, the messages are delivered again.
+            if !std::future::poll_fn(|cx| self.poll_commit(cx)).await {
+                break;
+            }
+        }
+        let last = Request::Borrow(Borrow {
+            rewinds: self.rewinds,
+            leaves: true,
+            ..member
+        });
+        for _ in 0..tries_max {
+            let answer = ask(Arc::clone(&self.streams), self.shard, self.stream, last.clone());
+            if answer.await.is_some() {
+                return;
+            }
+        }
+    }
+}
+
+/// Sends one request, and pauses if it fails.
+async fn ask(streams: Arc<Streams>, shard: ShardId, stream: u64, request: Request) -> Option<Records> {
+    let answer = streams.ask(shard, stream, request).await;
+    if answer.is_none() {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    answer
+}
+
+impl Ended {
+    fn is_empty(&self) -> bool {
+        self.finished.is_empty() && self.expired.is_empty() && self.letters.is_empty()
+    }
+
+    fn ranges(&self) -> impl Iterator<Item = Range<u64>> {
+        let letters = self.letters.iter();
+        let letters = letters.map(|(letter, _)| letter.offset..letter.offset + 1);
+        self.finished.ranges().chain(self.expired.ranges()).chain(letters)
+    }
+
+    fn append(&mut self, other: Self) {
+        self.finished.extend(&other.finished);
+        self.expired.extend(&other.expired);
+        self.letters.extend(other.letters);
+    }
+
+    /// Takes as much as one log entry holds.
+    fn take_entry(&mut self) -> Self {
+        let mut count = 0;
+        let mut bytes = 0;
+        while count < self.letters.len().min(LETTERS_MAX) && bytes < LETTERS_BYTES_MAX {
+            let (_, record) = &self.letters[count];
+            bytes += record.publication.len();
+            count += 1;
+        }
+        let mut entry = std::mem::take(self);
+        self.letters = entry.letters.split_off(count);
+        entry
+    }
+
+    fn commands(&self, stream: u64, rewinds: u64, attempts: Vec<Attempt>) -> Vec<ShardCommand> {
+        let mut commands = Vec::with_capacity(self.letters.len() + 1);
+        for (letter, record) in self.letters.iter().cloned() {
+            commands.push(Action::Bury(letter).command(stream, rewinds, Some(record_body(record))));
+        }
+        let settle = Settle {
+            finished: self.finished.encode(),
+            expired: self.expired.encode(),
+            declined: Vec::new(),
+            attempts,
+        };
+        commands.push(Action::Settle(settle).command(stream, rewinds, None));
+        commands
+    }
+}
