@@ -1,16 +1,15 @@
 //! A client of the load generator: a connection with its handshake, subscriptions and limits.
 
-use std::num::NonZeroU16;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use bytestring::ByteString;
-use flotilla_client::net::{Connection, Target};
+use flotilla_client::net::{Accepted, Connection, HandshakeError, Target, puback};
 use mqtt_codec::{
-    Acknowledgement, Connect, ConnectProperties, Disconnect, Packet, PacketId, ProtocolVersion, QoS,
-    ReasonCode, RetainHandling, Subscribe, SubscribeFilter, SubscriptionOptions,
+    Connect, ConnectProperties, Disconnect, Packet, PacketId, ProtocolVersion, QoS, Subscribe,
+    SubscribeFilter, SubscriptionOptions,
 };
 
 use crate::smoke::Refused;
@@ -36,9 +35,7 @@ pub(crate) struct Identity {
 #[derive(Debug)]
 pub(crate) struct Client {
     connection: Connection,
-    receive_maximum: u16,
-    keep_alive: u16,
-    session_present: bool,
+    pub(crate) accepted: Accepted,
 }
 
 impl Deref for Client {
@@ -59,36 +56,20 @@ impl Client {
     /// Opens a connection and waits for CONNACK.
     pub(crate) async fn connect(target: &Target, identity: &Identity) -> anyhow::Result<Self> {
         let handshake = async {
-            let mut client = Self {
-                connection: Connection::open(target, identity.version, identity.read_size).await?,
-                receive_maximum: u16::MAX,
-                keep_alive: identity.keep_alive,
-                session_present: false,
-            };
-            client
-                .send(&Packet::Connect(Box::new(connect_packet(identity))))
-                .await?;
-            client.await_connack().await?;
-            Ok(client)
+            let mut connection = Connection::open(target, identity.version, identity.read_size).await?;
+            match connection.handshake(connect_packet(identity)).await {
+                Ok(accepted) => Ok(Self { connection, accepted }),
+                Err(HandshakeError::Broken(error)) => Err(error),
+                Err(HandshakeError::Refused(ack)) => bail!(Refused {
+                    packet: "CONNECT",
+                    reason: ack.reason_code
+                }),
+                Err(HandshakeError::Unexpected(other)) => bail!("expected CONNACK, received {other:?}"),
+            }
         };
         tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
             .context("timeout while waiting for CONNACK")?
-    }
-
-    /// Number of unacknowledged QoS 1 and 2 messages that the broker accepts.
-    pub(crate) fn receive_maximum(&self) -> u16 {
-        self.receive_maximum
-    }
-
-    /// Whether the broker resumed an existing session.
-    pub(crate) fn session_present(&self) -> bool {
-        self.session_present
-    }
-
-    /// Keep alive in seconds; 0 for none.
-    pub(crate) fn keep_alive(&self) -> u16 {
-        self.keep_alive
     }
 
     /// Encodes a SUBSCRIBE for the next flush.
@@ -98,12 +79,7 @@ impl Client {
         qos: QoS,
         packet_id: PacketId,
     ) -> anyhow::Result<()> {
-        let options = SubscriptionOptions {
-            qos,
-            no_local: false,
-            retain_as_published: false,
-            retain_handling: RetainHandling::SendAtSubscribe,
-        };
+        let options = SubscriptionOptions::with_qos(qos);
         let filters = filters
             .iter()
             .map(|filter| SubscribeFilter {
@@ -150,37 +126,14 @@ impl Client {
     /// Sends the PUBACK for a received QoS 1 message.
     pub(crate) async fn acknowledge(&mut self, packet_id: Option<PacketId>) -> anyhow::Result<()> {
         let packet_id = packet_id.context("QoS 1 message without a packet id")?;
-        let ack = Acknowledgement::new(packet_id, ReasonCode::Success);
-        self.send(&Packet::PubAck(ack)).await
+        self.send(&puback(packet_id)).await
     }
 
     /// Sends DISCONNECT and closes the connection. A persistent session remains.
     pub(crate) async fn disconnect(mut self) -> anyhow::Result<()> {
-        let disconnect = Disconnect {
-            reason_code: ReasonCode::Success,
-            session_expiry_interval: None,
-            reason_string: None,
-            server_reference: None,
-            user_properties: Vec::new(),
-        };
-        self.send(&Packet::Disconnect(disconnect)).await?;
+        self.send(&Packet::Disconnect(Disconnect::default())).await?;
         // The broker is allowed to close the connection first after DISCONNECT.
         let _ = self.shutdown().await;
-        Ok(())
-    }
-
-    async fn await_connack(&mut self) -> anyhow::Result<()> {
-        let connack = match self.receive().await? {
-            Packet::ConnAck(connack) => connack,
-            other => bail!("expected CONNACK, received {other:?}"),
-        };
-        Refused::check("CONNECT", connack.reason_code)?;
-        self.session_present = connack.session_present;
-        self.receive_maximum = connack
-            .properties
-            .receive_maximum
-            .map_or(u16::MAX, NonZeroU16::get);
-        self.keep_alive = connack.properties.server_keep_alive.unwrap_or(self.keep_alive);
         Ok(())
     }
 }

@@ -8,9 +8,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use mqtt_codec::{Acknowledgement, Packet, ReasonCode};
+use flotilla_client::net::{Inbox, Pings, pubrel};
+use mqtt_codec::Packet;
 use tokio::sync::watch;
-use tokio::time::{Interval, MissedTickBehavior};
 
 use crate::client::Client;
 use crate::oracle::Tracker;
@@ -36,7 +36,8 @@ pub(crate) struct Driver {
     stats: Arc<Stats>,
     publisher: Option<Publisher>,
     subscriber: Option<Subscriber>,
-    ping: Option<Interval>,
+    inbox: Inbox,
+    pings: Pings,
 }
 
 /// Result of a connection after it has ended.
@@ -60,18 +61,13 @@ impl Driver {
         publisher: Option<Publisher>,
         subscriber: Option<Subscriber>,
     ) -> Self {
-        let ping = (client.keep_alive() > 0).then(|| {
-            let mut interval = tokio::time::interval(Duration::from_secs(u64::from(client.keep_alive())) / 2);
-            interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            interval.reset();
-            interval
-        });
         Self {
+            pings: Pings::every(client.accepted.keep_alive / 2),
+            inbox: Inbox::default(),
             client,
             stats,
             publisher,
             subscriber,
-            ping,
         }
     }
 
@@ -80,7 +76,7 @@ impl Driver {
         if let Some(publisher) = &mut self.publisher {
             publisher.window = publisher
                 .window
-                .min(publisher.unacknowledged_max(self.client.receive_maximum()));
+                .min(publisher.unacknowledged_max(self.client.accepted.receive_maximum));
         }
         let error = loop {
             let stage = *stages.borrow_and_update();
@@ -145,8 +141,8 @@ impl Driver {
             if let (Some(publisher), Stage::Load) = (&mut self.publisher, stage) {
                 has_worked |= publisher.publish(&mut self.client, &self.stats, context);
             }
-            if let Err(error) = self.ping(context) {
-                return Poll::Ready(Err(error));
+            while self.pings.poll_due(context).is_ready() {
+                self.client.queue(&self.pings.ping())?;
             }
             if !has_worked && self.client.unwritten() == 0 {
                 return Poll::Pending;
@@ -180,24 +176,16 @@ impl Driver {
                 let Some(subscriber) = &mut self.subscriber else {
                     bail!("a publisher received an unexpected message: {publish:?}")
                 };
-                if let Some(reply) = subscriber.receive(&publish, now_ns)? {
-                    self.client.queue(&reply)?;
+                if !self.inbox.is_repeated(&publish) {
+                    subscriber.receive(publish.publication.payload_slice(), now_ns);
+                }
+                if let Some(ack) = self.inbox.accept(&publish) {
+                    self.client.queue(&ack)?;
                 }
             }
-            Packet::PubRel(release) => {
-                if let Some(subscriber) = &mut self.subscriber {
-                    subscriber.release(release.packet_id);
-                }
-                self.client.queue(&Packet::PubComp(Acknowledgement::new(
-                    release.packet_id,
-                    ReasonCode::Success,
-                )))?;
-            }
-            Packet::PubRec(ack) if (ack.reason_code as u8) < 0x80 => {
-                self.client.queue(&Packet::PubRel(Acknowledgement::new(
-                    ack.packet_id,
-                    ReasonCode::Success,
-                )))?;
+            Packet::PubRel(release) => self.client.queue(&self.inbox.release(release.packet_id))?,
+            Packet::PubRec(ack) if !ack.reason_code.is_error() => {
+                self.client.queue(&pubrel(ack.packet_id))?
             }
             Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubComp(ack) => {
                 if let Some(publisher) = &self.publisher {
@@ -208,15 +196,6 @@ impl Driver {
                 bail!("the broker disconnected the client: {:?}", disconnect.reason_code)
             }
             _ => {}
-        }
-        Ok(())
-    }
-
-    fn ping(&mut self, context: &mut Context<'_>) -> anyhow::Result<()> {
-        while let Some(interval) = &mut self.ping
-            && interval.poll_tick(context).is_ready()
-        {
-            self.client.queue(&Packet::PingReq)?;
         }
         Ok(())
     }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use bytestring::ByteString;
-use flotilla_client::net::Target;
-use mqtt_codec::{Acknowledgement, Packet, Publication, QoS, ReasonCode};
+use flotilla_client::net::{Target, puback};
+use mqtt_codec::{Packet, Publication, QoS};
 use mqtt_topic::TopicName;
 
 use crate::client::{Client, Identity, first_packet_id};
@@ -111,7 +111,7 @@ async fn publish(
     publisher.flush().await?;
     let answer = tokio::time::timeout(context.args.loss_timeout(), publisher.receive());
     match answer.await.context("timeout while waiting for PUBACK")?? {
-        Packet::PubAck(ack) if (ack.reason_code as u8) < 0x80 => Ok(()),
+        Packet::PubAck(ack) if !ack.reason_code.is_error() => Ok(()),
         other => anyhow::bail!("expected PUBACK, received {other:?}"),
     }
 }
@@ -149,8 +149,7 @@ async fn receive(
             }
         }
         if let Some(packet_id) = publish.packet_id {
-            let ack = Acknowledgement::new(packet_id, ReasonCode::Success);
-            client.send(&Packet::PubAck(ack)).await?;
+            client.send(&puback(packet_id)).await?;
         }
     }
 }

@@ -79,7 +79,7 @@ pub(crate) async fn drain(
     let began = Instant::now();
     let clients = connect_all(context, 's', true, vec![Vec::new(); plan.subscribers.len()]).await?;
     ensure!(
-        clients.iter().all(|client| client.session_present()),
+        clients.iter().all(|client| client.accepted.session_present),
         "the broker did not resume a session"
     );
     fleet.drive_subscribers(context, clients, &plan.subscribers, options(context));

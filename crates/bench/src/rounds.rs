@@ -122,7 +122,7 @@ impl Rounds {
         if self.client.replace(client).is_some() {
             let client = self.client.as_ref();
             ensure!(
-                client.is_some_and(Client::session_present),
+                client.is_some_and(|client| client.accepted.session_present),
                 "the broker did not resume the session"
             );
         }

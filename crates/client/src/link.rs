@@ -7,12 +7,12 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use mqtt_codec::{Acknowledgement, ConnAck, Disconnect, Packet, PacketId, ProtocolVersion, ReasonCode};
+use mqtt_codec::{Disconnect, Packet, ProtocolVersion};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use crate::console::Console;
 use crate::failure::Failure;
-use crate::net::{Connection, Target};
+use crate::net::{Accepted, Connection, HandshakeError, Pings, Target};
 use crate::session::Job;
 use crate::settings::Settings;
 use crate::{diagnosis, refusal};
@@ -22,20 +22,19 @@ const READ_SIZE: usize = 64 * 1024;
 const UNWRITTEN_BYTES_MAX: usize = 256 * 1024;
 /// Longest wait for the broker to close the connection after DISCONNECT.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval at which the keep alive and the timeout are checked.
+/// Interval at which the timeout is checked.
 const TICK: Duration = Duration::from_millis(200);
+/// Time by which a ping precedes the end of the keep alive.
+const PING_MARGIN: Duration = Duration::from_millis(200);
 
 pub(crate) struct Link {
     connection: Connection,
     pub(crate) target: Target,
     pub(crate) version: ProtocolVersion,
-    pub(crate) connack: ConnAck,
+    pub(crate) accepted: Accepted,
     pub(crate) console: Console,
-    keep_alive: Duration,
     timeout: Duration,
-    last_ping: Instant,
-    pings_sent: u64,
-    pub(crate) pings_answered: u64,
+    pub(crate) pings: Pings,
     /// The last time at which the broker made progress, or owed nothing.
     last_progress: Instant,
     /// Whether the broker has answered a request. Deliveries do not count, since a resumed session
@@ -48,22 +47,15 @@ impl Link {
     pub(crate) async fn open(target: &Target, settings: &Settings) -> Result<Self, Failure> {
         settings.console.debug(format_args!("connecting to {target}"));
         let result = timeout(settings.timeout, handshake(target, settings)).await;
-        let (connection, connack) = result.map_err(|_| diagnosis::of_silence(target))??;
-        let keep_alive = connack
-            .properties
-            .server_keep_alive
-            .unwrap_or(settings.connect.keep_alive);
+        let (connection, accepted) = result.map_err(|_| diagnosis::of_silence(target))??;
         Ok(Self {
             connection,
             target: target.clone(),
             version: settings.connect.version,
-            connack,
+            pings: Pings::every(accepted.keep_alive.saturating_sub(PING_MARGIN)),
+            accepted,
             console: settings.console,
-            keep_alive: Duration::from_secs(keep_alive.into()),
             timeout: settings.timeout,
-            last_ping: Instant::now(),
-            pings_sent: 0,
-            pings_answered: 0,
             last_progress: Instant::now(),
             has_answered: false,
         })
@@ -77,12 +69,11 @@ impl Link {
             .map_err(|error| Failure::Fatal(format!("{error:#}")))
     }
 
-    /// Queues a PINGREQ. Returns the value of `pings_answered` after its answer.
+    /// Queues a PINGREQ, and returns its number.
     pub(crate) fn ping(&mut self) -> Result<u64, Failure> {
-        self.send(&Packet::PingReq)?;
-        self.last_ping = Instant::now();
-        self.pings_sent += 1;
-        Ok(self.pings_sent)
+        let ping = self.pings.ping();
+        self.send(&ping)?;
+        Ok(self.pings.last_sent())
     }
 
     pub(crate) fn has_room(&self) -> bool {
@@ -97,6 +88,9 @@ impl Link {
             let was_paused = !job.can_receive(self);
             if job.poll(self, context)?.is_ready() {
                 return Poll::Ready(Ok(()));
+            }
+            while self.pings.poll_due(context).is_ready() {
+                self.ping()?;
             }
             let has_written = self.write(job, context)?;
             let has_ticked = self.poll_timer(timer.as_mut(), job, context)?.is_ready();
@@ -132,7 +126,7 @@ impl Link {
                     return Err(refusal::of_disconnect(&self.target, &disconnect));
                 }
                 Packet::PingResp => {
-                    self.pings_answered += 1;
+                    self.pings.record_answer();
                     if job.awaits_answer() {
                         continue;
                     }
@@ -170,7 +164,7 @@ impl Link {
         context: &mut Context<'_>,
     ) -> Poll<Result<(), Failure>> {
         let now = Instant::now();
-        let is_waiting = job.awaits_answer() || self.pings_answered < self.pings_sent;
+        let is_waiting = job.awaits_answer() || self.pings.awaits_answer();
         // While the job pauses reading for its own reasons, the answer may be unread.
         if !is_waiting || (self.has_room() && !job.can_receive(self)) {
             self.last_progress = now;
@@ -179,9 +173,6 @@ impl Link {
         timer.reset(now + TICK);
         if now > self.last_progress + self.timeout + TICK {
             return Poll::Ready(Err(self.lost("no answer within --timeout")));
-        }
-        if !self.keep_alive.is_zero() && now + TICK >= self.last_ping + self.keep_alive {
-            self.ping()?;
         }
         Poll::Ready(Ok(()))
     }
@@ -209,7 +200,8 @@ impl Link {
     }
 }
 
-async fn handshake(target: &Target, settings: &Settings) -> Result<(Connection, ConnAck), Failure> {
+/// The handshake, with a trace and a check of the first bytes.
+async fn handshake(target: &Target, settings: &Settings) -> Result<(Connection, Accepted), Failure> {
     let explain = |error| diagnosis::of_error(target, &error);
     let mut connection = Connection::open(target, settings.connect.version, READ_SIZE)
         .await
@@ -226,17 +218,12 @@ async fn handshake(target: &Target, settings: &Settings) -> Result<(Connection, 
     diagnosis::check_first_bytes(target, connection.undecoded())?;
     let answer = connection.receive().await.map_err(explain)?;
     settings.console.trace("received", &answer);
-    match answer {
-        Packet::ConnAck(ack) if ack.reason_code.is_error() => {
-            Err(refusal::of_connect(target, &settings.connect, &ack))
-        }
-        Packet::ConnAck(ack) => Ok((connection, *ack)),
-        other => Err(unexpected(&other)),
+    match Accepted::from_answer(answer, settings.connect.keep_alive) {
+        Ok(accepted) => Ok((connection, accepted)),
+        Err(HandshakeError::Broken(error)) => Err(explain(error)),
+        Err(HandshakeError::Refused(ack)) => Err(refusal::of_connect(target, &settings.connect, &ack)),
+        Err(HandshakeError::Unexpected(packet)) => Err(unexpected(&packet)),
     }
-}
-
-pub(crate) fn success(packet_id: PacketId) -> Acknowledgement {
-    Acknowledgement::new(packet_id, ReasonCode::Success)
 }
 
 pub(crate) fn unexpected(packet: &Packet) -> Failure {

@@ -1,13 +1,19 @@
-//! The connection to a broker over TCP, TLS or WebSocket. The load generator and bridges use it,
-//! too.
+//! The connection to a broker over TCP, TLS or WebSocket, with its handshake, pings and
+//! acknowledgements. The load generator and bridges use it, too.
 
+mod acks;
 mod connection;
+mod handshake;
+mod pings;
 mod stream;
 mod tls;
 mod websocket;
 
 pub use crate::address::{Address, Defaults};
 pub use crate::refusal::describe;
-pub use connection::{Connection, Skipped};
+pub use acks::{Inbox, puback, pubrel};
+pub use connection::{Connection, Undecoded};
+pub use handshake::{Accepted, HandshakeError};
+pub use pings::Pings;
 pub use stream::Target;
 pub use tls::TlsOptions;

@@ -2,13 +2,13 @@
 //! the results.
 
 use std::collections::VecDeque;
-use std::num::NonZeroU16;
 
-use mqtt_codec::{Acknowledgement, PACKET_SIZE_MAX, Packet, PacketId, Publish, QoS, ReasonCode, encoded_len};
+use mqtt_codec::{Acknowledgement, Packet, PacketId, Publish, QoS, ReasonCode, encoded_len};
 
 use crate::console::Console;
 use crate::failure::Failure;
-use crate::link::{Link, success, unexpected};
+use crate::link::{Link, unexpected};
+use crate::net::pubrel;
 use crate::refusal;
 use crate::session::Start;
 
@@ -77,7 +77,7 @@ impl Outbox {
 
     /// Queues unfinished messages again, unless their QoS forbids a possible duplicate.
     pub(crate) fn connected(&mut self, link: &Link, start: Start) {
-        if start == Start::First && link.connack.session_present {
+        if start == Start::First && link.accepted.session_present {
             // A killed process may have left QoS 2 ids, which would mark new messages as repeated.
             self.last_id = rand::random();
         }
@@ -113,11 +113,7 @@ impl Outbox {
 
     /// Sends queued messages as far as the window allows.
     pub(crate) fn send(&mut self, link: &mut Link) -> Result<(), Failure> {
-        let allowed = link
-            .connack
-            .properties
-            .receive_maximum
-            .map_or(u16::MAX, NonZeroU16::get);
+        let allowed = link.accepted.receive_maximum;
         while link.has_room()
             && self.in_flight.len() < self.window.min(allowed).into()
             && let Some(mut flight) = self.queued.pop_front()
@@ -126,14 +122,10 @@ impl Outbox {
                 flight.publish.packet_id = self.free_id();
             }
             let packet = match flight.publish.packet_id {
-                Some(id) if flight.is_released => Packet::PubRel(success(id)),
+                Some(id) if flight.is_released => pubrel(id),
                 _ => Packet::Publish(flight.publish.clone()),
             };
-            let size_max = link
-                .connack
-                .properties
-                .maximum_packet_size
-                .unwrap_or(PACKET_SIZE_MAX);
+            let size_max = link.accepted.packet_size_max;
             if !encoded_len(&packet, link.version).is_ok_and(|size| size <= size_max as usize) {
                 let detail = format!("the limit is {size_max} bytes");
                 self.refused(&flight, ReasonCode::PacketTooLarge, Some(&detail), link.console);
@@ -160,7 +152,7 @@ impl Outbox {
 
     /// Counts QoS 0 messages as accepted once their ping is answered.
     pub(crate) fn count_confirmed(&mut self, link: &Link) {
-        if let Some((_, count)) = self.confirming.take_if(|(ping, _)| *ping <= link.pings_answered) {
+        if let Some((_, count)) = self.confirming.take_if(|(ping, _)| link.pings.is_answered(*ping)) {
             self.accepted += count;
         }
     }
@@ -194,7 +186,7 @@ impl Outbox {
             (Packet::PubRec(_), QoS::ExactlyOnce, true) => {}
             (Packet::PubRec(_), QoS::ExactlyOnce, false) if !ack.reason_code.is_error() => {
                 flight.is_released = true;
-                link.send(&Packet::PubRel(success(id)))?;
+                link.send(&pubrel(id))?;
             }
             (Packet::PubAck(_), QoS::AtLeastOnce, _)
             | (Packet::PubRec(_), QoS::ExactlyOnce, _)

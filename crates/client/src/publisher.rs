@@ -105,15 +105,11 @@ impl Job for Publisher {
     const PRINTS: bool = false;
 
     fn connected(&mut self, link: &mut Link, start: Start) -> Result<(), Failure> {
-        let limits = &link.connack.properties;
         let refused = |code| Err(refusal::of_request("the message", code, None));
-        if limits
-            .maximum_qos
-            .is_some_and(|highest| self.template.qos > highest)
-        {
+        if self.template.qos > link.accepted.qos_max {
             return refused(ReasonCode::QoSNotSupported);
         }
-        if self.template.retain && limits.retain_available == Some(false) {
+        if self.template.retain && !link.accepted.retain_available {
             return refused(ReasonCode::RetainNotSupported);
         }
         self.outbox.connected(link, start);

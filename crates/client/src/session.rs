@@ -129,9 +129,10 @@ impl Session {
             };
             // The CONNACK of MQTT 3.1 does not tell whether the session exists.
             let is_assumed = next.version == ProtocolVersion::V3_1 && !self.settings.connect.clean_start;
-            start = match next.connack.session_present || is_assumed {
-                true => Start::SessionResumed,
-                false => Start::SessionLost,
+            start = if next.accepted.session_present || is_assumed {
+                Start::SessionResumed
+            } else {
+                Start::SessionLost
             };
         }
     }
@@ -204,7 +205,7 @@ impl Session {
         if link.version == ProtocolVersion::V5 && connect.properties.session_expiry_interval > Some(0) {
             connect.clean_start = false;
         }
-        if let Some(assigned) = &link.connack.properties.assigned_client_identifier {
+        if let Some(assigned) = &link.accepted.assigned_client_id {
             connect.client_id = assigned.clone();
         }
         Ok(link)

@@ -1,6 +1,6 @@
 //! The job of `sub`: selects the messages to print, and runs the receiver's side of the QoS flows.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io::{self, IsTerminal};
 use std::num::NonZeroU16;
@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mqtt_codec::{Packet, PacketId, Publication, Publish, QoS, SubscriptionIds};
+use mqtt_codec::{Packet, Publication, Publish, QoS, SubscriptionIds};
 use mqtt_topic::TopicName;
 use time::OffsetDateTime;
 
@@ -16,7 +16,8 @@ use crate::arguments::SubArguments;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::link::{Link, success};
+use crate::link::Link;
+use crate::net::Inbox;
 use crate::outbox::Outbox;
 use crate::output::Output;
 use crate::session::{Job, Start};
@@ -40,8 +41,7 @@ pub(crate) struct Subscriber<'a> {
     printed: u64,
     /// Further messages are neither printed nor acknowledged, so a session keeps them.
     is_ending: bool,
-    /// QoS 2 messages that must not be printed again, until their PUBREL.
-    received: HashSet<PacketId>,
+    inbox: Inbox,
     /// Whether the user has asked for a session that outlives the command.
     keeps_session: bool,
     aliases: HashMap<NonZeroU16, TopicName>,
@@ -77,7 +77,7 @@ pub(crate) fn prepare(arguments: &SubArguments) -> anyhow::Result<(Settings, Sub
         output: Output::default(),
         printed: 0,
         is_ending: arguments.exit_after_subscribe,
-        received: HashSet::new(),
+        inbox: Inbox::default(),
         keeps_session,
         aliases: HashMap::new(),
         removals: Outbox::new(REMOVAL_WINDOW),
@@ -102,28 +102,19 @@ impl Subscriber<'_> {
         !self.is_ending
             || self.subscriptions.awaits_answer()
             || !self.removals.is_done()
-            || (self.keeps_session && !self.received.is_empty())
+            || (self.keeps_session && self.inbox.awaits_release())
     }
 
     fn receive_message(&mut self, publish: &Publish) -> Result<(), Failure> {
-        let exactly_once = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce);
-        let is_repeated = exactly_once.is_some_and(|id| publish.dup && self.received.contains(&id));
+        let is_repeated = publish.dup && self.inbox.is_repeated(publish);
         if !is_repeated {
             self.is_ending |= self.arguments.retained_only && !publish.retain;
             if self.is_ending {
                 return Ok(());
             }
-            self.received.extend(exactly_once);
             self.consume(publish)?;
         }
-        let answer = if exactly_once.is_some() {
-            Packet::PubRec
-        } else {
-            Packet::PubAck
-        };
-        self.output
-            .acks
-            .extend(publish.packet_id.map(success).map(answer));
+        self.output.acks.extend(self.inbox.accept(publish));
         Ok(())
     }
 
@@ -198,13 +189,13 @@ impl Job for Subscriber<'_> {
         self.aliases.clear();
         self.removals.connected(link, start);
         if start == Start::SessionLost {
-            self.received.clear();
+            self.inbox = Inbox::default();
             link.console.warn(
                 "the session is new, so messages in between were missed. Keep it with -q 1 and -x or -c",
             );
         }
         // Subscribing again in the same session would repeat the retained messages.
-        if start == Start::First || !link.connack.session_present || self.subscriptions.awaits_answer() {
+        if start == Start::First || !link.accepted.session_present || self.subscriptions.awaits_answer() {
             self.subscriptions.send(link)?;
         }
         Ok(())
@@ -220,10 +211,7 @@ impl Job for Subscriber<'_> {
                 let publish = self.resolve_alias(publish)?;
                 self.receive_message(&publish)
             }
-            Packet::PubRel(release) => {
-                self.received.remove(&release.packet_id);
-                link.send(&Packet::PubComp(success(release.packet_id)))
-            }
+            Packet::PubRel(release) => link.send(&self.inbox.release(release.packet_id)),
             Packet::SubAck(ack) => self.subscriptions.check_suback(&ack, link.console),
             Packet::UnsubAck(ack) => self.subscriptions.check_unsuback(&ack),
             other => self.removals.receive(link, &other),
@@ -260,7 +248,7 @@ impl Job for Subscriber<'_> {
     }
 
     fn awaits_answer(&self) -> bool {
-        let awaits_release = self.is_ending && self.output.is_idle() && !self.received.is_empty();
+        let awaits_release = self.is_ending && self.output.is_idle() && self.inbox.awaits_release();
         awaits_release || self.subscriptions.awaits_answer() || self.removals.awaits_answer()
     }
 

@@ -112,7 +112,7 @@ impl Bridge {
             let failure = match context.closing.run_until_cancelled(connecting).await {
                 None => return,
                 Some(Err(failure)) => Arc::new(failure),
-                Some(Ok((connection, ack))) => {
+                Some(Ok((connection, accepted))) => {
                     let since = Instant::now();
                     context.health.pass(Source::Connection);
                     self.is_connected.send_replace(true);
@@ -121,7 +121,7 @@ impl Bridge {
                         context,
                         &state,
                         connection,
-                        &ack,
+                        &accepted,
                         is_session_unknown,
                     );
                     let failure = link.run(&mut queue).await;

@@ -23,8 +23,14 @@ const NO_LIMITS: DecodeLimits = DecodeLimits {
     user_properties_max: u16::MAX,
 };
 
-/// A PUBLISH that was not decoded, and the reason.
-pub type Skipped = (PublishStart, anyhow::Error);
+/// A PUBLISH that is invalid or too large.
+#[derive(Debug)]
+pub struct Undecoded {
+    /// Its topic and packet id.
+    pub start: PublishStart,
+    /// The decoder's error.
+    pub reason: anyhow::Error,
+}
 
 /// A connection to a broker. It keeps no session state, and leaves timeouts to its caller.
 #[derive(Debug)]
@@ -159,7 +165,10 @@ impl Connection {
 
     /// Like `next_packet`, but skips a PUBLISH that is invalid or larger than `size_max`. Its bytes
     /// are discarded as they arrive, so all further packets must be taken with this method.
-    pub fn next_packet_or_skip(&mut self, size_max: u32) -> anyhow::Result<Option<Result<Packet, Skipped>>> {
+    pub fn next_packet_or_skip(
+        &mut self,
+        size_max: u32,
+    ) -> anyhow::Result<Option<Result<Packet, Undecoded>>> {
         let discarded = self.skip_len.min(self.pending.len());
         self.pending.advance(discarded);
         self.skip_len -= discarded;
@@ -176,7 +185,7 @@ impl Connection {
         self.decoder = Decoder::client(self.version, NO_LIMITS);
         self.pending = before;
         self.skip_len = start.as_ref().map_or(0, |start| start.packet_len);
-        Ok(start.map(|start| Err((start, error))))
+        Ok(start.map(|start| Err(Undecoded { start, reason: error })))
     }
 
     /// Sends one packet immediately.

@@ -3,8 +3,8 @@
 use std::num::NonZeroU16;
 
 use bytes::Bytes;
-use flotilla_client::net::{Connection, describe};
-use mqtt_codec::{ConnAck, Connect, Packet, ProtocolVersion, Publication, ReasonCode, Will};
+use flotilla_client::net::{Accepted, Connection, HandshakeError, describe};
+use mqtt_codec::{ConnAck, Connect, ProtocolVersion, Publication, ReasonCode, Will};
 use tokio::time::timeout;
 
 use super::inbound;
@@ -21,39 +21,40 @@ pub(super) async fn connect(
     settings: &Settings,
     context: &Context,
     is_session_unknown: &mut bool,
-) -> Result<(Connection, Box<ConnAck>), Failure> {
-    let connect = packet(settings, context);
-    let is_bridge = connect.is_bridge;
-    let answer = match handshake(settings, connect.clone(), is_session_unknown).await? {
-        // Brokers that do not know the bridge bit refuse the version, or close the connection.
-        Err(refusal) if is_bridge && refusal.may_be_version && !settings.topics.may_loop => {
-            handshake(
-                settings,
-                Connect {
-                    is_bridge: false,
-                    ..connect
-                },
-                is_session_unknown,
-            )
-            .await?
-        }
-        Err(refusal) if is_bridge && refusal.may_be_version => {
-            let advice = "without the bridge bit, messages would loop: \
-                          use `version = \"5.0\"`, or separate `from` and `subscribe`";
-            return Err(Failure::new(
-                refusal.failure.kind,
-                format!("{}; {advice}", refusal.failure.text),
-            ));
-        }
-        answer => answer,
+) -> Result<(Connection, Accepted), Failure> {
+    let mut connect = packet(settings, context);
+    let error = match attempt(settings, connect.clone(), is_session_unknown).await {
+        Ok(connected) => return Ok(connected),
+        Err(error) => error,
     };
-    answer.map_err(|refusal| refusal.failure)
+    if !connect.is_bridge || !error.may_be_version {
+        return Err(error.failure);
+    }
+    if settings.topics.may_loop {
+        let Failure { kind, text, .. } = error.failure;
+        let advice = "without the bridge bit, messages would loop: \
+                      use `version = \"5.0\"`, or separate `from` and `subscribe`";
+        return Err(Failure::new(kind, format!("{text}; {advice}")));
+    }
+    connect.is_bridge = false;
+    let second = attempt(settings, connect, is_session_unknown).await;
+    second.map_err(|error| error.failure)
 }
 
-/// The end of a connection after CONNECT was sent.
-struct Refusal {
+/// The failure of one attempt to connect.
+struct ConnectError {
     failure: Failure,
+    /// Brokers that do not know the bridge bit refuse the version, or close the connection.
     may_be_version: bool,
+}
+
+impl ConnectError {
+    fn new(kind: Kind, text: String) -> Self {
+        Self {
+            failure: Failure::new(kind, text),
+            may_be_version: false,
+        }
+    }
 }
 
 fn packet(settings: &Settings, context: &Context) -> Connect {
@@ -94,53 +95,44 @@ fn packet(settings: &Settings, context: &Context) -> Connect {
     connect
 }
 
-async fn handshake(
+async fn attempt(
     settings: &Settings,
     connect: Connect,
     is_session_unknown: &mut bool,
-) -> Result<Result<(Connection, Box<ConnAck>), Refusal>, Failure> {
-    let (remote, limit) = (&settings.remote, settings.timeout);
+) -> Result<(Connection, Accepted), ConnectError> {
+    let remote = &settings.remote;
     let mut is_open = false;
     let exchange = async {
-        let opened = Connection::open(remote, settings.version, READ_BYTES).await;
-        let mut connection =
-            opened.map_err(|error| Failure::new(kind_of_connect(error.as_ref()), format!("{error:#}")))?;
+        let mut connection = Connection::open(remote, settings.version, READ_BYTES)
+            .await
+            .map_err(|error| ConnectError::new(kind_of_connect(error.as_ref()), format!("{error:#}")))?;
         is_open = true;
-        let answer = async {
-            connection.send(&Packet::Connect(Box::new(connect))).await?;
-            connection.receive().await
-        };
-        Ok(match answer.await {
-            Ok(Packet::ConnAck(ack)) if !ack.reason_code.is_error() => Ok((connection, ack)),
-            Ok(Packet::ConnAck(ack)) => Err(refusal_of(&ack)),
-            Ok(_) => {
-                return Err(Failure::new(
-                    Kind::Blocked,
-                    format!("{remote} does not answer with CONNACK"),
-                ));
+        match connection.handshake(connect).await {
+            Ok(accepted) => Ok((connection, accepted)),
+            Err(HandshakeError::Refused(ack)) => Err(refusal_of(&ack)),
+            Err(HandshakeError::Unexpected(_)) => {
+                let text = format!("{remote} does not answer with CONNACK");
+                Err(ConnectError::new(Kind::Blocked, text))
             }
             // TLS 1.3 refuses a client certificate only now.
-            Err(error) => Err(Refusal {
-                failure: Failure::new(
-                    kind_of_connect(error.as_ref()),
-                    format!("no CONNACK from {remote}: {error:#}"),
-                ),
-                may_be_version: true,
-            }),
-        })
+            Err(HandshakeError::Broken(error)) => {
+                let text = format!("no CONNACK from {remote}: {error:#}");
+                Err(ConnectError {
+                    failure: Failure::new(kind_of_connect(error.as_ref()), text),
+                    may_be_version: true,
+                })
+            }
+        }
     };
-    let silence = |_| {
-        Err(Failure::new(
-            Kind::Retry,
-            format!("no CONNACK from {remote} within {limit:?}"),
-        ))
-    };
-    let answer = timeout(limit, exchange).await;
-    *is_session_unknown |= is_open && answer.is_err();
-    answer.unwrap_or_else(silence)
+    if let Ok(result) = timeout(settings.timeout, exchange).await {
+        return result;
+    }
+    *is_session_unknown |= is_open;
+    let text = format!("no CONNACK from {remote} within {:?}", settings.timeout);
+    Err(ConnectError::new(Kind::Retry, text))
 }
 
-fn refusal_of(ack: &ConnAck) -> Refusal {
+fn refusal_of(ack: &ConnAck) -> ConnectError {
     use ReasonCode::*;
     let (kind, step) = match ack.reason_code {
         UnspecifiedError | ServerUnavailable | ServerBusy | ServerShuttingDown => (Kind::Retry, ""),
@@ -154,7 +146,7 @@ fn refusal_of(ack: &ConnAck) -> Refusal {
         _ => (Kind::Blocked, ""),
     };
     let reason = describe(ack.reason_code, ack.properties.reason_string.as_deref(), step);
-    Refusal {
+    ConnectError {
         failure: Failure::new(
             kind,
             format!("the remote broker refused the connection: {reason}"),

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use broker::operator::{NewMessage, Outcome};
-use flotilla_client::net::Skipped;
+use flotilla_client::net::Undecoded;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use mqtt_codec::{PacketId, Publish};
@@ -84,9 +84,9 @@ impl<'a> Inbound<'a> {
 
     /// Drops a message that was not decoded. Without an acknowledgement, it would come first on
     /// every new connection.
-    pub(super) fn refuse(&mut self, (start, reason): &Skipped) {
-        if self.admit(start.packet_id) {
-            note_refusal(&self.context.health, reason, &start.topic);
+    pub(super) fn refuse(&mut self, message: &Undecoded) {
+        if self.admit(message.start.packet_id) {
+            note_refusal(&self.context.health, &message.reason, &message.start.topic);
         }
     }
 

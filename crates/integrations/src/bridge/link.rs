@@ -6,8 +6,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_client::net::{Connection, describe};
-use mqtt_codec::{Acknowledgement, ConnAck, Disconnect, Packet, PacketId, Publication, QoS, ReasonCode};
+use flotilla_client::net::{Accepted, Connection, Pings, describe, puback};
+use mqtt_codec::{Disconnect, Packet, PacketId, Publication, QoS, ReasonCode};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -18,6 +18,7 @@ use super::settings::Settings;
 use super::state::State;
 use super::subscriptions::Subscriptions;
 use crate::failure::{Failure, Kind};
+use crate::lane::wait_for;
 use crate::target::Context;
 
 /// Time for the received messages at the end of a connection, and then for its last packets.
@@ -30,9 +31,7 @@ pub(super) struct Link<'a> {
     outbound: Outbound<'a>,
     inbound: Inbound<'a>,
     subscriptions: Subscriptions<'a>,
-    keep_alive: Duration,
-    ping_at: Instant,
-    is_pinging: bool,
+    pings: Pings,
     /// The start of the wait for the next answer.
     waiting_since: Option<Instant>,
     /// The socket has not taken all bytes. Its progress counts then, since the line is slow.
@@ -45,30 +44,29 @@ impl<'a> Link<'a> {
         context: &'a Context,
         state: &'a watch::Sender<State>,
         connection: Connection,
-        ack: &ConnAck,
+        accepted: &Accepted,
         is_session_unknown: bool,
     ) -> Self {
         state.send_modify(|state| state.is_connected = Some(true));
-        let demanded = ack.properties.server_keep_alive.filter(|seconds| *seconds > 0);
-        let keep_alive = demanded.map_or(settings.entry.keep_alive.get(), |seconds| {
-            Duration::from_secs(seconds.into())
-        });
+        // Pings also detect a silent broker, so they go on if the broker needs none.
+        let keep_alive = match accepted.keep_alive {
+            Duration::ZERO => settings.entry.keep_alive.get(),
+            keep_alive => keep_alive,
+        };
         let mut link = Self {
             settings,
             context,
             connection,
-            outbound: Outbound::new(settings, &context.operator, &ack.properties),
+            outbound: Outbound::new(settings, &context.operator, accepted),
             inbound: Inbound::new(settings, context),
             subscriptions: Subscriptions::new(
                 settings,
                 context,
                 state,
-                ack.session_present,
+                accepted.session_present,
                 is_session_unknown,
             ),
-            keep_alive,
-            ping_at: Instant::now() + keep_alive,
-            is_pinging: false,
+            pings: Pings::every(keep_alive),
             waiting_since: None,
             is_write_blocked: false,
         };
@@ -101,7 +99,9 @@ impl<'a> Link<'a> {
                 "reconnecting to get the skipped messages again",
             ));
         }
-        let (has_room, context, now) = (self.inbound.has_room(), self.context, Instant::now());
+        let now = Instant::now();
+        let has_room = self.inbound.has_room();
+        let context = self.context;
         // Acknowledgements of outgoing messages may free the disk, so they have to be read.
         let may_read = || has_room || waits_for_disk(context);
         self.queue_requests(now)?;
@@ -109,14 +109,17 @@ impl<'a> Link<'a> {
         // Some brokers disconnect for a filter. A message in flight would get the blame.
         let held_until = self.subscriptions.answer_due().filter(|due| now < *due);
         let may_send = !self.outbound.is_busy() && held_until.is_none();
-        let due = [silent_at, held_until, self.subscriptions.retry_at]
-            .into_iter()
-            .flatten();
-        let due = due.fold(self.ping_at, Instant::min);
-        let (connection, is_blocked) = (&mut self.connection, &mut self.is_write_blocked);
+        let deadlines = [silent_at, held_until, self.subscriptions.retry_at];
+        let due = deadlines.into_iter().flatten().min();
+        let connection = &mut self.connection;
+        let is_blocked = &mut self.is_write_blocked;
         tokio::select! {
             biased;
             () = self.context.closing.cancelled() => {}
+            () = poll_fn(|cx| self.pings.poll_due(cx)) => {
+                let ping = self.pings.ping();
+                self.queue(&ping)?;
+            }
             stored = self.inbound.stored() => self.acknowledge(stored)?,
             Some(job) = jobs.recv(), if may_send => self.outbound.begin(job),
             moved = poll_fn(|cx| poll_io(connection, is_blocked, may_read(), cx)) => {
@@ -126,16 +129,12 @@ impl<'a> Link<'a> {
                 }
                 self.receive_all()?;
             }
-            () = sleep_until(due) => {}
+            () = wait_for(due.map(sleep_until)) => {}
         }
         Ok(())
     }
 
     fn queue_requests(&mut self, now: Instant) -> Result<(), Failure> {
-        if now >= self.ping_at {
-            (self.ping_at, self.is_pinging) = (now + self.keep_alive, true);
-            self.queue(&Packet::PingReq)?;
-        }
         if let Some(packet) = self.subscriptions.next_request(now) {
             self.queue(&packet)?;
         }
@@ -148,7 +147,8 @@ impl<'a> Link<'a> {
 
     /// The time by which an answer has to come. The error says that it has passed.
     fn answer_deadline(&mut self, may_read: bool, now: Instant) -> Result<Option<Instant>, Failure> {
-        let is_waiting = self.is_pinging || self.outbound.is_busy() || self.subscriptions.is_busy();
+        let is_waiting =
+            self.pings.awaits_answer() || self.outbound.is_busy() || self.subscriptions.is_busy();
         // An answer may be unread while reads are paused.
         self.waiting_since = (is_waiting && may_read).then(|| self.waiting_since.unwrap_or(now));
         let Settings { remote, timeout, .. } = self.settings;
@@ -173,7 +173,7 @@ impl<'a> Link<'a> {
             }
             match packet {
                 Ok(packet) => self.receive(packet)?,
-                Err(skipped) => self.inbound.refuse(&skipped),
+                Err(undecoded) => self.inbound.refuse(&undecoded),
             }
         }
         // Discarded bytes count as progress, since an answer may wait behind them.
@@ -186,7 +186,7 @@ impl<'a> Link<'a> {
     fn receive(&mut self, packet: Packet) -> Result<(), Failure> {
         match packet {
             Packet::Publish(publish) if publish.qos != QoS::ExactlyOnce => self.inbound.add(publish),
-            Packet::PingResp => self.is_pinging = false,
+            Packet::PingResp => self.pings.record_answer(),
             Packet::PubAck(ack) => self.outbound.acknowledged(&ack),
             Packet::SubAck(ack) => self.subscriptions.answered(ack.packet_id, &ack.reason_codes),
             Packet::UnsubAck(ack) => self.subscriptions.answered(ack.packet_id, &[]),
@@ -209,8 +209,7 @@ impl<'a> Link<'a> {
     }
 
     fn acknowledge(&mut self, ids: Vec<PacketId>) -> Result<(), Failure> {
-        let ack = |id| Packet::PubAck(Acknowledgement::new(id, ReasonCode::Success));
-        ids.into_iter().try_for_each(|id| self.queue(&ack(id)))
+        ids.into_iter().try_for_each(|id| self.queue(&puback(id)))
     }
 
     /// Publishes the state at the remote broker.

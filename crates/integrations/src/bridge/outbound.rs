@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use broker::operator::Operator;
-use flotilla_client::net::{Connection, describe};
-use mqtt_codec::{
-    Acknowledgement, ConnAckProperties, Packet, PacketId, Publication, Publish, QoS, ReasonCode,
-};
+use flotilla_client::net::{Accepted, Connection, describe};
+use mqtt_codec::{Acknowledgement, Packet, PacketId, Publication, Publish, QoS, ReasonCode};
 
 use super::Job;
 use super::settings::Settings;
@@ -35,21 +33,19 @@ struct Batch {
 }
 
 impl<'a> Outbound<'a> {
-    pub(super) fn new(settings: &'a Settings, operator: &'a Operator, remote: &ConnAckProperties) -> Self {
+    pub(super) fn new(settings: &'a Settings, operator: &'a Operator, remote: &Accepted) -> Self {
         let packet_size_max = settings
             .entry
             .packet_size_max
             .as_u32()
-            .min(remote.maximum_packet_size.unwrap_or(u32::MAX));
+            .min(remote.packet_size_max);
         Self {
             settings,
             operator,
-            in_flight_max: settings
-                .in_flight_max
-                .min(remote.receive_maximum.map_or(usize::MAX, |max| max.get().into())),
+            in_flight_max: settings.in_flight_max.min(remote.receive_maximum.into()),
             packet_size_max: packet_size_max as usize,
-            qos: settings.qos.min(remote.maximum_qos.unwrap_or(QoS::ExactlyOnce)),
-            may_retain: settings.entry.retain && remote.retain_available != Some(false),
+            qos: settings.qos.min(remote.qos_max),
+            may_retain: settings.entry.retain && remote.retain_available,
             has_sent: false,
             batch: None,
         }
