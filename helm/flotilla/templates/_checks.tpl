@@ -133,7 +133,7 @@
 {{- fail (printf "%s.from: is missing: add topic filters, such as [\"sensors/#\"]" $path) -}}
 {{- end -}}
 {{- $address := ternary "servers" "url" (eq $entry.kind "kafka") -}}
-{{- if not (or (get $entry $address) $entry.url_file) -}}
+{{- if not (or (get $entry $address) (and (eq $address "url") $entry.url_file)) -}}
 {{- fail (printf "%s.%s: is missing: the kind `%s` needs the address of its target" $path $address $entry.kind) -}}
 {{- end -}}
 {{- if and $entry.url $entry.url_file -}}

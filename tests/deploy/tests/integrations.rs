@@ -38,6 +38,10 @@ fn invalid_integrations_are_refused_by_the_chart() -> Result<()> {
         ("b.kind=http", "b.from: is missing"),
         ("a.kind=smtp", "at '/config/integrations/a/kind'"),
         ("a.kind=kafka", "a.servers: is missing"),
+        (
+            "b.kind=kafka,config.integrations.b.from[0]=a,config.integrations.b.url_file=/x",
+            "b.servers: is missing",
+        ),
         ("a.url=", "a.url: is missing"),
         ("a.url_file=/x", "a.url: is also given by url_file"),
         ("a.from[0]=a/#/b", "at '/config/integrations/a/from/0'"),
