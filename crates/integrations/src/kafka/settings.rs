@@ -55,6 +55,7 @@ impl Settings {
             }
             client.set(name, value);
         }
+        client.create_native_config().map_err(mistake_of)?;
         if !entry.options.is_empty() {
             check_options(client.clone())?;
         }
@@ -104,11 +105,15 @@ fn client_config(entry: &Integration, may_create_topics: bool) -> ClientConfig {
 /// Makes a producer without servers. Only that finds settings that contradict each other.
 fn check_options(mut client: ClientConfig) -> Result<(), Mistake> {
     client.remove("bootstrap.servers").remove("metadata.broker.list");
-    Producer::new(&client).map(drop).map_err(|error| match error {
+    Producer::new(&client).map(drop).map_err(mistake_of)
+}
+
+fn mistake_of(error: KafkaError) -> Mistake {
+    match error {
         // The text of this error would repeat the value, which may be a secret.
         KafkaError::ClientConfig(_, reason, name, _) => ("options", format!("{name:?}: {reason}")),
         other => ("options", other.to_string()),
-    })
+    }
 }
 
 fn add_security(entry: &Integration, client: &mut ClientConfig) -> Result<(), Mistake> {
@@ -192,6 +197,12 @@ mod tests {
             client.set("security.protocol", "sasl_ssl");
             assert_eq!(check_options(client), Ok(()), "{compression} {sasl}");
         }
+    }
+
+    #[test]
+    fn librdkafka_checks_an_entry_without_options() {
+        assert!(settings("topic = 't'\npassword = 'p'\nusername = 'u'").is_ok());
+        assert!(settings("topic = 't'\npassword = 'p'\nusername = \"u\\u0000\"").is_err());
     }
 
     #[test]
