@@ -148,7 +148,8 @@ async fn a_refused_batch_and_a_fatal_error_lose_nothing_and_a_lone_refusal_rejec
         ctl(admin, "integrations resume out")?;
         ensure!(wait_drained(admin).await?.is_empty());
     }
-    // A batch may overtake a refused one. Its messages are repeated, so the last copies count.
+    // librdkafka goes on with later batches after a refused one, and Kafka cannot take them back.
+    // Only their repetition restores the order, so the last copies count, as docs/kafka.md says.
     let (records, mut seen) = (String::from_utf8(kafka.read("%s\n")?)?, BTreeSet::new());
     let last_copies = records.lines().rev().filter(|record| seen.insert(*record));
     ensure!(last_copies.eq(numbers(40).iter().rev()), "{records}");

@@ -1,4 +1,4 @@
-//! Changes of a running integration: reloads, different files, rewinds, trials and backups.
+//! Changes of a running integration: reloads, different files, rewinds, `try` and backups.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -54,7 +54,9 @@ async fn five_nodes_report_different_entries_and_hand_over_in_order() -> Result<
     let (admin, mqtt) = (cluster.admin_addr(other), cluster.mqtt_addr(other));
     edit(&cluster, other, "'data/#'", "'data/#', 'more/#'")?;
     wait_view(admin, |view| {
-        view["differing_nodes"][0] == cluster.name(other) && view["stream"]["filters"][1] == "more/#"
+        view["differing_nodes"][0] == cluster.name(other)
+            && view["stream"]["filters"][1] == "more/#"
+            && view["node"] == first["node"]
     })
     .await?;
 
@@ -63,10 +65,17 @@ async fn five_nodes_report_different_entries_and_hand_over_in_order() -> Result<
     block_in_place(|| cluster.stop(runner))?;
     publishing.await??;
     wait_drained(admin).await?;
-    // The runner's last commit may miss its time limit while the leaders move.
-    let (mut arrived, mut seen) = (server.payloads(), BTreeSet::new());
-    arrived.retain(|payload| seen.insert(payload.clone()));
-    ensure!(arrived == numbers(600), "{arrived:?}");
+    // Delivery is at least once: a stopping runner gives its last commit one second, and the leaders
+    // move at the same time. A repeated message has to keep its id. The next test allows no
+    // repetition, on one node.
+    let mut ids = BTreeSet::new();
+    let mut arrived = server.taken();
+    arrived.retain(|message| ids.insert(message["id"].to_string()));
+    let payloads: Vec<_> = arrived
+        .iter()
+        .filter_map(|message| message["payload"].as_str())
+        .collect();
+    ensure!(payloads == numbers(600), "{payloads:?}");
     Ok(())
 }
 
@@ -90,7 +99,7 @@ async fn a_stop_within_the_batch_of_a_slow_endpoint_repeats_nothing() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rewind_repeats_the_ids_and_a_trial_shows_the_answer() -> Result<()> {
+async fn a_rewind_repeats_the_ids_and_try_shows_the_answer() -> Result<()> {
     let server = Server::start(|request, _| {
         if request.messages()[0]["payload"] == "bad" {
             400
