@@ -65,12 +65,7 @@ impl Definition {
             Some(file) => prepare_with_url_from(file, name, entry)?,
             None => prepare(name, entry)?,
         };
-        Ok(Self {
-            digest: short_hash(format!("{entry:?}{address}").as_bytes()),
-            address,
-            fingerprint: short_hash(&contents),
-            ..Self::with_target(name, entry, open)
-        })
+        Ok(Self::new(name, entry, address, short_hash(&contents), open))
     }
 
     /// An integration with a target of the caller's, for the simulation.
@@ -79,13 +74,18 @@ impl Definition {
         entry: &Integration,
         open: Box<dyn Fn() -> Box<dyn Target> + Send + Sync>,
     ) -> Self {
+        let fingerprint = short_hash(format!("{entry:?}").as_bytes());
+        Self::new(name, entry, String::new(), fingerprint, open)
+    }
+
+    fn new(name: &str, entry: &Integration, address: String, fingerprint: u64, open: Open) -> Self {
         let kind = entry.kind.unwrap_or(IntegrationKind::Http);
         let has_one_order = kind == IntegrationKind::Mqtt;
-        let digest = short_hash(format!("{entry:?}").as_bytes());
+        let digest = short_hash(format!("{entry:?}{address}").as_bytes());
         Self {
             name: name.to_owned(),
             kind,
-            address: String::new(),
+            address,
             declaration: DeclareStream {
                 filters: entry.from.clone(),
                 partitions: has_one_order.then_some(1),
@@ -96,7 +96,7 @@ impl Definition {
             has_one_order,
             messages_per_second_max: entry.messages_per_second_max,
             digest,
-            fingerprint: digest,
+            fingerprint,
             open,
         }
     }

@@ -19,11 +19,38 @@ const REFUSED_MAX: usize = 4096;
 /// Further attempts for one message while the target reconnects.
 const RETRIES_MAX: usize = 10;
 
-/// The offset behind a window, the publisher of its doubted message, and the keys of its topics.
+/// The offset behind a window, and the messages that its evidence should be unlike.
 pub(crate) struct Search {
     pub(crate) from: u64,
-    pub(crate) publisher: String,
+    pub(crate) suspects: Suspects,
+}
+
+/// The topics and publishers that the target may refuse.
+pub(crate) struct Suspects {
+    /// Keys of the topics.
     pub(crate) topics: HashSet<u32>,
+    /// Client ids. The publishers of a bridge have one key, so only their ids tell them apart.
+    pub(crate) clients: HashSet<String>,
+}
+
+/// A message's relation to the suspects. The lowest one is the most likely to pass.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Likeness {
+    Unrelated,
+    SameClient,
+    SameTopic,
+}
+
+impl Suspects {
+    pub(crate) fn likeness(&self, message: &Message) -> Likeness {
+        if self.topics.contains(&message.record.topic_key) {
+            Likeness::SameTopic
+        } else if self.clients.contains(&message.publication.publisher) {
+            Likeness::SameClient
+        } else {
+            Likeness::Unrelated
+        }
+    }
 }
 
 /// Sends single messages of a partition ahead of their turn. They stay in the backlog.
@@ -74,12 +101,13 @@ impl Probe {
         }
     }
 
-    /// The first message with another publisher and topic. Without one, the last with another
-    /// topic, or else the last of all.
+    /// The first unrelated message, or else the last of the lowest likeness.
     async fn find(&self, run: &Run, search: &Search, pass: &Pass) -> Option<Message> {
-        let (operator, mut from) = (&run.context.operator, search.from.max(pass.next));
+        let operator = &run.context.operator;
+        let mut from = search.from.max(pass.next);
         let streams = operator.cluster().streams();
-        let (mut of_other_topic, mut last) = (None, None);
+        let mut best = None;
+        let mut best_likeness = Likeness::SameTopic;
         for _ in 0..PAGES_MAX {
             let read = ReadRecords {
                 from,
@@ -92,13 +120,17 @@ impl Probe {
             let open = open.filter_map(|found| Message::new(self.origin, found.offset, found.record?).ok());
             let now_ms = operator.now_ms();
             for message in open.filter(|message| !message.has_expired(now_ms)) {
-                let topic = &message.record.topic_key;
-                if search.topics.contains(topic) || pass.refused.contains(topic) {
-                    last = Some(message);
-                } else if message.publication.publisher == search.publisher {
-                    of_other_topic = Some(message);
+                let likeness = if pass.refused.contains(&message.record.topic_key) {
+                    Likeness::SameTopic
                 } else {
+                    search.suspects.likeness(&message)
+                };
+                if likeness == Likeness::Unrelated {
                     return Some(message);
+                }
+                if likeness <= best_likeness {
+                    best = Some(message);
+                    best_likeness = likeness;
                 }
             }
             if page.next >= page.end {
@@ -106,7 +138,7 @@ impl Probe {
             }
             from = page.next;
         }
-        of_other_topic.or(last)
+        best
     }
 }
 

@@ -10,7 +10,7 @@ use foldhash::{HashMap, HashSet};
 
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
-use crate::probe::Search;
+use crate::probe::{Likeness, Search, Suspects};
 
 #[cfg(test)]
 mod tests;
@@ -184,13 +184,17 @@ impl Window {
         if !free.is_empty() || !doubted.iter().any(|entry| entry.doubt().is_some_and(is_lasting)) {
             return free;
         }
-        let topics: HashSet<u32> = doubted.iter().map(|entry| entry.topic()).collect();
-        // The publishers of a bridge have one key, so their names tell them apart.
-        let names: HashSet<&str> = doubted.iter().map(|entry| entry.client()).collect();
-        let unlike = waiting().filter(|entry| !topics.contains(&entry.topic()));
-        let probe = unlike.min_by_key(|entry| names.contains(entry.client()));
-        let delivered = || self.entries.iter().rfind(|entry| entry.state == State::Ahead);
-        Vec::from_iter(probe.or_else(delivered).or_else(|| waiting().next()))
+        let suspects = Suspects {
+            topics: doubted.iter().map(|entry| entry.topic()).collect(),
+            clients: doubted.iter().map(|entry| entry.client().to_owned()).collect(),
+        };
+        let likeness = |entry: &&Entry| suspects.likeness(&entry.message);
+        let best = waiting().min_by_key(likeness);
+        if best.is_some_and(|best| likeness(&best) != Likeness::SameTopic) {
+            return Vec::from_iter(best);
+        }
+        let delivered = self.entries.iter().rfind(|entry| entry.state == State::Ahead);
+        Vec::from_iter(delivered.or(best))
     }
 
     /// Takes in the outcomes of a batch.
@@ -229,16 +233,24 @@ impl Window {
     /// The place to look for evidence, if the window is full and has brought none against the first
     /// message of this batch. `passed` is as in `Evidence`.
     pub(crate) fn search_for(&self, batch: &[Arc<Message>], passed: u64) -> Option<Search> {
-        let first = batch.first().filter(|_| self.room() == 0)?;
+        if self.room() > 0 {
+            return None;
+        }
+        let first = batch.first()?;
         let entry = self
             .entries
             .iter()
             .find(|entry| entry.message.offset == first.offset)?;
         let doubt = entry.doubt()?;
-        (doubt.failures > FAILURES_BEFORE_OVERTAKING && passed <= doubt.failed_after).then(|| Search {
-            from: self.entries.back().unwrap_or(entry).message.offset + 1,
-            publisher: first.publication.publisher.clone(),
-            topics: self.entries.iter().map(Entry::topic).collect(),
+        if doubt.failures <= FAILURES_BEFORE_OVERTAKING || passed > doubt.failed_after {
+            return None;
+        }
+        Some(Search {
+            from: self.entries.back()?.message.offset + 1,
+            suspects: Suspects {
+                topics: self.entries.iter().map(Entry::topic).collect(),
+                clients: HashSet::from_iter([entry.client().to_owned()]),
+            },
         })
     }
 

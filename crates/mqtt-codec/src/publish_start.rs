@@ -1,8 +1,11 @@
-//! The first fields of a PUBLISH, for a receiver that skips the packet instead of decoding it.
+//! The first fields of a PUBLISH, for a receiver that discards the packet instead of decoding it.
+
+use bytes::Bytes;
 
 use crate::error::DecodeError;
 use crate::packet::PacketType;
-use crate::reader::{Variable, variable};
+use crate::reader::{Reader, Variable, variable};
+use crate::reason_code::ReasonCode;
 use crate::types::PacketId;
 
 /// The part of a PUBLISH that is enough to acknowledge it, and to find the next packet.
@@ -21,7 +24,7 @@ impl PublishStart {
     ///
     /// # Errors
     /// The packet is no PUBLISH with QoS 0 or 1, or these fields are malformed.
-    pub fn decode(buffer: &[u8]) -> Result<Option<Self>, DecodeError> {
+    pub fn decode(buffer: &Bytes) -> Result<Option<Self>, DecodeError> {
         let Some((&first_byte, rest)) = buffer.split_first() else {
             return Ok(None);
         };
@@ -32,25 +35,26 @@ impl PublishStart {
             return Ok(None);
         };
         let packet_len = 1 + len + value as usize;
-        let body = &buffer[1 + len..packet_len.min(buffer.len())];
+        let mut body = Reader::new(buffer);
+        body.set_rest(&buffer[1 + len..packet_len.min(buffer.len())]);
         let has_id = first_byte & 0b0010 != 0;
-        let fields = || {
-            let (topic_len, rest) = body.split_first_chunk()?;
-            let (topic, rest) = rest.split_at_checked(u16::from_be_bytes(*topic_len).into())?;
-            let id = if has_id { *rest.first_chunk()? } else { [0; 2] };
-            Some((topic, PacketId::new(u16::from_be_bytes(id))))
-        };
-        match fields() {
-            None if buffer.len() < packet_len => Ok(None),
-            Some((topic, packet_id)) if packet_id.is_some() == has_id => Ok(Some(Self {
-                packet_len,
-                topic: String::from_utf8_lossy(topic).into_owned(),
-                packet_id,
-            })),
-            _ => Err(DecodeError::malformed(
-                "PUBLISH without its topic name or packet id",
-            )),
+        match Self::read(body, packet_len, has_id) {
+            // These fields are malformed only if they are cut off.
+            Err(error) if error.reason_code == ReasonCode::MalformedPacket && buffer.len() < packet_len => {
+                Ok(None)
+            }
+            result => result.map(Some),
         }
+    }
+
+    fn read(mut body: Reader<'_>, packet_len: usize, has_id: bool) -> Result<Self, DecodeError> {
+        let topic = body.binary()?;
+        let packet_id = if has_id { Some(body.packet_id()?) } else { None };
+        Ok(Self {
+            packet_len,
+            topic: String::from_utf8_lossy(topic).into_owned(),
+            packet_id,
+        })
     }
 }
 
@@ -65,9 +69,13 @@ mod tests {
             (b"\x30\x80\x01\0\x01t", 0),
         ] {
             for len in 0..bytes.len() {
-                assert_eq!(PublishStart::decode(&bytes[..len]), Ok(None), "{len}");
+                assert_eq!(
+                    PublishStart::decode(&Bytes::from_static(&bytes[..len])),
+                    Ok(None),
+                    "{len}"
+                );
             }
-            let start = PublishStart::decode(bytes).unwrap().unwrap();
+            let start = PublishStart::decode(&Bytes::from_static(bytes)).unwrap().unwrap();
             assert_eq!(
                 (start.packet_len, &*start.topic, start.packet_id),
                 (131, "t", PacketId::new(id))
@@ -81,9 +89,16 @@ mod tests {
             (&b"\x40\x02\0\x01"[..], "PUBACK"),
             (b"\x34\x05\0\x01t\0\x01", "QoS 2"),
             (b"\x32\x05\0\x01t\0\0", "packet id 0"),
+            (
+                b"\x32\x80\x01\0\x01t\0\0",
+                "packet id 0 before the payload has arrived",
+            ),
             (b"\x30\x03\0\x02t\xD0\0", "a topic that ends in the next packet"),
         ] {
-            assert!(PublishStart::decode(bytes).is_err(), "{fault}");
+            assert!(
+                PublishStart::decode(&Bytes::from_static(bytes)).is_err(),
+                "{fault}"
+            );
         }
     }
 }

@@ -43,7 +43,7 @@ pub struct Connection {
     pending: Bytes,
     /// Bytes that the next packet has at least.
     packet_len_min: usize,
-    skip_len: usize,
+    discard_len: usize,
     read_size: usize,
     out: WriteQueue,
 }
@@ -58,7 +58,7 @@ impl Connection {
             input: BytesMut::new(),
             pending: Bytes::new(),
             packet_len_min: 0,
-            skip_len: 0,
+            discard_len: 0,
             read_size,
             out: WriteQueue::new(),
         })
@@ -78,9 +78,9 @@ impl Connection {
         self.out.len()
     }
 
-    /// Number of bytes of a skipped packet that are not discarded yet.
-    pub fn skip_len(&self) -> usize {
-        self.skip_len
+    /// Number of bytes of an undecoded packet that are not discarded yet.
+    pub fn discard_len(&self) -> usize {
+        self.discard_len
     }
 
     /// Encodes a packet for the next flush.
@@ -163,15 +163,15 @@ impl Connection {
         decoded.map_err(|error| anyhow::anyhow!("cannot decode a packet from the broker: {}", error.detail))
     }
 
-    /// Like `next_packet`, but skips a PUBLISH that is invalid or larger than `size_max`. Its bytes
-    /// are discarded as they arrive, so all further packets must be taken with this method.
-    pub fn next_packet_or_skip(
+    /// Like `next_packet`, but passes over a PUBLISH that is invalid or larger than `size_max`. Its
+    /// bytes are discarded as they arrive, so all further packets must be taken with this method.
+    pub fn next_packet_or_discard(
         &mut self,
         size_max: u32,
     ) -> anyhow::Result<Option<Result<Packet, Undecoded>>> {
-        let discarded = self.skip_len.min(self.pending.len());
+        let discarded = self.discard_len.min(self.pending.len());
         self.pending.advance(discarded);
-        self.skip_len -= discarded;
+        self.discard_len -= discarded;
         let before = self.pending.clone();
         self.decoder.set_packet_size_max(size_max);
         let error = match self.next_packet() {
@@ -184,7 +184,7 @@ impl Connection {
         // A decoder repeats its first error.
         self.decoder = Decoder::client(self.version, NO_LIMITS);
         self.pending = before;
-        self.skip_len = start.as_ref().map_or(0, |start| start.packet_len);
+        self.discard_len = start.as_ref().map_or(0, |start| start.packet_len);
         Ok(start.map(|start| Err(Undecoded { start, reason: error })))
     }
 

@@ -165,8 +165,8 @@ impl<'a> Link<'a> {
         // A prefix may shorten the topic. The exact limit applies when the message is published.
         let size_max = self.context.operator.packet_size_max() + u32::from(u16::MAX);
         let broken = |error| Failure::new(Kind::Dropped, error);
-        let skip_len = self.connection.skip_len();
-        while let Some(packet) = self.connection.next_packet_or_skip(size_max).map_err(broken)? {
+        let discard_len = self.connection.discard_len();
+        while let Some(packet) = self.connection.next_packet_or_discard(size_max).map_err(broken)? {
             // Some brokers discard messages, and go on answering everything else.
             if matches!(packet, Ok(Packet::PubAck(_))) || !self.outbound.is_busy() {
                 self.waiting_since = None;
@@ -177,7 +177,7 @@ impl<'a> Link<'a> {
             }
         }
         // Discarded bytes count as progress, since an answer may wait behind them.
-        if self.connection.skip_len() < skip_len {
+        if self.connection.discard_len() < discard_len {
             self.waiting_since = None;
         }
         Ok(())

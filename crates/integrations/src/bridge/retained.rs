@@ -21,31 +21,25 @@ const ENTRY_BYTES: usize = 512 << 10;
 type Cursors = BTreeMap<String, String>;
 
 pub(super) async fn copy(settings: &Settings, context: &Context) {
-    let Some(name) = context
-        .stream
-        .as_ref()
-        .map(|stream| &stream.name)
-        .filter(|_| settings.entry.retain)
-    else {
+    let Some(stream) = &context.stream else { return };
+    if !settings.entry.retain {
         return;
-    };
-    let (streams, mut backoff) = (context.operator.cluster().streams(), Backoff::default());
+    }
+    let streams = context.operator.cluster().streams();
+    let mut backoff = Backoff::default();
     let mut cursors = Cursors::new();
     loop {
         let generation = streams.generation();
-        match streams
-            .find(name)
-            .filter(|stream| stream.filters != stream.copied_filters)
-        {
-            None => streams.changed(generation).await,
-            Some(stream) => {
-                if let Err(error) = copy_new_filters(context, &stream, &mut cursors).await {
-                    warn!(integration = settings.name, %error, "cannot copy the retained messages yet: retrying");
-                    sleep(backoff.next_delay()).await;
-                } else {
-                    cursors.clear();
-                }
-            }
+        let current = streams.find(&stream.name);
+        let Some(current) = current.filter(|current| current.filters != current.copied_filters) else {
+            streams.changed(generation).await;
+            continue;
+        };
+        if let Err(error) = copy_new_filters(context, &current, &mut cursors).await {
+            warn!(integration = settings.name, %error, "cannot copy the retained messages yet: retrying");
+            sleep(backoff.next_delay()).await;
+        } else {
+            cursors.clear();
         }
     }
 }
@@ -56,28 +50,17 @@ async fn copy_new_filters(
     cursors: &mut Cursors,
 ) -> Result<(), StreamError> {
     let cluster = context.operator.cluster();
-    for filter in stream
-        .filters
-        .iter()
-        .filter(|filter| !stream.copied_filters.contains(filter))
-    {
-        let behind = cursors.entry(filter.clone()).or_default();
-        loop {
-            let mut page = cluster
-                .shards()
-                .retained_page(filter, behind, PAGE_MESSAGES)
-                .await?;
-            let Some(last) = page.last().map(|last| last.topic.clone()) else {
-                break;
-            };
-            // A device may publish between the read and the append. The remote broker would then
-            // end with the older value.
-            while !page.is_empty() {
-                append(context, stream, &page).await?;
-                page = changed(cluster, page).await?;
-            }
-            *behind = last;
+    for filter in &stream.filters {
+        if stream.copied_filters.contains(filter) {
+            continue;
         }
+        let read = |behind: String| async move {
+            Ok(cluster
+                .shards()
+                .retained_page(filter, &behind, PAGE_MESSAGES)
+                .await?)
+        };
+        copy_filter(filter, cursors, read, |page| copy_page(context, stream, page)).await?;
     }
     let filters = stream.filters.clone();
     cluster
@@ -86,8 +69,46 @@ async fn copy_new_filters(
         .await
 }
 
+/// Copies the pages behind a filter's cursor. `read` returns the page behind a topic.
+async fn copy_filter<Read, Write>(
+    filter: &str,
+    cursors: &mut Cursors,
+    read: impl Fn(String) -> Read,
+    mut write: impl FnMut(Vec<Publication>) -> Write,
+) -> Result<(), StreamError>
+where
+    Read: Future<Output = Result<Vec<Publication>, StreamError>>,
+    Write: Future<Output = Result<(), StreamError>>,
+{
+    let behind = cursors.entry(filter.to_owned()).or_default();
+    loop {
+        let page = read(behind.clone()).await?;
+        let Some(last) = page.last().map(|last| last.topic.clone()) else {
+            return Ok(());
+        };
+        write(page).await?;
+        *behind = last;
+    }
+}
+
+async fn copy_page(
+    context: &Context,
+    stream: &Stream,
+    mut page: Vec<Publication>,
+) -> Result<(), StreamError> {
+    // A device may publish between the read and the append. The remote broker would then end with
+    // the older value.
+    while !page.is_empty() {
+        append(context, stream, &page).await?;
+        page = changed(context.operator.cluster(), page).await?;
+    }
+    Ok(())
+}
+
 async fn append(context: &Context, stream: &Stream, messages: &[Publication]) -> Result<(), StreamError> {
-    let (streams, mut entry, mut bytes) = (context.operator.cluster().streams(), Vec::new(), 0);
+    let streams = context.operator.cluster().streams();
+    let mut entry = Vec::new();
+    let mut bytes = 0;
     for message in messages.iter().filter(|message| message.publisher != stream.name) {
         let message = Publication {
             retain: true,
@@ -116,15 +137,60 @@ async fn changed(cluster: &Cluster, copied: Vec<Publication>) -> Result<Vec<Publ
             .map(|message| cluster.shards().retained(&message.topic, 1)),
     )
     .await?;
-    let changed = copied
-        .into_iter()
-        .zip(present)
-        .filter_map(|(copied, mut present)| {
-            let deletion = || Publication {
-                payload: Bytes::new(),
-                ..copied.clone()
-            };
-            Some(present.pop().unwrap_or_else(deletion)).filter(|present| *present != copied)
+    let mut changed = Vec::new();
+    for (copied, mut found) in copied.into_iter().zip(present) {
+        let present = found.pop().unwrap_or_else(|| Publication {
+            payload: Bytes::new(),
+            ..copied.clone()
         });
-    Ok(changed.collect())
+        if present != copied {
+            changed.push(present);
+        }
+    }
+    Ok(changed)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// Copies the topics `a` to `e` in pages of two. The page that begins with `failing` fails.
+    /// Returns the copied topics, and whether the copy is complete.
+    fn attempt(filter: &str, cursors: &mut Cursors, failing: &str) -> (String, bool) {
+        let read = |behind: String| {
+            let topics = ["a", "b", "c", "d", "e"]
+                .into_iter()
+                .filter(|topic| **topic > *behind);
+            let page = topics.take(2).map(|topic| Publication {
+                topic: topic.to_owned(),
+                ..Publication::default()
+            });
+            ready(Ok(page.collect()))
+        };
+        let mut copied = String::new();
+        let write = |page: Vec<Publication>| {
+            if page[0].topic == failing {
+                return ready(Err(StreamError::NotFound));
+            }
+            copied.extend(page.into_iter().map(|message| message.topic));
+            ready(Ok(()))
+        };
+        let result = copy_filter(filter, cursors, read, write).now_or_never().unwrap();
+        (copied, result.is_ok())
+    }
+
+    #[test]
+    fn a_failed_copy_resumes_at_the_failed_page_of_its_filter() {
+        let mut cursors = Cursors::new();
+        assert_eq!(attempt("#", &mut cursors, "c"), ("ab".to_owned(), false));
+        assert_eq!(attempt("#", &mut cursors, "c"), (String::new(), false));
+        assert_eq!(attempt("#", &mut cursors, ""), ("cde".to_owned(), true));
+        assert_eq!(attempt("+", &mut cursors, ""), ("abcde".to_owned(), true));
+        // A later filter has failed, so the retry passes this one again.
+        assert_eq!(attempt("#", &mut cursors, ""), (String::new(), true));
+    }
 }
