@@ -1,6 +1,6 @@
 //! `flotilla pub` and `flotilla sub`: MQTT clients for the terminal. They work with any broker.
 //!
-//! `settings` checks the command line. `session` connects and reconnects, and runs a job on each
+//! `settings` checks the command line. `job` connects and reconnects, and runs a job on each
 //! connection: the `publisher` or the `subscriber`. The job holds the state of the QoS flows, so
 //! that it outlives a connection.
 
@@ -11,6 +11,7 @@ mod diagnosis;
 mod failure;
 mod format;
 mod input;
+mod job;
 mod json;
 mod link;
 pub mod net;
@@ -19,7 +20,6 @@ mod output;
 mod properties;
 mod publisher;
 mod refusal;
-mod session;
 mod settings;
 mod stop;
 mod subscriber;
@@ -30,7 +30,7 @@ use std::process::ExitCode;
 pub use arguments::{PubArguments, SubArguments};
 
 use failure::Failure;
-use session::Job;
+use job::Job;
 use settings::Settings;
 
 /// Runs `flotilla pub`. Errors go to standard error.
@@ -45,7 +45,7 @@ pub fn subscribe(arguments: &SubArguments) -> ExitCode {
 
 fn run(prepared: anyhow::Result<(Settings, impl Job)>) -> ExitCode {
     let (console, result) = match prepared {
-        Ok((settings, job)) => (settings.console, session::run(settings, job)),
+        Ok((settings, job)) => (settings.console, job::run(settings, job)),
         Err(error) => (
             console::Console::default(),
             Err(Failure::Usage(format!("{error:#}"))),

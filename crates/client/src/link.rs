@@ -12,8 +12,8 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use crate::console::Console;
 use crate::failure::Failure;
+use crate::job::Job;
 use crate::net::{Accepted, Connection, HandshakeError, Pings, Target};
-use crate::session::Job;
 use crate::settings::Settings;
 use crate::{diagnosis, refusal};
 

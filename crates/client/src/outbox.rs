@@ -7,10 +7,10 @@ use mqtt_codec::{Acknowledgement, Packet, PacketId, Publish, QoS, ReasonCode, en
 
 use crate::console::Console;
 use crate::failure::Failure;
+use crate::job::Start;
 use crate::link::{Link, unexpected};
 use crate::net::pubrel;
 use crate::refusal;
-use crate::session::Start;
 
 /// The lowest packet id of a message. SUBSCRIBE and UNSUBSCRIBE use the ones below.
 const PACKET_ID_MIN: u16 = 3;

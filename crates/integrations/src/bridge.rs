@@ -37,16 +37,19 @@ const CONNECTION_WAIT: Duration = Duration::from_secs(1);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// A batch, and the way back for its outcomes.
-type Job = (Vec<Arc<Message>>, oneshot::Sender<Vec<Outcome>>);
+struct Submission {
+    messages: Vec<Arc<Message>>,
+    reply: oneshot::Sender<Vec<Outcome>>,
+}
 
 pub(crate) fn prepare(name: &str, entry: &Integration) -> Result<(String, Open), Mistake> {
     let settings = Arc::new(Settings::of(name, entry)?);
     let address = settings.remote.to_string();
     let open = move || {
-        let (jobs, queue) = mpsc::channel(1);
+        let (submissions, queue) = mpsc::channel(1);
         let bridge = Bridge {
             settings: Arc::clone(&settings),
-            jobs,
+            submissions,
             queue: Mutex::new(queue),
             is_connected: watch::Sender::new(false),
         };
@@ -57,8 +60,8 @@ pub(crate) fn prepare(name: &str, entry: &Integration) -> Result<(String, Open),
 
 struct Bridge {
     settings: Arc<Settings>,
-    jobs: mpsc::Sender<Job>,
-    queue: Mutex<mpsc::Receiver<Job>>,
+    submissions: mpsc::Sender<Submission>,
+    queue: Mutex<mpsc::Receiver<Submission>>,
     is_connected: watch::Sender<bool>,
 }
 
@@ -69,19 +72,8 @@ impl Target for Bridge {
 
     fn send<'a>(&'a self, batch: &'a [Arc<Message>]) -> BoxFuture<'a, Vec<Outcome>> {
         Box::pin(async move {
-            let (mut is_connected, (reply, outcomes)) = (self.is_connected.subscribe(), oneshot::channel());
-            let waiting = async { is_connected.wait_for(|is_connected| *is_connected).await.is_ok() };
-            let sending = async {
-                tokio::time::timeout(CONNECTION_WAIT, waiting).await.ok()?;
-                self.jobs
-                    .send_timeout((batch.to_vec(), reply), CONNECTION_WAIT)
-                    .await
-                    .ok()?;
-                outcomes.await.ok()
-            };
-            sending
-                .await
-                .unwrap_or_else(|| vec![Outcome::Untried; batch.len()])
+            let outcomes = self.submit(batch).await;
+            outcomes.unwrap_or_else(|| vec![Outcome::Untried; batch.len()])
         })
     }
 
@@ -102,6 +94,23 @@ impl Target for Bridge {
 }
 
 impl Bridge {
+    /// Passes a batch to the connection, and waits for its outcomes. `None`: there is no connection.
+    async fn submit(&self, batch: &[Arc<Message>]) -> Option<Vec<Outcome>> {
+        let mut is_connected = self.is_connected.subscribe();
+        let waiting = async { is_connected.wait_for(|is_connected| *is_connected).await.is_ok() };
+        tokio::time::timeout(CONNECTION_WAIT, waiting).await.ok()?;
+        let (reply, outcomes) = oneshot::channel();
+        let submission = Submission {
+            messages: batch.to_vec(),
+            reply,
+        };
+        self.submissions
+            .send_timeout(submission, CONNECTION_WAIT)
+            .await
+            .ok()?;
+        outcomes.await.ok()
+    }
+
     async fn keep_connected(&self, context: &Context, state: watch::Sender<State>) {
         let (mut backoff, mut queue) = (Backoff::default(), self.queue.lock().await);
         // The settings may have changed since the last run. With two-way topics, a repeated

@@ -1,13 +1,13 @@
 //! Integrations: bridges to other brokers, HTTP endpoints, PostgreSQL tables and Kafka topics.
 //!
 //! An integration is a declared group on the stream `$integration/NAME`. Every node that has it in
-//! its configuration is a candidate (`candidacy`), and one of them runs it (`run`). That node has a
+//! its configuration is a candidate (`election`), and one of them runs it (`run`). That node has a
 //! `lane` for each partition, which borrows messages, keeps them in a `window`, and gives batches
 //! to the [`Target`]. A target sends a batch, and classifies the result of each message.
 
 mod bridge;
-mod candidacy;
 mod definition;
+mod election;
 mod failure;
 mod health;
 mod http;
@@ -28,7 +28,7 @@ mod window;
 
 pub use definition::Definition;
 pub use failure::{Failure, Kind, Outcome};
-pub use manager::{Integrations, Trial};
+pub use manager::{Integrations, TryResult};
 pub use message::Message;
 pub use secrets::without_secrets;
 pub use target::{Context, Target};

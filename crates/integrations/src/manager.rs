@@ -13,16 +13,16 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::candidacy::{self, Channels};
 use crate::definition::Definition;
+use crate::election::{self, Channels};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::health::{Health, Source};
 use crate::message::Message;
 use crate::metrics::Counters;
 use crate::target::{Context, Target};
 
-const TRIAL_TIMEOUT: Duration = Duration::from_secs(15);
-const TRIAL_RETRY_DELAY: Duration = Duration::from_millis(20);
+const TRY_TIMEOUT: Duration = Duration::from_secs(15);
+const TRY_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The integrations of a node. Each runs in a task of its own.
 pub struct Integrations {
@@ -30,8 +30,8 @@ pub struct Integrations {
     entries: Mutex<BTreeMap<String, Entry>>,
     tasks: TaskTracker,
     stop: CancellationToken,
-    /// Trials take turns, since those of a bridge have one client id.
-    trials: Semaphore,
+    /// Calls of `try_message` take turns, since those for a bridge have one client id.
+    try_turns: Semaphore,
 }
 
 struct Entry {
@@ -42,7 +42,7 @@ struct Entry {
 
 /// The result of sending one message on an operator's request.
 #[derive(Debug)]
-pub struct Trial {
+pub struct TryResult {
     /// The id that the message had.
     pub id: String,
     /// `None`: the target has confirmed it.
@@ -57,7 +57,7 @@ impl Integrations {
             entries: Mutex::default(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
-            trials: Semaphore::new(1),
+            try_turns: Semaphore::new(1),
         }
     }
 
@@ -90,7 +90,7 @@ impl Integrations {
             declared: done,
             stop: stop.clone(),
         };
-        self.tasks.spawn(candidacy::run(self.operator.clone(), channels));
+        self.tasks.spawn(election::run(self.operator.clone(), channels));
         Entry {
             definition,
             declared,
@@ -121,7 +121,7 @@ impl Integrations {
     }
 
     /// Sends one message straight to the target of this node's entry. `None`: there is none.
-    pub async fn try_message(&self, name: &str, publication: Publication) -> Option<Trial> {
+    pub async fn try_message(&self, name: &str, publication: Publication) -> Option<TryResult> {
         let definition = Arc::clone(&self.entries.lock().get(name)?.definition.borrow());
         let context = Context {
             operator: self.operator.clone(),
@@ -132,8 +132,8 @@ impl Integrations {
         // Offsets of stored messages never get that high.
         let offset = u64::MAX - u64::from(self.operator.cluster().node_id().0 as u16);
         let mut id = String::new();
-        let trial = async {
-            let _turn = self.trials.acquire().await;
+        let sending = async {
+            let _turn = self.try_turns.acquire().await;
             let message = Arc::new(Message::unstored(publication, offset, self.operator.now_ms()));
             id = message.id();
             let target = (definition.open)();
@@ -144,11 +144,11 @@ impl Integrations {
         let silence = || {
             Some(Arc::new(Failure::new(
                 Kind::Retry,
-                format!("no answer within {TRIAL_TIMEOUT:?}"),
+                format!("no answer within {TRY_TIMEOUT:?}"),
             )))
         };
-        let failure = timeout(TRIAL_TIMEOUT, trial).await.unwrap_or_else(|_| silence());
-        Some(Trial { id, failure })
+        let failure = timeout(TRY_TIMEOUT, sending).await.unwrap_or_else(|_| silence());
+        Some(TryResult { id, failure })
     }
 
     /// Commits the positions, and hands the integrations over to other nodes.
@@ -167,7 +167,7 @@ async fn send_one(target: &dyn Target, context: &Context, message: Arc<Message>)
             Some(Outcome::Failed(failure)) => return Some(failure),
             _ => match context.health.failure_of(Source::Connection) {
                 Some(failure) => return Some(failure),
-                None => sleep(TRIAL_RETRY_DELAY).await,
+                None => sleep(TRY_RETRY_DELAY).await,
             },
         }
     }

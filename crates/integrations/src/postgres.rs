@@ -44,53 +44,53 @@ pub(crate) fn prepare(entry: &Integration) -> Result<(String, Open), Mistake> {
         timeout: entry.timeout.get(),
     });
     let open = move || {
-        let (settings, session) = (Arc::clone(&settings), Mutex::new(None));
-        Box::new(Postgres { settings, session }) as Box<dyn Target>
+        let (settings, connection) = (Arc::clone(&settings), Mutex::new(None));
+        Box::new(Postgres { settings, connection }) as Box<dyn Target>
     };
     Ok((without_secrets(&entry.url), Box::new(open)))
 }
 
 struct Postgres {
     settings: Arc<Settings>,
-    /// The lanes take turns. A statement takes the session out, so a cancelled one closes it.
-    session: Mutex<Option<Session>>,
+    /// The lanes take turns. A statement takes the connection out, so a cancelled one closes it.
+    connection: Mutex<Option<PostgresConnection>>,
 }
 
 /// A connection, and the statement for the table as it was at `described_at`.
-struct Session {
+struct PostgresConnection {
     client: Client,
     insert: Insert,
     described_at: Instant,
-    connection: AbortOnDropHandle<Result<(), Error>>,
+    task: AbortOnDropHandle<Result<(), Error>>,
 }
 
-/// A session with a running statement. Dropping it cancels the statement: a server that waits for
+/// A connection with a running statement. Dropping it cancels the statement: a server that waits for
 /// a lock does not notice a closed connection, so retries would use up all of its connections.
 struct Busy<'a> {
-    session: Option<Session>,
+    connection: Option<PostgresConnection>,
     tls: &'a MakeRustlsConnect,
 }
 
 impl Drop for Busy<'_> {
     fn drop(&mut self) {
-        let (Some(session), Ok(runtime)) = (self.session.take(), Handle::try_current()) else {
+        let (Some(connection), Ok(runtime)) = (self.connection.take(), Handle::try_current()) else {
             return;
         };
         let tls = self.tls.clone();
         runtime.spawn(async move {
             let cancelling = async {
-                session.client.cancel_token().cancel_query(tls).await?;
+                connection.client.cancel_token().cancel_query(tls).await?;
                 // PgBouncer passes the request on only while the connection is open.
-                session.client.batch_execute("").await
+                connection.client.batch_execute("").await
             };
             // The next attempt reports a server that does not answer.
             let _ = timeout(CANCEL_TIMEOUT, cancelling).await;
-            session.connection.abort();
+            connection.task.abort();
         });
     }
 }
 
-impl Session {
+impl PostgresConnection {
     /// Inserts the messages that fit the columns, and sets the outcomes of the others.
     async fn insert(
         &mut self,
@@ -149,21 +149,24 @@ impl Postgres {
     /// Runs one statement within the time limit, on a new connection if there is none.
     async fn insert(&self, batch: &[Arc<Message>], outcomes: &mut [Outcome]) -> Result<(), Failure> {
         let Settings { table, tls, .. } = &*self.settings;
-        let mut slot = self.session.lock().await;
+        let mut slot = self.connection.lock().await;
         let inserting = async {
-            let session = match slot.take().filter(|session| !session.client.is_closed()) {
-                Some(session) => session,
+            let connection = match slot.take().filter(|connection| !connection.client.is_closed()) {
+                Some(connection) => connection,
                 None => self.connect().await?,
             };
-            let mut busy = Busy { session: None, tls };
-            let session = busy.session.insert(session);
-            let result = session.insert(table, batch, outcomes).await;
+            let mut busy = Busy {
+                connection: None,
+                tls,
+            };
+            let connection = busy.connection.insert(connection);
+            let result = connection.insert(table, batch, outcomes).await;
             // Other failures may come from a changed table, or from a server that is no longer the
             // primary.
             let is_of_rows =
                 |failure: &Failure| matches!(failure.kind, Kind::Rejected | Kind::Doubtful | Kind::Split);
             *slot = busy
-                .session
+                .connection
                 .take()
                 .filter(|_| result.as_ref().err().is_none_or(is_of_rows));
             result
@@ -173,7 +176,7 @@ impl Postgres {
         result.unwrap_or_else(|_| Err(Failure::new(Kind::Retry, format!("no answer within {limit:?}"))))
     }
 
-    async fn connect(&self) -> Result<Session, Failure> {
+    async fn connect(&self) -> Result<PostgresConnection, Failure> {
         let connected = self.settings.server.connect(self.settings.tls.clone()).await;
         let (client, connection) = connected.map_err(|error| {
             let text = describe(&error);
@@ -195,12 +198,12 @@ impl Postgres {
             };
             Failure::new(kind, text)
         })?;
-        let connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        Ok(Session {
+        let task = AbortOnDropHandle::new(tokio::spawn(connection));
+        Ok(PostgresConnection {
             insert: self.settings.table.open(&client).await?,
             client,
             described_at: Instant::now(),
-            connection,
+            task,
         })
     }
 }

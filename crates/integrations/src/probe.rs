@@ -57,12 +57,12 @@ impl Suspects {
 pub(crate) struct Probe {
     partition: usize,
     origin: Origin,
-    pass: Mutex<Pass>,
+    progress: Mutex<SearchProgress>,
 }
 
 /// The progress of the searches. They begin anew at the end of the backlog.
 #[derive(Default)]
-struct Pass {
+struct SearchProgress {
     /// The offset at which the next search begins.
     next: u64,
     /// Keys of the topics that were tried without success.
@@ -74,37 +74,37 @@ impl Probe {
         Self {
             partition,
             origin,
-            pass: Mutex::default(),
+            progress: Mutex::default(),
         }
     }
 
     /// Sends one message. `run` records its success as evidence.
     pub(crate) async fn send(&self, run: &Run, search: &Search) {
-        let mut pass = self.pass.lock().await;
-        let found = match pass.refused.len() < REFUSED_MAX {
-            true => self.find(run, search, &pass).await,
+        let mut progress = self.progress.lock().await;
+        let found = match progress.refused.len() < REFUSED_MAX {
+            true => self.find(run, search, &progress).await,
             false => None,
         };
         let Some(message) = found else {
-            *pass = Pass::default();
+            *progress = SearchProgress::default();
             return;
         };
         let (offset, topic) = (message.offset, message.record.topic_key);
         let attempt = attempt(run, message).await;
         // The next search reuses a delivered message, so that no other is sent twice.
-        pass.next = offset;
+        progress.next = offset;
         if let Some(failure) = attempt.outcomes.iter().find_map(Outcome::failure) {
-            pass.next += 1;
-            pass.refused.insert(topic);
+            progress.next += 1;
+            progress.refused.insert(topic);
             run.pace
                 .pause(failure.retry_after.unwrap_or_default(), Instant::now());
         }
     }
 
     /// The first unrelated message, or else the last of the lowest likeness.
-    async fn find(&self, run: &Run, search: &Search, pass: &Pass) -> Option<Message> {
+    async fn find(&self, run: &Run, search: &Search, progress: &SearchProgress) -> Option<Message> {
         let operator = &run.context.operator;
-        let mut from = search.from.max(pass.next);
+        let mut from = search.from.max(progress.next);
         let streams = operator.cluster().streams();
         let mut best = None;
         let mut best_likeness = Likeness::SameTopic;
@@ -120,7 +120,7 @@ impl Probe {
             let open = open.filter_map(|found| Message::new(self.origin, found.offset, found.record?).ok());
             let now_ms = operator.now_ms();
             for message in open.filter(|message| !message.has_expired(now_ms)) {
-                let likeness = if pass.refused.contains(&message.record.topic_key) {
+                let likeness = if progress.refused.contains(&message.record.topic_key) {
                     Likeness::SameTopic
                 } else {
                     search.suspects.likeness(&message)

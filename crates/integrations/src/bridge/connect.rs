@@ -64,12 +64,12 @@ fn packet(settings: &Settings, context: &Context) -> Connect {
         .client_id
         .clone()
         .unwrap_or_else(|| format!("flotilla-{cluster:08x}-{}", settings.name));
-    let is_trial = context.stream.is_none();
-    let receives = !is_trial && !entry.subscribe.is_empty();
+    let is_try = context.stream.is_none();
+    let receives = !is_try && !entry.subscribe.is_empty();
     let will = settings
         .state_topic
         .clone()
-        .filter(|_| !is_trial)
+        .filter(|_| !is_try)
         .map(|topic| Will {
             publication: Publication::new(topic, Bytes::from_static(b"0")),
             qos: settings.qos,
@@ -85,7 +85,7 @@ fn packet(settings: &Settings, context: &Context) -> Connect {
         will,
         ..Connect::new(
             settings.version,
-            if is_trial { format!("{id}-try") } else { id }.into(),
+            if is_try { format!("{id}-try") } else { id }.into(),
         )
     };
     if receives && settings.version == ProtocolVersion::V5 {

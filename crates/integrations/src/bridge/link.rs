@@ -11,7 +11,7 @@ use mqtt_codec::{Disconnect, Packet, PacketId, Publication, QoS, ReasonCode};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::Job;
+use super::Submission;
 use super::inbound::{Inbound, waits_for_disk};
 use super::outbound::Outbound;
 use super::settings::Settings;
@@ -83,16 +83,16 @@ impl<'a> Link<'a> {
     }
 
     /// Runs until the connection fails. `None`: the integration stops.
-    pub(super) async fn run(&mut self, jobs: &mut mpsc::Receiver<Job>) -> Option<Failure> {
+    pub(super) async fn run(&mut self, submissions: &mut mpsc::Receiver<Submission>) -> Option<Failure> {
         // The messages of a resumed session may have come with CONNACK.
         let mut result = self.receive_all();
         while result.is_ok() && !self.context.closing.is_cancelled() {
-            result = self.step(jobs).await;
+            result = self.step(submissions).await;
         }
         result.err().map(|failure| self.subscriptions.explain(failure))
     }
 
-    async fn step(&mut self, jobs: &mut mpsc::Receiver<Job>) -> Result<(), Failure> {
+    async fn step(&mut self, submissions: &mut mpsc::Receiver<Submission>) -> Result<(), Failure> {
         if self.inbound.needs_redelivery() && self.connection.unwritten() == 0 {
             return Err(Failure::new(
                 Kind::Retry,
@@ -121,7 +121,7 @@ impl<'a> Link<'a> {
                 self.queue(&ping)?;
             }
             stored = self.inbound.stored() => self.acknowledge(stored)?,
-            Some(job) = jobs.recv(), if may_send => self.outbound.begin(job),
+            Some(submission) = submissions.recv(), if may_send => self.outbound.begin(submission),
             moved = poll_fn(|cx| poll_io(connection, is_blocked, may_read(), cx)) => {
                 let broken = |error| Failure::new(Kind::Dropped, format!("{}: {error}", self.settings.remote));
                 if moved.map_err(broken)? {

@@ -6,7 +6,7 @@ use broker::operator::Operator;
 use flotilla_client::net::{Accepted, Connection, describe};
 use mqtt_codec::{Acknowledgement, Packet, PacketId, Publication, Publish, QoS, ReasonCode};
 
-use super::Job;
+use super::Submission;
 use super::settings::Settings;
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
@@ -24,7 +24,7 @@ pub(super) struct Outbound<'a> {
 
 /// The batch that is being sent. A message's packet id is its place plus one.
 struct Batch {
-    job: Job,
+    submission: Submission,
     /// One for each message that was sent or rejected. `None`: it is in flight.
     outcomes: Vec<Option<Outcome>>,
     in_flight: usize,
@@ -55,11 +55,11 @@ impl<'a> Outbound<'a> {
         self.batch.is_some()
     }
 
-    pub(super) fn begin(&mut self, job: Job) {
+    pub(super) fn begin(&mut self, submission: Submission) {
         self.has_sent = true;
         self.batch = Some(Batch {
-            outcomes: Vec::with_capacity(job.0.len()),
-            job,
+            outcomes: Vec::with_capacity(submission.messages.len()),
+            submission,
             in_flight: 0,
             is_cut: false,
         });
@@ -78,7 +78,7 @@ impl<'a> Outbound<'a> {
             }
             batch.in_flight = 0;
         }
-        while let Some(message) = batch.job.0.get(batch.outcomes.len())
+        while let Some(message) = batch.submission.messages.get(batch.outcomes.len())
             && batch.in_flight < self.in_flight_max
             && !batch.is_cut
         {
@@ -161,7 +161,7 @@ impl<'a> Outbound<'a> {
 
 impl Batch {
     fn answer(self, of_unconfirmed: &Outcome) {
-        let (messages, reply) = self.job;
+        let Submission { messages, reply } = self.submission;
         let known = self
             .outcomes
             .into_iter()

@@ -60,24 +60,25 @@ pub(crate) fn run(settings: Settings, job: impl Job) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(failed)?;
-    let session = Session {
+    let reconnector = Reconnector {
         settings,
         next_target: 0,
         link: None,
     };
-    let result = runtime.block_on(async { session.run(job, Signals::install().map_err(failed)?).await });
+    let result = runtime.block_on(async { reconnector.run(job, Signals::install().map_err(failed)?).await });
     // A name lookup or a write to a full pipe may still block a thread.
     runtime.shutdown_background();
     result
 }
 
-struct Session {
+/// The connection of a job, and the addresses for the next one.
+struct Reconnector {
     settings: Settings,
     next_target: usize,
     link: Option<Link>,
 }
 
-impl Session {
+impl Reconnector {
     async fn run<J: Job>(mut self, mut job: J, mut signals: Signals) -> Result<(), Failure> {
         let run_for = self.settings.run_for;
         let (mut result, is_stopped) = tokio::select! {

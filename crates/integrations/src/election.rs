@@ -27,7 +27,7 @@ const DECLARE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// the cause.
 const FAILING_MAX: Duration = Duration::from_secs(60);
 
-/// The ends of a candidacy that the manager holds.
+/// The channels between the manager and the task of one integration.
 pub(crate) struct Channels {
     pub(crate) definition: watch::Receiver<Arc<Definition>>,
     /// The fingerprint of the last definition that was declared, or that the cluster has refused.
@@ -38,7 +38,7 @@ pub(crate) struct Channels {
 /// Runs until `stop`.
 pub(crate) async fn run(operator: Operator, channels: Channels) {
     let declaring = declare(&operator, channels.definition.clone(), &channels.declared);
-    let mut candidacy = Candidacy {
+    let mut candidate = LocalCandidate {
         operator: operator.clone(),
         definition: channels.definition,
         chosen_until: None,
@@ -46,12 +46,12 @@ pub(crate) async fn run(operator: Operator, channels: Channels) {
         running: None,
     };
     // The series exist on every node, so that a rate does not miss the first count.
-    Counters::new(&candidacy.definition.borrow().name);
+    Counters::new(&candidate.definition.borrow().name);
     channels
         .stop
-        .run_until_cancelled(join(declaring, candidacy.stand()))
+        .run_until_cancelled(join(declaring, candidate.stand()))
         .await;
-    candidacy.withdraw().await;
+    candidate.withdraw().await;
 }
 
 /// Declares the stream after a start and after a change, and whenever it is missing. It is not
@@ -100,7 +100,8 @@ async fn declare(
     }
 }
 
-struct Candidacy {
+/// This node as a candidate for running the integration.
+struct LocalCandidate {
     operator: Operator,
     definition: watch::Receiver<Arc<Definition>>,
     /// The end of this node's role as the runner, unless the election confirms it again.
@@ -110,7 +111,7 @@ struct Candidacy {
     running: Option<(Arc<Run>, JoinHandle<()>)>,
 }
 
-impl Candidacy {
+impl LocalCandidate {
     async fn stand(&mut self) {
         let streams = Arc::clone(self.operator.cluster().streams());
         loop {
