@@ -94,7 +94,7 @@ impl Target for Bridge {
 }
 
 impl Bridge {
-    /// Passes a batch to the connection, and waits for its outcomes. `None`: there is no connection.
+    /// Passes a batch to the connection, and waits for its outcomes. `None`: not connected.
     async fn submit(&self, batch: &[Arc<Message>]) -> Option<Vec<Outcome>> {
         let mut is_connected = self.is_connected.subscribe();
         let waiting = async { is_connected.wait_for(|is_connected| *is_connected).await.is_ok() };
@@ -112,7 +112,8 @@ impl Bridge {
     }
 
     async fn keep_connected(&self, context: &Context, state: watch::Sender<State>) {
-        let (mut backoff, mut queue) = (Backoff::default(), self.queue.lock().await);
+        let mut backoff = Backoff::default();
+        let mut queue = self.queue.lock().await;
         // The settings may have changed since the last run. With two-way topics, a repeated
         // retained message could replace a newer one in the backlog, which would be worse.
         let mut is_session_unknown = !self.settings.topics.may_loop;

@@ -39,7 +39,8 @@ impl Definition {
     /// # Errors
     /// The first mistake of each entry that has one.
     pub fn read_all(entries: &BTreeMap<String, Integration>) -> Result<Vec<Self>, Vec<Problem>> {
-        let (mut definitions, mut problems) = (Vec::new(), Vec::new());
+        let mut definitions = Vec::new();
+        let mut problems = Vec::new();
         for (name, entry) in entries {
             match Self::read(name, entry) {
                 Ok(definition) => definitions.push(definition),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::operator::{DrainPhase, Operator};
-use cluster::proto::{Candidate, DeclareStream, Election, Stream, partition_request::Request};
+use cluster::proto::{Candidate, Stream, partition_request::Request};
 use cluster::{CANDIDATE_TIMEOUT, StreamError};
 use futures_util::future::join;
 use tokio::sync::watch;
@@ -61,24 +61,27 @@ async fn declare(
     mut current: watch::Receiver<Arc<Definition>>,
     done: &watch::Sender<Option<u64>>,
 ) {
-    let (streams, mut is_reported) = (operator.cluster().streams(), false);
+    let streams = operator.cluster().streams();
+    let mut is_reported = false;
     loop {
         while !operator.cluster().is_ready() {
             sleep(READY_POLL).await;
         }
-        let (generation, definition) = (streams.generation(), Arc::clone(&current.borrow_and_update()));
+        let generation = streams.generation();
+        let definition = Arc::clone(&current.borrow_and_update());
         let known = streams.find(&definition.stream_name());
         let is_due = *done.borrow() != Some(definition.fingerprint);
         if known
             .as_ref()
             .is_none_or(|known| is_due && !definition.fits(known))
         {
-            let declaration = DeclareStream {
-                partitions: definition.declaration.partitions.filter(|_| known.is_none()),
-                ..definition.declaration.clone()
-            };
+            let mut declaration = definition.declaration.clone();
+            if known.is_some() {
+                declaration.partitions = None;
+            }
             if let Err(error) = streams.declare(&definition.stream_name(), declaration).await {
-                if !std::mem::replace(&mut is_reported, true) {
+                if !is_reported {
+                    is_reported = true;
                     warn!(integration = definition.name, %error, "integration does not collect messages yet: retrying");
                 }
                 // An upgrade waits for this node's readiness, so that must not wait for the
@@ -115,17 +118,16 @@ impl LocalCandidate {
     async fn stand(&mut self) {
         let streams = Arc::clone(self.operator.cluster().streams());
         loop {
-            let (generation, definition) = (
-                streams.generation(),
-                Arc::clone(&self.definition.borrow_and_update()),
-            );
+            let generation = streams.generation();
+            let definition = Arc::clone(&self.definition.borrow_and_update());
             let stream = streams.find(&definition.stream_name());
             let steps_down = self.others > 0 && (self.is_draining() || self.is_failing());
             if steps_down {
                 self.end_run().await;
             }
-            self.chosen_until
-                .take_if(|until| steps_down || *until <= Instant::now());
+            if steps_down || !self.is_chosen() {
+                self.chosen_until = None;
+            }
             if let Some(stream) = &stream {
                 self.report(&definition, stream, steps_down && self.is_draining())
                     .await;
@@ -141,6 +143,10 @@ impl LocalCandidate {
         }
     }
 
+    fn is_chosen(&self) -> bool {
+        self.chosen_until.is_some_and(|until| Instant::now() < until)
+    }
+
     fn is_draining(&self) -> bool {
         self.operator.drain_progress().0 != DrainPhase::Serving
     }
@@ -153,7 +159,8 @@ impl LocalCandidate {
     }
 
     async fn report(&mut self, definition: &Definition, stream: &Stream, leaves: bool) {
-        let (cluster, asked_at) = (self.operator.cluster(), Instant::now());
+        let cluster = self.operator.cluster();
+        let asked_at = Instant::now();
         let mut candidate = Candidate {
             node: cluster.node_id().0,
             node_name: self.operator.node_name(),
@@ -167,11 +174,9 @@ impl LocalCandidate {
         if let Some((run, _)) = &self.running {
             candidate.set_state(run.context.health.state());
             if let Some((error, at)) = run.context.health.last_error() {
-                let at_ms = self
-                    .operator
-                    .wall_ms()
-                    .saturating_sub(at.elapsed().as_millis() as u64);
-                (candidate.error, candidate.error_at_ms) = (error, at_ms);
+                let age_ms = at.elapsed().as_millis() as u64;
+                candidate.error = error;
+                candidate.error_at_ms = self.operator.wall_ms().saturating_sub(age_ms);
             }
         }
         let asking = cluster.streams().ask(
@@ -180,21 +185,16 @@ impl LocalCandidate {
             Request::Candidate(Box::new(candidate)),
         );
         let answer = timeout(REPORT_TIMEOUT, asking).await.ok().flatten();
-        if let Some(Election {
-            runner, candidates, ..
-        }) = answer
-            .and_then(|answer| answer.election)
-            .map(|election| *election)
-        {
-            self.chosen_until = (runner == cluster.node_id().0).then_some(asked_at + CANDIDATE_TIMEOUT);
-            self.others = candidates.saturating_sub(u32::from(!leaves));
+        if let Some(election) = answer.and_then(|answer| answer.election) {
+            let is_chosen = election.runner == cluster.node_id().0;
+            self.chosen_until = is_chosen.then_some(asked_at + CANDIDATE_TIMEOUT);
+            self.others = election.candidates.saturating_sub(u32::from(!leaves));
         }
     }
 
     /// Starts or stops the run. A changed one starts again once it has ended.
     fn steer(&mut self, definition: &Arc<Definition>, stream: Option<Arc<Stream>>) {
-        let is_chosen = self.chosen_until.is_some_and(|until| Instant::now() < until);
-        let wanted = stream.filter(|stream| is_chosen && !stream.is_paused);
+        let wanted = stream.filter(|stream| self.is_chosen() && !stream.is_paused);
         match (&self.running, wanted) {
             (Some((run, _)), Some(stream))
                 if Arc::ptr_eq(&run.definition, definition) && run.stream.id == stream.id => {}

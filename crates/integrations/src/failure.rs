@@ -117,9 +117,10 @@ pub(crate) fn kind_of_connect(error: &(dyn Error + 'static)) -> Kind {
             .and_then(std::io::Error::get_ref);
         error.is::<rustls::Error>() || wrapped.is_some_and(|wrapped| is_tls(wrapped))
     }
-    match causes(error).any(is_tls) {
-        true => Kind::Blocked,
-        false => Kind::Retry,
+    if causes(error).any(is_tls) {
+        Kind::Blocked
+    } else {
+        Kind::Retry
     }
 }
 

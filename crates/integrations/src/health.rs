@@ -65,7 +65,9 @@ impl Health {
         match (source, failure.kind) {
             (_, Kind::Rejected) => inner.failing_since = None,
             (Source::Subscriptions, _) => {}
-            _ => drop(inner.failing_since.get_or_insert_with(Instant::now)),
+            _ => {
+                inner.failing_since.get_or_insert_with(Instant::now);
+            }
         }
         if inner.note(&failure.text) {
             inner.is_reported = true;

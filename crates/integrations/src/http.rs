@@ -89,9 +89,9 @@ impl Target for Http {
                 .into_values()
                 .map(|chain| self.send_chain(chain, batch, &is_failing));
             for (places, outcome) in join_all(sent).await.into_iter().flatten() {
-                places
-                    .into_iter()
-                    .for_each(|place| outcomes[place] = outcome.clone());
+                for place in places {
+                    outcomes[place] = outcome.clone();
+                }
             }
             outcomes
         })
@@ -121,7 +121,8 @@ impl Http {
 
     /// Adds a message to the last request of a chain if it fits there, or else as a new one.
     fn add(&self, chain: &mut Vec<Request>, place: usize, message: &Message) -> Result<(), String> {
-        let (head, body) = (self.endpoint.head(message)?, self.endpoint.body(message)?);
+        let head = self.endpoint.head(message)?;
+        let body = self.endpoint.body(message)?;
         let batch_max = self.endpoint.batch_max;
         let fits = |last: &&mut Request| {
             last.places.len() < batch_max && last.body.len() < BATCH_BYTES && last.head == head
@@ -170,10 +171,9 @@ impl Http {
                 .map_err(|failure| failure.shared_by(places.len()));
             let kind = result.as_ref().err().map(|failure| failure.kind);
             results.push((places, result.into()));
-            is_failing.fetch_or(
-                matches!(kind, Some(Kind::Retry | Kind::Blocked | Kind::Gone)),
-                Relaxed,
-            );
+            if matches!(kind, Some(Kind::Retry | Kind::Blocked | Kind::Gone)) {
+                is_failing.store(true, Relaxed);
+            }
             if kind.is_some_and(|kind| kind != Kind::Rejected) {
                 break;
             }
@@ -204,7 +204,9 @@ impl Http {
         let mut answer = Vec::new();
         // The status decides, also if the rest does not arrive.
         let _ = timeout(limit, async {
-            while let (true, Some(Ok(frame))) = (answer.len() < ANSWER_BYTES_MAX, body.frame().await) {
+            while let Some(Ok(frame)) = body.frame().await
+                && answer.len() < ANSWER_BYTES_MAX
+            {
                 answer.extend(frame.data_ref().into_iter().flatten());
             }
         })

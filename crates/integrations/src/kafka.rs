@@ -66,8 +66,9 @@ impl Target for Kafka {
 
     fn check(&self) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async move {
-            let topic = Some(&self.settings.topic).filter(|topic| !topic.has_placeholders());
-            let (producer, topic) = (self.producer()?, topic.map(|topic| topic.with_sample("")));
+            let template = &self.settings.topic;
+            let topic = (!template.has_placeholders()).then(|| template.with_sample(""));
+            let producer = self.producer()?;
             let asking = Arc::clone(&producer);
             let answer = tokio::task::spawn_blocking(move || asking.look_up(topic.as_deref())).await;
             let answer = answer.map_err(|error| Failure::new(Kind::Retry, error))?;
@@ -95,7 +96,8 @@ impl Kafka {
             Ok(producer) => producer,
             Err(failure) => return vec![failure.into(); batch.len()],
         };
-        let (mut outcomes, mut reports) = (vec![Outcome::Untried; batch.len()], Vec::new());
+        let mut outcomes = vec![Outcome::Untried; batch.len()];
+        let mut reports = Vec::new();
         for (place, message) in batch.iter().enumerate() {
             match self.queue(&producer, message) {
                 Ok(report) => reports.push((place, report)),
@@ -122,7 +124,8 @@ impl Kafka {
     }
 
     fn queue(&self, producer: &Producer, message: &Message) -> Result<DeliveryFuture, Failure> {
-        let (settings, rejected) = (&self.settings, |reason| Failure::new(Kind::Rejected, reason));
+        let settings = &self.settings;
+        let rejected = |reason| Failure::new(Kind::Rejected, reason);
         let topic = settings.topic.address(message, unescaped).map_err(rejected)?;
         check_topic(&topic).map_err(rejected)?;
         let key = settings
@@ -160,10 +163,13 @@ impl Kafka {
             Code::UnknownTopic
             | Code::UnknownTopicOrPartition
             | Code::InvalidTopic
-            | Code::TopicAuthorizationFailed => match self.settings.topic.has_placeholders() {
-                true => Kind::Doubtful,
-                false => Kind::Blocked,
-            },
+            | Code::TopicAuthorizationFailed => {
+                if self.settings.topic.has_placeholders() {
+                    Kind::Doubtful
+                } else {
+                    Kind::Blocked
+                }
+            }
             Code::ClusterAuthorizationFailed | Code::UnsupportedCompressionType => Kind::Blocked,
             Code::UnsupportedVersion
             | Code::UnsupportedFeature
@@ -175,15 +181,19 @@ impl Kafka {
             producer.note_unknown_topic();
         }
         // A message only times out. The cause is the last error of a connection.
-        match producer.last_error().filter(|_| kind == Kind::Retry) {
-            Some(cause) => Failure::new(cause.kind, format!("{code}: {}", cause.text)),
-            None => Failure::new(kind, code),
+        if kind == Kind::Retry
+            && let Some(cause) = producer.last_error()
+        {
+            return Failure::new(cause.kind, format!("{code}: {}", cause.text));
         }
+        Failure::new(kind, code)
     }
 }
 
 fn headers_of(message: &Message) -> OwnedHeaders {
-    let (id, properties, stored) = (message.id(), message.properties(), &message.publication);
+    let id = message.id();
+    let properties = message.properties();
+    let stored = &message.publication;
     let own = [
         ("mqtt-id", Some(id.as_bytes())),
         ("mqtt-topic", Some(stored.topic.as_bytes())),
@@ -204,14 +214,12 @@ fn headers_of(message: &Message) -> OwnedHeaders {
         headers = headers.insert(Header { key, value });
     }
     for (name, value) in &properties.user_properties {
-        let key = &format!(
-            "{}{name}",
-            if name.starts_with(OWN_PREFIX) {
-                OWN_PREFIX
-            } else {
-                ""
-            }
-        );
+        let prefix = if name.starts_with(OWN_PREFIX) {
+            OWN_PREFIX
+        } else {
+            ""
+        };
+        let key = &format!("{prefix}{name}");
         headers = headers.insert(Header {
             key,
             value: Some(&**value),

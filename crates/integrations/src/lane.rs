@@ -190,7 +190,9 @@ impl Lane<'_> {
         self.sending = Some(Box::pin(async move {
             let attempt = run.attempt(batch).await;
             // The probe comes second, so that a target that has recovered gets all in order.
-            if let Some(search) = search.filter(|_| attempt.is_in_doubt()) {
+            if let Some(search) = search
+                && attempt.is_in_doubt()
+            {
                 probe.send(run, &search).await;
             }
             attempt

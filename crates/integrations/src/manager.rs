@@ -137,17 +137,13 @@ impl Integrations {
             let message = Arc::new(Message::unstored(publication, offset, self.operator.now_ms()));
             id = message.id();
             let target = (definition.open)();
-            join(send_one(&*target, &context, message), target.serve(&context))
-                .await
-                .0
+            let (failure, ()) = join(send_one(&*target, &context, message), target.serve(&context)).await;
+            failure
         };
-        let silence = || {
-            Some(Arc::new(Failure::new(
-                Kind::Retry,
-                format!("no answer within {TRY_TIMEOUT:?}"),
-            )))
-        };
-        let failure = timeout(TRY_TIMEOUT, sending).await.unwrap_or_else(|_| silence());
+        let failure = timeout(TRY_TIMEOUT, sending).await.unwrap_or_else(|_| {
+            let text = format!("no answer within {TRY_TIMEOUT:?}");
+            Some(Arc::new(Failure::new(Kind::Retry, text)))
+        });
         Some(TryResult { id, failure })
     }
 
@@ -160,7 +156,8 @@ impl Integrations {
 }
 
 async fn send_one(target: &dyn Target, context: &Context, message: Arc<Message>) -> Option<Arc<Failure>> {
-    let (batch, _closing) = ([message], context.closing.drop_guard_ref());
+    let batch = [message];
+    let _closing = context.closing.drop_guard_ref();
     loop {
         match target.send(&batch).await.pop() {
             Some(Outcome::Done) => return None,

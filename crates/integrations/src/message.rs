@@ -70,8 +70,10 @@ impl Message {
     pub fn id(&self) -> String {
         let offset = u128::from(self.offset) & ((1 << OFFSET_BITS) - 1);
         let rest = u128::from(self.origin.0) << OFFSET_BITS | offset;
-        let (time, high, low) = (self.time_ms(), (rest >> 62) as u16, rest as u64 & (u64::MAX >> 2));
-        let (version, variant) = (0x7000 | high, 1 << 63 | low);
+        let time = self.time_ms();
+        // The version and the variant split the other 74 bits into 12 and 62.
+        let version = 0x7000 | (rest >> 62) as u16;
+        let variant = 1 << 63 | rest as u64 & (u64::MAX >> 2);
         let mut id = String::with_capacity(36);
         // Writing to a String cannot fail.
         let _ = write!(
@@ -95,7 +97,9 @@ impl Message {
         let at = OffsetDateTime::from_unix_timestamp((self.time_ms() / 1000) as i64);
         let at = at.unwrap_or(OffsetDateTime::UNIX_EPOCH);
         let (year, month, day) = at.to_calendar_date();
-        let ((hour, minute, second), month, milli) = (at.to_hms(), month as u8, self.time_ms() % 1000);
+        let month = month as u8;
+        let (hour, minute, second) = at.to_hms();
+        let milli = self.time_ms() % 1000;
         format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
     }
 

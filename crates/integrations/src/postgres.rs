@@ -44,8 +44,11 @@ pub(crate) fn prepare(entry: &Integration) -> Result<(String, Open), Mistake> {
         timeout: entry.timeout.get(),
     });
     let open = move || {
-        let (settings, connection) = (Arc::clone(&settings), Mutex::new(None));
-        Box::new(Postgres { settings, connection }) as Box<dyn Target>
+        let postgres = Postgres {
+            settings: Arc::clone(&settings),
+            connection: Mutex::new(None),
+        };
+        Box::new(postgres) as Box<dyn Target>
     };
     Ok((without_secrets(&entry.url), Box::new(open)))
 }
@@ -64,8 +67,8 @@ struct PostgresConnection {
     task: AbortOnDropHandle<Result<(), Error>>,
 }
 
-/// A connection with a running statement. Dropping it cancels the statement: a server that waits for
-/// a lock does not notice a closed connection, so retries would use up all of its connections.
+/// A connection with a running statement. Dropping it cancels the statement: a server that waits
+/// for a lock does not notice a closed connection, so retries would use up all of its connections.
 struct Busy<'a> {
     connection: Option<PostgresConnection>,
     tls: &'a MakeRustlsConnect,
@@ -99,7 +102,8 @@ impl PostgresConnection {
         outcomes: &mut [Outcome],
     ) -> Result<(), Failure> {
         if self.described_at.elapsed() >= DESCRIPTION_AGE_MAX {
-            (self.insert, self.described_at) = (table.open(&self.client).await?, Instant::now());
+            self.insert = table.open(&self.client).await?;
+            self.described_at = Instant::now();
         }
         let mut rows = self.insert.rows();
         for (message, outcome) in batch.iter().zip(outcomes) {
@@ -165,10 +169,10 @@ impl Postgres {
             // primary.
             let is_of_rows =
                 |failure: &Failure| matches!(failure.kind, Kind::Rejected | Kind::Doubtful | Kind::Split);
-            *slot = busy
-                .connection
-                .take()
-                .filter(|_| result.as_ref().err().is_none_or(is_of_rows));
+            let idle = busy.connection.take();
+            if result.as_ref().err().is_none_or(is_of_rows) {
+                *slot = idle;
+            }
             result
         };
         let limit = self.settings.timeout;
@@ -178,26 +182,7 @@ impl Postgres {
 
     async fn connect(&self) -> Result<PostgresConnection, Failure> {
         let connected = self.settings.server.connect(self.settings.tls.clone()).await;
-        let (client, connection) = connected.map_err(|error| {
-            let text = describe(&error);
-            let kind = match error.code().map(|code| &code.code()[..2]) {
-                Some("53" | "57") => Kind::Retry,
-                Some(_) => Kind::Blocked,
-                // The library has no kinds of errors, and only these texts.
-                None if [
-                    "invalid configuration",
-                    "authentication error",
-                    "server does not support TLS",
-                ]
-                .iter()
-                .any(|known| text.contains(known)) =>
-                {
-                    Kind::Blocked
-                }
-                None => kind_of_connect(&error),
-            };
-            Failure::new(kind, text)
-        })?;
+        let (client, connection) = connected.map_err(|error| failure_of_connect(&error))?;
         let task = AbortOnDropHandle::new(tokio::spawn(connection));
         Ok(PostgresConnection {
             insert: self.settings.table.open(&client).await?,
@@ -206,6 +191,23 @@ impl Postgres {
             task,
         })
     }
+}
+
+fn failure_of_connect(error: &Error) -> Failure {
+    // The library has no kinds of errors, and only these texts.
+    const LASTING: [&str; 3] = [
+        "invalid configuration",
+        "authentication error",
+        "server does not support TLS",
+    ];
+    let text = describe(error);
+    let kind = match error.code().map(|code| &code.code()[..2]) {
+        Some("53" | "57") => Kind::Retry,
+        Some(_) => Kind::Blocked,
+        None if LASTING.iter().any(|known| text.contains(known)) => Kind::Blocked,
+        None => kind_of_connect(error),
+    };
+    Failure::new(kind, text)
 }
 
 fn describe(error: &Error) -> String {

@@ -81,15 +81,17 @@ impl Probe {
     /// Sends one message. `run` records its success as evidence.
     pub(crate) async fn send(&self, run: &Run, search: &Search) {
         let mut progress = self.progress.lock().await;
-        let found = match progress.refused.len() < REFUSED_MAX {
-            true => self.find(run, search, &progress).await,
-            false => None,
+        let found = if progress.refused.len() < REFUSED_MAX {
+            self.find(run, search, &progress).await
+        } else {
+            None
         };
         let Some(message) = found else {
             *progress = SearchProgress::default();
             return;
         };
-        let (offset, topic) = (message.offset, message.record.topic_key);
+        let offset = message.offset;
+        let topic = message.record.topic_key;
         let attempt = attempt(run, message).await;
         // The next search reuses a delivered message, so that no other is sent twice.
         progress.next = offset;

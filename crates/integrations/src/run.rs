@@ -124,7 +124,8 @@ impl Run {
         if due > now {
             sleep_until(due).await;
         }
-        let (number, passed) = (self.begun.fetch_add(1, Relaxed) + 1, self.passed());
+        let number = self.begun.fetch_add(1, Relaxed) + 1;
+        let passed = self.passed();
         let outcomes = self.target.send(&batch).await;
         let begun = self.begun.load(Relaxed);
         let attempt = Attempt {

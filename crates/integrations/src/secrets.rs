@@ -14,10 +14,10 @@ pub(crate) fn lines(key: &'static str, file: &Path) -> Result<Vec<(usize, String
     let lines: Vec<_> = text_file::lines(&text)
         .map(|(number, line)| (number, line.trim().to_owned()))
         .collect();
-    match lines.is_empty() {
-        true => Err((key, format!("{} is empty", file.display()))),
-        false => Ok(lines),
+    if lines.is_empty() {
+        return Err((key, format!("{} is empty", file.display())));
     }
+    Ok(lines)
 }
 
 /// The only line of a file with a secret.

@@ -40,11 +40,15 @@ impl Template {
             let (name, after) = rest
                 .split_once('}')
                 .ok_or("a placeholder has no `}` at its end")?;
-            parts.extend((!before.is_empty()).then(|| Part::Text(before.to_owned())));
+            if !before.is_empty() {
+                parts.push(Part::Text(before.to_owned()));
+            }
             parts.push(Part::Field(Field::parse(name)?, name.to_owned()));
             text = after;
         }
-        parts.extend((!text.is_empty()).then(|| Part::Text(text.to_owned())));
+        if !text.is_empty() {
+            parts.push(Part::Text(text.to_owned()));
+        }
         Ok(Self(parts))
     }
 
@@ -74,7 +78,10 @@ impl Template {
     pub(crate) fn value(&self, message: &Message, escape: Escape) -> Result<Option<Vec<u8>>, String> {
         let mut out = Vec::new();
         let missing = self.write(message, escape, &mut out)?;
-        Ok((missing.is_none() || self.0.len() > 1).then_some(out))
+        if missing.is_some() && self.0.len() == 1 {
+            return Ok(None);
+        }
+        Ok(Some(out))
     }
 
     /// Returns the name of the first placeholder without a value.

@@ -113,17 +113,18 @@ impl Window {
     /// The number of further messages that it takes.
     pub(crate) fn room(&self) -> usize {
         // Even the largest message leaves room for another, which may show that it is at fault.
-        match self.bytes < BYTES_MAX || self.entries.len() < 2 {
-            true => MESSAGES_MAX.saturating_sub(self.entries.len()),
-            false => 0,
+        if self.bytes >= BYTES_MAX && self.entries.len() >= 2 {
+            return 0;
         }
+        MESSAGES_MAX.saturating_sub(self.entries.len())
     }
 
     pub(crate) fn add(&mut self, message: Message) {
         let offset = |entry: &Entry| entry.message.offset;
         if let Err(place) = self.entries.binary_search_by_key(&message.offset, offset) {
             self.bytes += message.size();
-            let (message, state) = (Arc::new(message), State::Waiting);
+            let message = Arc::new(message);
+            let state = State::Waiting;
             self.entries.insert(place, Entry { message, state });
         }
     }
@@ -159,12 +160,11 @@ impl Window {
             .iter()
             .filter(|entry| entry.doubt().is_some())
             .collect();
-        let others = match doubted.is_empty() || self.is_probing {
-            true => self.others(&doubted, count_max),
-            false => Vec::new(),
-        };
-        if !others.is_empty() {
-            return messages(others);
+        if doubted.is_empty() || self.is_probing {
+            let others = self.others(&doubted, count_max);
+            if !others.is_empty() {
+                return messages(others);
+            }
         }
         let is_alone = doubted
             .iter()
@@ -209,20 +209,30 @@ impl Window {
             return settled;
         }
         let first = batch.first().map(|message| message.offset);
-        let has_doubts = self.entries.iter().any(|entry| entry.doubt().is_some());
         let is_doubted = |entry: &Entry| entry.doubt().is_some() && Some(entry.message.offset) == first;
-        self.is_probing = !has_doubts || self.entries.iter().any(is_doubted);
+        self.is_probing = !self.has_doubts() || self.entries.iter().any(is_doubted);
         self.apply(batch, outcomes, evidence, &mut settled);
-        self.limit = match (
-            settled.failure.as_ref().map(|failure| failure.kind),
-            count(outcomes, Kind::Split),
-        ) {
-            (Some(Kind::Retry | Kind::Blocked | Kind::Gone | Kind::Dropped), _) => 1,
-            (_, 0) if !outcomes.iter().any(|outcome| matches!(outcome, Outcome::Done)) => self.limit,
-            (_, 0) => (self.limit + self.limit / 2 + 1).min(MESSAGES_MAX),
-            (_, shared) => (shared / 2).max(1),
-        };
+        self.limit = self.next_limit(outcomes, settled.failure.as_deref());
         settled
+    }
+
+    /// The size of the next batch: one after a failure of the target, half after a failure that
+    /// several messages share, and half as much again after a success.
+    fn next_limit(&self, outcomes: &[Outcome], failure: Option<&Failure>) -> usize {
+        let kind = failure.map(|failure| failure.kind);
+        let shared = count(outcomes, Kind::Split);
+        if matches!(
+            kind,
+            Some(Kind::Retry | Kind::Blocked | Kind::Gone | Kind::Dropped)
+        ) {
+            1
+        } else if shared > 0 {
+            (shared / 2).max(1)
+        } else if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Done)) {
+            (self.limit + self.limit / 2 + 1).min(MESSAGES_MAX)
+        } else {
+            self.limit
+        }
     }
 
     /// Whether a message waits for evidence.
@@ -292,13 +302,16 @@ impl Window {
                 _ if entry.state == State::Ahead => earlier.after_overtaking(),
                 _ => Some(entry.state),
             };
-            match next {
-                Some(state) => (entry.state, _) = (state, earlier.note(state)),
-                None if outcome.is_some_and(|outcome| outcome.failure().is_some()) => {}
-                None => settled.delivered.push(offset),
+            if let Some(state) = next {
+                entry.state = state;
+                earlier.note(state);
+                return true;
             }
-            self.bytes -= next.map_or(entry.message.size(), |_| 0);
-            next.is_some()
+            if !matches!(outcome, Some(Outcome::Failed(_))) {
+                settled.delivered.push(offset);
+            }
+            self.bytes -= entry.message.size();
+            false
         });
     }
 }
@@ -360,18 +373,18 @@ impl Earlier {
     /// The state of a message that was delivered just now. `None`: it is finished.
     fn after_delivery(&mut self) -> Option<State> {
         self.was_delivered = true;
-        match self.is_waiting {
-            true => Some(State::Waiting),
-            false => self.is_doubted.then_some(State::Ahead),
+        if self.is_waiting {
+            return Some(State::Waiting);
         }
+        self.is_doubted.then_some(State::Ahead)
     }
 
     /// The state of a message that was delivered ahead in an earlier batch.
     fn after_overtaking(&self) -> Option<State> {
-        match self.is_waiting || self.was_delivered {
-            true => Some(State::Waiting),
-            false => self.is_doubted.then_some(State::Ahead),
+        if self.is_waiting || self.was_delivered {
+            return Some(State::Waiting);
         }
+        self.is_doubted.then_some(State::Ahead)
     }
 }
 
@@ -394,12 +407,11 @@ impl Judge {
             // Connections also break for no reason.
             Kind::Dropped if !is_drop_shared => 2,
             _ => {
-                let is_alone = |doubt: Doubt| doubt.is_alone || kind == Kind::Split || kind == Kind::Dropped;
-                let doubt = entry.doubt().map(|doubt| Doubt {
-                    is_alone: is_alone(doubt),
-                    ..doubt
-                });
-                return Some(doubt.map_or(State::Waiting, State::Doubted));
+                let Some(mut doubt) = entry.doubt() else {
+                    return Some(State::Waiting);
+                };
+                doubt.is_alone |= matches!(kind, Kind::Split | Kind::Dropped);
+                return Some(State::Doubted(doubt));
             }
         };
         let before = entry.doubt().unwrap_or_default();

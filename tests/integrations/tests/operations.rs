@@ -65,9 +65,9 @@ async fn five_nodes_report_different_entries_and_hand_over_in_order() -> Result<
     block_in_place(|| cluster.stop(runner))?;
     publishing.await??;
     wait_drained(admin).await?;
-    // Delivery is at least once: a stopping runner gives its last commit one second, and the leaders
-    // move at the same time. A repeated message has to keep its id. The next test allows no
-    // repetition, on one node.
+    // Delivery is at least once: a stopping runner gives its last commit one second, and the
+    // leaders move at the same time. A repeated message has to keep its id. The next test allows
+    // no repetition, on one node.
     let mut ids = BTreeSet::new();
     let mut arrived = server.taken();
     arrived.retain(|message| ids.insert(message["id"].to_string()));

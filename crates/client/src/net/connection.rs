@@ -26,7 +26,7 @@ const NO_LIMITS: DecodeLimits = DecodeLimits {
 /// A PUBLISH that is invalid or too large.
 #[derive(Debug)]
 pub struct Undecoded {
-    /// Its topic and packet id.
+    /// The topic and the packet id.
     pub start: PublishStart,
     /// The decoder's error.
     pub reason: anyhow::Error,

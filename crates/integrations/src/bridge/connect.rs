@@ -66,16 +66,15 @@ fn packet(settings: &Settings, context: &Context) -> Connect {
         .unwrap_or_else(|| format!("flotilla-{cluster:08x}-{}", settings.name));
     let is_try = context.stream.is_none();
     let receives = !is_try && !entry.subscribe.is_empty();
-    let will = settings
-        .state_topic
-        .clone()
-        .filter(|_| !is_try)
-        .map(|topic| Will {
-            publication: Publication::new(topic, Bytes::from_static(b"0")),
+    let will = match &settings.state_topic {
+        Some(topic) if !is_try => Some(Will {
+            publication: Publication::new(topic.clone(), Bytes::from_static(b"0")),
             qos: settings.qos,
             retain: entry.retain,
             delay_interval: 0,
-        });
+        }),
+        _ => None,
+    };
     let mut connect = Connect {
         is_bridge: receives && settings.version != ProtocolVersion::V5,
         clean_start: !receives,

@@ -111,7 +111,8 @@ impl<'a> Inbound<'a> {
     /// cancelled.
     pub(super) async fn stored(&mut self) -> Vec<PacketId> {
         if self.storing.is_none() && self.waiting_count() > 0 {
-            let (messages, ids) = (std::mem::take(&mut self.waiting), std::mem::take(&mut self.ids));
+            let messages = std::mem::take(&mut self.waiting);
+            let ids = std::mem::take(&mut self.ids);
             self.storing = Some(publish(self.context, messages).map(|()| ids).boxed());
             self.bytes = 0;
         }
@@ -138,10 +139,10 @@ fn note_refusal(health: &Health, reason: impl Display, topic: &str) {
 
 /// Publishes messages in order. A failed one is repeated alone, and then those behind it.
 async fn publish(context: &Context, mut messages: Vec<NewMessage>) {
-    let (Some(stream), health) = (&context.stream, &context.health) else {
-        return;
-    };
-    let (mut backoff, mut count) = (Backoff::default(), messages.len());
+    let Some(stream) = &context.stream else { return };
+    let health = &context.health;
+    let mut backoff = Backoff::default();
+    let mut count = messages.len();
     while count > 0 {
         let outcomes = context
             .operator

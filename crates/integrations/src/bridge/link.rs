@@ -150,15 +150,17 @@ impl<'a> Link<'a> {
         let is_waiting =
             self.pings.awaits_answer() || self.outbound.is_busy() || self.subscriptions.is_busy();
         // An answer may be unread while reads are paused.
-        self.waiting_since = (is_waiting && may_read).then(|| self.waiting_since.unwrap_or(now));
-        let Settings { remote, timeout, .. } = self.settings;
-        match self.waiting_since.map(|since| since + *timeout) {
-            Some(deadline) if now >= deadline => Err(Failure::new(
-                Kind::Retry,
-                format!("no answer from {remote} within {timeout:?}"),
-            )),
-            deadline => Ok(deadline),
+        if !is_waiting || !may_read {
+            self.waiting_since = None;
+            return Ok(None);
         }
+        let Settings { remote, timeout, .. } = self.settings;
+        let deadline = *self.waiting_since.get_or_insert(now) + *timeout;
+        if now >= deadline {
+            let text = format!("no answer from {remote} within {timeout:?}");
+            return Err(Failure::new(Kind::Retry, text));
+        }
+        Ok(Some(deadline))
     }
 
     fn receive_all(&mut self) -> Result<(), Failure> {
@@ -214,13 +216,10 @@ impl<'a> Link<'a> {
 
     /// Publishes the state at the remote broker.
     fn announce(&mut self, state: &'static [u8]) {
-        if let Some(topic) = self
-            .settings
-            .state_topic
-            .clone()
-            .filter(|_| self.context.stream.is_some())
+        if let Some(topic) = &self.settings.state_topic
+            && self.context.stream.is_some()
         {
-            let publication = Publication::new(topic, Bytes::from_static(state));
+            let publication = Publication::new(topic.clone(), Bytes::from_static(state));
             self.connection
                 .queue_publish(&publication, QoS::AtMostOnce, self.outbound.may_retain, None);
         }
@@ -259,10 +258,10 @@ fn poll_io(
         flushed => std::mem::replace(is_blocked, flushed.is_pending()),
     };
     let has_written = connection.unwritten() < before;
-    match has_read || has_written {
-        true => Poll::Ready(Ok(has_written && was_blocked)),
-        false => Poll::Pending,
+    if !has_read && !has_written {
+        return Poll::Pending;
     }
+    Poll::Ready(Ok(has_written && was_blocked))
 }
 
 fn failure_of(disconnect: &Disconnect) -> Failure {

@@ -100,10 +100,8 @@ impl<'a> Outbound<'a> {
     }
 
     fn packet(&self, message: &Message, place: usize) -> Result<Packet, String> {
-        let (stored, retain) = (
-            &message.publication,
-            message.publication.retain && self.may_retain,
-        );
+        let stored = &message.publication;
+        let retain = stored.retain && self.may_retain;
         let payload = match &self.settings.body {
             // A deletion has to stay empty.
             Some(body) if !(retain && stored.payload.is_empty()) => body.render(message)?.into(),
@@ -112,11 +110,15 @@ impl<'a> Outbound<'a> {
         let rest_ms = || stored.expires_at_ms.saturating_sub(self.operator.now_ms());
         let expiry_s = (stored.expires_at_ms != 0).then(|| rest_ms().div_ceil(1000).max(1) as u32);
         let topic = self.settings.topics.outgoing(message)?;
+        let packet_id = match self.qos {
+            QoS::AtMostOnce => None,
+            _ => PacketId::new(place as u16 + 1),
+        };
         let packet = Packet::Publish(Publish {
             dup: false,
             qos: self.qos,
             retain,
-            packet_id: PacketId::new(place as u16 + 1).filter(|_| self.qos != QoS::AtMostOnce),
+            packet_id,
             topic_alias: None,
             subscription_ids: Vec::new(),
             publication: Publication::with_properties(topic, stored.properties.clone(), expiry_s, payload),

@@ -90,9 +90,11 @@ impl Settings {
 }
 
 fn remote_of(address: Address, entry: &Integration) -> Result<Target, Mistake> {
-    let tls = match address.tls {
-        true => Some(Arc::new(secrets::tls_config(&secrets::tls_options(entry))?)),
-        false => secrets::refuse_tls_keys(entry, "write `mqtts://` or `wss://` in `url`").map(|()| None)?,
+    let tls = if address.tls {
+        Some(Arc::new(secrets::tls_config(&secrets::tls_options(entry))?))
+    } else {
+        secrets::refuse_tls_keys(entry, "write `mqtts://` or `wss://` in `url`")?;
+        None
     };
     if entry
         .alpn

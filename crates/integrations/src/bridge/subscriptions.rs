@@ -28,15 +28,20 @@ pub(super) struct Subscriptions<'a> {
     settings: &'a Settings,
     context: &'a Context,
     state: &'a watch::Sender<State>,
-    /// The filters of the open request, and whether it subscribes.
-    open: Option<(Vec<String>, bool)>,
-    requested_at: Instant,
+    open: Option<OpenRequest>,
     /// Filters that the session is known to have, with the present options.
     confirmed: Vec<String>,
     /// Filters that the remote broker has refused, and the time at which they are tried again.
     refused: Vec<String>,
     pub(super) retry_at: Option<Instant>,
     is_complete: bool,
+}
+
+/// A SUBSCRIBE or UNSUBSCRIBE without an answer.
+struct OpenRequest {
+    filters: Vec<String>,
+    subscribes: bool,
+    sent_at: Instant,
 }
 
 impl<'a> Subscriptions<'a> {
@@ -62,10 +67,10 @@ impl<'a> Subscriptions<'a> {
             context,
             state,
             open: None,
-            requested_at: Instant::now(),
-            confirmed: match is_session_unknown || settings.version == ProtocolVersion::V5 {
-                true => Vec::new(),
-                false => state.borrow().remote_filters.clone(),
+            confirmed: if is_session_unknown || settings.version == ProtocolVersion::V5 {
+                Vec::new()
+            } else {
+                state.borrow().remote_filters.clone()
             },
             refused: Vec::new(),
             retry_at: None,
@@ -84,13 +89,13 @@ impl<'a> Subscriptions<'a> {
 
     /// The time by which the open request should be answered.
     pub(super) fn answer_due(&self) -> Option<Instant> {
-        self.is_busy().then(|| self.requested_at + self.settings.timeout)
+        Some(self.open.as_ref()?.sent_at + self.settings.timeout)
     }
 
     /// Adds the filters of the open request to the failure of a connection. They may be its cause.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
         match &self.open {
-            Some((filters, _)) => Failure::new(
+            Some(OpenRequest { filters, .. }) => Failure::new(
                 failure.kind,
                 format!("{}; the filters {filters:?} were unanswered", failure.text),
             ),
@@ -100,22 +105,22 @@ impl<'a> Subscriptions<'a> {
 
     pub(super) fn next_request(&mut self, now: Instant) -> Option<Packet> {
         if self.retry_at.take_if(|at| *at <= now).is_some() {
-            (self.refused, self.is_complete) = (Vec::new(), false);
+            self.refused.clear();
+            self.is_complete = false;
         }
         if self.is_complete || self.is_busy() {
             return None;
         }
-        let (wanted, present) = (
-            &self.settings.entry.subscribe,
-            self.state.borrow().remote_filters.clone(),
-        );
+        let wanted = &self.settings.entry.subscribe;
+        let present = self.state.borrow().remote_filters.clone();
         let part = |of: &[String], without: &[String]| -> Vec<String> {
             let filters = of
                 .iter()
                 .filter(|filter| !without.contains(filter) && !self.refused.contains(filter));
             filters.take(FILTERS_PER_PACKET).cloned().collect()
         };
-        let (missing, surplus) = (part(wanted, &self.confirmed), part(&present, wanted));
+        let missing = part(wanted, &self.confirmed);
+        let surplus = part(&present, wanted);
         self.is_complete = missing.is_empty() && surplus.is_empty();
         if self.is_complete {
             if self.refused.is_empty() {
@@ -127,27 +132,26 @@ impl<'a> Subscriptions<'a> {
         let subscribes = !missing.is_empty();
         let filters = if subscribes { missing } else { surplus };
         let packet = self.packet(&filters, subscribes);
-        (self.open, self.requested_at) = (Some((filters, subscribes)), now);
+        self.open = Some(OpenRequest {
+            filters,
+            subscribes,
+            sent_at: now,
+        });
         packet
     }
 
     fn packet(&self, filters: &[String], subscribes: bool) -> Option<Packet> {
-        let (packet_id, filters) = (
-            PacketId::new(PACKET_ID)?,
-            filters.iter().map(|filter| filter.as_str().into()),
-        );
+        let packet_id = PacketId::new(PACKET_ID)?;
         if !subscribes {
             return Some(Packet::Unsubscribe(Unsubscribe {
                 packet_id,
-                filters: filters.collect(),
+                filters: filters.iter().map(|filter| filter.as_str().into()).collect(),
                 user_properties: Vec::new(),
             }));
         }
-        let filters = filters.map(|filter| SubscribeFilter {
-            options: self.options(
-                SubscriptionFilter::parse(Clone::clone(&filter)).is_ok_and(|parsed| parsed.share().is_some()),
-            ),
-            filter,
+        let filters = filters.iter().map(|filter| SubscribeFilter {
+            filter: filter.as_str().into(),
+            options: self.options(filter),
         });
         Some(Packet::Subscribe(Subscribe {
             packet_id,
@@ -157,7 +161,8 @@ impl<'a> Subscriptions<'a> {
         }))
     }
 
-    fn options(&self, is_shared: bool) -> SubscriptionOptions {
+    fn options(&self, filter: &str) -> SubscriptionOptions {
+        let is_shared = SubscriptionFilter::parse(filter.into()).is_ok_and(|parsed| parsed.share().is_some());
         match self.settings.version {
             ProtocolVersion::V5 => SubscriptionOptions {
                 qos: self.settings.qos,
@@ -172,7 +177,13 @@ impl<'a> Subscriptions<'a> {
 
     /// Takes in SUBACK or UNSUBACK.
     pub(super) fn answered(&mut self, packet_id: PacketId, codes: &[ReasonCode]) {
-        let Some((filters, subscribes)) = self.open.take_if(|_| packet_id.get() == PACKET_ID) else {
+        if packet_id.get() != PACKET_ID {
+            return;
+        }
+        let Some(OpenRequest {
+            filters, subscribes, ..
+        }) = self.open.take()
+        else {
             return;
         };
         if !subscribes {

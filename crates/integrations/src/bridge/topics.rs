@@ -95,10 +95,11 @@ impl Topics {
     fn remote_filters(&self, filter: &str) -> Vec<String> {
         if let Some(template) = &self.template {
             let sample = template.with_sample("\0");
-            let fixed = sample
-                .split_once('\0')
-                .map(|(fixed, _)| &fixed[..fixed.rfind('/').map_or(0, |end| end + 1)]);
-            return vec![fixed.map_or(sample.clone(), |fixed| format!("{fixed}#"))];
+            let Some((fixed, _)) = sample.split_once('\0') else {
+                return vec![sample];
+            };
+            let levels = &fixed[..fixed.rfind('/').map_or(0, |end| end + 1)];
+            return vec![format!("{levels}#")];
         }
         let is_partly_below =
             |local: &String| !filter.starts_with(local) && overlap(filter, &format!("{local}#"));
@@ -129,7 +130,8 @@ fn replace_prefix<'a>(topic: &str, pairs: impl Iterator<Item = (&'a String, &'a 
 
 /// Whether a topic can match both filters.
 fn overlap(one: &str, other: &str) -> bool {
-    let (mut one, mut other) = (one.split('/'), other.split('/'));
+    let mut one = one.split('/');
+    let mut other = other.split('/');
     loop {
         match (one.next(), other.next()) {
             (None, None) | (Some("#"), _) | (_, Some("#")) => return true,

@@ -10,9 +10,7 @@ use bytes::Bytes;
 use config::{BodyFormat, Integration};
 use flotilla_client::net::TlsOptions;
 use http_body_util::Full;
-use hyper::header::{
-    AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
-};
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Request, Uri};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
 use rustls::ClientConfig;
@@ -92,11 +90,14 @@ impl Endpoint {
                 ..tls
             };
         }
-        let method = Some(entry.method.to_ascii_uppercase())
-            .filter(|method| ["POST", "PUT", "PATCH"].contains(&&**method));
-        let method = method.and_then(|method| method.parse().ok());
+        let method = match entry.method.to_ascii_uppercase().as_str() {
+            "POST" => Method::POST,
+            "PUT" => Method::PUT,
+            "PATCH" => Method::PATCH,
+            _ => return Err(("method", "must be POST, PUT or PATCH".to_owned())),
+        };
         let mut endpoint = Self {
-            method: method.ok_or(("method", "must be POST, PUT or PATCH".to_owned()))?,
+            method,
             has_varying_head: url.has_placeholders(),
             url,
             constant: credentials(entry)?,
@@ -113,23 +114,14 @@ impl Endpoint {
             requests_max: or_default(entry.in_flight_max, REQUESTS),
             timeout: entry.timeout.get(),
         };
-        let own = [(
-            USER_AGENT.as_str(),
-            concat!("flotilla/", env!("CARGO_PKG_VERSION")),
-        )]
-        .into_iter();
-        let own = own.chain(
-            endpoint
-                .content
-                .media_type()
-                .map(|media_type| (CONTENT_TYPE.as_str(), media_type)),
-        );
-        let own = own.chain(
-            RAW_HEADERS
-                .into_iter()
-                .filter(|_| entry.format == BodyFormat::Raw),
-        );
-        for (name, value) in own.collect::<Vec<_>>() {
+        let mut own = vec![("user-agent", concat!("flotilla/", env!("CARGO_PKG_VERSION")))];
+        if let Some(media_type) = endpoint.content.media_type() {
+            own.push(("content-type", media_type));
+        }
+        if entry.format == BodyFormat::Raw {
+            own.extend(RAW_HEADERS);
+        }
+        for (name, value) in own {
             endpoint
                 .set_header(name, value)
                 .map_err(|message| ("headers", message))?;
@@ -153,9 +145,10 @@ impl Endpoint {
         let sample = HeaderValue::try_from(template.with_sample("x")).map_err(|error| error.to_string())?;
         let is_varying = template.has_placeholders();
         self.varying.retain(|(known, _)| *known != name);
-        match is_varying {
-            true => self.varying.push((name, template)),
-            false => drop(self.constant.insert(name, sample)),
+        if is_varying {
+            self.varying.push((name, template));
+        } else {
+            self.constant.insert(name, sample);
         }
         Ok(is_varying)
     }
@@ -165,13 +158,8 @@ impl Endpoint {
             .url
             .address(message, |_, value, out| escape(value, IN_URL, out))?;
         // Servers resolve such segments, also if they are escaped.
-        if url
-            .split('?')
-            .next()
-            .unwrap_or(&url)
-            .split('/')
-            .any(|segment| matches!(segment, "." | ".."))
-        {
+        let path = url.split('?').next().unwrap_or(&url);
+        if path.split('/').any(|segment| matches!(segment, "." | "..")) {
             return Err("a value would make `.` or `..` a part of the URL's path".to_owned());
         }
         let mut headers = Vec::new();
@@ -246,13 +234,11 @@ impl Content {
             (None, BodyFormat::Raw) => Self::Raw,
             (None, BodyFormat::Json) => Self::Envelope,
         };
-        match entry.batch_max > 1 && content.media_type() != Some("application/json") {
-            true => Err((
-                "batch_max",
-                "a batch is a JSON array, so its messages have to be JSON: see `body`".to_owned(),
-            )),
-            false => Ok(content),
+        if entry.batch_max > 1 && content.media_type() != Some("application/json") {
+            let text = "a batch is a JSON array, so its messages have to be JSON: see `body`";
+            return Err(("batch_max", text.to_owned()));
         }
+        Ok(content)
     }
 
     /// `None`: that of the message.
@@ -321,18 +307,15 @@ fn credentials(entry: &Integration) -> Result<HeaderMap, Mistake> {
         )),
         (None, None) => None,
     };
-    let all = token
-        .into_iter()
-        .chain(login.map(|login| (AUTHORIZATION, format!("Basic {login}"))));
-    all.map(|(name, value)| {
-        Ok((
-            name,
-            value
-                .parse()
-                .map_err(|_| ("token_file", "has characters that no header may have".to_owned()))?,
-        ))
-    })
-    .collect()
+    let login = login.map(|login| (AUTHORIZATION, format!("Basic {login}")));
+    let mut headers = HeaderMap::new();
+    for (name, value) in token.into_iter().chain(login) {
+        let Ok(value) = value.parse() else {
+            return Err(("token_file", "has characters that no header may have".to_owned()));
+        };
+        headers.append(name, value);
+    }
+    Ok(headers)
 }
 
 #[cfg(test)]

@@ -40,13 +40,7 @@ impl Settings {
                 "is missing: add `servers = [\"HOST:9092\"]`".to_owned(),
             ));
         }
-        let topic = entry
-            .topic
-            .as_deref()
-            .ok_or("is missing: add the topic in Kafka".to_owned())
-            .and_then(Template::parse);
-        let topic = topic.and_then(|topic| check_topic(&topic.with_sample("x")).map(|()| topic));
-        let topic = topic.map_err(|message| ("topic", message))?;
+        let topic = parse_topic(entry.topic.as_deref()).map_err(|message| ("topic", message))?;
         let mut client = client_config(entry, !topic.has_placeholders());
         add_security(entry, &mut client)?;
         for (name, value) in &entry.options {
@@ -72,6 +66,12 @@ impl Settings {
             batch_max: or_default(entry.batch_max, BATCH_MESSAGES),
         })
     }
+}
+
+fn parse_topic(text: Option<&str>) -> Result<Template, String> {
+    let topic = Template::parse(text.ok_or("is missing: add the topic in Kafka")?)?;
+    check_topic(&topic.with_sample("x"))?;
+    Ok(topic)
 }
 
 fn client_config(entry: &Integration, may_create_topics: bool) -> ClientConfig {
@@ -157,12 +157,12 @@ pub(super) fn check_topic(name: &str) -> Result<(), String> {
     let is_plain = name
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-    match is_plain && name.len() <= TOPIC_BYTES_MAX && !matches!(name, "" | "." | "..") {
-        true => Ok(()),
-        false => Err(format!(
-            "{name:?} is no topic in Kafka: it has up to {TOPIC_BYTES_MAX} letters, digits, `.`, `_` and `-`"
-        )),
+    if is_plain && name.len() <= TOPIC_BYTES_MAX && !matches!(name, "" | "." | "..") {
+        return Ok(());
     }
+    Err(format!(
+        "{name:?} is no topic in Kafka: it has up to {TOPIC_BYTES_MAX} letters, digits, `.`, `_` and `-`"
+    ))
 }
 
 #[cfg(test)]

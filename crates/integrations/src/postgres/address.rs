@@ -30,7 +30,8 @@ fn settings(entry: &Integration) -> Result<(Config, TlsOptions), Mistake> {
     let mode = mode.unwrap_or_else(|| if has_authority { "verify-full" } else { "prefer" }.to_owned());
     server.ssl_mode(match mode.as_str() {
         "disable" => {
-            secrets::refuse_tls_keys(entry, "remove `sslmode=disable`").map(|()| SslMode::Disable)?
+            secrets::refuse_tls_keys(entry, "remove `sslmode=disable`")?;
+            SslMode::Disable
         }
         "allow" | "prefer" => SslMode::Prefer,
         "require" | "verify-ca" | "verify-full" => SslMode::Require,
@@ -69,21 +70,26 @@ fn settings(entry: &Integration) -> Result<(Config, TlsOptions), Mistake> {
 /// Returns the rest of the URL, and `sslmode`. The keys of the entry win over those of the URL.
 fn take_tls_keys(url: &str, tls: &mut TlsOptions) -> (String, Option<String>) {
     let (base, query) = url.split_once('?').unwrap_or((url, ""));
-    let (mut others, mut mode) = (Vec::new(), None);
+    let mut others = Vec::new();
+    let mut mode = None;
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         let value = percent_decode_str(value).decode_utf8_lossy().into_owned();
         match key {
             "sslmode" => mode = Some(value),
             "sslrootcert" if value == "system" => tls.tls_use_os_certs = true,
-            "sslrootcert" => drop(tls.cafile.get_or_insert(PathBuf::from(value))),
-            "sslcert" => drop(tls.cert.get_or_insert(PathBuf::from(value))),
-            "sslkey" => drop(tls.key.get_or_insert(PathBuf::from(value))),
+            "sslrootcert" => set_if_absent(&mut tls.cafile, value),
+            "sslcert" => set_if_absent(&mut tls.cert, value),
+            "sslkey" => set_if_absent(&mut tls.key, value),
             _ => others.push(pair),
         }
     }
     let separator = if others.is_empty() { "" } else { "?" };
     (format!("{base}{separator}{}", others.join("&")), mode)
+}
+
+fn set_if_absent(file: &mut Option<PathBuf>, path: String) {
+    file.get_or_insert(path.into());
 }
 
 #[cfg(test)]

@@ -67,19 +67,20 @@ impl Table {
             ));
         }
         let may_create = entry.columns.is_empty();
-        let defaults = DEFAULT_COLUMNS
+        let columns: Vec<(&str, &str)> = if may_create {
+            DEFAULT_COLUMNS.map(|(name, _, value)| (name, value)).into()
+        } else {
+            let columns = entry.columns.iter();
+            columns
+                .map(|(name, value)| (name.as_str(), value.as_str()))
+                .collect()
+        };
+        let columns = columns
             .into_iter()
-            .filter(|_| may_create)
-            .map(|(name, _, value)| (name, value));
-        let columns = entry
-            .columns
-            .iter()
-            .map(|(name, value)| (&**name, &**value))
-            .chain(defaults);
-        let columns = columns.map(|(name, value)| match Template::parse(value) {
-            Ok(template) => Ok((name.to_owned(), template)),
-            Err(message) => Err(("columns", format!("{name:?}: {message}"))),
-        });
+            .map(|(name, value)| match Template::parse(value) {
+                Ok(template) => Ok((name.to_owned(), template)),
+                Err(message) => Err(("columns", format!("{name:?}: {message}"))),
+            });
         Ok(Self {
             name: parts.into_iter().map(quoted).collect::<Vec<_>>().join("."),
             columns: columns.collect::<Result<_, _>>()?,
@@ -105,7 +106,9 @@ impl Table {
             let created = client.batch_execute(&create).await;
             types = self.describe(client).await?;
             // A concurrent CREATE TABLE can fail with a unique violation.
-            if let (Err(error), true) = (created, types.is_empty()) {
+            if let Err(error) = created
+                && types.is_empty()
+            {
                 return Err(self.setup_failure(&error));
             }
         }
@@ -140,25 +143,23 @@ impl Table {
                 "the table {table} does not exist: create it, or remove `columns`"
             ));
         }
-        let (mut lists, mut is_binary): ([Vec<String>; 4], _) = (Default::default(), Vec::new());
+        let mut names = Vec::new();
+        let mut casts = Vec::new();
+        let mut arrays = Vec::new();
+        let mut aliases = Vec::new();
+        let mut is_binary = Vec::new();
         for ((name, _), number) in self.columns.iter().zip(1..) {
             let found = types.iter().find(|(known, _)| known == name);
             let (_, kind) = found.ok_or_else(|| {
                 format!("the table {table} has no column {name:?}: add it, or set `columns`")
             })?;
             is_binary.push(kind == "bytea");
-            let items = [
-                quoted(name),
-                format!("c{number}::{kind}"),
-                format!("${number}"),
-                format!("c{number}"),
-            ];
-            lists
-                .iter_mut()
-                .zip(items)
-                .for_each(|(list, item)| list.push(item));
+            names.push(quoted(name));
+            casts.push(format!("c{number}::{kind}"));
+            arrays.push(format!("${number}"));
+            aliases.push(format!("c{number}"));
         }
-        let [names, casts, arrays, aliases] = lists.map(|list| list.join(", "));
+        let [names, casts, arrays, aliases] = [names, casts, arrays, aliases].map(|list| list.join(", "));
         let sql = format!(
             "INSERT INTO {table} ({names}) SELECT {casts} FROM unnest({arrays}) WITH ORDINALITY AS batch({aliases}, n) \
              ORDER BY n ON CONFLICT DO NOTHING"
@@ -201,10 +202,9 @@ impl Rows {
                     format!("the value for {name:?} is binary or has a NUL: only `bytea` takes that")
                 })
             });
-        for column in self.0.iter_mut().filter(|_| added.is_err()) {
-            match column {
-                Column::Binary(values) => values.truncate(count),
-                Column::Text(values) => values.truncate(count),
+        if added.is_err() {
+            for column in &mut self.0 {
+                column.truncate(count);
             }
         }
         added
@@ -220,6 +220,13 @@ impl Rows {
 }
 
 impl Column {
+    fn truncate(&mut self, len: usize) {
+        match self {
+            Self::Binary(values) => values.truncate(len),
+            Self::Text(values) => values.truncate(len),
+        }
+    }
+
     /// `None`: the column cannot hold the value.
     fn push(&mut self, value: Option<Vec<u8>>) -> Option<()> {
         match (self, value) {

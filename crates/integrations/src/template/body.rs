@@ -21,8 +21,10 @@ impl Body {
             let in_string = (text == "${payload_json}").then(|| vec![false]);
             return Ok(Self { template, in_string });
         }
-        let (mut in_string, mut sample, mut is_inside, mut is_escaped) =
-            (Vec::new(), String::new(), false, false);
+        let mut in_string = Vec::new();
+        let mut sample = String::new();
+        let mut is_inside = false;
+        let mut is_escaped = false;
         for part in &template.0 {
             in_string.push(is_inside);
             let text = match part {

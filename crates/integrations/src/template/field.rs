@@ -89,32 +89,22 @@ impl<'a> Value<'a> {
 
 impl Field {
     pub(super) fn parse(name: &str) -> Result<Self, String> {
-        let named = NAMED
-            .into_iter()
-            .find(|(known, _)| *known == name)
-            .map(|(_, field)| field);
-        let level = || {
-            name.strip_prefix("topic[")?
-                .strip_suffix(']')?
-                .parse()
-                .ok()
-                .map(Self::Level)
-        };
-        let property = || {
-            name.strip_prefix("property.")
-                .map(|name| Self::Property(name.to_owned()))
-        };
-        let part = || parse_path(name.strip_prefix("payload")?).map(Self::Json);
-        named
-            .or_else(level)
-            .or_else(property)
-            .or_else(part)
-            .ok_or_else(|| {
-                let names = NAMED.map(|(name, _)| name).join(", ");
-                format!(
-                    "${{{name}}} is not a placeholder: use {names}, topic[N], payload.FIELD or property.NAME"
-                )
-            })
+        if let Some((_, field)) = NAMED.into_iter().find(|(known, _)| *known == name) {
+            return Ok(field);
+        }
+        if let Some(level) = parse_level(name) {
+            return Ok(Self::Level(level));
+        }
+        if let Some(property) = name.strip_prefix("property.") {
+            return Ok(Self::Property(property.to_owned()));
+        }
+        if let Some(path) = name.strip_prefix("payload").and_then(parse_path) {
+            return Ok(Self::Json(path));
+        }
+        let names = NAMED.map(|(name, _)| name).join(", ");
+        Err(format!(
+            "${{{name}}} is not a placeholder: use {names}, topic[N], payload.FIELD or property.NAME"
+        ))
     }
 
     /// The error says why the message does not fit.
@@ -153,22 +143,28 @@ impl Field {
     }
 }
 
+/// Parses a name such as `topic[1]`.
+fn parse_level(name: &str) -> Option<usize> {
+    name.strip_prefix("topic[")?.strip_suffix(']')?.parse().ok()
+}
+
 /// Parses a path such as `.a.b[0]`.
 fn parse_path(mut text: &str) -> Option<Vec<Step>> {
     let mut path = Vec::new();
     while !text.is_empty() {
-        let (step, rest) = match text.strip_prefix('[') {
-            Some(rest) => rest
-                .split_once(']')
-                .and_then(|(index, rest)| Some((Step::Index(index.parse().ok()?), rest)))?,
-            None => {
-                let rest = text.strip_prefix('.')?;
-                let (key, rest) = rest.split_at(rest.find(['.', '[']).unwrap_or(rest.len()));
-                ((!key.is_empty()).then(|| Step::Key(key.to_owned()))?, rest)
+        if let Some(rest) = text.strip_prefix('[') {
+            let (index, rest) = rest.split_once(']')?;
+            path.push(Step::Index(index.parse().ok()?));
+            text = rest;
+        } else {
+            let rest = text.strip_prefix('.')?;
+            let (key, rest) = rest.split_at(rest.find(['.', '[']).unwrap_or(rest.len()));
+            if key.is_empty() {
+                return None;
             }
-        };
-        path.push(step);
-        text = rest;
+            path.push(Step::Key(key.to_owned()));
+            text = rest;
+        }
     }
     Some(path)
 }

@@ -123,7 +123,7 @@ impl Membership {
         self.stream = stream;
     }
 
-    /// The partitions of a stream. A reader continues at its stored offsets, if they are of this one.
+    /// The partitions of a stream. A reader continues at its stored offsets in that stream.
     fn partitions_of(&self, stream: &Stream) -> Vec<Partition> {
         let offsets = match self.start() {
             Some(start) if start.stream == stream.id => &start.offsets[..],
