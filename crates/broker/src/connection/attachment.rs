@@ -230,8 +230,7 @@ impl Drop for Attachment {
             self.node.cluster.shards().detach(&self.client, self.epoch);
         }
         let is_published = self.node.presence_name.is_some();
-        let is_recorded = (stays || is_published) && self.node.cluster.sessions().records_disconnects();
-        let (reason, reason_code) = if is_recorded {
+        let (reason, reason_code) = if stays || is_published {
             self.ending
         } else {
             Default::default()
@@ -245,7 +244,7 @@ impl Drop for Attachment {
             hand_over,
             reason: reason.into(),
             reason_code: reason_code.map(|code| u32::from(code as u8)),
-            is_discarded: is_recorded && is_published && self.mailbox.is_discarded(),
+            is_discarded: is_published && self.mailbox.is_discarded(),
         });
         let command = cluster::command(command);
         // The end of a session without persistence can wait: it shares its log entry with other

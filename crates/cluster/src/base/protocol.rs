@@ -13,8 +13,6 @@ pub const LATEST: u32 = 4;
 
 /// The first version that has each feature.
 pub(crate) mod since {
-    /// `release_max`: large sessions end in parts.
-    pub(crate) const RELEASE_MAX: u32 = 2;
     /// `ChangeAccess`.
     pub(crate) const ACCESS: u32 = 3;
     /// `keeps_longer_bans` and `keeps_earlier_rules` of `ChangeAccess`.
@@ -23,14 +21,8 @@ pub(crate) mod since {
     pub(crate) const ASSIGNMENTS: u32 = 4;
     /// `KeepBody`, `QueueRetained` and `TrackRetained`.
     pub(crate) const DIGESTS: u32 = 4;
-    /// `Lease.expired`.
-    pub(crate) const EXPIRED_LEASES: u32 = 4;
     /// Health reports and findings.
     pub(crate) const HEALTH: u32 = 4;
-    /// `LastDisconnect`.
-    pub(crate) const LAST_DISCONNECT: u32 = 4;
-    /// `Connect.presence`.
-    pub(crate) const PRESENCE: u32 = 4;
     /// `QueuesGrew` is repeated until it arrives, and a new leader sends it for all sessions.
     pub(crate) const QUEUE_NOTICES: u32 = 4;
     /// `RewindSource`.
@@ -41,8 +33,6 @@ pub(crate) mod since {
     pub(crate) const SEGMENTS: u32 = 4;
     /// `DeclareSettings`.
     pub(crate) const SETTINGS: u32 = 4;
-    /// `Connect.is_bound_to_user` and `DiscardWill`.
-    pub(crate) const SESSION_USERS: u32 = 4;
     /// `Append.source_floor`.
     pub(crate) const SOURCE_FLOOR: u32 = 4;
     /// Streams, the backlogs of groups, and `FlushProposals`.
@@ -51,8 +41,6 @@ pub(crate) mod since {
     pub(crate) const TICKET_KEYS: u32 = 4;
     /// `RecordVoters`.
     pub(crate) const VOTERS: u32 = 4;
-    /// `Connect.window`.
-    pub(crate) const WINDOW: u32 = 4;
 }
 
 /// Checks that this program can apply the logs in the data directory.

@@ -34,8 +34,7 @@ impl ShardDuties<'_> {
         let (until_ms, is_part) = group.machine.read(|state| {
             let until_ms = state.tick_until(now_ms, work_max);
             // Search for a large session only if few deadlines are left: this looks at all of them.
-            let is_part =
-                until_ms < now_ms || release_max > 0 && state.is_large_due(now_ms, release_max as usize);
+            let is_part = until_ms < now_ms || state.is_large_due(now_ms, release_max as usize);
             (until_ms, is_part)
         });
         let tick = command(Command::Tick(Tick { release_max }));

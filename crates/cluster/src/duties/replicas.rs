@@ -71,7 +71,6 @@ impl ShardDuties<'_> {
         let here = placed.contains(&self.local.id);
         let others = placed.iter().copied().filter(|node| *node != self.local.id);
         let others = others.filter(|node| self.meta.is_live(*node)).collect();
-        slot.proposer.set_protocol(self.meta.protocol());
         slot.set_others(others, |node| self.meta.is_live(node));
         match slot.replica() {
             // It can start again when its old files are gone.

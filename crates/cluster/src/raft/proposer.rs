@@ -5,7 +5,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +16,6 @@ use prost::Message;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use crate::base::protocol::since;
 use crate::base::{Config, FaultInjection, ProposeError};
 
 /// Maximum number of commands in an entry, unless a single proposal has more.
@@ -167,7 +165,6 @@ pub(crate) struct Proposer {
     bytes_max: usize,
     memory: Arc<Pool>,
     give_up_after: Duration,
-    protocol: AtomicU32,
     commits: Histogram,
     faults: FaultInjection,
 }
@@ -187,15 +184,9 @@ impl Proposer {
             bytes_max: config.proposal_queue_bytes as usize,
             memory: config.memory.pool(Use::Log).clone(),
             give_up_after: config.propose_timeout,
-            protocol: AtomicU32::new(0),
             commits: histogram!("flotilla_replication_commit_duration_seconds"),
             faults: config.faults,
         }
-    }
-
-    /// Records the version of the protocol that the cluster uses.
-    pub(crate) fn set_protocol(&self, protocol: u32) {
-        self.protocol.store(protocol, Ordering::Relaxed);
     }
 
     /// Queues commands. `done` is called at once if they are refused.
@@ -422,7 +413,7 @@ impl Proposer {
             node: self.node.0,
             series: number.series,
             sequence: number.sequence,
-            allows_many_nodes: self.protocol.load(Ordering::Relaxed) >= since::SCALE,
+            allows_many_nodes: true,
         };
         let entry = ShardEntry {
             now_ms: 0,

@@ -8,7 +8,6 @@ use cluster_proto::{
 
 use super::Sessions;
 use crate::base::ProposeError;
-use crate::base::protocol::since;
 use crate::shard::command;
 
 /// Number of subscriptions and deliveries that one command releases. Applying it takes one or two
@@ -19,26 +18,12 @@ const RELEASED_PER_BATCH: u32 = 1_000;
 const PARTS_PER_SIZE_STEP: u32 = 20;
 
 impl Sessions {
-    /// Maximum number of subscriptions and deliveries that the next command may release. 0: no
-    /// limit, because a member runs a version that cannot end a session in parts.
+    /// Maximum number of subscriptions and deliveries that the next command may release.
     pub(crate) fn release_max(&self, parts_before: u32) -> u32 {
-        match self.meta.protocol() >= since::RELEASE_MAX {
-            true => RELEASED_PER_BATCH * (1 + parts_before / PARTS_PER_SIZE_STEP),
-            false => 0,
-        }
+        RELEASED_PER_BATCH * (1 + parts_before / PARTS_PER_SIZE_STEP)
     }
 
-    /// Whether all members can bind sessions to users, and discard wills.
-    pub fn knows_users(&self) -> bool {
-        self.meta.protocol() >= since::SESSION_USERS
-    }
-
-    /// Whether all members keep the reason of a session's last disconnect.
-    pub fn records_disconnects(&self) -> bool {
-        self.meta.protocol() >= since::LAST_DISCONNECT
-    }
-
-    /// Deletes a session's will. Check [`Sessions::knows_users`] first.
+    /// Deletes a session's will.
     ///
     /// # Errors
     /// The shard has no leader with a quorum, or this node is stopping.
@@ -55,14 +40,7 @@ impl Sessions {
     /// The shard has no leader with a quorum, or this node is stopping.
     pub async fn connect(&self, mut connect: Connect) -> Result<ShardResponse, ProposeError> {
         let shard = self.shards.shard_of_client(&connect.client);
-        if self.meta.protocol() < since::WINDOW {
-            connect.window = 0;
-        }
-        connect.is_bound_to_user &= self.knows_users();
-        connect.records_takeover = self.records_disconnects();
-        if self.meta.protocol() < since::PRESENCE {
-            connect.presence = None;
-        }
+        connect.records_takeover = true;
         let mut first_owner = None;
         let mut answer = self
             .request_in_parts(shard, &mut first_owner, |release_max, is_ending| {

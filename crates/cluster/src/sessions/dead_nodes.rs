@@ -93,11 +93,10 @@ impl Sessions {
             true => self.local.observer.shares_left_behind(slot.id, NodeId(node)),
             false => Vec::new(),
         };
-        let is_recorded = self.records_disconnects();
         if is_rest {
             let rest = Command::NodeDown(NodeDown {
                 hand_over,
-                is_recorded,
+                is_recorded: true,
                 ..over
             });
             return vec![command(rest)];
@@ -110,11 +109,7 @@ impl Sessions {
                 epoch: session.epoch,
                 publish_will: true,
                 hand_over: shares.filter(|share| hand_over.contains(share)).collect(),
-                reason: if is_recorded {
-                    DisconnectReason::NodeDown.into()
-                } else {
-                    0
-                },
+                reason: DisconnectReason::NodeDown.into(),
                 ..Disconnect::default()
             }))
         };

@@ -8,14 +8,11 @@ use transport::{Channel, Peers};
 
 use super::Sessions;
 use crate::base::KickedBy;
-use crate::base::protocol::since;
 
 /// Time limit for one request to the previous owner's node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two requests to a node that cannot be reached.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Margin for a node to stop serving after its lease has expired.
-const FENCE_MARGIN: Duration = Duration::from_millis(200);
 
 /// The state of a client's previous connection after a request to close it.
 #[derive(Debug, PartialEq, Eq)]
@@ -48,14 +45,12 @@ impl Sessions {
     /// Waits until another node serves none of the connections that it has now. One end of a broken
     /// link is usually taken out well within the time limit.
     async fn await_lease_end(&self, node: NodeId) -> PreviousConnection {
-        let (begun, agreed) = (Instant::now(), self.meta.agreed());
+        let begun = Instant::now();
+        let agreed = self.meta.agreed();
         loop {
-            let has_expired = match self.meta.protocol() >= since::EXPIRED_LEASES {
-                _ if self.local.config.faults.no_lease_wait() => begun.elapsed() >= REQUEST_TIMEOUT,
-                true if !self.local.config.faults.assumes_lease_ends() => {
-                    self.membership.expired.since(node, begun)
-                }
-                _ => begun.elapsed() >= REQUEST_TIMEOUT + agreed.lease + FENCE_MARGIN,
+            let has_expired = match self.assumed_lease_end(agreed.lease) {
+                Some(assumed) => begun.elapsed() >= assumed,
+                None => self.membership.expired.since(node, begun),
             };
             if !self.meta.is_live(node) {
                 return PreviousConnection::Closed(String::new());
@@ -66,6 +61,17 @@ impl Sessions {
             }
             sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Fault injection: the time after which a silent node's lease is taken for expired.
+    fn assumed_lease_end(&self, lease: Duration) -> Option<Duration> {
+        let faults = self.local.config.faults;
+        if faults.no_lease_wait() {
+            return Some(REQUEST_TIMEOUT);
+        }
+        faults
+            .assumes_lease_ends()
+            .then_some(REQUEST_TIMEOUT + lease + 2 * RETRY_DELAY)
     }
 }
 

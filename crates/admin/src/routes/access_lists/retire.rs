@@ -37,10 +37,6 @@ async fn retire(
 ) -> Reply<Retired> {
     let operator = this.ready()?;
     let sessions = operator.cluster().sessions();
-    if !sessions.knows_users() {
-        let reason = "a member runs a version that cannot discard a will: upgrade all nodes first";
-        return Err(AdminError::Conflict(reason.to_owned()));
-    }
     let session = operator.cluster().ops().session(&client, 0).await;
     let session = session.map_err(|_| unavailable("the session's shard did not respond"))?;
     let logged_in_as = session.map(|session| session.facts.user);

@@ -62,7 +62,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let ticket = ticket.map_err(|why| not_admitted(why, connect.handshake.version))?;
         // The login may have taken long. A client that has given up must not close a connection.
         self.unless_gone(std::future::ready(())).await?;
-        self.check_user(&connect).await?;
+        self.check_user(&connect)?;
         let takes_over = self.close_previous(&connect).await;
         let claim = node.registry.claim(connect.client.clone());
         let connected = self.take_session(&connect, &ticket, &claim, takes_over).await?;
@@ -96,26 +96,19 @@ impl<S: Stream> PendingConnection<'_, S> {
     }
 
     /// Refuses a client before it can close another user's connection on this node. The shard
-    /// checks all other cases, unless a member runs an older version.
-    async fn check_user(&self, connect: &CheckedConnect) -> Result<(), Refusal> {
+    /// checks all other cases.
+    fn check_user(&self, connect: &CheckedConnect) -> Result<(), Refusal> {
         if !self.binds_users() {
             return Ok(());
         }
-        let (cluster, version) = (&self.node.cluster, connect.handshake.version);
-        let owner = match self.node.registry.get(&connect.client) {
-            Some(previous) => previous.facts.bound_user.as_deref().map(str::to_owned),
-            None if cluster.sessions().knows_users() => None,
-            None => {
-                let session = cluster.ops().session(&connect.client, 0).await;
-                let session = session.map_err(|_| Refusal::unavailable(version, NO_SHARD))?;
-                session.map(|session| session.facts.user)
-            }
+        let Some(previous) = self.node.registry.get(&connect.client) else {
+            return Ok(());
         };
-        let user = connect.access.user().unwrap_or_default();
-        match owner.is_some_and(|owner| is_other_user(&owner, user)) {
-            true => Err(of_other_user(version)),
-            false => Ok(()),
+        let owner = previous.facts.bound_user.as_deref().unwrap_or_default();
+        if is_other_user(owner, connect.access.user().unwrap_or_default()) {
+            return Err(of_other_user(connect.handshake.version));
         }
+        Ok(())
     }
 
     /// The connection on another node that can be closed without asking the shard first.
