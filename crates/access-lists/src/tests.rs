@@ -3,7 +3,6 @@
 use api::{Format, List};
 use cluster_proto::Ban;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
 use super::export::Export;
@@ -326,7 +325,7 @@ const PIECES: [&str; 24] = [
 ];
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
     fn any_client_id_is_exported_as_harmless_text_and_imported_unchanged(

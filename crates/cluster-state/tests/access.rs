@@ -6,7 +6,6 @@ use cluster_proto::meta_command::Command;
 use cluster_proto::{Ban, BanKind, ChangeAccess, RulesChange, UserChange};
 use cluster_state::access::{BANS_MAX, GROUPS_MAX, VERSIONS_MAX, refusal};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use crate::common::meta::Meta;
 
@@ -142,7 +141,7 @@ fn assert_indexes_match(meta: &Meta, now_ms: u64) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn any_history_survives_checkpoints(steps in prop::collection::vec((0..7, 0..4_usize, 0..4_usize), 1..60)) {

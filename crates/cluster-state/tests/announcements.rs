@@ -430,7 +430,7 @@ fn run(rules: Rules, events: &[Event]) -> Result<Model, usize> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
     fn every_subscriber_with_a_suback_has_a_route(events in events()) {

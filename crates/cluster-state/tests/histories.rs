@@ -498,7 +498,7 @@ fn apply_again(shard: &mut Shard, origin: Origin, command: Command, first: &[Res
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
     fn invariants_hold_and_restarts_change_nothing(steps in steps()) {

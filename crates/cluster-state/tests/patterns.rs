@@ -5,7 +5,6 @@ use cluster_proto::meta_command::Command;
 use cluster_state::meta::{FILTERS_MIN, SAMPLE_MAX};
 use mqtt_topic::{TopicFilter, TopicName};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use crate::common::meta::Meta;
 
@@ -132,7 +131,7 @@ fn path(levels: &'static [&'static str]) -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
     fn a_topic_names_exactly_the_keyed_filters_that_match_it(

@@ -128,7 +128,7 @@ fn any_placement(shards: usize, nodes: u64) -> impl Strategy<Value = Placement> 
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
     fn no_possible_plan_is_better(members in any_members(5), placed in any_placement(3, 6), factor in 1..=3usize) {

@@ -118,7 +118,7 @@ fn modern_packet() -> impl Strategy<Value = (Sender, ProtocolVersion, Packet)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 3000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(3000))]
 
     #[test]
     fn both_implementations_read_each_other((sender, version, packet) in modern_packet()) {

@@ -105,7 +105,6 @@ mod tests {
     use mqtt_topic::TopicName;
     use proptest::prelude::*;
     use proptest::sample::select;
-    use proptest::test_runner::RngSeed;
 
     use super::*;
     use crate::Principal;
@@ -144,8 +143,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
         #[test]
         fn exactly_the_topics_that_become_denied_are_lost(before in permissions(), after in permissions()) {
             let [lost, _] = lost_topics(before.as_ref(), after.as_ref(), usize::MAX, &|| false);

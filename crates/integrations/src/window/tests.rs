@@ -202,11 +202,6 @@ fn expired_messages_leave_and_free_those_that_overtook_them() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        rng_seed: proptest::test_runner::RngSeed::Fixed(33),
-        ..ProptestConfig::default()
-    })]
-
     #[test]
     fn every_good_message_arrives_and_last_deliveries_are_in_order(
         messages in prop::collection::vec((0..3usize, prop::bool::weighted(0.1)), 1..60),

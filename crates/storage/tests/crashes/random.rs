@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use crate::node::{GROUPS, Node, Step};
+use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -106,18 +107,17 @@ fn run_lives(node: &mut Node, seed: u64) -> Result<(), String> {
     node.open()
 }
 
+proptest! {
+    #[test]
+    fn random_lives_and_crashes_lose_nothing_that_was_reported(seed in any::<u64>().no_shrink()) {
+        prop_assert_eq!(run_lives(&mut Node::new(seed), seed), Ok(()));
+    }
+}
+
 #[test]
-fn random_lives_and_crashes_lose_nothing_that_was_reported() {
-    let seeds = match std::env::var("CRASH_SEED") {
-        Ok(seed) => vec![seed.parse().unwrap()],
-        // The last two seeds cause a power failure while the engine reuses an old file.
-        Err(_) => (0..1500).chain([1638, 1705]).collect(),
-    };
-    for seed in seeds {
-        let mut node = Node::new(seed);
-        if let Err(error) = run_lives(&mut node, seed) {
-            panic!("{error}\nagain: CRASH_SEED={seed} cargo test -p storage --test crashes random_lives");
-        }
+fn a_crash_while_the_engine_reuses_an_old_file_loses_nothing() {
+    for seed in [1638, 1705] {
+        assert_eq!(run_lives(&mut Node::new(seed), seed), Ok(()), "seed {seed}");
     }
 }
 
