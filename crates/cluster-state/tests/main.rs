@@ -3,7 +3,6 @@
 
 mod access;
 mod announcements;
-mod backlog;
 mod backup;
 mod common;
 mod connections;
@@ -25,3 +24,4 @@ mod shares;
 mod sources;
 mod spread;
 mod streams;
+mod surplus;

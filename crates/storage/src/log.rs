@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use raft_engine::{Config, Engine, ReadableSize, RecoveryMode};
 
 use files::LogFiles;
-use group::Group;
+use group::OpenLog;
 pub use group::{GroupLog, LogState, Note};
 pub use options::{LogOptions, OnFatal, Writing};
 use removal::Removal;
@@ -64,7 +64,7 @@ pub struct RaftLog {
 
 #[derive(Default)]
 struct Groups {
-    open: BTreeMap<GroupId, Arc<Group>>,
+    open: BTreeMap<GroupId, Arc<OpenLog>>,
     /// Groups whose log was removed and whose state still exists.
     half_removed: BTreeSet<GroupId>,
     /// All groups that were ever removed from this node, including those that have returned.
@@ -118,7 +118,7 @@ impl RaftLog {
         let group = match groups.open.get(&id) {
             Some(group) => group.clone(),
             None => {
-                let open = || Group::open(&self.engine, id, &self.cache_bytes_max, &self.writer);
+                let open = || OpenLog::open(&self.engine, id, &self.cache_bytes_max, &self.writer);
                 let group = self
                     .writer
                     .guard(open)

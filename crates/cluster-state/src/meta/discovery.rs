@@ -16,7 +16,7 @@ const TEXTS_MIN: usize = 16;
 pub const SAMPLE_MAX: usize = 4096;
 
 /// Filters with the same number of levels, split into these.
-type Group<'a> = Vec<&'a [&'a str]>;
+type SplitFilters<'a> = Vec<&'a [&'a str]>;
 
 impl Patterns {
     /// The next pattern to add, for a sample of filters that are not keyed.
@@ -25,21 +25,21 @@ impl Patterns {
             .iter()
             .map(|filter| filter.split('/').take(LEVELS_MAX + 1).collect());
         let split: Vec<Vec<&str>> = split.collect();
-        let mut shapes: BTreeMap<Vec<&str>, Group<'_>> = BTreeMap::new();
+        let mut shapes: BTreeMap<Vec<&str>, SplitFilters<'_>> = BTreeMap::new();
         for levels in split.iter().filter(|levels| levels.len() <= LEVELS_MAX) {
             shapes.entry(shape_of(levels)).or_default().push(levels);
         }
         let find = |texts_min| {
             let mut found = Vec::new();
-            for group in shapes.values() {
-                descend(group, &[], texts_min, &mut found);
+            for filters in shapes.values() {
+                descend(filters, &[], texts_min, &mut found);
             }
             let mut patterns = found
                 .into_iter()
                 .filter_map(|levels| Pattern::of(&self.widen(levels)));
             patterns.find(|pattern| self.admits(pattern))
         };
-        // Several levels with few texts each can divide a full sample into groups that are too
+        // Several levels with few texts each can divide a full sample into sets that are too
         // small.
         find(TEXTS_MIN).or_else(|| (sample.len() >= SAMPLE_MAX).then(|| find(2))?)
     }
@@ -77,29 +77,29 @@ fn shape_of<'a>(levels: &[&'a str]) -> Vec<&'a str> {
 
 /// Adds the patterns of filters whose first levels fit `before`.
 fn descend<'a>(
-    group: &Group<'a>,
+    filters: &SplitFilters<'a>,
     before: &[Option<&'a str>],
     texts_min: usize,
     found: &mut Vec<Vec<Option<&'a str>>>,
 ) {
-    if group.len() < FILTERS_MIN {
+    if filters.len() < FILTERS_MIN {
         return;
     }
-    if before.len() == group[0].len() {
+    if before.len() == filters[0].len() {
         return found.push(before.to_vec());
     }
-    let mut by_text: BTreeMap<&str, Group<'a>> = BTreeMap::new();
-    for levels in group {
+    let mut by_text: BTreeMap<&str, SplitFilters<'a>> = BTreeMap::new();
+    for levels in filters {
         by_text.entry(levels[before.len()]).or_default().push(levels);
     }
     let (common, rare): (Vec<_>, Vec<_>) = by_text
         .into_iter()
-        .partition(|(_, group)| group.len() >= FILTERS_MIN);
-    for (text, group) in common {
-        descend(&group, &[before, &[Some(text)]].concat(), texts_min, found);
+        .partition(|(_, filters)| filters.len() >= FILTERS_MIN);
+    for (text, filters) in common {
+        descend(&filters, &[before, &[Some(text)]].concat(), texts_min, found);
     }
     if rare.len() >= texts_min {
-        let group = rare.into_iter().flat_map(|(_, group)| group).collect();
-        descend(&group, &[before, &[None]].concat(), texts_min, found);
+        let filters = rare.into_iter().flat_map(|(_, filters)| filters).collect();
+        descend(&filters, &[before, &[None]].concat(), texts_min, found);
     }
 }

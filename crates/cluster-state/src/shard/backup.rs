@@ -11,7 +11,7 @@ use cluster_proto::{
 use super::connect::after;
 use super::messages::{is_past, size_of};
 use super::queue::{DeliveryOptions, Queue};
-use super::session::{NEVER_S, QueueLimits, Session, SessionId};
+use super::session::{NEVER_S, QueueLimits, SessionId, StoredSession};
 use super::subscribe::parse_subscriptions;
 use super::timers::Due;
 use super::{ApplyContext, DropReason, Effect, EndReason, QueueItem, ShardState, answer, record};
@@ -133,7 +133,7 @@ impl ShardState {
         self.last_epoch += 1;
         let expires = command.session_expiry_s != NEVER_S;
         let expires_at_ms = expires.then(|| after(context.now_ms, command.expires_in_s));
-        let session = Session {
+        let session = StoredSession {
             owner: backup_owner(*backup, self.last_epoch),
             user: command.user.clone(),
             expiry_s: command.session_expiry_s,
@@ -144,7 +144,7 @@ impl ShardState {
                 drop_oldest: command.drop_oldest,
             },
             queue: Queue::restore(*next_sequence, *sent_before, Vec::new()),
-            ..Session::default()
+            ..StoredSession::default()
         };
         let client: Arc<str> = client.as_str().into();
         self.timers.set(expires_at_ms, Due::Expiry, &client);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cluster_proto::Totals;
 
 use super::messages::size_of;
-use super::session::Session;
+use super::session::StoredSession;
 use super::timers::Due;
 use super::{MessageId, ShardState};
 
@@ -60,7 +60,7 @@ impl ShardState {
     fn check_timers(&self) -> Result<(), String> {
         let mut expected: BTreeSet<(u64, Due, Arc<str>)> = BTreeSet::new();
         for (client, _, session) in self.sessions.iter() {
-            let Session {
+            let StoredSession {
                 will_due_ms,
                 expires_at_ms,
                 sweep,

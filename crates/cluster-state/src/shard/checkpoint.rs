@@ -17,7 +17,7 @@ use super::outbox::Outbox;
 use super::partition::Partitions;
 use super::queue::Queue;
 use super::record;
-use super::session::{Options, QueueLimits, Session, SessionId, Sweep};
+use super::session::{Options, QueueLimits, SessionId, StoredSession, Sweep};
 use super::sources::Sources;
 use super::timers::Due;
 use crate::encoding::{Changes, DirtyPart, RestoreError, decode, fault, name_of};
@@ -213,7 +213,7 @@ impl ShardState {
     fn restore_session(&mut self, key: &[u8], record: SessionRecord) -> Result<(), RestoreError> {
         let (client, _) = record::split_client(key)?;
         let client: Arc<str> = client.into();
-        let session = Session {
+        let session = StoredSession {
             owner: record.owner.unwrap_or_default(),
             connected: record.connected,
             user: record.user,
@@ -229,7 +229,7 @@ impl ShardState {
                 bytes_max: record.queue_bytes_max,
                 drop_oldest: record.drop_oldest,
             },
-            ..Session::default()
+            ..StoredSession::default()
         };
         self.timers.set(session.expires_at_ms, Due::Expiry, &client);
         self.timers.set(session.will_due_ms, Due::Will, &client);

@@ -11,7 +11,7 @@ use super::end::Unfinished;
 use super::messages::MessageId;
 use super::outbox::OutboxBody;
 use super::presence::{Departure, arrival};
-use super::session::{NEVER_S, QueueLimits, Session, SessionId};
+use super::session::{NEVER_S, QueueLimits, SessionId, StoredSession};
 use super::timers::Due;
 use super::{ApplyContext, Effect, EndReason, ShardState, answer, record};
 
@@ -46,7 +46,7 @@ impl ShardState {
             None => {
                 self.totals.sessions += 1;
                 self.sessions
-                    .insert(command.client.as_str().into(), Session::default())
+                    .insert(command.client.as_str().into(), StoredSession::default())
             }
         };
         self.last_epoch += 1;
@@ -85,7 +85,7 @@ impl ShardState {
         answer::of(Response::Connected(response))
     }
 
-    fn live_session(&self, client: &str, now_ms: u64) -> Option<&Session> {
+    fn live_session(&self, client: &str, now_ms: u64) -> Option<&StoredSession> {
         let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
         session.filter(|session| session.is_alive(now_ms))
     }
@@ -404,7 +404,11 @@ pub fn is_other_user(owner: &str, user: &str) -> bool {
     !owner.is_empty() && owner != user
 }
 
-pub(super) fn connected(session: &Session, session_present: bool, previous: Option<Owner>) -> Connected {
+pub(super) fn connected(
+    session: &StoredSession,
+    session_present: bool,
+    previous: Option<Owner>,
+) -> Connected {
     let subscription = |(filter, options): (&Arc<str>, &super::session::Options)| options.with_filter(filter);
     Connected {
         epoch: session.owner.epoch,

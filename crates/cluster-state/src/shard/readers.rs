@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cluster_proto::{ShardResponse, StreamPosition, TrackStream};
 
-use super::session::Session;
+use super::session::StoredSession;
 use super::{ShardState, answer};
 
 impl ShardState {
@@ -22,7 +22,7 @@ impl ShardState {
     }
 }
 
-impl Session {
+impl StoredSession {
     /// Records positions, for those of their subscriptions that exist.
     pub(super) fn set_positions(&mut self, positions: impl IntoIterator<Item = StreamPosition>) {
         for position in positions {

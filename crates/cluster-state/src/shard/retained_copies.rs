@@ -8,7 +8,7 @@ use cluster_proto::{QueueRetained, RetainedCursor, ShardResponse, TrackRetained,
 
 use super::messages::Stored;
 use super::queue::DeliveryOptions;
-use super::session::{Session, SessionId};
+use super::session::{SessionId, StoredSession};
 use super::{ApplyContext, DropReason, Effect, MessageId, ShardState, answer};
 
 /// The session, the identifier of its subscription, and the messages.
@@ -95,7 +95,7 @@ impl ShardState {
     }
 }
 
-impl Session {
+impl StoredSession {
     /// Records where a subscription's remaining retained messages begin, if it exists.
     pub(super) fn set_cursor(&mut self, cursor: RetainedCursor) {
         let subscription = self.subscriptions.get_key_value(cursor.filter.as_str());

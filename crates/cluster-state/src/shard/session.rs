@@ -74,7 +74,7 @@ pub(crate) struct Sweep {
 }
 
 #[derive(Default, Debug)]
-pub(crate) struct Session {
+pub(crate) struct StoredSession {
     pub(crate) owner: Owner,
     pub(crate) connected: bool,
     pub(crate) user: String,
@@ -113,7 +113,7 @@ pub(crate) struct Dirty {
     filters: BTreeSet<Arc<str>>,
 }
 
-impl Session {
+impl StoredSession {
     /// Whether the session has not expired. A connected session never expires.
     pub(crate) fn is_alive(&self, now_ms: u64) -> bool {
         self.connected || self.expires_at_ms.is_none_or(|at| at > now_ms)
@@ -244,7 +244,7 @@ fn space_of(client: &str) -> Option<&str> {
 }
 
 /// Boxed, because a growing table reserves twice the memory that it needs.
-type Slot = Option<Box<(Arc<str>, Session)>>;
+type Slot = Option<Box<(Arc<str>, StoredSession)>>;
 
 #[derive(Default, Debug)]
 pub(crate) struct Sessions {
@@ -265,33 +265,36 @@ impl Sessions {
         self.names.get(client).copied()
     }
 
-    pub(crate) fn get(&self, id: SessionId) -> Option<&Session> {
+    pub(crate) fn get(&self, id: SessionId) -> Option<&StoredSession> {
         self.slots
             .get(id.0 as usize)?
             .as_deref()
             .map(|(_, session)| session)
     }
 
-    pub(crate) fn get_mut(&mut self, id: SessionId) -> Option<(&Arc<str>, &mut Session)> {
+    pub(crate) fn get_mut(&mut self, id: SessionId) -> Option<(&Arc<str>, &mut StoredSession)> {
         self.slots
             .get_mut(id.0 as usize)?
             .as_deref_mut()
             .map(|(client, session)| (&*client, session))
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, SessionId, &Session)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, SessionId, &StoredSession)> {
         self.names
             .iter()
             .filter_map(|(client, id)| Some((client, *id, self.get(*id)?)))
     }
 
-    pub(crate) fn entry(&self, id: SessionId) -> Option<(&Arc<str>, &Session)> {
+    pub(crate) fn entry(&self, id: SessionId) -> Option<(&Arc<str>, &StoredSession)> {
         let (client, session) = self.slots.get(id.0 as usize)?.as_deref()?;
         Some((client, session))
     }
 
     /// Sessions after a client id, in order.
-    pub(crate) fn behind(&self, client: &str) -> impl Iterator<Item = (&Arc<str>, SessionId, &Session)> {
+    pub(crate) fn behind(
+        &self,
+        client: &str,
+    ) -> impl Iterator<Item = (&Arc<str>, SessionId, &StoredSession)> {
         self.names
             .range::<str, _>((Bound::Excluded(client), Bound::Unbounded))
             .filter_map(|(client, id)| Some((client, *id, self.get(*id)?)))
@@ -327,7 +330,7 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn insert(&mut self, client: Arc<str>, session: Session) -> SessionId {
+    pub(crate) fn insert(&mut self, client: Arc<str>, session: StoredSession) -> SessionId {
         self.will_bytes += session.will_bytes();
         let slot = Some(Box::new((Arc::clone(&client), session)));
         let id = match self.free.pop() {
@@ -345,7 +348,7 @@ impl Sessions {
         id
     }
 
-    pub(crate) fn remove(&mut self, id: SessionId) -> Option<(Arc<str>, Session)> {
+    pub(crate) fn remove(&mut self, id: SessionId) -> Option<(Arc<str>, StoredSession)> {
         let (client, session) = *self.slots.get_mut(id.0 as usize)?.take()?;
         self.names.remove(&client);
         self.leave_space(&client);

@@ -10,7 +10,7 @@ use cluster_proto::{
 };
 use mqtt_topic::{SubscriptionFilter, TopicFilter};
 
-use super::session::{Options, Session, SessionId};
+use super::session::{Options, SessionId, StoredSession};
 use super::{ApplyContext, Effect, ShardState, answer, record};
 
 /// The subscriptions of one filter.
@@ -133,7 +133,7 @@ impl ShardState {
 
     /// Whether a new subscription needs an announcement before its SUBACK.
     fn needs_announcement(&self, id: SessionId, filter: &str) -> bool {
-        let wants = |session: &Session| session.subscriptions.get(filter).map(|options| options.qos);
+        let wants = |session: &StoredSession| session.subscriptions.get(filter).map(|options| options.qos);
         self.announcements.is_missing(filter) && self.sessions.get(id).and_then(wants) > Some(0)
     }
 
@@ -278,7 +278,12 @@ pub(super) fn parse_plain(filter: &str) -> Option<TopicFilter> {
 }
 
 /// A member of a shared subscription, in the form that the meta group stores.
-pub(super) fn share_member(shard: u16, client: &str, session: &Session, options: &Options) -> ShareMember {
+pub(super) fn share_member(
+    shard: u16,
+    client: &str,
+    session: &StoredSession,
+    options: &Options,
+) -> ShareMember {
     ShareMember {
         client: client.to_owned(),
         qos: options.qos.into(),

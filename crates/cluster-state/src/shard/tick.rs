@@ -3,7 +3,7 @@
 use cluster_proto::{ShardResponse, Tick};
 
 use super::end::Unfinished;
-use super::session::{Session, SessionId};
+use super::session::{SessionId, StoredSession};
 use super::timers::Due;
 use super::{ApplyContext, DropReason, Effect, EndReason, ShardState, answer};
 
@@ -16,12 +16,12 @@ const SWEEP_INTERVAL_PER_MESSAGE_MS: u64 = 10;
 const MESSAGES_PER_SESSION: u64 = 64;
 
 /// Time of the next search for expired messages, if one expires at `expires_at_ms`.
-pub(super) fn sweep_after(session: &Session, expires_at_ms: u64) -> u64 {
+pub(super) fn sweep_after(session: &StoredSession, expires_at_ms: u64) -> u64 {
     let interval_ms = SWEEP_INTERVAL_MS + SWEEP_INTERVAL_PER_MESSAGE_MS * session.queue.len();
     expires_at_ms.max(session.sweep.last_ms.saturating_add(interval_ms))
 }
 
-fn work_of(due: Due, session: Option<&Session>) -> usize {
+fn work_of(due: Due, session: Option<&StoredSession>) -> usize {
     match (due, session) {
         (Due::Expiry, Some(session)) => 1 + session.subscriptions.len() + session.queue.len() as usize,
         (Due::Sweep, Some(session)) => 1 + (session.queue.len() / MESSAGES_PER_SESSION) as usize,
@@ -30,7 +30,7 @@ fn work_of(due: Due, session: Option<&Session>) -> usize {
 }
 
 /// Whether the message of a will would already be expired now if the will was published at `at_ms`.
-fn would_expire(session: &Session, due: Due, at_ms: u64, now_ms: u64) -> bool {
+fn would_expire(session: &StoredSession, due: Due, at_ms: u64, now_ms: u64) -> bool {
     let lifetime_s = session.will.as_ref().map_or(0, |will| will.message_expiry_s);
     matches!(due, Due::Will | Due::Expiry)
         && lifetime_s > 0

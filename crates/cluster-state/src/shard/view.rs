@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cluster_proto::{LastDisconnect, Owner, ShareMember, Subscription, Totals};
 
-use super::session::Session;
+use super::session::StoredSession;
 use super::{MessageId, ShardState, subscribe};
 
 /// An unfinished delivery.
@@ -70,7 +70,7 @@ pub struct OwnedSession {
 }
 
 impl SessionView {
-    fn of(session: &Session) -> Self {
+    fn of(session: &StoredSession) -> Self {
         Self {
             owner: session.owner,
             connected: session.connected,

@@ -242,9 +242,9 @@ impl ConnectTurn<'_> {
     pub fn committed(self) {
         let now = Instant::now();
         let mut state = self.ticket.admission.state.lock();
-        let has_backlog = !state.waiting.is_empty();
+        let has_waiters = !state.waiting.is_empty();
         state.progress_at = now;
-        state.window.record(now - self.begun, has_backlog);
+        state.window.record(now - self.begun, has_waiters);
         state.pace.record(now);
         let waiting_max = state.pace.waiting_max();
         state.refuse_beyond(waiting_max, NotAdmitted::Busy);

@@ -48,12 +48,13 @@ impl Note {
 /// A handle of one group's log. Changes are visible at once, and durable when their callback runs.
 #[derive(Clone)]
 pub struct GroupLog {
-    group: Arc<Group>,
+    group: Arc<OpenLog>,
     engine: Arc<LogEngine>,
     writer: Arc<Writer>,
 }
 
-pub(super) struct Group {
+/// The part of a group's log that its handles and the writer share.
+pub(super) struct OpenLog {
     id: GroupId,
     /// The current limit for each group.
     cache_bytes_max: Arc<AtomicUsize>,
@@ -84,7 +85,7 @@ struct GroupState {
 }
 
 impl GroupLog {
-    pub(super) fn new(group: Arc<Group>, engine: Arc<LogEngine>, writer: Arc<Writer>) -> Self {
+    pub(super) fn new(group: Arc<OpenLog>, engine: Arc<LogEngine>, writer: Arc<Writer>) -> Self {
         Self {
             group,
             engine,
@@ -386,7 +387,7 @@ impl GroupLog {
     }
 }
 
-impl Group {
+impl OpenLog {
     /// Reads the state of the group's log from the engine.
     pub(super) fn open(
         engine: &LogEngine,

@@ -15,7 +15,7 @@ use prost::Message;
 use raft_engine::{Command, LogBatch};
 
 use super::files::LogFiles;
-use super::group::{Group, up_to_size};
+use super::group::{OpenLog, up_to_size};
 use super::measure::Measure;
 use super::removal::{self, Removal};
 use super::watermark::Watermark;
@@ -47,7 +47,7 @@ pub(super) struct Operation {
 
 pub(super) enum Kind {
     Append {
-        group: Arc<Group>,
+        group: Arc<OpenLog>,
         entries: Vec<Entry>,
         generation: u64,
         /// A power failure may take them.

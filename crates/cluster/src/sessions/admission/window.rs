@@ -56,8 +56,8 @@ impl Window {
         self.subscribes = (self.subscribes.0.saturating_add(1), self.subscribes.1 + took);
     }
 
-    /// Records the duration of a commit. `has_backlog`: CONNECTs are waiting for room.
-    pub(super) fn record(&mut self, took: Duration, has_backlog: bool) {
+    /// Records the duration of a commit. `has_waiters`: CONNECTs are waiting for room.
+    pub(super) fn record(&mut self, took: Duration, has_waiters: bool) {
         self.fastest = self.fastest.min(took);
         self.commits += 1;
         if self.commits < self.size {
@@ -75,7 +75,7 @@ impl Window {
             || subscribe > SUBSCRIBE_COMMITS * self.baseline + SUBSCRIBE_TOLERANCE;
         if is_slow {
             self.size = self.min.max(self.size / 2);
-        } else if has_backlog {
+        } else if has_waiters {
             self.size = SIZE_MAX.min(self.size + self.size / 2);
         }
     }
@@ -89,7 +89,7 @@ mod tests {
     fn sizes(commit_ms: impl Fn(usize) -> usize) -> Vec<usize> {
         let mut window = Window::new(16);
         (0..1000).for_each(|_| window.record(Duration::from_millis(2), false));
-        assert_eq!(window.size(), 64, "it grows only with a backlog");
+        assert_eq!(window.size(), 64, "it grows only while CONNECTs wait");
         let round = |_| {
             let size = window.size();
             (0..size).for_each(|_| window.record(Duration::from_millis(commit_ms(size) as u64), true));

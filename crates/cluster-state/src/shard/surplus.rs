@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cluster_proto::{Acknowledge, SequenceRange};
 
 use super::ShardState;
-use super::session::Session;
+use super::session::StoredSession;
 
 /// Memory of one reference to a message in a long queue.
 pub const REFERENCE_BYTES: u64 = 17;
@@ -88,14 +88,14 @@ impl ShardState {
     }
 }
 
-fn excess(session: &Session, length: u64) -> u64 {
+fn excess(session: &StoredSession, length: u64) -> u64 {
     match session.connected {
         true => 0,
         false => session.queue.len().saturating_sub(length),
     }
 }
 
-fn drop_command(client: &str, session: &Session, (first, last): (u64, u64)) -> Acknowledge {
+fn drop_command(client: &str, session: &StoredSession, (first, last): (u64, u64)) -> Acknowledge {
     Acknowledge {
         client: client.to_owned(),
         epoch: session.owner.epoch,
