@@ -31,7 +31,6 @@ use crate::shard::Shards;
 
 pub(crate) use drain::Draining;
 pub(crate) use formation::random_cluster_id;
-pub(crate) use grants::QUORUM_AGE_MAX;
 pub(crate) use heartbeats::{ExpiredLeases, Heartbeats};
 pub use hold::Hold;
 pub(crate) use other_cluster::OtherCluster;

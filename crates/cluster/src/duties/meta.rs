@@ -12,7 +12,7 @@ use tracing::{debug, info, warn};
 
 use crate::health::{Health, symptom_name};
 use crate::local::LocalNode;
-use crate::membership::{Membership, QUORUM_AGE_MAX, wanted_voters};
+use crate::membership::{Membership, wanted_voters};
 use crate::meta::{META_TIMEOUT, MetaGroup};
 use crate::time::Ticks;
 
@@ -54,11 +54,7 @@ impl MetaDuties<'_> {
             let leads = self.meta.group.leads();
             // A leader that is cut off hears nobody. Its verdicts would be committed when it
             // returns.
-            let has_quorum = self
-                .meta
-                .group
-                .since_quorum()
-                .is_some_and(|since| since <= QUORUM_AGE_MAX);
+            let has_quorum = self.meta.group.has_quorum();
             let judges = has_quorum || leads && self.local.config.faults.judges_without_quorum();
             self.membership.heartbeats.leading(judges);
             if !leads || self.local.lifecycle.is_stopping() {

@@ -11,15 +11,12 @@ use tracing::info;
 
 use super::Membership;
 
-/// A leader grants leases only if a quorum has answered it within this time.
-pub(crate) const QUORUM_AGE_MAX: Duration = Duration::from_secs(1);
-
 impl Membership {
     /// Grants or refuses a member's lease, as the leader of the meta group. None: this node does
     /// not lead with a quorum.
     pub(crate) fn decide_lease(&self, request: &RenewLease) -> Option<Granted> {
         // A new leader may not have applied the last verdicts of the old one yet.
-        if self.meta.group.since_quorum()? > QUORUM_AGE_MAX || !self.meta.group.is_established_leader() {
+        if !self.meta.group.has_quorum() || !self.meta.group.is_established_leader() {
             return None;
         }
         let known = self.meta.read(|state| {

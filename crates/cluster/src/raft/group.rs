@@ -29,7 +29,7 @@ use super::log_store::LogStore;
 use super::machine::{Machine, StateMachine, received_snapshot};
 use super::network::Network;
 use super::snapshot_receiver::{Received, Receiver};
-use super::types::{Snapshot, TypeConfig};
+use super::types::{Membership, Snapshot, TypeConfig};
 use super::vote_pause::{VotePause, includes_all_committed};
 use crate::base::{FaultInjection, StartError, simulation_env, storage_failed};
 use crate::local::Volume;
@@ -42,6 +42,8 @@ const CHANGE_MAX: Duration = Duration::from_secs(20);
 /// A replica counts as caught up if it lacks at most this many entries. Only then it may become a
 /// voter or the leader.
 const CAUGHT_UP_LAG_MAX: u64 = 64;
+/// A leader has a quorum if one has answered it within this time. Only then it grants leases.
+const QUORUM_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Time for which a heartbeat waits for the disk.
 const HEARTBEAT_WAIT: Duration = Duration::from_millis(100);
@@ -415,24 +417,22 @@ impl<M: Machine> RaftGroup<M> {
         Ok(())
     }
 
-    /// Whether no other node has the group's log. Asks openraft directly, because its metrics may
-    /// lag behind.
+    /// Whether no other node has the group's log.
     pub(crate) async fn is_only_replica(&self) -> Result<bool, StartError> {
-        let node = self.node;
-        let asked = self.raft.with_raft_state(move |state| {
-            let membership = state.membership_state.effective().membership();
-            membership.nodes().map(|(id, _)| *id).eq([node])
-        });
-        asked.await.map_err(|error| self.failed(error))
+        let membership = self.effective_membership().await?;
+        Ok(membership.nodes().map(|(id, _)| *id).eq([self.node]))
     }
 
     /// Whether this replica elects itself without asking another node.
     pub(crate) async fn is_only_voter(&self) -> Result<bool, StartError> {
-        let node = self.node;
-        let asked = self.raft.with_raft_state(move |state| {
-            let membership = state.membership_state.effective().membership();
-            membership.voter_ids().eq([node])
-        });
+        Ok(self.effective_membership().await?.voter_ids().eq([self.node]))
+    }
+
+    /// Asks openraft for the membership. Its metrics may lag behind, just after a start.
+    async fn effective_membership(&self) -> Result<Membership, StartError> {
+        let asked = self
+            .raft
+            .with_raft_state(|state| state.membership_state.effective().membership().clone());
         asked.await.map_err(|error| self.failed(error))
     }
 
@@ -480,6 +480,11 @@ impl<M: Machine> RaftGroup<M> {
         self.raft.metrics().borrow_watched().current_leader
     }
 
+    /// Whether this node leads, and a quorum has answered it recently.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.since_quorum().is_some_and(|since| since <= QUORUM_AGE_MAX)
+    }
+
     /// Time since a quorum last answered this leader; none if this node does not lead. A transfer
     /// ends the leadership at once: the successor is elected without a delay, and its calls may
     /// never arrive here.
@@ -516,8 +521,7 @@ impl<M: Machine> RaftGroup<M> {
         Members {
             voters: membership.voter_ids().collect(),
             learners: membership.learner_ids().collect(),
-            is_joint: membership.get_joint_config().len() > 1
-                || metrics.membership_config.log_id() != metrics.committed_membership_config.log_id(),
+            is_joint: membership.get_joint_config().len() > 1 || !is_membership_committed(&metrics),
             index: membership_index(&metrics),
         }
     }
@@ -635,10 +639,13 @@ impl<M: Machine> RaftGroup<M> {
     /// openraft does not do that by itself, and no other change can follow. The change is undone if
     /// it would remove this leader. The former voters stay as learners.
     pub(crate) async fn finish_abandoned_change(&self) {
-        let Some(voters) = self
-            .abandoned_change()
-            .filter(|_| !self.faults.leaves_changes_joint())
-        else {
+        if self.faults.leaves_changes_joint() {
+            return;
+        }
+        if !self.has_quorum() {
+            return;
+        }
+        let Some(voters) = self.abandoned_change() else {
             return;
         };
         tracing::info!(
@@ -654,18 +661,15 @@ impl<M: Machine> RaftGroup<M> {
         }
     }
 
-    /// The voters that end a committed joint configuration, if this leader has a quorum in it.
+    /// The voters that end a committed joint configuration.
     fn abandoned_change(&self) -> Option<BTreeSet<NodeId>> {
-        self.since_quorum()
-            .filter(|since| since.as_millis() < ELECTION_MAX_MS.into())?;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let is_committed = metrics.membership_config.log_id() == metrics.committed_membership_config.log_id();
-        match &metrics.membership_config.membership().get_joint_config()[..] {
-            [_, new] if is_committed && new.contains(&self.node) => Some(new.clone()),
-            [old, _] if is_committed => Some(old.clone()),
-            _ => None,
-        }
+        let [old, new] = &metrics.membership_config.membership().get_joint_config()[..] else {
+            return None;
+        };
+        let voters = if new.contains(&self.node) { new } else { old };
+        is_membership_committed(&metrics).then(|| voters.clone())
     }
 
     /// The index committed now, once this leader has verified that it still leads. The error names
@@ -742,6 +746,10 @@ fn heartbeat_answers() -> HeartbeatAnswers {
 
 fn has_index(log: &GroupLog, index: u64) -> bool {
     log.state().last.is_some_and(|last| last.index >= index)
+}
+
+fn is_membership_committed(metrics: &RaftMetrics<TypeConfig>) -> bool {
+    metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
 }
 
 fn membership_index(metrics: &RaftMetrics<TypeConfig>) -> u64 {

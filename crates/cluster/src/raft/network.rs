@@ -135,21 +135,23 @@ impl Replica {
         }
     }
 
-    /// An only voter needs no vote to lead. It must not send a log that may be an older copy.
-    fn may_replicate(&self) -> Result<(), Unreachable<TypeConfig>> {
-        match self.network.volume.may_lead(self.target) {
-            true => Ok(()),
-            false => Err(unreachable("this node's volume may be an older copy")),
+    /// A volume that may be an older copy neither campaigns nor replicates. An only voter leads
+    /// without a campaign, so both are checked.
+    fn check_volume(&self) -> Result<(), Unreachable<TypeConfig>> {
+        if !self.network.volume.may_lead(self.target) {
+            return Err(unreachable("this node's volume may be an older copy"));
         }
+        Ok(())
     }
 
     /// A replica that must not vote yet must not ask for votes either.
-    fn may_campaign(&self) -> Result<(), RPCError<TypeConfig>> {
-        self.may_replicate()?;
-        match self.network.vote_pause.is_on() {
-            true => Err(unreachable("this replica has just started and does not campaign yet").into()),
-            false => Ok(()),
+    fn check_campaign(&self) -> Result<(), Unreachable<TypeConfig>> {
+        if self.network.vote_pause.is_on() {
+            return Err(unreachable(
+                "this replica has just started and does not campaign yet",
+            ));
         }
+        self.check_volume()
     }
 }
 
@@ -234,7 +236,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.may_replicate()?;
+        self.check_volume()?;
         let request = rpc::append_to_proto(self.network.group, request);
         let bytes: usize = request.entries.iter().map(Message::encoded_len).sum();
         let answer = match bytes {
@@ -259,7 +261,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         // The leader has transferred its leadership to this replica: its lease has ended, and this
         // replica has its log.
         if !request.leadership_transfer {
-            self.may_campaign()?;
+            self.check_campaign()?;
         }
         let ballot = self.network.heartbeats.ballot(request.leadership_transfer);
         let _ballot = ballot.ok_or_else(|| unreachable(PROMISED))?;
@@ -277,7 +279,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.may_campaign()?;
+        self.check_campaign()?;
         if self.network.heartbeats.is_promised() {
             return Err(unreachable(PROMISED).into());
         }
@@ -296,7 +298,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let peers = self.peers()?.clone();
-        self.may_replicate()?;
+        self.check_volume()?;
         let (target, group, vote) = (self.target, self.network.group, convert::vote_to_proto(&vote));
         let contained = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
         let sending = self.network.kept_log.send(target, contained);
