@@ -21,23 +21,35 @@ const SMALL_SEGMENTS_MAX: usize = 8;
 /// Space that a compaction leaves free on the disk.
 const FREE_BYTES_MIN: u64 = 8 << 20;
 
+/// The needed records of a segment.
+#[derive(Default)]
+struct Live {
+    records: usize,
+    bytes: u64,
+}
+
 impl Segments {
     /// Returns the set without the segments that have none of the `needed` keys, which are sorted.
     /// That takes no free space. If the disk has room, the needed records of mostly dead segments
     /// are copied to new ones: about one full segment in a call. Blocks.
     pub fn compacted(&self, needed: &[SegmentKey]) -> Result<Self, StorageError> {
-        let (mut kept, mut live) = (self.emptied(), Vec::new());
+        let mut kept = self.emptied();
+        let mut live = Vec::new();
         for segment in &self.list {
-            let bytes: u64 = needed_places(segment, needed).map(Place::file_bytes).sum();
-            if bytes > 0 {
+            let mut counted = Live::default();
+            for place in needed_places(segment, needed) {
+                counted.records += 1;
+                counted.bytes += place.file_bytes();
+            }
+            if counted.records > 0 {
                 kept.list.push(segment.clone());
-                live.push(bytes);
+                live.push(counted);
             }
         }
         let mut copied = 0;
         // The last run goes first, so that the positions of the others stay valid.
-        for run in kept.sparse_runs(&live, needed).into_iter().rev() {
-            let bytes: u64 = live[run.clone()].iter().sum();
+        for run in kept.sparse_runs(&live).into_iter().rev() {
+            let bytes: u64 = live[run.clone()].iter().map(|live| live.bytes).sum();
             if copied >= self.directory.file_bytes()
                 || self.directory.space()?.free_bytes < bytes + FREE_BYTES_MIN
             {
@@ -55,16 +67,17 @@ impl Segments {
         Ok(kept)
     }
 
-    /// Neighbouring segments that are worth copying to one. `live` has each one's needed bytes.
-    fn sparse_runs(&self, live: &[u64], keys: &[SegmentKey]) -> Vec<Range<usize>> {
+    /// Neighbouring segments that are worth copying to one. `live` has an item for each.
+    fn sparse_runs(&self, live: &[Live]) -> Vec<Range<usize>> {
         let file_bytes = self.directory.file_bytes();
-        let is_small =
-            |position: usize| live[position] * SPARSE <= file_bytes.max(self.list[position].length.into());
+        let is_small = |position: usize| {
+            live[position].bytes * SPARSE <= file_bytes.max(self.list[position].length.into())
+        };
         let (mut runs, mut start) = (Vec::new(), 0);
         while start < live.len() {
             let (mut end, mut needed, mut length) = (start, 0, 0);
             while end < live.len() && is_small(end) && needed < file_bytes / 2 {
-                needed += live[end];
+                needed += live[end].bytes;
                 length += u64::from(self.list[end].length);
                 end += 1;
             }
@@ -74,7 +87,7 @@ impl Segments {
                 start = end;
             } else {
                 // The last segment still grows, and would be copied again and again.
-                if start + 1 < live.len() && is_thin(&self.list[start], keys) {
+                if start + 1 < live.len() && is_thin(&self.list[start], &live[start]) {
                     runs.push(start..start + 1);
                 }
                 start += 1;
@@ -95,9 +108,9 @@ impl Segments {
     }
 }
 
-fn is_thin(segment: &Segment, needed: &[SegmentKey]) -> bool {
+fn is_thin(segment: &Segment, live: &Live) -> bool {
     let records = segment.places.len();
-    records >= THIN_RECORDS_MIN && needed_places(segment, needed).nth(records / THIN).is_none()
+    records >= THIN_RECORDS_MIN && live.records <= records / THIN
 }
 
 fn needed_places<'a>(segment: &'a Segment, needed: &'a [SegmentKey]) -> impl Iterator<Item = &'a Place> {
