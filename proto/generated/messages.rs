@@ -1943,7 +1943,7 @@ pub struct Inspected {
     /// lists of counts and the kinds of refusals, and ignore `kind` and `part` of a `RefusalQuery`.
     #[prost(bool, tag = "11")]
     pub detailed: bool,
-    /// One for each client in the query. Empty if the client is not connected, or has a large identity.
+    /// One for each client in the query. Empty if it is not connected, or has a large identity.
     #[prost(message, repeated, tag = "15")]
     pub authors: ::prost::alloc::vec::Vec<Author>,
     #[prost(message, repeated, tag = "12")]

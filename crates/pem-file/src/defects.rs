@@ -9,7 +9,7 @@ use rustls::{CertificateError, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::prelude::X509Certificate;
 
-use crate::pair::parse;
+use crate::fields::parse;
 use crate::{CertificateFields, PemError, PemFile};
 
 /// A reason for the other side of a connection to refuse a certificate.

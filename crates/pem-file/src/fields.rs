@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use x509_parser::prelude::{GeneralName, RevokedCertificate, X509Name};
+use x509_parser::prelude::{GeneralName, RevokedCertificate, X509Certificate, X509Name};
 
 /// Fields of a certificate. Times are in seconds since 1970.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct CertificateFields {
 impl CertificateFields {
     /// Reads a certificate in DER. Returns `None` if it is malformed.
     pub fn parse(der: &[u8]) -> Option<Self> {
-        let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+        let certificate = parse(der)?;
         let extension = certificate.subject_alternative_name().ok()?;
         let names = extension.iter().flat_map(|names| &names.value.general_names);
         Some(Self {
@@ -61,6 +61,12 @@ impl Revocation {
         };
         Some(list.iter_revoked_certificates().map(revocation).collect())
     }
+}
+
+/// Parses a certificate in DER. Returns `None` if it is malformed.
+pub(crate) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    Some(certificate)
 }
 
 pub(crate) fn common_name(name: &X509Name<'_>) -> String {

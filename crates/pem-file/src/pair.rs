@@ -2,7 +2,6 @@
 //! order.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 use rustls::server::ParsedCertificate;
@@ -10,6 +9,7 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{X509Certificate, X509Version};
 
+use crate::fields::parse;
 use crate::other_format::quoted;
 use crate::{PemError, PemFile};
 
@@ -30,9 +30,13 @@ pub fn certified_key(
              ec_paramgen_curve:P-256 -out key.pem` makes a new one"
         ))
     })?;
-    check(&certificates[0]).map_err(|problem| chain.wrong(format!("the first certificate: {problem}")))?;
-    match certificates.iter().position(|certificate| belongs(certificate, &private)) {
-        Some(0) => Ok(CertifiedKey::new(certificates, private)),
+    let first = check(&certificates[0])
+        .map_err(|problem| chain.wrong(format!("the first certificate: {problem}")))?;
+    if belongs(&first, &*private) {
+        return Ok(CertifiedKey::new(certificates, private));
+    }
+    let has_key = |der: &CertificateDer<'_>| parse(der).is_some_and(|later| belongs(&later, &*private));
+    match certificates.iter().position(has_key) {
         Some(later) => Err(chain.wrong(format!(
             "the certificates are in the wrong order: put the server's own first, which is number {} of {} here, then the one that \
              signed it. `openssl crl2pkcs7 -nocrl -certfile {} | openssl pkcs7 -print_certs -noout` lists them",
@@ -63,24 +67,21 @@ pub fn version_3_command(path: &Path) -> String {
     )
 }
 
-/// Checks that a certificate can be parsed. rustls parses only version 3, so version 1 certificates
-/// are only checked for their fields.
-fn check(certificate: &CertificateDer<'_>) -> Result<(), String> {
-    if public_key(certificate).is_none() {
-        return Err("this is not an X.509 certificate".to_owned());
+/// Parses a certificate, and checks that rustls can use it. rustls parses only version 3, so
+/// version 1 certificates are only checked for their fields.
+fn check<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, String> {
+    let parsed = parse(certificate).ok_or("this is not an X.509 certificate")?;
+    if parsed.version() != X509Version::V1 {
+        ParsedCertificate::try_from(certificate).map_err(|error| error.to_string())?;
     }
-    if is_version_1(certificate) {
-        return Ok(());
-    }
-    let parsed = ParsedCertificate::try_from(certificate);
-    parsed.map(drop).map_err(|error| error.to_string())
+    Ok(parsed)
 }
 
 /// Whether a private key belongs to a certificate. Keys that do not reveal their public key are
 /// accepted.
-fn belongs(certificate: &CertificateDer<'_>, private: &Arc<dyn SigningKey>) -> bool {
+fn belongs(certificate: &X509Certificate<'_>, private: &dyn SigningKey) -> bool {
     let expected = private.public_key();
-    expected.is_none_or(|expected| public_key(certificate) == Some(expected.as_ref()))
+    expected.is_none_or(|expected| certificate.public_key().raw == expected.as_ref())
 }
 
 /// The index of the first certificate whose issuer is not the subject of the next one. Some clients
@@ -92,14 +93,4 @@ pub fn first_unsigned(chain: &[CertificateDer<'_>]) -> Option<usize> {
     };
     let position = chain.windows(2).position(|pair| !is_signed(pair));
     position.map(|position| position + 1)
-}
-
-/// The SubjectPublicKeyInfo of a certificate: its public key with the algorithm.
-fn public_key(certificate: &[u8]) -> Option<&[u8]> {
-    parse(certificate).map(|parsed| parsed.tbs_certificate.subject_pki.raw)
-}
-
-pub(crate) fn parse(certificate: &[u8]) -> Option<X509Certificate<'_>> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    Some(parsed)
 }

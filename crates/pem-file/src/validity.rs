@@ -5,7 +5,7 @@ use x509_parser::oid_registry::{
 };
 use x509_parser::prelude::{ASN1Time, X509Name};
 
-use crate::fields::common_name;
+use crate::fields::{common_name, parse};
 use crate::{PemError, PemFile};
 
 /// The period in which a certificate or revocation list is valid, in seconds since 1970.
@@ -88,8 +88,8 @@ impl PemFile {
     fn certificate_periods(&self) -> Result<Vec<(Owner, Validity)>, PemError> {
         let mut periods = Vec::new();
         for (index, der) in self.certificates()?.iter().enumerate() {
-            let (_, certificate) = x509_parser::parse_x509_certificate(der)
-                .map_err(|_| self.wrong(format!("certificate {} is malformed", index + 1)))?;
+            let certificate =
+                parse(der).ok_or_else(|| self.wrong(format!("certificate {} is malformed", index + 1)))?;
             let validity = Validity {
                 name: shown_name(certificate.subject()),
                 not_before_s: certificate.validity().not_before.timestamp(),
