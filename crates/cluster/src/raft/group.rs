@@ -112,9 +112,10 @@ impl<M: Machine> RaftGroup<M> {
     ) -> Result<Self, StartError> {
         let failed = |reason: String| StartError::Group { group: id, reason };
         let refill_index = log.note(Note::RefillIndex).map_err(storage_failed)?;
-        let refill_index = refill_index
-            .filter(|index| !has_index(&log, *index) && !faults.votes_while_filling())
-            .unwrap_or(0);
+        let mut refill_index = refill_index.unwrap_or(0);
+        if has_index(&log, refill_index) || faults.votes_while_filling() {
+            refill_index = 0;
+        }
         let config = openraft::Config {
             enable_elect: refill_index == 0,
             ..config(id, faults)
@@ -124,24 +125,28 @@ impl<M: Machine> RaftGroup<M> {
             machine: machine.clone(),
             log: log.clone(),
         };
-        let vote_pause = Arc::new(match faults.votes_at_once() {
-            true => VotePause::none(),
-            false => VotePause::begin(&log, Duration::from_millis(ELECTION_MAX_MS)),
+        let vote_pause = Arc::new(if faults.votes_at_once() {
+            VotePause::none()
+        } else {
+            VotePause::begin(&log, Duration::from_millis(ELECTION_MAX_MS))
         });
-        let kept_log = Arc::new(match faults.keeps_no_log() {
-            true => KeptLog::disabled(id, log.clone()),
-            false => KeptLog::new(id, log.clone()),
+        let kept_log = Arc::new(if faults.keeps_no_log() {
+            KeptLog::disabled(id, log.clone())
+        } else {
+            KeptLog::new(id, log.clone())
         });
         let heartbeats = Arc::new(heartbeat_answers());
         let network = Network::new(
             id,
             peers,
-            (vote_pause.clone(), heartbeats.clone()),
+            vote_pause.clone(),
+            heartbeats.clone(),
             volume.clone(),
             kept_log.clone(),
             faults,
         );
-        let (node, log_store) = (volume.node, LogStore::new(log.clone()));
+        let node = volume.node;
+        let log_store = LogStore::new(log.clone());
         let raft = Raft::new(node, Arc::new(config), network, log_store, state_machine).await;
         let raft = raft.map_err(|error| failed(error.to_string()))?;
         Ok(Self {
@@ -178,9 +183,12 @@ impl<M: Machine> RaftGroup<M> {
     /// entry and cannot be elected without this one, so even an older copy votes for it. Without a
     /// leader, a restarted replica does not know that its membership is committed.
     pub(crate) fn may_vote(&self, request: &RequestVote) -> bool {
+        if !self.is_filling() {
+            return true;
+        }
         let candidate = request.vote.and_then(|vote| vote.leader).unwrap_or_default();
-        let is_pair = || self.members().voters == BTreeSet::from([self.node, NodeId(candidate.node)]);
-        !self.is_filling() || self.refill_index.load(Ordering::Acquire) == 0 && is_pair()
+        let is_pair = self.members().voters == BTreeSet::from([self.node, NodeId(candidate.node)]);
+        is_pair && self.refill_index.load(Ordering::Acquire) == 0
     }
 
     /// Lets this replica campaign once its log is long enough.
@@ -228,16 +236,15 @@ impl<M: Machine> RaftGroup<M> {
             return Err(DIVERGED.to_owned());
         }
         let has_all_committed = includes_all_committed(&request);
-        let (is_heartbeat, end) = (request.entries.is_empty(), end_of(&request));
-        let heartbeats = self.heartbeats.as_ref().zip(end);
+        let is_heartbeat = request.entries.is_empty();
+        let heartbeats = self.heartbeats.as_ref().zip(end_of(&request));
         // Heartbeats end a pause of the votes, so they must pass here until then.
         let is_repeatable = can_repeat && is_heartbeat && !self.pauses_votes();
         let mut repeatable = is_repeatable.then(|| request.clone());
         let request = rpc::append(request).map_err(|error| error.to_string())?;
         let mut appending = pin!(self.raft.append_entries(request));
-        let appended = match heartbeats.filter(|_| is_heartbeat) {
-            None => appending.await,
-            Some((heartbeats, end)) => match timeout(HEARTBEAT_WAIT, &mut appending).await {
+        let appended = match heartbeats {
+            Some((heartbeats, end)) if is_heartbeat => match timeout(HEARTBEAT_WAIT, &mut appending).await {
                 Ok(appended) => appended,
                 Err(_) if heartbeats.promise(end, || self.vote()) => {
                     repeatable = None;
@@ -245,10 +252,11 @@ impl<M: Machine> RaftGroup<M> {
                 }
                 Err(_) => appending.await,
             },
+            _ => appending.await,
         };
         let mut answer = rpc::appended_to_proto(&appended.map_err(|error| error.to_string())?);
         let is_accepted = matches!(answer.answer, Some(Answer::Success(_)));
-        if let Some((heartbeats, end)) = heartbeats.filter(|_| is_accepted) {
+        if is_accepted && let Some((heartbeats, end)) = heartbeats {
             heartbeats.acknowledged(end);
             if let Some(heartbeat) = repeatable {
                 heartbeats.allow_repetition(heartbeat);
@@ -309,9 +317,10 @@ impl<M: Machine> RaftGroup<M> {
 
     /// The promises that this replica keeps: all, except with fault injection.
     fn promises(&self) -> Option<&HeartbeatAnswers> {
-        self.heartbeats
-            .as_deref()
-            .filter(|_| !self.faults.breaks_promises())
+        if self.faults.breaks_promises() {
+            return None;
+        }
+        self.heartbeats.as_deref()
     }
 
     /// Handles a chunk of a snapshot, and installs the snapshot after the last one.
@@ -325,7 +334,9 @@ impl<M: Machine> RaftGroup<M> {
         if let Some(own) = self.vote().filter(|own| term(*own) > term(vote)) {
             return Ok(over(own));
         }
-        let (receiver, machine, now) = (self.snapshot.clone(), self.machine.clone(), Instant::now());
+        let receiver = self.snapshot.clone();
+        let machine = self.machine.clone();
+        let now = Instant::now();
         let received = simulation_env::blocking(move || receiver.receive(&*machine, chunk, now)).await;
         match received.map_err(|error| error.to_string())?? {
             Received::Progress(progress) => Ok(progress),
@@ -335,7 +346,8 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Installs a snapshot that was sent whole. Returns this replica's vote.
     pub(crate) async fn receive_whole(&self, header: SnapshotHeader, data: Bytes) -> Result<Vote, String> {
-        let (machine, applied) = (self.machine.clone(), header.applied.unwrap_or_default());
+        let machine = self.machine.clone();
+        let applied = header.applied.unwrap_or_default();
         let checked = simulation_env::blocking(move || {
             let records = proto::Snapshot::decode(data);
             let records = records.map_err(|error| format!("the snapshot is damaged: {error}"))?;
@@ -488,7 +500,7 @@ impl<M: Machine> RaftGroup<M> {
     /// Time since a quorum last answered this leader; none if this node does not lead. A transfer
     /// ends the leadership at once: the successor is elected without a delay, and its calls may
     /// never arrive here.
-    pub(crate) fn since_quorum(&self) -> Option<Duration> {
+    fn since_quorum(&self) -> Option<Duration> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_transferred = self.transferred_term.load(Ordering::Acquire) == metrics.current_term;
@@ -740,7 +752,8 @@ impl<M: Machine> RaftGroup<M> {
 }
 
 fn heartbeat_answers() -> HeartbeatAnswers {
-    let [min, max] = [ELECTION_MIN_MS, ELECTION_MAX_MS].map(|ms| Duration::from_millis(ms - TIMER_START_MS));
+    let min = Duration::from_millis(ELECTION_MIN_MS - TIMER_START_MS);
+    let max = Duration::from_millis(ELECTION_MAX_MS - TIMER_START_MS);
     HeartbeatAnswers::new(Duration::from_millis(ELECTION_MAX_MS), min..max)
 }
 

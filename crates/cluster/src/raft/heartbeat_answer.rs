@@ -19,6 +19,13 @@ use tokio::time::Instant;
 
 use crate::base::simulation_env;
 
+/// The end of a request in the log of the leader that sent it.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestEnd {
+    leader: Vote,
+    index: u64,
+}
+
 /// A replica's acknowledgements and promises to its leader.
 pub(crate) struct HeartbeatAnswers {
     lease: Duration,
@@ -30,7 +37,7 @@ pub(crate) struct HeartbeatAnswers {
 #[derive(Default)]
 struct State {
     /// The leader, and the highest index that was acknowledged to it.
-    acknowledged: Option<(Vote, u64)>,
+    acknowledged: Option<RequestEnd>,
     /// The last heartbeat that openraft has accepted, and the time of its last arrival.
     repeatable: Option<(AppendEntries, Instant)>,
     promised_until: Option<Instant>,
@@ -53,21 +60,18 @@ impl HeartbeatAnswers {
     }
 
     /// Records openraft's success for a request that ends at this position.
-    pub(crate) fn acknowledged(&self, (vote, index): (Vote, u64)) {
-        let known = &mut self.state.lock().acknowledged;
-        if known.is_none_or(|(leader, highest)| leader != vote || highest < index) {
-            *known = Some((vote, index));
+    pub(crate) fn acknowledged(&self, end: RequestEnd) {
+        let mut state = self.state.lock();
+        if !state.has_acknowledged(end) {
+            state.acknowledged = Some(end);
         }
     }
 
     /// Whether a heartbeat that ends at this position may be answered with success now. `own` is
     /// the replica's vote.
-    pub(crate) fn promise(&self, (vote, index): (Vote, u64), own: impl FnOnce() -> Option<Vote>) -> bool {
+    pub(crate) fn promise(&self, end: RequestEnd, own: impl FnOnce() -> Option<Vote>) -> bool {
         let mut state = self.state.lock();
-        let is_known = state
-            .acknowledged
-            .is_some_and(|(leader, highest)| leader == vote && index <= highest);
-        if !is_known || state.ballots > 0 || own() != Some(vote) {
+        if !state.has_acknowledged(end) || state.ballots > 0 || own() != Some(end.leader) {
             return false;
         }
         state.promised_until = Some(Instant::now() + self.lease);
@@ -82,7 +86,8 @@ impl HeartbeatAnswers {
     /// Whether a heartbeat is a repetition that may be answered with success now. After a long
     /// silence it is not: openraft may be campaigning, and has to hear of the leader.
     pub(crate) fn repeat(&self, heartbeat: &AppendEntries, own: impl FnOnce() -> Option<Vote>) -> bool {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         let Range { start, end } = self.election_timeout;
         let is_repetition = state
             .repeatable
@@ -115,7 +120,7 @@ impl HeartbeatAnswers {
     /// fails, the election follows without the wait for a lease.
     pub(crate) fn release(&self, leader: Vote) {
         let mut state = self.state.lock();
-        if state.acknowledged.is_some_and(|(known, _)| known == leader) {
+        if state.acknowledged.is_some_and(|known| known.leader == leader) {
             let lease_left = state.promised_until.take().map_or(Duration::ZERO, |until| {
                 until.saturating_duration_since(Instant::now())
             });
@@ -136,6 +141,11 @@ impl HeartbeatAnswers {
 }
 
 impl State {
+    fn has_acknowledged(&self, end: RequestEnd) -> bool {
+        self.acknowledged
+            .is_some_and(|known| known.leader == end.leader && end.index <= known.index)
+    }
+
     fn is_promised(&self) -> bool {
         self.promised_until.is_some_and(|until| Instant::now() < until)
     }
@@ -148,9 +158,12 @@ impl Drop for Ballot<'_> {
 }
 
 /// The sender of a request, and the index at which the request ends.
-pub(crate) fn end_of(request: &AppendEntries) -> Option<(Vote, u64)> {
+pub(crate) fn end_of(request: &AppendEntries) -> Option<RequestEnd> {
     let last = request.entries.last().and_then(|entry| entry.log_id);
-    Some((request.vote?, last.or(request.previous)?.index))
+    Some(RequestEnd {
+        leader: request.vote?,
+        index: last.or(request.previous)?.index,
+    })
 }
 
 #[cfg(test)]
@@ -168,15 +181,20 @@ mod tests {
         }
     }
 
+    fn end(term: u64, index: u64) -> RequestEnd {
+        let leader = leader(term);
+        RequestEnd { leader, index }
+    }
+
     fn following() -> HeartbeatAnswers {
         let answers = HeartbeatAnswers::new(LONG, LONG..2 * LONG);
-        answers.acknowledged((leader(2), 10));
+        answers.acknowledged(end(2, 10));
         answers
     }
 
     #[test]
     fn only_acknowledged_entries_of_the_present_leader_are_confirmed() {
-        let promises = |term, index, own| following().promise((leader(term), index), || Some(leader(own)));
+        let promises = |term, index, own| following().promise(end(term, index), || Some(leader(own)));
         assert!(promises(2, 10, 2) && promises(2, 9, 2));
         assert!(!promises(2, 11, 2) && !promises(3, 10, 3) && !promises(2, 10, 3));
     }
@@ -184,7 +202,7 @@ mod tests {
     #[test]
     fn a_promise_and_a_vote_exclude_each_other() {
         let answers = following();
-        let promises = || answers.promise((leader(2), 10), || Some(leader(2)));
+        let promises = || answers.promise(end(2, 10), || Some(leader(2)));
         let ballot = answers.ballot(false);
         assert!(ballot.is_some() && !promises());
         drop(ballot);

@@ -148,9 +148,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         let entries = entries.into_iter().map(convert).collect();
         let flushed = Box::new(move |result| callback.io_completed(result));
-        match are_transient {
-            true => self.0.append_transient(entries, flushed),
-            false => self.0.append(entries, flushed),
+        if are_transient {
+            self.0.append_transient(entries, flushed);
+        } else {
+            self.0.append(entries, flushed);
         }
         Ok(())
     }

@@ -54,7 +54,8 @@ impl Network {
     pub(crate) fn new(
         group: GroupId,
         peers: Option<Peers>,
-        (vote_pause, heartbeats): (Arc<VotePause>, Arc<HeartbeatAnswers>),
+        vote_pause: Arc<VotePause>,
+        heartbeats: Arc<HeartbeatAnswers>,
         volume: Arc<Volume>,
         kept_log: Arc<KeptLog>,
         faults: FaultInjection,
@@ -157,12 +158,14 @@ impl Replica {
 
 /// Takes the first entries of a request, up to this size but at least one. Also returns their size.
 fn split_first(rest: &mut AppendEntries, bytes_max: usize) -> (AppendEntries, usize) {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for size in rest.entries.iter().map(Message::encoded_len) {
         if count > 0 && bytes + size > bytes_max {
             break;
         }
-        (count, bytes) = (count + 1, bytes + size);
+        count += 1;
+        bytes += size;
     }
     let entries: Vec<_> = rest.entries.drain(..count).collect();
     let last = entries.last().and_then(|entry| entry.log_id);
@@ -299,7 +302,9 @@ impl RaftNetworkV2<TypeConfig> for Replica {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let peers = self.peers()?.clone();
         self.check_volume()?;
-        let (target, group, vote) = (self.target, self.network.group, convert::vote_to_proto(&vote));
+        let target = self.target;
+        let group = self.network.group;
+        let vote = convert::vote_to_proto(&vote);
         let contained = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
         let sending = self.network.kept_log.send(target, contained);
         let send = async move {

@@ -85,6 +85,23 @@ impl Proposal {
     }
 }
 
+/// The proposals that share an entry.
+#[derive(Default)]
+struct Batch {
+    commands: Vec<ShardCommand>,
+    bytes: usize,
+    /// Each proposal's number of commands, and its callback.
+    waiting: Vec<(usize, BatchDone)>,
+}
+
+impl Batch {
+    fn has_room_for(&self, proposal: &Proposal) -> bool {
+        let fits = self.commands.len() + proposal.commands.len() <= COMMANDS_MAX
+            && self.bytes + proposal.bytes <= BYTES_MAX;
+        fits || self.commands.is_empty()
+    }
+}
+
 /// An entry that is proposed, but not known to be applied yet.
 struct InFlightEntry {
     number: EntryNumber,
@@ -125,6 +142,22 @@ impl Queue {
         oldest.map_or(Next::Wait, |flight| Next::WaitUntil(flight.give_up))
     }
 
+    /// Takes the oldest proposals that fit into one entry.
+    fn take_batch(&mut self) -> Batch {
+        let mut batch = Batch::default();
+        while self.waiting.front().is_some_and(|next| batch.has_room_for(next))
+            && let Some(proposal) = self.waiting.pop_front()
+        {
+            batch.bytes += proposal.bytes;
+            batch.waiting.push((proposal.commands.len(), proposal.done));
+            batch.commands.extend(proposal.commands);
+        }
+        if self.waiting.is_empty() {
+            self.due = None;
+        }
+        batch
+    }
+
     /// Abandons all entries and proposals, and starts a new series. A single entry cannot be
     /// skipped, because the shard accepts no gaps in the numbers. Proposals that are still waiting
     /// are abandoned, too: they would overtake the lost messages when the publisher repeats these.
@@ -133,7 +166,8 @@ impl Queue {
     /// client repeats them, and without them wills are not published and sessions do not expire.
     /// The shard ignores one that it has applied. Returns the callbacks, in order.
     fn begin_next_series(&mut self, keeps_ends: bool) -> Vec<BatchDone> {
-        let (mut commands, mut callbacks) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut callbacks = Vec::new();
         for flight in std::mem::take(&mut self.flights) {
             let entry = ShardEntry::decode(flight.entry).expect("this proposer has encoded the entry");
             commands.extend(entry.commands.into_iter().filter(is_end));
@@ -143,8 +177,10 @@ impl Queue {
             commands.extend(proposal.commands.into_iter().filter(is_end));
             callbacks.push(proposal.done);
         }
-        let kept = commands.into_iter().filter(|_| keeps_ends && !self.stopping);
-        let waiting: VecDeque<Proposal> = kept.map(Proposal::without_response).collect();
+        if !keeps_ends || self.stopping {
+            commands.clear();
+        }
+        let waiting: VecDeque<Proposal> = commands.into_iter().map(Proposal::without_response).collect();
         *self = Self {
             due: waiting.front().map(|_| Instant::now()),
             bytes: waiting.iter().map(|proposal| proposal.bytes).sum(),
@@ -196,16 +232,13 @@ impl Proposer {
         }
         let bytes = commands.iter().map(Message::encoded_len).sum::<usize>() + 64 * commands.len();
         let mut queue = self.queue.lock();
-        let refused = match () {
-            () if queue.stopping => Some(ProposeError::Stopping),
-            () if queue.bytes > REFUSED_FROM * self.bytes_max || bytes > ENTRY_BYTES_MAX => {
-                Some(ProposeError::Busy)
-            }
-            () => None,
-        };
-        if let Some(refused) = refused {
+        if queue.stopping {
             drop(queue);
-            return done(Err(refused));
+            return done(Err(ProposeError::Stopping));
+        }
+        if queue.bytes > REFUSED_FROM * self.bytes_max || bytes > ENTRY_BYTES_MAX {
+            drop(queue);
+            return done(Err(ProposeError::Busy));
         }
         let due = Instant::now();
         let proposal = Proposal {
@@ -299,7 +332,9 @@ impl Proposer {
     pub(crate) async fn run<T: Target>(self: Arc<Self>, target: Arc<T>) {
         let mut turn = None;
         loop {
-            let (next, waiting) = (self.next(), turn.take());
+            let next = self.next();
+            // Only a further wait for memory keeps its place in the pool's queue.
+            let waiting = turn.take();
             match next {
                 Next::Entry(number, entry) => target.clone().send(self.clone(), number, entry).await,
                 Next::Wait => self.changed.notified().await,
@@ -346,8 +381,10 @@ impl Proposer {
             let finished = queue.stopping && queue.waiting.is_empty() && queue.flights.is_empty();
             return if finished { Next::Stop } else { queue.wait() };
         }
-        let due = queue.due.filter(|due| !queue.stopping && *due > now);
-        if let Some(due) = due {
+        if let Some(due) = queue.due
+            && due > now
+            && !queue.stopping
+        {
             return Next::WaitUntil(due);
         }
         let bytes = queue.waiting.front().map_or(0, |proposal| proposal.bytes);
@@ -372,32 +409,20 @@ impl Proposer {
             drop(queue);
             return self.next();
         };
-        let (number, entry) = (front.number, front.entry.clone());
+        let next = Next::Entry(front.number, front.entry.clone());
         queue.under_way += 1;
-        Next::Entry(number, entry)
+        next
     }
 
     fn make_entry(&self, queue: &mut Queue, now: Instant) -> (EntryNumber, Bytes) {
-        let (mut count, mut bytes, mut commands, mut waiting) = (0, 0, Vec::new(), Vec::new());
         if self.faults.newest_first() {
             queue.waiting.make_contiguous().reverse();
         }
-        while let Some(proposal) = queue.waiting.front() {
-            let full = count + proposal.commands.len() > COMMANDS_MAX || bytes + proposal.bytes > BYTES_MAX;
-            if count > 0 && full {
-                break;
-            }
-            let Some(proposal) = queue.waiting.pop_front() else {
-                break;
-            };
-            count += proposal.commands.len();
-            bytes += proposal.bytes;
-            waiting.push((proposal.commands.len(), proposal.done));
-            commands.extend(proposal.commands);
-        }
-        if queue.waiting.is_empty() {
-            queue.due = None;
-        }
+        let Batch {
+            commands,
+            bytes,
+            waiting,
+        } = queue.take_batch();
         queue.sequence += 1;
         let number = EntryNumber {
             series: queue.series,
@@ -474,9 +499,9 @@ impl Proposer {
     fn begin_next_series(&self, mut queue: MutexGuard<'_, Queue>) {
         let given_up = queue.begin_next_series(!self.faults.drops_ends());
         drop(queue);
-        given_up
-            .into_iter()
-            .for_each(|done| done(Err(ProposeError::NoQuorum)));
+        for done in given_up {
+            done(Err(ProposeError::NoQuorum));
+        }
     }
 }
 

@@ -26,9 +26,15 @@ pub(super) enum Received {
     Complete(Box<Snapshot>),
 }
 
+/// The sender's vote and the index of its snapshot, which identify the records.
+#[derive(Clone, Copy, PartialEq)]
+struct SnapshotId {
+    vote: proto::Vote,
+    index: u64,
+}
+
 struct Unfinished {
-    /// The sender's vote and the index of its snapshot, which identify the records.
-    source: (proto::Vote, u64),
+    source: SnapshotId,
     records: Vec<proto::Record>,
     /// Absent for the meta group.
     bodies: Option<SegmentWriter>,
@@ -48,17 +54,18 @@ impl Receiver {
         now: Instant,
     ) -> Result<Received, String> {
         let applied = chunk.applied.unwrap_or_default();
-        let source = (
-            chunk.vote.unwrap_or_default(),
-            applied.log_id.map_or(0, |id| id.index),
-        );
+        let source = SnapshotId {
+            vote: chunk.vote.unwrap_or_default(),
+            index: applied.log_id.map_or(0, |id| id.index),
+        };
         let mut slot = self.0.lock();
         // Bodies for a later snapshot lack those that were released before it.
-        let mut unfinished = match slot.take().filter(|known| known.source.1 <= source.1) {
+        let mut unfinished = match slot.take().filter(|known| known.source.index <= source.index) {
             Some(unfinished) => unfinished,
-            None => Unfinished::new(source, machine.own_bodies(source.1).map_err(text)?, now),
+            None => Unfinished::new(source, machine.own_bodies(source.index).map_err(text)?, now),
         };
-        if std::mem::replace(&mut unfinished.source, source) != source {
+        if unfinished.source != source {
+            unfinished.source = source;
             unfinished.records.clear();
         }
         unfinished.last_chunk = now;
@@ -93,14 +100,14 @@ impl Receiver {
     pub(super) fn drop_stale(&self, applied_index: u64) {
         if let Some(mut slot) = self.0.try_lock() {
             slot.take_if(|known| {
-                known.source.1 < applied_index || known.last_chunk.elapsed() > RESUME_TIMEOUT
+                known.source.index < applied_index || known.last_chunk.elapsed() > RESUME_TIMEOUT
             });
         }
     }
 }
 
 impl Unfinished {
-    fn new(source: (proto::Vote, u64), own: Option<OwnBodies>, now: Instant) -> Self {
+    fn new(source: SnapshotId, own: Option<OwnBodies>, now: Instant) -> Self {
         Self {
             source,
             records: Vec::new(),
@@ -112,19 +119,17 @@ impl Unfinished {
 
     /// A snapshot must not fill the disk, which the node's other shards need.
     fn require_room(&self) -> Result<(), String> {
-        let space = self
-            .bodies
-            .as_ref()
-            .map(SegmentWriter::space)
-            .transpose()
-            .map_err(text)?;
-        match space.is_some_and(|space| space.free_bytes < kept_free(space)) {
-            true => Err(
+        let Some(bodies) = &self.bodies else {
+            return Ok(());
+        };
+        let space = bodies.space().map_err(text)?;
+        if space.free_bytes < kept_free(space) {
+            return Err(
                 "the receiver's disk has no room for the snapshot: enlarge it, or empty its data directory"
                     .to_owned(),
-            ),
-            false => Ok(()),
+            );
         }
+        Ok(())
     }
 
     fn progress(&self) -> SnapshotProgress {

@@ -57,7 +57,8 @@ impl Transfer {
             if let Some(vote) = progress.vote {
                 return Ok(vote);
             }
-            let (begun, source) = (Instant::now(), source.clone());
+            let begun = Instant::now();
+            let source = source.clone();
             let bytes_max = self.peers.bulk_bytes(self.target).min(CHUNK_BYTES_MAX);
             let chunk = header(applied.clone());
             let fill = move |machine: &dyn Machine| source.fill(machine, chunk, progress, bytes_max);
@@ -73,19 +74,17 @@ impl Transfer {
     }
 
     async fn send(&self, chunk: SnapshotChunk) -> Result<SnapshotProgress, String> {
-        let (bytes, is_last) = (chunk.encoded_len(), chunk.is_last);
+        let bytes = chunk.encoded_len();
+        let is_last = chunk.is_last;
         let body = call_request::Body::SnapshotChunk(chunk);
-        let answer = match is_last {
-            true => {
-                self.peers
-                    .call(self.target, Channel::Waiting, body, INSTALL_TIMEOUT)
-                    .await
-            }
-            false => {
-                self.peers
-                    .call_bulk(self.target, body, bytes, CHUNK_TIMEOUT)
-                    .await
-            }
+        let answer = if is_last {
+            self.peers
+                .call(self.target, Channel::Waiting, body, INSTALL_TIMEOUT)
+                .await
+        } else {
+            self.peers
+                .call_bulk(self.target, body, bytes, CHUNK_TIMEOUT)
+                .await
         };
         match answer.map_err(|error| error.to_string())? {
             call_response::Body::SnapshotProgress(progress) => {
@@ -106,10 +105,14 @@ impl Source {
         progress: SnapshotProgress,
         bytes_max: usize,
     ) -> Result<SnapshotChunk, StorageError> {
+        let has_room = |bytes: usize| bytes < bytes_max.max(1);
         let mut bytes = 0;
         if let Some(SnapshotBodies { segments, keys }) = &self.bodies {
-            let mut keys = keys[keys.partition_point(|key| key[..] <= progress.last_body[..])..].iter();
-            while let Some(key) = keys.next().filter(|_| bytes < bytes_max.max(1)) {
+            let received = keys.partition_point(|key| key[..] <= progress.last_body[..]);
+            let mut keys = keys[received..].iter();
+            while has_room(bytes)
+                && let Some(key) = keys.next()
+            {
                 let value = match segments.read(key)? {
                     Some(value) => value,
                     None => machine.other_body(key)?.ok_or(OUTDATED)?,
@@ -120,7 +123,9 @@ impl Source {
             }
         }
         let mut records = self.records.iter().skip(progress.records as usize);
-        while let Some(record) = records.next().filter(|_| bytes < bytes_max.max(1)) {
+        while has_room(bytes)
+            && let Some(record) = records.next()
+        {
             bytes += record.encoded_len();
             chunk.records.push(record.clone());
         }

@@ -106,10 +106,10 @@ impl Sessions {
     }
 
     fn admission_of(&self, client: &str) -> &Arc<Admission> {
-        match self.local.config.faults.one_connect_queue() {
-            true => &self.admissions[0],
-            false => &self.admissions[usize::from(self.shards.shard_of_client(client))],
+        if self.local.config.faults.one_connect_queue() {
+            return &self.admissions[0];
         }
+        &self.admissions[usize::from(self.shards.shard_of_client(client))]
     }
 }
 
@@ -167,9 +167,10 @@ impl State {
     }
 
     fn refusal(&self) -> NotAdmitted {
-        match self.progress_at.elapsed() >= STALLED_AFTER {
-            true => NotAdmitted::Unavailable,
-            false => NotAdmitted::Busy,
+        if self.progress_at.elapsed() >= STALLED_AFTER {
+            NotAdmitted::Unavailable
+        } else {
+            NotAdmitted::Busy
         }
     }
 

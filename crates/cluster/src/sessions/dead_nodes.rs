@@ -30,7 +30,7 @@ impl Sessions {
         let connected: Vec<(u64, u64)> = group.machine.read(|state| state.connected_nodes().collect());
         let Some(over) = connected
             .into_iter()
-            .find_map(|connected| self.ended_incarnations(connected))
+            .find_map(|(node, incarnation)| self.ended_incarnations(node, incarnation))
         else {
             return false;
         };
@@ -41,7 +41,8 @@ impl Sessions {
         let is_paced = commands.len() > 1 && !self.local.config.faults.wills_at_once();
         let (done, is_done) = oneshot::channel::<()>();
         slot.proposer.propose(commands, Box::new(move |_| drop(done)));
-        let (shards, shard) = (Arc::clone(&self.shards), slot.id);
+        let shards = Arc::clone(&self.shards);
+        let shard = slot.id;
         tokio::spawn(async move {
             // The sender is dropped without a value.
             let _ = is_done.await;
@@ -54,7 +55,7 @@ impl Sessions {
     }
 
     /// The ended incarnations of a connection's node, if the connection belongs to one of them.
-    fn ended_incarnations(&self, (node, incarnation): (u64, u64)) -> Option<NodeDown> {
+    fn ended_incarnations(&self, node: u64, incarnation: u64) -> Option<NodeDown> {
         let last = self.meta.read(|state| match state.member(node) {
             Some(member) if member.down => Some(member.incarnation),
             Some(member) => Some(member.incarnation.saturating_sub(1)),
@@ -75,10 +76,9 @@ impl Sessions {
         group: &RaftGroup<Shard>,
         over: NodeDown,
     ) -> Vec<ShardCommand> {
-        let (node, incarnation) = (over.node, over.incarnation);
         let mut connections = group
             .machine
-            .read(|state| state.connections_of(node, incarnation, SESSIONS_PER_BATCH));
+            .read(|state| state.connections_of(over.node, over.incarnation, SESSIONS_PER_BATCH));
         let retained = connections
             .iter()
             .filter(|session| session.retained_will.is_some());
@@ -89,9 +89,10 @@ impl Sessions {
         }
         // Looking for these shares goes through all filters on this node, so do it only if
         // necessary.
-        let hand_over = match is_rest || connections.iter().any(|session| !session.shares.is_empty()) {
-            true => self.local.observer.shares_left_behind(slot.id, NodeId(node)),
-            false => Vec::new(),
+        let hand_over = if is_rest || connections.iter().any(|session| !session.shares.is_empty()) {
+            self.local.observer.shares_left_behind(slot.id, NodeId(over.node))
+        } else {
+            Vec::new()
         };
         if is_rest {
             let rest = Command::NodeDown(NodeDown {

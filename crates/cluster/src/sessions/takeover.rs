@@ -30,9 +30,12 @@ impl Sessions {
     /// Closes the client's previous connection on another node. A node that cannot be reached may
     /// serve the client for as long as it renews its lease, so wait for the end of that.
     pub async fn kick(&self, previous: &Owner, client: &str, by: KickedBy) -> PreviousConnection {
-        let is_elsewhere = previous.node_id() != self.local.id && !self.local.config.faults.no_kicks();
-        let Some(peers) = self.local.links.peers.as_ref().filter(|_| is_elsewhere) else {
+        if self.local.config.faults.no_kicks() {
             return PreviousConnection::Closed(String::new());
+        }
+        let peers = match &self.local.links.peers {
+            Some(peers) if previous.node_id() != self.local.id => peers,
+            _ => return PreviousConnection::Closed(String::new()),
         };
         let asked = ask(peers, previous.node_id(), question(previous, client, &by));
         tokio::select! {

@@ -14,8 +14,10 @@ const EXPECTED_WAIT_MAX: Duration = Duration::from_secs(5);
 pub(super) struct Pace {
     /// The start of this period, and the number of commits since then.
     period: Option<(Instant, usize)>,
-    /// The commits that fit into `EXPECTED_WAIT_MAX` at the rates of the last two periods.
-    measured: [Option<usize>; 2],
+    /// The commits that fit into `EXPECTED_WAIT_MAX` at the rate of the last period.
+    last: Option<usize>,
+    /// The same for the period before it.
+    before_last: Option<usize>,
 }
 
 impl Pace {
@@ -26,7 +28,8 @@ impl Pace {
         let elapsed = now - *begun;
         if elapsed >= PERIOD {
             let fitting = *commits as f64 * EXPECTED_WAIT_MAX.div_duration_f64(elapsed);
-            self.measured = [self.measured[1], Some(fitting.ceil() as usize)];
+            self.before_last = self.last;
+            self.last = Some(fitting.ceil() as usize);
             self.period = Some((now, 0));
         }
     }
@@ -34,8 +37,8 @@ impl Pace {
     /// Maximum number of waiting CONNECTs. The better of two periods counts, so that one pause,
     /// such as an election, refuses nobody.
     pub(super) fn waiting_max(&self) -> usize {
-        match self.measured {
-            [Some(earlier), Some(later)] => earlier.max(later),
+        match (self.before_last, self.last) {
+            (Some(earlier), Some(later)) => earlier.max(later),
             _ => usize::MAX,
         }
     }

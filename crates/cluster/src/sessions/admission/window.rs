@@ -2,12 +2,13 @@
 //! and shrinks when they become slow. A slow disk alone does not keep it small, since larger
 //! entries cost it no more.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// The smallest windows of all shards together.
 const NODE_MIN: usize = 256;
 /// Bounds of a shard's smallest window.
-const SHARD_MIN: (usize, usize) = (4, 64);
+const SHARD_MIN: RangeInclusive<usize> = 4..=64;
 /// The first window, as a multiple of the smallest.
 const START_FACTOR: usize = 4;
 /// The largest window: one of the proposer's four entries. The others stay free for connected
@@ -30,20 +31,23 @@ pub(super) struct Window {
     commits: usize,
     /// The fastest commit of this round.
     fastest: Duration,
-    /// The number and the total duration of the SUBSCRIBEs that have ended in this round.
-    subscribes: (u32, Duration),
+    /// Number of SUBSCRIBEs that have ended in this round.
+    subscribes: u32,
+    /// Their total duration.
+    subscribes_took: Duration,
 }
 
 impl Window {
     pub(super) fn new(shards: usize) -> Self {
-        let min = (NODE_MIN / shards).clamp(SHARD_MIN.0, SHARD_MIN.1);
+        let min = (NODE_MIN / shards).clamp(*SHARD_MIN.start(), *SHARD_MIN.end());
         Self {
             size: START_FACTOR * min,
             min,
             baseline: Duration::MAX,
             commits: 0,
             fastest: Duration::MAX,
-            subscribes: (0, Duration::ZERO),
+            subscribes: 0,
+            subscribes_took: Duration::ZERO,
         }
     }
 
@@ -53,7 +57,8 @@ impl Window {
 
     /// Records the duration of a new connection's SUBSCRIBE.
     pub(super) fn record_subscribe(&mut self, took: Duration) {
-        self.subscribes = (self.subscribes.0.saturating_add(1), self.subscribes.1 + took);
+        self.subscribes = self.subscribes.saturating_add(1);
+        self.subscribes_took += took;
     }
 
     /// Records the duration of a commit. `has_waiters`: CONNECTs are waiting for room.
@@ -69,7 +74,8 @@ impl Window {
         if self.size == self.min || fastest < self.baseline {
             self.baseline = fastest;
         }
-        let (subscribes, total) = std::mem::take(&mut self.subscribes);
+        let subscribes = std::mem::take(&mut self.subscribes);
+        let total = std::mem::take(&mut self.subscribes_took);
         let subscribe = total.checked_div(subscribes).unwrap_or_default();
         let is_slow = fastest > 2 * self.baseline + TOLERANCE
             || subscribe > SUBSCRIBE_COMMITS * self.baseline + SUBSCRIBE_TOLERANCE;
