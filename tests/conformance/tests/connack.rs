@@ -21,7 +21,8 @@ async fn mqtt_3_2_0_1_connack_comes_before_everything_else() -> Result<()> {
     client.send_raw(&[0xc0, 0]).await?;
     let first = client.receive_packet().await?;
     ensure!(matches!(first, Packet::ConnAck(_)), "{first:?}");
-    // A node without a replica of the session answers the ping while it fetches the queue.
+    // MQTT orders only the CONNACK. A node without a replica of the session answers the ping while
+    // it fetches the queue.
     match (client.receive_packet().await?, client.receive_packet().await?) {
         (Packet::Publish(queued), Packet::PingResp) | (Packet::PingResp, Packet::Publish(queued)) => {
             ensure!(text(&queued) == "waiting", "{queued:?}");

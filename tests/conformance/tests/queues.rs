@@ -120,7 +120,8 @@ async fn queues_of_sessions_in_memory_respect_the_nodes_memory_limit() -> Result
         publisher.publish(message(topic)).await?;
     }
     // One message is in flight to each client. Of 36 messages, 15 fit into three quarters of a MiB.
-    // Up to 21 wait until the node sheds them, and a few less afterwards.
+    // Up to 21 wait until the node sheds them, and a few less afterwards. Shedding runs beside
+    // the publisher, so only the sum of received and dropped messages is exact.
     let mut received = 0;
     for client in &mut clients {
         received += client.receive_all().await?.len() as u64;

@@ -280,9 +280,12 @@ async fn messages_of_an_ended_session_go_to_another_member() -> Result<()> {
     let _ends = busy_member(&id, &topic).await?;
     let mut stays = connected(ConnectOptions::v5(unique("stays")).persistent()).await?;
     stays.subscribe(&format!("$share/g/{topic}"), 1).await?;
+    // The backlog goes to members with room. Only the message in flight stays with its session.
+    expect_in_any_order(&mut stays, 1..5).await?;
+    stays.expect_no_publish(MOMENT).await?;
     // A clean start ends the session.
     connected(ConnectOptions::v5(&id)).await?.disconnect().await?;
-    expect_in_any_order(&mut stays, 0..5).await?;
+    expect_in_any_order(&mut stays, 0..1).await?;
     stays.expect_no_publish(MOMENT).await
 }
 

@@ -235,6 +235,7 @@ async fn every_query_of_the_dashboard_returns_data_for_a_running_cluster() -> Re
         let query = ["$namespace", "$release", "$instance"]
             .iter()
             .fold(query, |query, name| query.replace(name, ".*"));
+        // Some series appear only with a later scrape, such as those of the group's backlog.
         prometheus.wait_for(&query).await?;
         asked += 1;
     }

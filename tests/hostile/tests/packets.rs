@@ -155,6 +155,8 @@ async fn large_packets_that_are_never_finished_do_not_fill_the_memory() -> Resul
             std::io::Result::Ok(stream)
         });
     }
+    // All clients have been sending for a whole turn when the first one is closed. The later turns
+    // repeat that with fewer clients, and would take minutes.
     let closed = || scene.metric("flotilla_rate_limited_total{kind=\"overload\"}");
     harness::wait_for(
         async || closed().is_ok_and(|closed| closed > 0.0),

@@ -14,7 +14,8 @@ use simulator::{Damage, Features, Options, for_seeds, is_caught, operate, run};
 
 use crate::common::sound;
 
-/// Three nodes under a load without the features that take long.
+/// Three nodes under a load without the features that take long. Each of those has broken variants
+/// of its own, and runs with all others in [`everything`].
 fn three(seed: u64) -> Options {
     Options {
         nodes: 3,
@@ -177,6 +178,8 @@ fn heartbeats_that_wait_for_the_disk_are_caught() {
     );
 }
 
+/// Such an election of the meta group takes longer than a lease, and a node without a lease must
+/// not serve. So if that leader dies, healthy nodes may drop their clients, but have to return.
 #[test]
 fn elections_succeed_over_slow_links() {
     for_seeds("elections_succeed_over_slow_links", |seed| {

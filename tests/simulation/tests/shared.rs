@@ -110,6 +110,7 @@ fn a_backlog_reaches_the_other_members_although_a_node_dies() {
     );
 }
 
+/// Only a group without a backlog hands messages over through the outbox, where the fault is.
 #[test]
 fn taking_a_lower_number_for_a_repetition_is_caught() {
     is_caught("acknowledged jobs are lost", |seed| {

@@ -20,6 +20,7 @@ async fn a_snapshot_arrives_unchanged() {
             peers.snapshot(NodeId(2), SnapshotHeader::default(), Bytes::new(), AMPLE),
         );
         assert!(large.is_ok() && empty.is_ok());
+        // Only senders that take turns have an order, which the last test checks.
         let mut arrived = fake.snapshots();
         arrived.sort_by_key(Bytes::len);
         assert!(arrived == [Bytes::new(), data]);
