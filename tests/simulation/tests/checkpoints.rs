@@ -1,11 +1,14 @@
-//! A node with a slow disk writes a checkpoint and loses its power. All messages to which the
-//! checkpoint refers must be there.
+//! Checkpoints beside a slow node. After a power failure, a node has all messages to which its
+//! checkpoint refers. A replica needs only one snapshot, however many checkpoints its leader writes
+//! meanwhile.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{ConnectOptions, Message};
-use simulator::{Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, run};
+use simulator::{
+    Fault, Options, RecordedLog, World, connect, connect_at_last, for_seeds, is_caught, run, wait_until,
+};
 use tokio::time::sleep;
 
 use crate::common::{START, sound};
@@ -76,5 +79,77 @@ fn checkpoints_ahead_of_their_log_are_caught() {
         let mut options = options(seed);
         options.faults.early_checkpoints = true;
         run(&options, async |world| behind(&world).await)
+    });
+}
+
+/// A node returns after the shard's log was purged, and gets a snapshot over a slow link. Its
+/// leader goes on writing entries and checkpoints.
+async fn slow_snapshot(world: &World) -> Result<()> {
+    world.settled(START).await?;
+    let shard = |node| world.cluster(node)?.ops().status().shards.pop();
+    let applied = |node| shard(node)?.applied;
+    let leader = world
+        .nodes()
+        .find(|node| shard(1).is_some_and(|shard| shard.leader == world.id(*node)));
+    let leader = leader.context("the shard has no leader")?;
+    let slow = 1 + leader % 3;
+    let log = RecordedLog::begin("cluster::raft=debug");
+    let snapshots = || log.count(&["installing a snapshot", "group=1"]);
+    let publishing = async {
+        loop {
+            // A node may lose its lease while the meta group elects another leader.
+            let mut publisher = connect_at_last(leader, ConnectOptions::v5("publisher")).await?;
+            while publisher
+                .publish(Message::new("state", "is").qos(1).retain())
+                .await
+                .is_ok()
+            {
+                sleep(Duration::from_millis(50)).await;
+            }
+        }
+    };
+    let returning = async {
+        world.fault(Fault::Crash(slow));
+        sleep(Duration::from_secs(4)).await;
+        world.fault(Fault::FarLink(leader, slow, Duration::from_millis(200)));
+        world.fault(Fault::Restart(slow));
+        wait_until("a snapshot has arrived", START, || snapshots() > 0).await?;
+        world.fault(Fault::Heal);
+        // Later than every snapshot that may be on its way.
+        sleep(Duration::from_secs(1)).await;
+        let committed = applied(leader);
+        wait_until("the replica has caught up", START, || applied(slow) >= committed).await
+    };
+    tokio::select! {
+        biased;
+        failed = publishing => return failed,
+        returned = returning => returned?,
+    }
+    ensure!(snapshots() == 1, "the replica needed another snapshot");
+    Ok(())
+}
+
+fn one_shard(seed: u64) -> Options {
+    Options {
+        shards: 1,
+        checkpoint_interval: Duration::from_millis(100),
+        ..options(seed)
+    }
+}
+
+#[test]
+fn a_replica_catches_up_from_the_log_after_a_slow_snapshot() {
+    for_seeds(
+        "a_replica_catches_up_from_the_log_after_a_slow_snapshot",
+        |seed| run(&one_shard(seed), async |world| slow_snapshot(&world).await),
+    );
+}
+
+#[test]
+fn purging_the_log_behind_a_snapshot_is_caught() {
+    is_caught("the replica needed another snapshot", |seed| {
+        let mut options = one_shard(seed);
+        options.faults.keeps_no_log = true;
+        run(&options, async |world| slow_snapshot(&world).await)
     });
 }

@@ -359,6 +359,7 @@ impl<M: Machine> RaftGroup<M> {
 
     /// An error during the installation would end the group, so the snapshot must be checked.
     async fn install(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, String> {
+        tracing::debug!(group = self.id, "installing a snapshot");
         let response = self
             .raft
             .install_full_snapshot(convert::vote(&vote), snapshot)
