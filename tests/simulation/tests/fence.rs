@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster::{Incarnation, NodeId};
 use harness::{ConnectOptions, Message};
-use simulator::{Fault, Options, World, connect, for_seeds, is_caught, run, wait_until};
+use simulator::{Fault, Options, RecordedLog, World, connect, for_seeds, is_caught, run, wait_until};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::{START, sound};
@@ -211,5 +211,52 @@ fn a_takeover_from_a_node_that_renews_its_lease_is_caught() {
         let mut options = without_diagnosis(seed);
         options.faults.assumes_lease_ends = true;
         run(&options, async |world| takeover_behind_firewall(&world).await)
+    });
+}
+
+/// A client moves to a second node. Its first node closes the connection and commits that, and then
+/// stands still before it has answered. So the shard knows no previous owner.
+async fn takeover_without_answer(world: &World) -> Result<()> {
+    world.settled(START).await?;
+    let status = world.cluster(1).context("node 1 does not run")?.ops().status();
+    let leads = |node: &usize| [status.meta_leader, status.shards[0].leader].contains(&world.id(*node));
+    let followers: Vec<usize> = world.nodes().filter(|node| !leads(node)).collect();
+    let (old, new) = (followers[0], followers[1]);
+    let mover = ConnectOptions::v5("mover").persistent();
+    let (_first, _) = connect(old, mover.clone()).await?;
+    world.replicas_are_equal(START).await?;
+    let log = RecordedLog::begin("audit=info");
+    world.fault(Fault::OneWay(old, new));
+    let stands_still = async {
+        let session = |node| world.cluster(node)?.sessions().session_info("mover");
+        let has_ended = || {
+            world
+                .nodes()
+                .filter_map(session)
+                .any(|session| !session.connected)
+        };
+        wait_until("the first connection has ended", FENCED_AFTER, has_ended).await?;
+        world.fault(Fault::Hold(old));
+        Ok(())
+    };
+    tokio::try_join!(connect(new, mover), stands_still)?;
+    let lines = log.count(&["event=\"takeover\"", "mover", "previous_node="]);
+    ensure!(lines == 1, "{lines} lines about the takeover");
+    Ok(())
+}
+
+/// The wait ends with the node's lease, or when it is declared down.
+#[test]
+fn a_takeover_whose_answer_is_lost_is_audited_once() {
+    for_seeds("a_takeover_whose_answer_is_lost_is_audited_once", |seed| {
+        [60_000, 3400].into_iter().try_for_each(|down_after_ms| {
+            let options = Options {
+                nodes: 5,
+                shards: 1,
+                down_after: Duration::from_millis(down_after_ms),
+                ..without_diagnosis(seed)
+            };
+            run(&options, async |world| takeover_without_answer(&world).await)
+        })
     });
 }

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use cluster::proto::{
     ClientSubscription, ConnectionFacts, NodeNumbers, NodeResources, Subscription, SubscriptionQuery,
 };
-use cluster::{Cluster, Epoch, KickedBy, NodeId, PreviousConnection, ProposeError};
+use cluster::{Cluster, Epoch, KickedBy, NodeId, ProposeError};
 use mqtt_codec::ProtocolVersion;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::Semaphore;
@@ -191,7 +191,7 @@ impl Operator {
             Some(session) if session.facts.connected => {
                 let owner = session.facts.owner.unwrap_or_default();
                 let previous = cluster.sessions().kick(&owner, client, KickedBy::Operator).await;
-                if !matches!(previous, PreviousConnection::Closed(_)) && !end_session {
+                if !previous.is_closed() && !end_session {
                     return Ok(Disconnected::Unanswered);
                 }
             }

@@ -20,10 +20,19 @@ pub enum PreviousConnection {
     /// The connection has ended, and its last commands are committed. The address is empty if there
     /// was none or it is not known.
     Closed(String),
+    /// The node has not answered, and is declared down. The shards end its connections.
+    NodeDown,
     /// The node has not answered, and has lost its lease. That closes all its connections.
     LeaseExpired,
     /// The node cannot be reached from here, but may still serve the client.
     MayBeOpen,
+}
+
+impl PreviousConnection {
+    /// Whether the connection's node needs no further request.
+    pub fn is_closed(&self) -> bool {
+        matches!(self, Self::Closed(_) | Self::NodeDown)
+    }
 }
 
 impl Sessions {
@@ -56,7 +65,7 @@ impl Sessions {
                 None => self.membership.expired.since(node, begun),
             };
             if !self.meta.is_live(node) {
-                return PreviousConnection::Closed(String::new());
+                return PreviousConnection::NodeDown;
             } else if has_expired {
                 return PreviousConnection::LeaseExpired;
             } else if begun.elapsed() >= 2 * agreed.down_after || !self.local.lease.is_held() {

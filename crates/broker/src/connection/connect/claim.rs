@@ -327,10 +327,7 @@ impl<S: Stream> PendingConnection<'_, S> {
                 Claimed::Taken(connected) => {
                     let unheard = connected.previous.filter(|previous| previous.epoch > answered);
                     if let Some(previous) = unheard {
-                        self.notify_later(connect, previous);
-                    } else if let Some(silent) = owner.filter(|owner| owner.epoch > answered) {
-                        // The shard's answer does not always name an owner that lost its lease.
-                        self.audit_takeover(&connect.client, &connect.access, None, Some(silent.node_id()));
+                        self.notify_later(connect, previous, asked);
                     }
                     return Ok(connected);
                 }
@@ -345,6 +342,9 @@ impl<S: Stream> PendingConnection<'_, S> {
 
     /// Closes the client's connection on another node. False: that node has not answered, but has
     /// lost its lease.
+    ///
+    /// The takeover is logged here, because the shard's answer cannot tell. A node may close the
+    /// connection and commit its end, and then fail to answer.
     async fn close_remote(
         &mut self,
         connect: &CheckedConnect,
@@ -353,24 +353,24 @@ impl<S: Stream> PendingConnection<'_, S> {
         let CheckedConnect { client, access, .. } = connect;
         let node = self.node;
         let kick = node.cluster.sessions().kick(owner, client, self.kicks(connect));
-        match self.unless_gone(kick).await? {
-            PreviousConnection::Closed(address) => {
-                if !address.is_empty() {
-                    self.audit_takeover(client, access, Some(&address), Some(owner.node_id()));
-                }
-                Ok(true)
-            }
-            PreviousConnection::LeaseExpired => Ok(false),
+        let previous = self.unless_gone(kick).await?;
+        let audit = |address| self.audit_takeover(client, access, address, Some(owner.node_id()));
+        match &previous {
+            PreviousConnection::Closed(address) if address.is_empty() => {}
+            PreviousConnection::Closed(address) => audit(Some(address)),
+            PreviousConnection::NodeDown | PreviousConnection::LeaseExpired => audit(None),
             PreviousConnection::MayBeOpen => {
-                Err(Refusal::unavailable(connect.handshake.version, STILL_OWNED))
+                return Err(Refusal::unavailable(connect.handshake.version, STILL_OWNED));
             }
         }
+        Ok(previous.is_closed())
     }
 
-    /// Tells the node of a connection that has lost its session without an answer.
-    fn notify_later(&self, connect: &CheckedConnect, previous: proto::Owner) {
+    /// Tells the node of a connection that has lost its session without an answer. Takeovers up to
+    /// the epoch `asked` are logged already.
+    fn notify_later(&self, connect: &CheckedConnect, previous: proto::Owner, asked: u64) {
         let CheckedConnect { client, access, .. } = connect;
-        if previous.node_id() != self.node.cluster.node_id() {
+        if previous.epoch > asked && previous.node_id() != self.node.cluster.node_id() {
             self.audit_takeover(client, access, None, Some(previous.node_id()));
         }
         tokio::spawn(notify(
@@ -515,7 +515,7 @@ async fn ask_for_session<'a>(
 async fn notify(node: Arc<Node>, previous: proto::Owner, client: ByteString, by: KickedBy) {
     let until = Instant::now() + NOTIFY_TIMEOUT;
     let attempt = async || node.cluster.sessions().kick(&previous, &client, by.clone()).await;
-    while Instant::now() < until && !matches!(attempt().await, PreviousConnection::Closed(_)) {
+    while Instant::now() < until && !attempt().await.is_closed() {
         tokio::select! {
             biased;
             () = node.stopping.cancelled() => return,
