@@ -260,3 +260,32 @@ fn a_takeover_whose_answer_is_lost_is_audited_once() {
         })
     });
 }
+
+/// The meta group's leader stands still. The lease is long enough for one election, but not for
+/// two renewals that time out.
+async fn leader_stands_still(world: &World) -> Result<()> {
+    world.settled(START).await?;
+    let leader = world
+        .cluster(1)
+        .and_then(|cluster| cluster.ops().status().meta_leader);
+    let (old, others): (Vec<usize>, Vec<usize>) = world.nodes().partition(|node| world.id(*node) == leader);
+    sleep(Duration::from_millis(world.options.seed * 131 % 500)).await;
+    world.fault(Fault::Hold(old[0]));
+    let is_fenced = || others.iter().any(|node| !world.is_ready(*node));
+    let fenced = wait_until("a node is fenced", FENCED_AFTER, is_fenced).await;
+    ensure!(fenced.is_err(), "a healthy node has lost its lease");
+    Ok(())
+}
+
+#[test]
+fn renewals_follow_a_new_leader_at_once() {
+    for_seeds("renewals_follow_a_new_leader_at_once", |seed| {
+        let options = Options {
+            nodes: 3,
+            shards: 1,
+            lease: Duration::from_millis(2600),
+            ..sound(seed, 6400)
+        };
+        run(&options, async |world| leader_stands_still(&world).await)
+    });
+}

@@ -45,7 +45,14 @@ impl Membership {
                 self.local.volume.advance(self.shards.progress(), is_retired);
             }
             let asked = Instant::now();
-            let Some(lease) = self.ask_lease().await else {
+            // A request to a leader that hangs must not use up the lease after the election.
+            let known = [self.meta.leader(), self.meta.group.leader()];
+            let answer = tokio::select! {
+                biased;
+                answer = self.ask_lease() => answer,
+                () = self.meta.group.wait_for_other_leader(known) => None,
+            };
+            let Some(lease) = answer else {
                 self.pick_leader_hint();
                 renew.reset_after(RETRY_DELAY);
                 continue;

@@ -493,6 +493,17 @@ impl<M: Machine> RaftGroup<M> {
         self.raft.metrics().borrow_watched().current_leader
     }
 
+    /// Waits until this replica follows a leader that is none of these.
+    pub(crate) async fn wait_for_other_leader(&self, known: [Option<NodeId>; 2]) {
+        let mut metrics = self.raft.server_metrics();
+        loop {
+            let leader = metrics.borrow_watched().current_leader;
+            if leader.is_some() && !known.contains(&leader) || metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// Whether this node leads, and a quorum has answered it recently.
     pub(crate) fn has_quorum(&self) -> bool {
         self.since_quorum().is_some_and(|since| since <= QUORUM_AGE_MAX)
