@@ -118,6 +118,8 @@ async fn storm(world: &World) -> Result<()> {
     slow_disks(world, SYNC);
     let (failures, begun) = (Failures::default(), Instant::now());
     let arriving: FuturesUnordered<_> = (0..FLEET).map(|number| arrive(1, number, &failures)).collect();
+    // A message may wait for six syncs. The network adds some milliseconds, so a seventh exceeds
+    // this limit.
     let arrived = bystander
         .beside(1, 7 * SYNC, arriving.try_collect::<Vec<_>>())
         .await;
