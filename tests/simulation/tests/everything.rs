@@ -178,7 +178,7 @@ fn heartbeats_that_wait_for_the_disk_are_caught() {
     );
 }
 
-/// Such an election of the meta group takes longer than a lease, and a node without a lease must
+/// The election of a meta group leader takes longer than a lease, and a node without a lease must
 /// not serve. So if that leader dies, healthy nodes may drop their clients, but have to return.
 #[test]
 fn elections_succeed_over_slow_links() {

@@ -33,7 +33,7 @@ pub(super) struct Window {
     fastest: Duration,
     /// Number of SUBSCRIBEs that have ended in this round.
     subscribes: u32,
-    /// Their total duration.
+    /// Total duration of these SUBSCRIBEs.
     subscribes_took: Duration,
 }
 
