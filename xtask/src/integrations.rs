@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use crate::step::{self, cargo};
-use crate::{compare, flags, tools, verify};
+use crate::{flags, measure, tools, verify};
 
 /// Prints the table of `docs/benchmarks.md`.
 pub(crate) fn run(args: &[String]) -> Result<()> {
@@ -27,6 +27,6 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
         "--",
     ]);
     command.args(["--ignored", "--nocapture", "what_each_target_carries"]);
-    command.env("FLOTILLA_MEASURED", compare::flotilla(given.or(built.to_str()))?);
+    command.env("FLOTILLA_MEASURED", measure::flotilla(given.or(built.to_str()))?);
     step::run("integrations", &mut command)
 }

@@ -2,23 +2,18 @@
 
 mod budget;
 mod ci;
-mod cluster;
-mod compare;
 mod crash;
 mod fix;
 mod flags;
 mod fuzz;
-mod growth;
 mod hostile;
-mod http;
 mod integrations;
 mod judges;
+mod measure;
 mod release;
-mod scale;
 mod simulate;
 mod step;
 mod storm;
-mod streams;
 mod test;
 mod tools;
 mod upgrade;
@@ -109,11 +104,7 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
         "simulate" => simulate::run(rest),
         "upgrade" => upgrade::run(rest),
         "fuzz" => fuzz::run(rest),
-        "cluster" => cluster::run(rest),
-        "compare" => compare::run(rest),
-        "growth" => growth::run(rest),
-        "scale" => scale::run(rest),
-        "streams" => streams::run(rest),
+        "cluster" | "compare" | "growth" | "scale" | "streams" => measure::run(command, rest),
         "integrations" => integrations::run(rest),
         "users" => users::run(rest),
         "release" => release::run(rest),

@@ -194,16 +194,6 @@ pub(crate) fn kafka_build() -> Result<()> {
     .with_context(advice)
 }
 
-/// Installs HAProxy if it is missing.
-pub(crate) fn haproxy() -> Result<()> {
-    debian_packages(&[HAPROXY])
-}
-
-/// Installs Mosquitto if it is missing.
-pub(crate) fn mosquitto() -> Result<()> {
-    debian_packages(&[MOSQUITTO])
-}
-
 /// Installs the Debian packages of missing programs. This takes root.
 pub(crate) fn debian_packages(programs: &[Program]) -> Result<()> {
     let missing: Vec<&Program> = programs.iter().filter(|program| !found(program)).collect();

@@ -3,10 +3,10 @@
 use anyhow::Result;
 
 use crate::step::{self, cargo};
-use crate::{compare, flags, verify};
+use crate::{flags, measure, verify};
 
 pub(crate) fn run(args: &[String]) -> Result<()> {
-    let program = compare::flotilla(flags::value(args, &["--flotilla"], "--flotilla")?)?;
+    let program = measure::flotilla(flags::value(args, &["--flotilla"], "--flotilla")?)?;
     verify::build()?;
     let mut test = cargo();
     test.args([

@@ -108,6 +108,11 @@ impl Cluster {
 
     /// Creates directories and links, and starts no node.
     pub fn prepare(options: ClusterOptions) -> Result<Cluster> {
+        Cluster::prepare_for(&program()?, options)
+    }
+
+    /// Like `prepare`, for another program than the test build.
+    pub fn prepare_for(program: &Path, options: ClusterOptions) -> Result<Cluster> {
         ensure!(
             (1..=NODES_MAX).contains(&options.nodes),
             "a cluster has 1 to {NODES_MAX} nodes, not {}",
@@ -115,7 +120,6 @@ impl Cluster {
         );
         let files =
             TempDir::with_prefix("flotilla-cluster-").context("creating a directory for the cluster")?;
-        let program = program()?;
         let nodes: Vec<Node> = own_addresses(options.nodes)
             .into_iter()
             .enumerate()
@@ -127,7 +131,7 @@ impl Cluster {
                     ip,
                     peer_port: PEER_PORT,
                     directory,
-                    program: program.clone(),
+                    program: program.to_path_buf(),
                     process: None,
                 }
             })

@@ -2,6 +2,7 @@
 //! cut, and a small MQTT client with full control of the wire.
 
 mod broker;
+mod bystander;
 mod certificate;
 mod client;
 mod cluster;
@@ -17,6 +18,7 @@ mod users;
 mod wait;
 
 pub use broker::{Broker, BrokerOptions, is_audited};
+pub use bystander::Bystander;
 pub use certificate::{
     Certificate, peer_keys, revocation_list, write_client_certificate, write_peer_certificate,
 };
@@ -28,6 +30,6 @@ pub use front::{free_address, known_behind};
 pub use link::{Cut, Link};
 pub use memory::{resident, resident_peak};
 pub use options::{ConnectOptions, Message};
-pub use process::{flotilla, program};
+pub use process::{Process, flotilla, program};
 pub use users::{Scram, passwd};
 pub use wait::wait_for;

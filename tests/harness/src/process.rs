@@ -2,6 +2,7 @@
 //! dies.
 
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
@@ -15,7 +16,7 @@ const LOG_TAIL_BYTES: usize = 4096;
 
 /// The broker's process, and the guard that kills it if the test process dies.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub struct Process {
     child: Child,
     guard: Child,
     guard_input: Option<ChildStdin>,
@@ -25,7 +26,7 @@ impl Process {
     /// Starts the guard, a shell that waits for the end of a pipe from this process. A broker
     /// shared by all tests lives in a static, which is never dropped: the guard kills it and
     /// removes its files.
-    pub(crate) fn guarded(mut child: Child, files: &Path) -> Result<Process> {
+    pub fn guarded(mut child: Child, files: &Path) -> Result<Process> {
         let guard = Command::new("sh")
             .args([
                 "-c",
@@ -37,6 +38,8 @@ impl Process {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
+            // Ctrl-C and a closed terminal must not end the guard.
+            .process_group(0)
             .spawn();
         match guard {
             Ok(mut guard) => {
@@ -59,12 +62,13 @@ impl Process {
         self.child.id()
     }
 
-    pub(crate) fn is_running(&mut self) -> bool {
+    /// Whether the process is alive.
+    pub fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
 
     /// Sends a signal by name: `TERM`, `STOP`, `CONT`.
-    pub(crate) fn signal(&self, name: &str) -> Result<()> {
+    pub fn signal(&self, name: &str) -> Result<()> {
         let sent = Command::new("sh")
             .args(["-c", "kill -\"$1\" \"$2\"", "sh", name, &self.pid().to_string()])
             .status()?;
@@ -73,7 +77,7 @@ impl Process {
     }
 
     /// Waits until the process has ended. After the limit it is killed, and the result is `None`.
-    pub(crate) fn ended(mut self, limit: Duration) -> Result<Option<ExitStatus>> {
+    pub fn ended(mut self, limit: Duration) -> Result<Option<ExitStatus>> {
         let deadline = Instant::now() + limit;
         let mut status = self.child.try_wait()?;
         while status.is_none() && Instant::now() < deadline {

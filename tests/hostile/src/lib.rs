@@ -1,20 +1,20 @@
 //! Shared parts of the tests with hostile clients: a broker under attack and a well-behaved client
 //! beside it.
 
-mod bystander;
-
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use harness::{Broker, BrokerOptions, wait_for};
+use harness::{Broker, BrokerOptions, Bystander, ConnectOptions, number_from_env, wait_for};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use bystander::Bystander;
-pub use bystander::served_within;
-
+/// Longest time from a PUBLISH to the client's own copy and the PUBACK, on a busy machine.
+const SERVED_TIMEOUT: Duration = Duration::from_secs(5);
+/// Environment variable with another limit in milliseconds. `cargo xtask hostile` sets it for a
+/// machine that runs nothing else.
+const SERVED_WITHIN_MS: &str = "FLOTILLA_SERVED_WITHIN_MS";
 /// Time in which the broker must close an offending connection, in addition to configured timeouts.
 pub const CLOSED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most memory that an attack may leave allocated.
@@ -51,7 +51,7 @@ impl Scene {
     /// The broker does not start.
     pub async fn begin_with(options: BrokerOptions) -> Result<Scene> {
         let broker = tokio::task::block_in_place(|| Broker::start(options))?;
-        let bystander = Bystander::connect(broker.mqtt_addr()).await?;
+        let bystander = connect_bystander(&broker).await?;
         let mut scene = Scene {
             resident_before: 0,
             broker,
@@ -68,7 +68,7 @@ impl Scene {
     /// The broker does not start.
     pub async fn restart(&mut self) -> Result<()> {
         tokio::task::block_in_place(|| self.broker.restart())?;
-        self.bystander = Bystander::connect(self.broker.mqtt_addr()).await?;
+        self.bystander = connect_bystander(&self.broker).await?;
         self.serve_on().await?;
         self.resident_before = self.resident()?;
         Ok(())
@@ -164,6 +164,20 @@ impl Scene {
     pub fn resident_peak(&self) -> Result<u64> {
         harness::resident_peak(self.broker.pid())
     }
+}
+
+async fn connect_bystander(broker: &Broker) -> Result<Bystander> {
+    let options = ConnectOptions::v5("bystander").keep_alive(10);
+    Bystander::connect(broker.mqtt_addr(), options, served_within()?).await
+}
+
+/// Longest time that a well-behaved client may wait.
+///
+/// # Errors
+/// The environment variable is not a number.
+pub fn served_within() -> Result<Duration> {
+    let given = number_from_env(SERVED_WITHIN_MS)?;
+    Ok(given.map_or(SERVED_TIMEOUT, Duration::from_millis))
 }
 
 /// Opens many connections and sends the same bytes on each.

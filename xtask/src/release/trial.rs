@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{http, step};
+use crate::step;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const CONFIG: &str = "[[listeners]]\nbind = \"127.0.0.1:0\"\n[admin]\nbind = \"127.0.0.1:0\"\n";
@@ -40,7 +40,8 @@ fn admin_port(log: &Path) -> Result<u16> {
         let printed = std::fs::read_to_string(log)?;
         let line = printed.lines().find(|line| line.starts_with("listening admin "));
         let port = line.and_then(|line| line.rsplit(':').next()?.parse().ok());
-        if let Some(port) = port.filter(|port| http::is_ready(*port)) {
+        let is_ready = |port: &u16| test_tools::http::get(format!("127.0.0.1:{port}"), "/readyz").is_ok();
+        if let Some(port) = port.filter(is_ready) {
             return Ok(port);
         }
         ensure!(

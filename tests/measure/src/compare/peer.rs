@@ -1,0 +1,70 @@
+//! The brokers in a comparison. Each is a command, with placeholders for its port and its files.
+
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use super::files;
+use crate::programs;
+use crate::server::Server;
+
+/// Pause for work that a broker does directly after its start.
+const SETTLE: Duration = Duration::from_millis(500);
+
+/// A broker, and how to start it.
+#[derive(Clone)]
+pub(super) struct Peer {
+    /// The heading of its column.
+    pub(super) name: String,
+    pub(super) program: PathBuf,
+    arguments: String,
+}
+
+impl Peer {
+    pub(super) fn flotilla(program: &Path) -> Self {
+        Self::new("Flotilla", program, "start --config {flotilla.toml}")
+    }
+
+    /// Reads the value of `--peer`.
+    pub(super) fn parse(text: &str) -> Result<Self> {
+        if text == "mosquitto" {
+            let program = programs::installed_server(text)?;
+            // Mosquitto prints its version only with its help, and then exits with an error.
+            let help = String::from_utf8(Command::new(&program).arg("-h").output()?.stdout)?;
+            let name = format!("Mosquitto {}", help.split_whitespace().nth(2).unwrap_or_default());
+            return Ok(Self::new(&name, &program, "-c {mosquitto.conf}"));
+        }
+        let advice = "expected `mosquitto` or NAME=COMMAND";
+        let (name, command) = text.split_once('=').context(advice)?;
+        let (program, arguments) = command.trim().split_once(' ').context(advice)?;
+        Ok(Self::new(name, Path::new(program), arguments))
+    }
+
+    fn new(name: &str, program: &Path, arguments: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            program: program.to_owned(),
+            arguments: arguments.to_owned(),
+        }
+    }
+
+    /// Starts the broker in an empty directory, and waits until it listens.
+    pub(super) fn start(&self, directory: &Path, address: SocketAddr, is_secured: bool) -> Result<Server> {
+        let placeholders = files::write(directory, address.port(), is_secured)?;
+        let mut command = Command::new(&self.program);
+        for word in self.arguments.split_whitespace() {
+            let mut word = word.to_owned();
+            for (placeholder, value) in &placeholders {
+                word = word.replace(placeholder, value);
+            }
+            command.arg(word);
+        }
+        let mut server = Server::start("broker", &mut command, directory)?;
+        server.wait_until(|| Ok(TcpStream::connect(address)?))?;
+        std::thread::sleep(SETTLE);
+        Ok(server)
+    }
+}

@@ -1,0 +1,46 @@
+//! The measurements of `docs/benchmarks.md`, and a local cluster for trying things out.
+
+mod bench;
+mod cluster;
+mod compare;
+mod growth;
+mod nodes;
+mod page;
+mod programs;
+mod scale;
+mod server;
+mod streams;
+
+use anyhow::{Result, anyhow};
+use clap::Parser;
+
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask")]
+enum Task {
+    /// Runs nodes and HAProxy on this machine until Ctrl-C.
+    Cluster(cluster::Options),
+    /// Measures Flotilla and other brokers under the same load.
+    Compare(compare::Options),
+    /// Measures time, memory and waiting clients while a node's state grows.
+    Growth(growth::Options),
+    /// Counts the work for a device on real and simulated clusters.
+    Scale(scale::Options),
+    /// Measures durable groups, and JetStream.
+    Streams(streams::Options),
+}
+
+fn main() -> Result<()> {
+    let task = Task::parse();
+    // The system's temporary directory may be in memory, where a sync costs nothing.
+    let files = programs::target_dir().join("measure");
+    std::fs::create_dir_all(&files)?;
+    tempfile::env::override_temp_dir(&files)
+        .map_err(|_| anyhow!("the temporary directory is already set"))?;
+    match task {
+        Task::Cluster(options) => cluster::run(&options),
+        Task::Compare(options) => compare::run(&options),
+        Task::Growth(options) => growth::run(&options),
+        Task::Scale(options) => scale::run(&options),
+        Task::Streams(options) => streams::run(&options),
+    }
+}

@@ -1,0 +1,105 @@
+//! A new cluster, or a single node, under the load of `flotilla bench`.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use harness::{Cluster, ClusterOptions};
+
+use crate::bench::{Bench, Report};
+
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Pause for work that nodes do directly after they are ready.
+const SETTLE: Duration = Duration::from_secs(3);
+/// Time from the start of a load until a node is killed.
+const KILLED_AFTER: Duration = Duration::from_secs(3);
+/// Metric with the number of bytes that a node has written to its log.
+const LOG_BYTES: &str = "flotilla_storage_log_bytes_total";
+
+/// Running nodes. Dropping it kills them and removes their directories.
+pub(crate) struct Nodes {
+    pub(crate) cluster: Cluster,
+    /// Time from the first start until all nodes were ready.
+    pub(crate) formed_in: Duration,
+}
+
+impl Nodes {
+    /// Starts the nodes with these sections in their configuration.
+    pub(crate) fn start(flotilla: &Path, count: usize, config: &str) -> Result<Self> {
+        let options = ClusterOptions {
+            nodes: count,
+            config: config.to_owned(),
+            ..ClusterOptions::default()
+        };
+        let mut cluster = Cluster::prepare_for(flotilla, options)?;
+        let formed_in = launch(&mut cluster)?;
+        thread::sleep(SETTLE);
+        Ok(Self { cluster, formed_in })
+    }
+
+    /// One value for each node, such as its address.
+    pub(crate) fn each<T>(&self, of: fn(&Cluster, usize) -> T) -> Vec<T> {
+        self.cluster
+            .all()
+            .into_iter()
+            .map(|node| of(&self.cluster, node))
+            .collect()
+    }
+
+    /// The process ids of the nodes that were not killed.
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.each(Cluster::pid).into_iter().flatten().collect()
+    }
+
+    /// Runs a load on all nodes.
+    pub(crate) fn load(&mut self, bench: &Bench, load: &str) -> Result<Report> {
+        let report = bench.run(load, &self.each(Cluster::mqtt_addr), &self.pids())?;
+        self.check_running(&self.cluster.all())?;
+        Ok(report)
+    }
+
+    /// Runs a load on these addresses, and kills the first node meanwhile.
+    pub(crate) fn load_and_kill(
+        &mut self,
+        bench: &Bench,
+        load: &str,
+        addresses: &[SocketAddr],
+    ) -> Result<Report> {
+        let pids = self.pids();
+        let report = thread::scope(|scope| {
+            let running = scope.spawn(|| bench.run(load, addresses, &pids[1..]));
+            thread::sleep(KILLED_AFTER);
+            self.cluster.kill9(0);
+            running.join().map_err(|_| anyhow!("the load panicked"))?
+        })?;
+        self.check_running(&self.cluster.others(0))?;
+        Ok(report)
+    }
+
+    /// Bytes that all nodes have written to their logs.
+    pub(crate) fn log_bytes(&self) -> Result<f64> {
+        let mut sum = 0.0;
+        for node in self.cluster.all() {
+            let page = self.cluster.admin_get(node, "/metrics")?;
+            let value = page.lines().find_map(|line| line.strip_prefix(LOG_BYTES));
+            sum += value.context(LOG_BYTES)?.trim().parse::<f64>()?;
+        }
+        Ok(sum)
+    }
+
+    fn check_running(&mut self, nodes: &[usize]) -> Result<()> {
+        for &node in nodes {
+            ensure!(self.cluster.is_running(node), "a node ended under the load");
+        }
+        Ok(())
+    }
+}
+
+/// Starts nodes that do not run. Returns the time until all are ready.
+pub(crate) fn launch(cluster: &mut Cluster) -> Result<Duration> {
+    let begun = Instant::now();
+    cluster.launch_all(READY_TIMEOUT)?;
+    Ok(begun.elapsed())
+}

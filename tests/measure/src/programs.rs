@@ -1,0 +1,81 @@
+//! Finds, builds and runs the programs of a measurement.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+
+/// Top of the source tree.
+pub(crate) fn root() -> &'static Path {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    package.ancestors().nth(2).unwrap_or(package)
+}
+
+pub(crate) fn target_dir() -> PathBuf {
+    root().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
+}
+
+/// The choice of the `flotilla` program.
+#[derive(clap::Args)]
+pub(crate) struct Flotilla {
+    /// The program to run [default: a new release build]
+    #[arg(long, visible_alias = "program", value_name = "FILE")]
+    flotilla: Option<PathBuf>,
+}
+
+impl Flotilla {
+    pub(crate) fn program(&self) -> Result<PathBuf> {
+        given_or_built(self.flotilla.as_deref(), "release", "flotilla", "flotilla")
+    }
+}
+
+/// The absolute path of the given program. Without one, builds the package's binary.
+pub(crate) fn given_or_built(
+    given: Option<&Path>,
+    profile: &str,
+    package: &str,
+    binary: &str,
+) -> Result<PathBuf> {
+    if let Some(path) = given {
+        return path
+            .canonicalize()
+            .with_context(|| format!("the program {}", path.display()));
+    }
+    let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+        .args([
+            "build",
+            "--locked",
+            "--profile",
+            profile,
+            "--package",
+            package,
+            "--bin",
+            binary,
+        ])
+        .current_dir(root())
+        .status()?;
+    ensure!(status.success(), "the build of {binary} failed ({status})");
+    Ok(target_dir().join(profile).join(binary))
+}
+
+/// The server in the Debian package of this name. Its folder is not in the PATH of ordinary users.
+pub(crate) fn installed_server(name: &str) -> Result<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path)
+        .chain([PathBuf::from("/usr/sbin")])
+        .map(|folder| folder.join(name))
+        .find(|program| program.exists())
+        .with_context(|| format!("{name} is missing; run as root: apt-get install {name}"))
+}
+
+/// The standard output of a command that must succeed, without the last newline.
+pub(crate) fn output(command: &mut Command) -> Result<String> {
+    let program = command.get_program().display().to_string();
+    let output = command
+        .stdin(Stdio::null())
+        .output()
+        .with_context(|| format!("starting {program}"))?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}", stderr.trim());
+    Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
+}
