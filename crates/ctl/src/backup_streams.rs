@@ -131,7 +131,6 @@ enum State {
 pub(super) struct StreamRestore<'a> {
     ctl: &'a Ctl<'a>,
     backup: String,
-    pace: Pace,
     /// The stream of the latest lines, with its unsent messages.
     current: Option<(RestoreStream, State)>,
     unsent_bytes: usize,
@@ -140,11 +139,10 @@ pub(super) struct StreamRestore<'a> {
 }
 
 impl<'a> StreamRestore<'a> {
-    pub(super) fn new(ctl: &'a Ctl<'a>, rate: u32, backup: String) -> Self {
+    pub(super) fn new(ctl: &'a Ctl<'a>, backup: String) -> Self {
         Self {
             ctl,
             backup,
-            pace: Pace::new(rate),
             current: None,
             unsent_bytes: 0,
             read: StreamCount::default(),
@@ -152,10 +150,10 @@ impl<'a> StreamRestore<'a> {
         }
     }
 
-    pub(super) fn add(&mut self, line: &BackupLine) -> anyhow::Result<()> {
+    pub(super) fn add(&mut self, line: &BackupLine, pace: &mut Pace) -> anyhow::Result<()> {
         match line.parse()? {
             StreamLine::Stream(stream) => {
-                self.end_stream()?;
+                self.end_stream(pace)?;
                 self.read.streams += 1;
                 let (backup, items) = (self.backup.clone(), Vec::new());
                 self.current = Some((
@@ -174,8 +172,8 @@ impl<'a> StreamRestore<'a> {
                 self.read.messages += 1;
                 self.unsent_bytes += line.text.len();
                 request.items.push(message);
-                if self.pace.is_full(request.items.len(), self.unsent_bytes) {
-                    self.send()?;
+                if pace.is_full(request.items.len(), self.unsent_bytes) {
+                    self.send(pace)?;
                 }
             }
         }
@@ -183,8 +181,8 @@ impl<'a> StreamRestore<'a> {
     }
 
     /// Sends the rest of the current stream, if there is one.
-    pub(super) fn end_stream(&mut self) -> anyhow::Result<()> {
-        self.send()?;
+    pub(super) fn end_stream(&mut self, pace: &mut Pace) -> anyhow::Result<()> {
+        self.send(pace)?;
         match self.current.take() {
             Some((_, State::Restoring)) => self.results.restored.streams += 1,
             Some((_, State::Newer)) => self.results.newer.streams += 1,
@@ -194,13 +192,13 @@ impl<'a> StreamRestore<'a> {
         Ok(())
     }
 
-    fn send(&mut self) -> anyhow::Result<()> {
+    fn send(&mut self, pace: &mut Pace) -> anyhow::Result<()> {
         let Some((request, state)) = &mut self.current else {
             return Ok(());
         };
         let (count, mut restored) = (request.items.len() as u64, 0);
         if *state == State::Restoring {
-            self.pace.wait(request.items.len());
+            pace.wait(request.items.len());
             (*state, restored) = post(self.ctl, request)?;
         }
         match state {

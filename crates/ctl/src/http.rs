@@ -184,7 +184,7 @@ pub(crate) fn escaped(part: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
+    use std::io::{self, Read, Write};
     use std::net::TcpListener;
 
     use super::*;
@@ -216,6 +216,47 @@ mod tests {
         ] {
             assert!(parse(broken).is_err(), "{broken:?}");
         }
+    }
+
+    /// A TLS connection that receives these bytes. rustls reports an end without `close_notify` as
+    /// an error.
+    #[derive(Debug)]
+    struct Tls {
+        received: &'static [u8],
+        has_close_notify: bool,
+    }
+
+    impl Read for Tls {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            if self.received.is_empty() && !self.has_close_notify {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+            self.received.read(buffer)
+        }
+    }
+
+    impl Write for Tls {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_response_without_a_length_is_complete_only_after_close_notify() {
+        let read = |has_close_notify| {
+            let agent = connection::agent(Box::new(Tls {
+                received: b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\nsome lines",
+                has_close_notify,
+            }));
+            read_body(agent.get("http://node/").call()?)
+        };
+        assert_eq!(read(true).unwrap().body, "some lines");
+        let error = read(false).unwrap_err().to_string();
+        assert!(error.contains("incomplete"), "{error}");
     }
 
     #[test]

@@ -179,7 +179,7 @@ pub(super) fn restore(
         }
     }
     restoring.send()?;
-    restoring.streams.end_stream()?;
+    restoring.streams.end_stream(&mut restoring.pace)?;
     progress.finish(|| restoring.progress(&lines.percentage()));
     Ok(restoring.finish(end == Some(end_of(&restoring.read, &restoring.streams.read))))
 }
@@ -226,7 +226,7 @@ impl<'a> Restoring<'a> {
     fn new(ctl: &'a Ctl<'a>, rate: u32, backup: String) -> Self {
         Self {
             ctl,
-            streams: StreamRestore::new(ctl, rate, backup.clone()),
+            streams: StreamRestore::new(ctl, backup.clone()),
             backup,
             pace: Pace::new(rate),
             batch: Vec::new(),
@@ -245,9 +245,9 @@ impl<'a> Restoring<'a> {
         // Sessions and streams have requests of their own, which keep the order of the file.
         if is_stream_line(&value) {
             self.send()?;
-            return self.streams.add(line).map(|()| true);
+            return self.streams.add(line, &mut self.pace).map(|()| true);
         }
-        self.streams.end_stream()?;
+        self.streams.end_stream(&mut self.pace)?;
         // Validated here, so that the error can name the line.
         line.parse::<SessionLine>()?;
         self.read.add(value["session"].is_object());

@@ -24,7 +24,7 @@ use broker::config::Config;
 use crate::arguments::ConfigFlags;
 use draft::Draft;
 
-pub(crate) use discovery::system_file_hint;
+pub(crate) use discovery::{file_to_read, system_file_hint};
 pub(crate) use show::reference;
 
 /// The source of a value. Mistakes are listed in this order.
@@ -69,7 +69,7 @@ impl Loaded {
         self.draft.settings.contains_key(&(section, key))
     }
 
-    /// Warnings about misspelled environment variables and ambiguous paths.
+    /// Warnings about misspelled environment variables, ambiguous paths, and keys without effect.
     pub(crate) fn warnings(&self) -> &[String] {
         &self.draft.warnings
     }
@@ -87,9 +87,8 @@ fn load_with(
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Loaded, Mistakes> {
     let mut draft = Draft::default();
-    let found = discovery::search(flags);
-    let was_found = found.is_some();
-    let file = found.or_else(|| flags.config.clone());
+    let file = file_to_read(flags);
+    let was_found = flags.config.is_none();
     if let Some(path) = &file {
         file::read(path, was_found, &mut draft);
     }

@@ -8,7 +8,6 @@ mod expiry;
 mod stamps;
 
 use std::collections::HashMap;
-use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -57,8 +56,7 @@ pub(crate) struct Reloader {
 struct State {
     /// The configuration in use.
     config: Config,
-    files: Arc<[PathBuf]>,
-    /// State of the files at the last successful reload.
+    /// The watched files, and their state at the last successful reload.
     read: Stamps,
     /// State of the files at the last reload, if it failed. Prevents retries until a file changes.
     failed: Option<Stamps>,
@@ -87,7 +85,6 @@ impl Reloader {
         let metrics = Metrics::new();
         metrics.succeeded(&certificates, now_s(&broker));
         tokio::spawn(expiry::watch(Arc::clone(&certificates)));
-        let files = files(flags.config.as_deref(), &config);
         Self {
             flags,
             declarer: Declarer::start(config.streams.clone(), Arc::clone(&broker)),
@@ -99,7 +96,6 @@ impl Reloader {
             admin_certificate,
             state: Mutex::new(State {
                 config,
-                files,
                 read,
                 failed: None,
                 retry_at_s: None,
@@ -158,14 +154,15 @@ impl Reloader {
     }
 
     async fn read_again(&self, state: &mut State) -> Result<ReloadView, String> {
-        let (flags, watched) = (self.flags.clone(), Arc::clone(&state.files));
+        let flags = self.flags.clone();
+        let watched = state.read.clone();
         let loading = tokio::task::spawn_blocking(move || {
             // Taken before the files are read: a file that changes in between causes another
             // reload.
-            let stamps = Stamps::of(&watched);
+            let stamps = watched.again();
             let loaded = config::load(&flags);
             let named = loaded.as_ref().map(|loaded| files(None, &loaded.config));
-            let with_named = stamps.with(&named.unwrap_or_default());
+            let with_named = stamps.clone().with(&named.unwrap_or_default());
             (stamps, with_named, loaded)
         });
         let (stamps, with_named, loaded) = loading.await.map_err(|error| error.to_string())?;
@@ -175,8 +172,8 @@ impl Reloader {
         match outcome {
             Ok(mut view) => {
                 view.changed.splice(0..0, stamps.changed_since(&state.read));
-                state.files = files(self.flags.config.as_deref(), &state.config);
-                (state.read, state.failed) = (with_named.only(&state.files), None);
+                state.read = with_named.only(&files(self.flags.config.as_deref(), &state.config));
+                state.failed = None;
                 self.metrics.succeeded(&self.certificates, now_s(&self.broker));
                 Ok(view)
             }
@@ -301,8 +298,8 @@ impl Reloader {
         let mut last = None;
         while !every.is_zero() {
             tokio::time::sleep_until(cluster::next_tick(every)).await;
-            let files = Arc::clone(&self.state.lock().await.files);
-            let looking = tokio::task::spawn_blocking(move || Stamps::of(&files));
+            let watched = self.state.lock().await.read.clone();
+            let looking = tokio::task::spawn_blocking(move || watched.again());
             let Ok(now) = looking.await else { continue };
             let is_settled = last.as_ref() == Some(&now);
             let is_new = {

@@ -48,7 +48,10 @@ pub(crate) fn run(flags: &ConfigFlags) -> anyhow::Result<()> {
 }
 
 fn run_node(flags: &ConfigFlags) -> anyhow::Result<()> {
+    // Each file is stamped before it is read, so that a change in between causes a reload.
+    let stamps = Stamps::of(config::file_to_read(flags).as_slice());
     let loaded = config::load(flags)?;
+    let stamps = stamps.with(&reload::files(loaded.file.as_deref(), &loaded.config));
     let log = log::init(&loaded.config.log)?;
     panics::exit_on_panic();
     let report = StartReport::begin(flags, &loaded);
@@ -66,7 +69,7 @@ fn run_node(flags: &ConfigFlags) -> anyhow::Result<()> {
         no_config: true,
         ..flags.clone()
     };
-    let result = runtime.block_on(serve(flags, loaded, report, Arc::new(log)));
+    let result = runtime.block_on(serve(flags, loaded, stamps, report, Arc::new(log)));
     // Only connection tasks can be left, and they hold nothing that must be saved. Their
     // timers may panic while the runtime shuts down.
     panics::stop_exiting_on_panic();
@@ -112,6 +115,7 @@ fn runtime(worker_threads: u16) -> anyhow::Result<Runtime> {
 async fn serve(
     flags: ConfigFlags,
     loaded: config::Loaded,
+    stamps: Stamps,
     mut report: StartReport,
     log: Arc<LogControl>,
 ) -> anyhow::Result<AfterStop> {
@@ -121,7 +125,6 @@ async fn serve(
     let started = Instant::now();
     let mut stop_signals = StopSignals::listen()?;
     let reload_signal = signal(SignalKind::hangup())?;
-    let stamps = Stamps::of(&reload::files(flags.config.as_deref(), &loaded.config));
 
     // Before the broker: its recovery may take a while, and health checks have to be answered
     // meanwhile.

@@ -1,5 +1,5 @@
-//! The history on disk, one JSON sample a line, so that it survives a crash of the node. The file
-//! is never synced, and the node works without it.
+//! The history on disk, one JSON sample a line, so that it survives a crash of the node. Appended
+//! samples are not synced, and the node works without the file.
 
 use std::io;
 use std::path::Path;
@@ -69,7 +69,9 @@ impl Writer {
             write(File::options().append(true), path, &lines).await?;
         } else {
             let temporary = path.with_extension("new");
-            write(File::options().create(true).truncate(true), &temporary, &lines).await?;
+            let file = write(File::options().create(true).truncate(true), &temporary, &lines).await?;
+            // Otherwise a power failure could leave an empty file in place of the old one.
+            file.sync_data().await?;
             fs::rename(temporary, path).await?;
         }
         *self = Self {
@@ -81,10 +83,11 @@ impl Writer {
 }
 
 /// Writes to a file that only its owner can read, like all others in the data directory.
-async fn write(options: &mut OpenOptions, path: &Path, bytes: &[u8]) -> io::Result<()> {
+async fn write(options: &mut OpenOptions, path: &Path, bytes: &[u8]) -> io::Result<File> {
     let mut file = options.write(true).mode(0o600).open(path).await?;
     file.write_all(bytes).await?;
-    file.flush().await
+    file.flush().await?;
+    Ok(file)
 }
 
 /// The lines for the samples after a time, and the time of the newest sample.

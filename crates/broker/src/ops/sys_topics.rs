@@ -32,9 +32,10 @@ pub(crate) async fn run(node: Arc<Node>) {
             () = node.stopping.cancelled() => return,
         }
         let now = Instant::now();
-        loads.add(now - last_update, sums(&node));
+        let traffic = node.metrics.traffic.sums();
+        loads.add(now - last_update, sums(&node, &traffic));
         last_update = now;
-        let values = values(&node, started).into_iter();
+        let values = values(&node, &traffic, started).into_iter();
         let values = values
             .map(|(topic, value)| (topic.to_owned(), value))
             .chain(loads.values());
@@ -63,9 +64,9 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 /// Counters for the load averages, with Mosquitto's names.
-fn sums(node: &Node) -> [(&'static str, u64); 9] {
+fn sums(node: &Node, traffic: &Sums) -> [(&'static str, u64); 9] {
     let totals = &node.sys.totals;
-    let Sums { received, sent } = node.metrics.traffic.sums();
+    let Sums { received, sent } = traffic;
     [
         ("messages/received", received.packets()),
         ("messages/sent", sent.packets()),
@@ -79,10 +80,10 @@ fn sums(node: &Node) -> [(&'static str, u64); 9] {
     ]
 }
 
-fn values(node: &Node, started: Instant) -> Vec<(&'static str, String)> {
+fn values(node: &Node, traffic: &Sums, started: Instant) -> Vec<(&'static str, String)> {
     let totals = node.cluster.shards().totals();
     let sums = &node.sys.totals;
-    let Sums { received, sent } = node.metrics.traffic.sums();
+    let Sums { received, sent } = traffic;
     let connected = node.registry.len() as u64;
     let of = |sum: &AtomicU64| sum.load(Relaxed).to_string();
     let disconnected = totals.sessions.saturating_sub(totals.connected);

@@ -8,8 +8,13 @@ use crate::arguments::ConfigFlags;
 const LOCAL: &str = "./flotilla.toml";
 const SYSTEM: &str = "/etc/flotilla/flotilla.toml";
 
+/// The configuration file that is named, or else found.
+pub(crate) fn file_to_read(flags: &ConfigFlags) -> Option<PathBuf> {
+    flags.config.clone().or_else(|| search(flags))
+}
+
 /// The file to read in the absence of `--config` and `--no-config`.
-pub(super) fn search(flags: &ConfigFlags) -> Option<PathBuf> {
+fn search(flags: &ConfigFlags) -> Option<PathBuf> {
     if flags.config.is_some() || flags.no_config {
         return None;
     }

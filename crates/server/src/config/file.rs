@@ -39,6 +39,9 @@ pub(super) fn parse(path: &Path, text: &str, draft: &mut Draft) {
     for (name, value) in document.get_ref() {
         let origin = source.origin(name.span());
         match (name.get_ref().as_ref(), value.get_ref()) {
+            (LISTENERS, DeValue::Array(items)) if items.is_empty() => draft.warnings.push(format!(
+                "{origin}: `listeners = []` has no effect: a node without listeners uses the default ones on 127.0.0.1"
+            )),
             (section, DeValue::Array(items)) if LISTS.contains(&section) => {
                 for item in items.iter() {
                     read_block(

@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use broker::config::{Config, Integration, Listener};
 
 /// The configuration file and all files that it names and that can be reloaded.
-pub(crate) fn files(file: Option<&Path>, config: &Config) -> Arc<[PathBuf]> {
+pub(crate) fn files(file: Option<&Path>, config: &Config) -> Vec<PathBuf> {
     let named = [
         &config.auth.password_file,
         &config.access.rules,
@@ -72,11 +71,17 @@ impl Stamps {
         Self(files.iter().map(|path| (path.clone(), stamp(path))).collect())
     }
 
+    /// Reads the metadata of the same files again. Blocks.
+    pub(super) fn again(&self) -> Self {
+        Self(self.0.keys().map(|path| (path.clone(), stamp(path))).collect())
+    }
+
     /// Adds further files. Known ones keep their metadata, so that no change is lost. Blocks.
-    pub(super) fn with(&self, files: &[PathBuf]) -> Self {
-        let mut all = Self::of(files);
-        all.0.extend(self.0.clone());
-        all
+    pub(crate) fn with(mut self, files: &[PathBuf]) -> Self {
+        for path in files {
+            self.0.entry(path.clone()).or_insert_with(|| stamp(path));
+        }
+        self
     }
 
     /// Leaves out all other files.
@@ -133,7 +138,7 @@ mod tests {
 
         std::os::unix::fs::symlink("..2", at("..data_tmp")).unwrap();
         std::fs::rename(at("..data_tmp"), at("..data")).unwrap();
-        let after = Stamps::of(&files(None, &config));
+        let after = before.again();
         assert_eq!(after.changed_since(&before), [at("rules").display().to_string()]);
     }
 
@@ -156,7 +161,7 @@ mod tests {
         let paths = ["removed", "kept", "added"].map(|name| folder.path().join(name));
         let (before, after) = (&paths[..2], &paths[1..]);
         let read = Stamps::of(before);
-        assert_eq!(read.with(after).only(after), Stamps::of(after));
+        assert_eq!(read.clone().with(after).only(after), Stamps::of(after));
         std::fs::write(&paths[1], "").unwrap();
         let changed = Stamps::of(after).changed_since(&read.with(after).only(after));
         assert_eq!(changed, [paths[1].display().to_string()]);
