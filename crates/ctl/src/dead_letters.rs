@@ -16,19 +16,19 @@ use super::streams::{GroupName, timestamp};
 use super::{Ctl, parse};
 
 /// The argument that names the owner of dead letters.
-pub(crate) trait Group: Args {
+pub(crate) trait DeadLetterOwner: Args {
     /// The name of its group in the API.
     fn group(&self) -> String;
 }
 
-impl Group for GroupName {
+impl DeadLetterOwner for GroupName {
     fn group(&self) -> String {
         self.name.clone()
     }
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum DeadLettersCommand<G: Group> {
+pub(crate) enum DeadLettersCommand<G: DeadLetterOwner> {
     /// List the dead letters.
     List {
         #[command(flatten)]
@@ -51,7 +51,7 @@ pub(crate) enum DeadLettersCommand<G: Group> {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Selection<G: Group> {
+pub(crate) struct Selection<G: DeadLetterOwner> {
     #[command(flatten)]
     group: G,
     /// Ids of up to 1,000 dead letters, as the list shows them.
@@ -62,7 +62,10 @@ pub(crate) struct Selection<G: Group> {
     all: bool,
 }
 
-pub(super) fn run(ctl: &Ctl<'_>, command: &DeadLettersCommand<impl Group>) -> anyhow::Result<ExitCode> {
+pub(super) fn run(
+    ctl: &Ctl<'_>,
+    command: &DeadLettersCommand<impl DeadLetterOwner>,
+) -> anyhow::Result<ExitCode> {
     match command {
         DeadLettersCommand::List { group, paging } => list(ctl, &group.group(), paging.limit),
         DeadLettersCommand::Show { group, id } => {
@@ -149,7 +152,7 @@ fn details(detail: &DeadLetterDetail) -> String {
 /// Requeues or discards dead letters. `action` is the last part of the path.
 fn take_out(
     ctl: &Ctl<'_>,
-    selection: &Selection<impl Group>,
+    selection: &Selection<impl DeadLetterOwner>,
     action: &str,
     done: &str,
 ) -> anyhow::Result<ExitCode> {

@@ -70,14 +70,14 @@ pub(crate) struct IntegrationName {
     name: String,
 }
 
-impl dead_letters::Group for IntegrationName {
+impl dead_letters::DeadLetterOwner for IntegrationName {
     fn group(&self) -> String {
         format!("$integration/{}", self.name)
     }
 }
 
 pub(super) fn run(ctl: &Ctl<'_>, command: Option<&IntegrationsCommand>) -> anyhow::Result<ExitCode> {
-    use dead_letters::Group;
+    use dead_letters::DeadLetterOwner;
     match command.unwrap_or(&IntegrationsCommand::List) {
         IntegrationsCommand::List => {
             ctl.show("GET", "/api/v1/integrations", list)?;

@@ -48,14 +48,14 @@ mod tests {
     use super::*;
 
     /// The name of a group, and the backlogs of its partitions. `None`: the shard did not answer.
-    type Group = (String, Vec<Option<u64>>);
+    type GroupBacklogs = (String, Vec<Option<u64>>);
 
-    fn group(name: &str, backlogs: &[Option<u64>]) -> Group {
+    fn group(name: &str, backlogs: &[Option<u64>]) -> GroupBacklogs {
         (format!("$share/{name}/jobs"), backlogs.to_vec())
     }
 
     /// Gives each partition a shard of its own.
-    fn backlogs_of(groups: &[Group]) -> Backlogs {
+    fn backlogs_of(groups: &[GroupBacklogs]) -> Backlogs {
         let (mut streams, mut shards) = (Vec::new(), Vec::new());
         for (id, (name, backlogs)) in (0..).zip(groups) {
             let numbers = (0..backlogs.len() as u32).map(|partition| id * 10 + partition);

@@ -6,7 +6,7 @@ use api::{
     Receiver, RouteNode, RouteView, SubscriptionView,
 };
 use api::{ExplainQuery, TopicQuery, limit_of};
-use broker::operator::{Group, MatchingShard, Member, Operator, PublisherIdentity};
+use broker::operator::{MatchingGroup, MatchingShard, Member, Operator, PublisherIdentity};
 use cluster::NodeId;
 use cluster::proto::{ClientSubscription, Subscription, SubscriptionQuery};
 use mqtt_topic::SubscriptionFilter;
@@ -231,7 +231,7 @@ fn shard_views(keepers: Vec<MatchingShard>, operator: &Operator) -> Vec<Explaine
     views.collect()
 }
 
-fn group_views(groups: Vec<Group>, names: &MemberNames, strategy: &str) -> Vec<ExplainedGroup> {
+fn group_views(groups: Vec<MatchingGroup>, names: &MemberNames, strategy: &str) -> Vec<ExplainedGroup> {
     let member_view = |member: Member| ExplainedMember {
         client_id: member.client,
         node: member.node.map(|node| names.get(node)),

@@ -34,7 +34,9 @@ pub use crate::observe::trace::{Event, Line, Subject, TracedPacket};
 pub use crate::ops::rebalance::Share;
 pub use publish::{NewMessage, Outcome};
 pub use sessions::Restored;
-pub use topics::{AccessDecision, Explained, Group, MatchingShard, Member, PublisherIdentity, Receiver};
+pub use topics::{
+    AccessDecision, Explained, MatchingGroup, MatchingShard, Member, PublisherIdentity, Receiver,
+};
 pub use trace::{Trace, TraceError};
 pub use watch::{Watch, WatchError, Watched};
 

@@ -8,7 +8,7 @@ use super::settings::{LIST, Settings};
 
 /// Settings with the same consequence. Each of the `keys` includes everything below it. `*` is any
 /// name, `L` any listener, and `zones.NAME.` may precede a key.
-struct Group {
+struct UnsupportedKeys {
     severity: Severity,
     keys: &'static str,
     text: &'static str,
@@ -18,8 +18,8 @@ struct Group {
 const OFF: [&str; 7] = ["false", "off", "disabled", "none", "infinity", "", LIST];
 
 /// The first matching key decides.
-const GROUPS: &[Group] = &[
-    Group {
+const GROUPS: &[UnsupportedKeys] = &[
+    UnsupportedKeys {
         severity: Note,
         keys: "node cluster rpc log dashboard api_key management license telemetry prometheus statsd \
                opentelemetry sysmon os_mon vm_mon alarm stats trace slow_subs topic_metrics conn_congestion \
@@ -31,7 +31,7 @@ const GROUPS: &[Group] = &[
                loaded.emqx_mod_topic_metrics loaded.emqx_mod_slow_subs loaded.emqx_mod_trace",
         text: "not converted: they operate EMQX itself, and restrict no client",
     },
-    Group {
+    UnsupportedKeys {
         severity: Note,
         keys: "L.acceptors L.tcp_options L.proxy_protocol_timeout L.parse_unit L.ssl_options.handshake_timeout \
                L.ssl_options.reuse_sessions L.ssl_options.secure_renegotiate L.ssl_options.client_renegotiation \
@@ -53,12 +53,12 @@ const GROUPS: &[Group] = &[
                rule_engine.jq_function_default_timeout rule_engine.jq_implementation_module",
         text: "not converted: tuning that has no counterpart, and restricts no client",
     },
-    Group {
+    UnsupportedKeys {
         severity: Note,
         keys: "L.ssl_options.ciphers L.ssl_options.honor_cipher_order L.ssl_options.dhfile",
         text: "not configurable: TLS 1.2 and 1.3 with secure cipher suites",
     },
-    Group {
+    UnsupportedKeys {
         severity: Note,
         keys: "mqtt.session_expiry_interval mqtt.retry_interval mqtt.await_rel_timeout mqtt.max_awaiting_rel \
                mqtt.server_keepalive mqtt.keepalive_backoff mqtt.keepalive_multiplier mqtt.strict_mode \
@@ -76,30 +76,30 @@ const GROUPS: &[Group] = &[
                psk_authentication.init_file psk_authentication.separator psk_authentication.chunk_size",
         text: "not converted: see the table in `docs/migrating.md` for the differences",
     },
-    Group {
+    UnsupportedKeys {
         severity: Note,
         keys: "authorization.deny_action mqtt.acl_deny_action",
         text: "a denied operation is refused, and its client stays connected",
     },
-    Group {
+    UnsupportedKeys {
         severity: Note,
         keys: "loaded.emqx_rule_engine",
         text: "its rules are in the database of EMQX, and are not imported",
     },
-    Group {
+    UnsupportedKeys {
         severity: Warning,
         keys: "L.websocket.max_frame_size L.limiter L.rate_limit L.max_conn_burst L.messages_burst \
                L.bytes_burst limiter mqtt.limiter mqtt.quota flapping_detect.enable mqtt.enable_flapping_detect \
                retainer.max_payload_size",
         text: "this limit is not converted: see `[limits]` in `docs/configuration.md`",
     },
-    Group {
+    UnsupportedKeys {
         severity: Warning,
         keys: "rule_engine bridges bridge connectors actions sources loaded.emqx_bridge_mqtt \
                loaded.emqx_web_hook",
         text: "not converted: see `docs/integrations.md` for MQTT bridges, HTTP, PostgreSQL and Kafka",
     },
-    Group {
+    UnsupportedKeys {
         severity: Warning,
         keys: "schema_registry gateway file_transfer \
                delayed.enable auto_subscribe psk_authentication.enable L.psk_ciphers L.enable_ocsp_stapling \
@@ -111,12 +111,12 @@ const GROUPS: &[Group] = &[
                loaded.emqx_sn loaded.emqx_stomp loaded.emqx_exproto",
         text: "not supported: clients or services that use this feature need another way",
     },
-    Group {
+    UnsupportedKeys {
         severity: Warning,
         keys: "L.ssl_options.password",
         text: "encrypted keys are not supported: decrypt a copy with `openssl pkey`",
     },
-    Group {
+    UnsupportedKeys {
         severity: Error,
         keys: "exhook plugins.states rewrite schema_validation message_transformation multi_tenancy \
                mqtt.clientid_override authorization.include_mountpoint authorization.ignore_backend_failures \
@@ -160,7 +160,7 @@ pub(super) fn report_rest(settings: &Settings, findings: &mut Findings) {
 }
 
 /// The group of a path, and the number of its parts that the key covers.
-fn group_of(parts: &[&str]) -> Option<(&'static Group, usize)> {
+fn group_of(parts: &[&str]) -> Option<(&'static UnsupportedKeys, usize)> {
     let (start, is_listener) = match parts {
         ["zones", _, _, ..] => (2, false),
         ["listeners", _, _, _, ..] => (3, true),

@@ -21,7 +21,7 @@ use decisions::Decisions;
 #[serde(default)]
 struct File {
     clients: Vec<Client>,
-    groups: Vec<Group>,
+    groups: Vec<ClientGroup>,
     roles: Vec<Role>,
     #[serde(rename = "anonymousGroup")]
     anonymous_group: Option<String>,
@@ -48,7 +48,7 @@ struct Client {
 }
 
 #[derive(Debug, Deserialize)]
-struct Group {
+struct ClientGroup {
     groupname: String,
     #[serde(default)]
     roles: Vec<Ranked>,

@@ -27,7 +27,7 @@ use backlog::Backlog;
 use expiry::Expiry;
 use export::Export;
 pub(crate) use export::Warehouse;
-use group::Group;
+use group::GroupLoad;
 use mistake::Mistake;
 use order::Order;
 use patterns::Patterns;
@@ -103,7 +103,7 @@ pub struct Load {
     twins: Option<Twins>,
     expiry: Option<Expiry>,
     rollout: Option<Rollout>,
-    group: Option<Group>,
+    group: Option<GroupLoad>,
     streams: Option<Streams>,
     export: Option<Export>,
     order: Option<Order>,
@@ -157,7 +157,7 @@ impl Load {
             rollout: start_if(features.rollout, Rollout::start(world, name))
                 .await
                 .context("starting the rollout")?,
-            group: start_if(features.group, Group::start(world, name))
+            group: start_if(features.group, GroupLoad::start(world, name))
                 .await
                 .context("starting the group")?,
             streams: start_if(features.streams, Streams::start(world, name))
@@ -210,7 +210,7 @@ impl Load {
             async { OptionFuture::from(self.wills.map(Wills::judge)).await.transpose() },
             async { OptionFuture::from(self.backlog.map(Backlog::judge)).await.transpose() },
             async { OptionFuture::from(self.rollout.map(Rollout::judge)).await.transpose() },
-            async { OptionFuture::from(self.group.map(Group::judge)).await.transpose() },
+            async { OptionFuture::from(self.group.map(GroupLoad::judge)).await.transpose() },
             async { OptionFuture::from(self.streams.map(Streams::judge)).await.transpose() },
             async { OptionFuture::from(self.export.map(Export::judge)).await.transpose() },
             async { OptionFuture::from(self.order.map(Order::judge)).await.transpose() },

@@ -42,12 +42,12 @@ pub(super) struct Handshake {
     pub(super) record_bytes_max: usize,
     /// The cluster's time.
     pub(super) now_ms: u64,
-    pub(super) session: Mutex<Session>,
+    pub(super) session: Mutex<TlsSession>,
 }
 
 /// The session as of the last ticket or certificate that was accepted.
 #[derive(Debug, Default)]
-pub(super) struct Session {
+pub(super) struct TlsSession {
     /// Time of the full handshake, if it is resumed. Each resumption yields a new ticket, which
     /// keeps this time. Otherwise one stolen ticket could be renewed for ever.
     began_ms: Option<u64>,
@@ -129,7 +129,7 @@ impl ProducesTickets for Handshake {
             true => None,
             false => Some(self.trust.as_ref()?.verify(presented, UnixTime::now()).ok()?),
         };
-        *self.session.lock() = Session {
+        *self.session.lock() = TlsSession {
             began_ms: Some(began_ms),
             resumed_key: Some(key),
             chain,
@@ -160,9 +160,9 @@ impl ClientCertVerifier for Handshake {
         let trust = self.trust.as_ref().ok_or(CertificateError::UnknownIssuer)?;
         let presented = iter::once(own).chain(others).map(|der| der.to_vec().into());
         let chain = trust.verify(presented.collect(), now).map_err(refusal)?;
-        *self.session.lock() = Session {
+        *self.session.lock() = TlsSession {
             chain: Some(chain),
-            ..Session::default()
+            ..TlsSession::default()
         };
         Ok(ClientCertVerified::assertion())
     }

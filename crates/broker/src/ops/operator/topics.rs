@@ -30,7 +30,7 @@ pub struct Explained {
     /// Shards with persistent sessions that match.
     pub shards: Vec<MatchingShard>,
     /// Matching shared subscriptions; one member of each receives the message.
-    pub groups: Vec<Group>,
+    pub groups: Vec<MatchingGroup>,
     /// Strategy that selects the member.
     pub strategy: SharedStrategy,
     /// Whether there is any subscriber.
@@ -64,7 +64,7 @@ pub struct MatchingShard {
 
 /// A shared subscription.
 #[derive(Clone, Debug)]
-pub struct Group {
+pub struct MatchingGroup {
     /// Complete filter, `$share/name/filter`.
     pub filter: String,
     /// Members, limited to the first 100.
@@ -239,7 +239,7 @@ impl Operator {
                 node,
                 kept,
             };
-            Group {
+            MatchingGroup {
                 filter: group.name.to_string(),
                 members: members.map(member).collect(),
             }

@@ -36,7 +36,7 @@ const NAMES: usize = 8;
 /// The workers that are away, longest first.
 type Bench = Arc<Mutex<VecDeque<Worker>>>;
 
-pub(super) struct Group {
+pub(super) struct GroupLoad {
     world: Arc<World>,
     ledger: Arc<Ledger>,
     /// Ends the publishers and the seats.
@@ -45,7 +45,7 @@ pub(super) struct Group {
     away: Bench,
 }
 
-impl Group {
+impl GroupLoad {
     pub(super) async fn start(world: &Arc<World>, name: u64) -> Result<Self> {
         let (run, stop) = balanced_run(world);
         let ledger = Arc::new(Ledger::new(run.clone(), format!("tasks/{name}")));
