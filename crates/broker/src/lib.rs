@@ -223,7 +223,8 @@ impl Broker {
     /// # Errors
     /// A file cannot be read, or a key does not belong to its certificate: all stays as it was.
     pub fn reload(&self) -> impl Future<Output = Result<(), String>> + Send + 'static {
-        let (node, tls) = (Arc::clone(&self.node), self.tls.clone());
+        let node = Arc::clone(&self.node);
+        let tls = self.tls.clone();
         async move {
             let authenticator = Arc::clone(&node.authenticator);
             let reloaded = tokio::task::spawn_blocking(move || {
@@ -345,7 +346,8 @@ impl Broker {
 
 /// Starts the tasks that run until the node stops.
 fn spawn_background_tasks(node: &Arc<Node>, outboxes: Arc<OutboxSignal>) -> JoinSet<()> {
-    let (dispatcher, registry) = (Arc::clone(&node.dispatcher), Arc::clone(&node.registry));
+    let dispatcher = Arc::clone(&node.dispatcher);
+    let registry = Arc::clone(&node.registry);
     let upkeep = node
         .stopping
         .clone()
@@ -372,11 +374,9 @@ async fn open_node(
     outboxes: &Arc<OutboxSignal>,
     open: Open<'_>,
 ) -> Result<Arc<Node>, BrokerError> {
-    let (router, registry, metrics) = (
-        Arc::new(Router::new()),
-        Arc::new(Registry::default()),
-        Arc::new(Metrics::new()),
-    );
+    let router = Arc::new(Router::new());
+    let registry = Arc::new(Registry::default());
+    let metrics = Arc::new(Metrics::new());
     let late = Arc::new(OnceLock::new());
     let observer = Arc::new(NodeObserver {
         router: Arc::clone(&router),

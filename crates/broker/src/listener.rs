@@ -46,9 +46,10 @@ pub(crate) struct Bound {
 
 /// Reads a listener's certificates and binds its socket. `all` are the listeners of the node.
 pub(crate) fn bind(listener: &Listener, all: &[Listener]) -> Result<Bound, ListenerError> {
-    let tls = match listener.protocol.is_encrypted() {
-        true => Some(Arc::new(ListenerTls::open(listener)?)),
-        false => None,
+    let tls = if listener.protocol.is_encrypted() {
+        Some(Arc::new(ListenerTls::open(listener)?))
+    } else {
+        None
     };
     let wrong = |error| ListenerError::Bind {
         listener: listener.name.clone(),

@@ -62,7 +62,8 @@ pub(crate) fn subscribe(
         &node.quotas.memory.holder(""),
     );
     let parsed = SubscriptionFilter::parse(filter.into()).unwrap();
-    let (filter_part, grant) = (parsed.filter(), Arc::new(grant));
+    let filter_part = parsed.filter();
+    let grant = Arc::new(grant);
     if parsed.share().is_some() {
         let here = LocalMember {
             mailbox: Arc::clone(&mailbox),

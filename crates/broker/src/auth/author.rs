@@ -17,7 +17,8 @@ const BYTES_MAX: usize = 4096;
 /// A principal that is too large gives an empty author, which still tells the outbox that the
 /// message is a will.
 pub(crate) fn of_will(will: &Will, access: &ClientAccess) -> Option<Author> {
-    let (principal, topic) = (&access.admission.principal, will.publication.topic());
+    let principal = &access.admission.principal;
+    let topic = will.publication.topic();
     let is_allowed = principal.acl.as_ref().is_some_and(|acl| {
         let seen = access
             .tenant
@@ -26,14 +27,15 @@ pub(crate) fn of_will(will: &Will, access: &ClientAccess) -> Option<Author> {
         let verdict = acl.publish_as(seen.as_ref().unwrap_or(topic), will.qos as u8, will.retain);
         verdict.is_allowed && verdict.in_acl
     });
-    let author = match is_allowed {
-        true => of(&Principal {
+    let author = if is_allowed {
+        of(&Principal {
             groups: Vec::new(),
             claims: [(String::new(), Vec::new())].into(),
             certificate: None,
             ..principal.clone()
-        }),
-        false => of(principal),
+        })
+    } else {
+        of(principal)
     };
     author.or_else(|| Some(Author::default()))
 }

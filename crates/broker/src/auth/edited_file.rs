@@ -50,18 +50,20 @@ pub(crate) fn edit(path: &Path, change: impl FnOnce(&str) -> Option<String>) -> 
     let staged = StagedFile::create(&path, NewFileMode::Private)?;
     let synced = staged.require_same_owner()?.finish(&text)?;
     // An editor may have changed the file without a lock.
-    match is_same(&before, &fs::metadata(&path)?) {
-        true => synced.commit(),
-        false => Err(io::ErrorKind::WouldBlock.into()),
+    if is_same(&before, &fs::metadata(&path)?) {
+        synced.commit()
+    } else {
+        Err(io::ErrorKind::WouldBlock.into())
     }
 }
 
 fn open(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     // The superuser can open read-only files for writing, so check the mode as well.
-    match file.metadata()?.permissions().readonly() {
-        true => Err(io::ErrorKind::PermissionDenied.into()),
-        false => Ok(file),
+    if file.metadata()?.permissions().readonly() {
+        Err(io::ErrorKind::PermissionDenied.into())
+    } else {
+        Ok(file)
     }
 }
 

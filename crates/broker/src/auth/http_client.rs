@@ -125,10 +125,8 @@ impl HttpClient {
 
     async fn read(&self, response: Response<Incoming>) -> Result<(StatusCode, Bytes), HttpError> {
         let status = response.status();
-        if let Some(location) = response
-            .headers()
-            .get(LOCATION)
-            .filter(|_| status.is_redirection())
+        if status.is_redirection()
+            && let Some(location) = response.headers().get(LOCATION)
         {
             // The query may contain secrets.
             let location = location.to_str().unwrap_or_default().split('?').next();

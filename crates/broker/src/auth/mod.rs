@@ -214,12 +214,13 @@ pub struct Anonymous;
 
 impl Authenticator for Anonymous {
     fn login(&self, login: Login) -> Pin<Box<dyn Future<Output = Judgement> + Send + '_>> {
-        let judgement = match login.username.is_some() || login.permits_anonymous {
-            true => Ok(Admission::new(login.principal(None), "anonymous")),
-            false => Err(Denial {
+        let judgement = if login.username.is_some() || login.permits_anonymous {
+            Ok(Admission::new(login.principal(None), "anonymous"))
+        } else {
+            Err(Denial {
                 reason_code: ReasonCode::NotAuthorized,
                 cause: None,
-            }),
+            })
         };
         Box::pin(std::future::ready(judgement))
     }

@@ -32,7 +32,8 @@ impl Owner {
     };
 
     fn quota(&self) -> Option<Quota> {
-        let (count, bytes) = (self.messages_max, self.bytes_max);
+        let count = self.messages_max;
+        let bytes = self.bytes_max;
         (count > 0 || bytes > 0).then(|| Quota {
             measure: Measure::retained(&self.name, ""),
             max: Amount { count, bytes },

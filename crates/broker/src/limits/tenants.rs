@@ -80,20 +80,20 @@ pub(crate) struct TopicBounds {
 impl TopicBounds {
     /// The limit that a topic or filter exceeds, tenant prefix included.
     fn exceeded(&self, text: &str, levels: usize) -> Option<Limit> {
-        match (text.len() > self.bytes_max, levels > self.levels_max) {
-            (true, _) => Some(Limit::TopicBytes),
-            (_, true) => Some(Limit::TopicLevels),
-            _ => None,
+        if text.len() > self.bytes_max {
+            Some(Limit::TopicBytes)
+        } else if levels > self.levels_max {
+            Some(Limit::TopicLevels)
+        } else {
+            None
         }
     }
 }
 
 impl Tenant {
     fn new(space: TopicSpace, quotas: config::Tenants) -> Self {
-        let (messages, bytes) = (
-            quotas.publish_messages_per_second_max,
-            quotas.publish_bytes_per_second_max.get(),
-        );
+        let messages = quotas.publish_messages_per_second_max;
+        let bytes = quotas.publish_bytes_per_second_max.get();
         let rate = (messages > 0 || bytes > 0).then(|| {
             Mutex::new(Rate {
                 messages: RateLimiter::new(messages.into(), BURST_US),
@@ -174,12 +174,13 @@ impl Tenant {
                 fits = entered.len() <= RESPONSE_TOPIC_BYTES_MAX;
                 fits.then_some(entered)
             });
-        match fits {
-            true => Ok(publication),
-            false => Err(ProtocolError::new(
+        if fits {
+            Ok(publication)
+        } else {
+            Err(ProtocolError::new(
                 ReasonCode::TopicNameInvalid,
                 "response topic is too long, including the tenant prefix",
-            )),
+            ))
         }
     }
 
@@ -265,7 +266,10 @@ impl Tenants {
 
     fn adopt(&self, agreed: &TenantSettings) {
         let own = self.config.load();
-        let without = WithoutTenant::from_word(&agreed.without).filter(|_| self.has_rules);
+        let without = match WithoutTenant::from_word(&agreed.without) {
+            Some(without) if self.has_rules => without,
+            _ => WithoutTenant::Refuse,
+        };
         let sources = agreed.from.iter().map(|word| TenantSource::from_word(word));
         self.config.store(Arc::new(config::Tenants {
             from: sources.flatten().collect(),
@@ -273,7 +277,7 @@ impl Tenants {
                 .unwrap_or(own.certificate_name),
             claim: agreed.claim.clone(),
             user_separator: agreed.user_separator.clone(),
-            without: without.unwrap_or(WithoutTenant::Refuse),
+            without,
             ..config::Tenants::clone(&own)
         }));
     }
@@ -336,9 +340,10 @@ impl Tenants {
         match tenant {
             Some(tenant) => {
                 let entered = tenant.space.to_global_text(client_id);
-                match entered.len() <= bytes_max {
-                    true => Ok(entered.into()),
-                    false => Err("client id is too long, including the tenant prefix"),
+                if entered.len() <= bytes_max {
+                    Ok(entered.into())
+                } else {
+                    Err("client id is too long, including the tenant prefix")
                 }
             }
             // With a slash, it could be the id of a tenant's client.
@@ -363,10 +368,12 @@ impl Tenants {
             let topic = space.to_local(&topic)?;
             Some((Some(name.to_owned()), client_id.to_owned(), topic))
         };
-        match self.config.load().is_on().then(written).flatten() {
-            Some(written) => written,
-            None => (None, client.to_owned(), topic),
+        if self.config.load().is_on()
+            && let Some(written) = written()
+        {
+            return written;
         }
+        (None, client.to_owned(), topic)
     }
 }
 

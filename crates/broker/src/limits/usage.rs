@@ -69,7 +69,9 @@ impl Count {
     fn has_spare(&self, quota: &Quota, more: Amount) -> bool {
         let parts = ROOM_PARTS * self.nodes.unwrap_or(1);
         let fits = |used: u64, more: u64, max: u64| max == 0 || more <= max.saturating_sub(used) / parts;
-        let (used, more, max) = (self.amount, self.added + more, quota.max);
+        let used = self.amount;
+        let more = self.added + more;
+        let max = quota.max;
         self.at.elapsed() <= self.nodes.map_or(FRESH, |_| AGE_MAX)
             && fits(used.count, more.count, max.count)
             && fits(used.bytes, more.bytes, max.bytes)
@@ -133,9 +135,10 @@ impl Usage {
                 && census.shards.len() == usize::from(cluster.shards().count())
                 && known.is_none_or(|count| count.nodes.is_some() && count.at < census.at)
         });
-        let Some(census) = census.filter(|_| !cluster.shards().are_all_here()) else {
+        let Some(census) = census else { return false };
+        if cluster.shards().are_all_here() {
             return false;
-        };
+        }
         let amount = quota.measure.of_totals(&census.totals());
         let count = Count::new(census.at, amount, Some(census.members.len().max(1) as u64));
         self.state.lock().record(&quota.measure, count);
@@ -170,7 +173,8 @@ impl Usage {
         if let Some(next) = next_count.filter(|next| *next > Instant::now()) {
             sleep_until(next).await;
         }
-        let (at, batch) = (Instant::now(), self.state.lock().take_batch(measures));
+        let at = Instant::now();
+        let batch = self.state.lock().take_batch(measures);
         *next_count = Some(at + PAUSE);
         let amounts = cluster.ops().amounts(&batch).await;
         let nodes = Some(cluster.ops().member_count().max(1) as u64);

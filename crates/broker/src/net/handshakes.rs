@@ -228,9 +228,10 @@ impl HandshakeState {
 
     /// Time that the client has been silent, if that is long enough to replace it.
     fn overdue(&self) -> Option<Duration> {
-        let within = match self.has_sent {
-            false => FIRST_BYTES_TIMEOUT,
-            true => NEXT_BYTES_TIMEOUT,
+        let within = if self.has_sent {
+            NEXT_BYTES_TIMEOUT
+        } else {
+            FIRST_BYTES_TIMEOUT
         };
         let silent = self.silent_since.elapsed();
         let is_awaited = self.pending_read.is_some() && !self.is_complete;

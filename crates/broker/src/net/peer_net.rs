@@ -26,7 +26,8 @@ struct PeerNet {
 /// Peer settings of the node; `None` if it does not connect to others.
 pub(crate) fn peer_config(config: &Config, tcp: TcpNet) -> Option<PeerConfig> {
     let cluster = &config.cluster;
-    let (listen, advertise) = (cluster.listen?, cluster.advertised()?);
+    let listen = cluster.listen?;
+    let advertise = cluster.advertised()?;
     let net = PeerNet {
         tcp,
         config: cluster.clone(),
@@ -68,11 +69,12 @@ pub(super) fn tls_files(cluster: &Cluster) -> Option<TlsFiles> {
 /// every connection, so the number of seeds is fixed: it is the same on every node, however many
 /// addresses the name has at the time.
 fn expand_seed(seed: &str) -> Vec<String> {
-    match seed.starts_with(DNS_PREFIX) {
-        true => (0..ADDRESSES_PER_ROUND)
+    if seed.starts_with(DNS_PREFIX) {
+        (0..ADDRESSES_PER_ROUND)
             .map(|index| format!("{seed}{INDEX_SEPARATOR}{index}"))
-            .collect(),
-        false => vec![seed.to_owned()],
+            .collect()
+    } else {
+        vec![seed.to_owned()]
     }
 }
 
@@ -120,7 +122,11 @@ impl Net for PeerNet {
         // With an address override, the node does not listen at the address that its connections
         // come from.
         let is_direct = self.config.dialled(address) == address;
-        is_direct.then(|| self.tcp.connect_at(at, address)).flatten()
+        if is_direct {
+            self.tcp.connect_at(at, address)
+        } else {
+            None
+        }
     }
 
     fn has_certificates(&self) -> bool {

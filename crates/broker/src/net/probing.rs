@@ -46,9 +46,10 @@ impl TcpProbes {
         // The kernel closes an idle connection at the first unanswered probe after the user
         // timeout, however many probes are allowed. Extend the timeout to cover all probes.
         let all_probes = after + PROBES * PROBE_INTERVAL;
-        let user_timeout = match user_timeout.is_zero() || user_timeout < after {
-            true => user_timeout,
-            false => user_timeout.max(all_probes),
+        let user_timeout = if user_timeout.is_zero() || user_timeout < after {
+            user_timeout
+        } else {
+            user_timeout.max(all_probes)
         };
         Self {
             after: (!after.is_zero()).then_some(after),
@@ -60,9 +61,10 @@ impl TcpProbes {
     /// Sends probes only if they are configured: load balancers may need them to keep the
     /// connection open, but they would wake a sleeping device.
     fn with_keep_alive(after: Duration, user_timeout: Duration, keep_alive_s: u16) -> Self {
-        let user_timeout = match user_timeout.is_zero() {
-            true => SYSTEM_USER_TIMEOUT,
-            false => user_timeout,
+        let user_timeout = if user_timeout.is_zero() {
+            SYSTEM_USER_TIMEOUT
+        } else {
+            user_timeout
         };
         let silence_max = Duration::from_secs(keep_alive_s.into()) * 3 / 2;
         Self {

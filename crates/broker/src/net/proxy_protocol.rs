@@ -157,7 +157,10 @@ fn parse_line(bytes: &[u8]) -> Result<Progress, Malformed> {
 fn address<A: std::str::FromStr + Into<IpAddr>>(host: &str, port: &str) -> Result<SocketAddr, Malformed> {
     let host: A = host.parse().map_err(|_| Malformed::Line)?;
     let canonical = port == "0" || port.starts_with(|c: char| ('1'..='9').contains(&c));
-    let port = port.parse().ok().filter(|_| canonical).ok_or(Malformed::Line)?;
+    if !canonical {
+        return Err(Malformed::Line);
+    }
+    let port = port.parse().map_err(|_| Malformed::Line)?;
     Ok(SocketAddr::new(host.into(), port))
 }
 

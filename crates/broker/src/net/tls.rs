@@ -127,7 +127,8 @@ impl ListenerTls {
         now_ms: u64,
     ) -> io::Result<(TlsStream<S>, Option<PeerCertificate>)> {
         let greeted = client_hello::read(stream).await?;
-        let (listener, files) = (&self.listener, self.files.load_full());
+        let listener = &self.listener;
+        let files = self.files.load_full();
         let configured = listener.tls_record_size_max.as_usize();
         let handshake = Arc::new(Handshake {
             trust: files.trust.clone(),
@@ -202,8 +203,10 @@ impl std::fmt::Debug for PeerCertificate {
 /// configuration key, such as `cert`.
 pub(crate) fn file_problems(listener: &Listener) -> Vec<(&'static str, String)> {
     let provider = rustls::crypto::aws_lc_rs::default_provider();
-    let (Some(cert), Some(key), true) = (&listener.cert, &listener.key, listener.protocol.is_encrypted())
-    else {
+    if !listener.protocol.is_encrypted() {
+        return Vec::new();
+    }
+    let (Some(cert), Some(key)) = (&listener.cert, &listener.key) else {
         return Vec::new();
     };
     let own = own_certificate(cert, key, &provider).err();
@@ -256,10 +259,10 @@ fn own_certificate(cert: &Path, key: &Path, provider: &CryptoProvider) -> Result
 
 /// A warning if clients may refuse the certificate of a TLS listener, with the remedy.
 pub fn certificate_risk(listener: &Listener) -> Option<String> {
-    let cert = listener
-        .cert
-        .as_ref()
-        .filter(|_| listener.protocol.is_encrypted())?;
+    if !listener.protocol.is_encrypted() {
+        return None;
+    }
+    let cert = listener.cert.as_ref()?;
     let chain = PemFile::read(cert).ok()?.certificates().ok()?;
     let name = cert.display();
     if is_version_1(&chain[0]) {

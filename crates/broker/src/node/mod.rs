@@ -177,7 +177,8 @@ impl Node {
         publications: &[&Publication],
         owner: &Owner,
     ) -> Vec<cluster::proto::Measure> {
-        let (room, is_short) = (&self.quotas.retained, self.overload.refuses_persistence());
+        let room = &self.quotas.retained;
+        let is_short = self.overload.refuses_persistence();
         room.unknown(&self.cluster, &self.live().limits, publications, owner, is_short)
     }
 
@@ -198,9 +199,10 @@ impl Node {
     /// present for a retained one.
     #[inline]
     pub(crate) fn may_store(&self, message: &LiveMessage, owner: Option<&Owner>) -> Result<(), Limited> {
-        let room = match self.has_disk_for(&message.publication, message.qos, message.retain) {
-            true => owner.map_or(Ok(()), |owner| self.may_retain(&message.publication, owner)),
-            false => Err(Limited::Disk),
+        let room = if self.has_disk_for(&message.publication, message.qos, message.retain) {
+            owner.map_or(Ok(()), |owner| self.may_retain(&message.publication, owner))
+        } else {
+            Err(Limited::Disk)
         };
         room.inspect_err(|limited| self.metrics.limited(*limited))
     }
@@ -230,9 +232,10 @@ impl Node {
 
     /// Runs work that a closed connection has left. A stopping node waits for it.
     pub(crate) fn finish_later(self: &Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {
-        let (node, Ok(runtime)) = (Arc::clone(self), tokio::runtime::Handle::try_current()) else {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
             return;
         };
+        let node = Arc::clone(self);
         node.farewells.fetch_add(1, Ordering::Relaxed);
         runtime.spawn(async move {
             work.await;
@@ -259,7 +262,9 @@ impl ReloadableSettings {
 }
 
 fn server_limits(config: &Config) -> ServerLimits {
-    let (limits, queues, mqtt) = (&config.limits, &config.queues, &config.mqtt);
+    let limits = &config.limits;
+    let queues = &config.queues;
+    let mqtt = &config.mqtt;
     ServerLimits {
         receive_maximum: limits.receive_maximum,
         in_flight_max: limits.in_flight_max,

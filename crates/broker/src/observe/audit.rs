@@ -63,7 +63,8 @@ impl Audit {
             .verdict(what, topic)
             .filter(|verdict| !verdict.is_allowed)
             .unwrap_or_default();
-        let (client_id, topic) = (client.client_id_in_cluster_view(), client.in_cluster_view(topic));
+        let client_id = client.client_id_in_cluster_view();
+        let topic = client.in_cluster_view(topic);
         let principal = &client.admission.principal;
         let user = client.user().unwrap_or_default();
         if let Some(left_out) = self.denials.line() {

@@ -240,13 +240,14 @@ impl Cause {
     /// A failed TLS handshake.
     pub(crate) fn tls(error: &io::Error) -> Self {
         let reason = tls::describe(error);
-        match tls::is_plain_text(error) {
-            true => Self::new(
+        if tls::is_plain_text(error) {
+            Self::new(
                 Kind::Plaintext,
                 reason,
                 "switch TLS on in the client (mqtts:// or wss://)",
-            ),
-            false => Self::rejected(Rejected::Tls, reason),
+            )
+        } else {
+            Self::rejected(Rejected::Tls, reason)
         }
     }
 
@@ -287,16 +288,18 @@ impl Cause {
             let reason = "silent for too long while other clients waited to connect";
             return Some(Self::rejected(Rejected::Handshakes, reason));
         }
-        let inner = error
-            .get_ref()
-            .filter(|_| error.kind() == io::ErrorKind::InvalidData)?;
-        Some(match inner.is::<rustls::Error>() {
-            true => Self::rejected(Rejected::Tls, format!("TLS failed after the handshake: {inner}")),
-            false => Self::new(
+        if error.kind() != io::ErrorKind::InvalidData {
+            return None;
+        }
+        let inner = error.get_ref()?;
+        Some(if inner.is::<rustls::Error>() {
+            Self::rejected(Rejected::Tls, format!("TLS failed after the handshake: {inner}"))
+        } else {
+            Self::new(
                 Kind::WebSocket,
                 inner.to_string(),
                 "send MQTT in masked, binary WebSocket frames",
-            ),
+            )
         })
     }
 

@@ -305,9 +305,10 @@ impl Metrics {
 
     /// Counts a SUBSCRIBE whose routes were announced to the other nodes.
     pub(crate) fn announced(&self, every_node_knows: bool) {
-        match every_node_knows {
-            true => self.announced.increment(1),
-            false => self.announce_failed.increment(1),
+        if every_node_knows {
+            self.announced.increment(1);
+        } else {
+            self.announce_failed.increment(1);
         }
     }
 

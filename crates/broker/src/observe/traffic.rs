@@ -98,12 +98,14 @@ impl Traffic {
         Self {
             stripes: (0..STRIPES).map(|_| Stripe::default()).collect(),
             received: Exported::new(
-                ("flotilla_packets_received_total", &RECEIVED_TYPES),
+                "flotilla_packets_received_total",
+                &RECEIVED_TYPES,
                 "flotilla_messages_received_total",
                 "flotilla_bytes_received_total",
             ),
             sent: Exported::new(
-                ("flotilla_packets_sent_total", &SENT_TYPES),
+                "flotilla_packets_sent_total",
+                &SENT_TYPES,
                 "flotilla_messages_sent_total",
                 "flotilla_bytes_sent_total",
             ),
@@ -169,11 +171,7 @@ fn add(sums: &mut [u64], more: &[u64]) {
 }
 
 impl Exported {
-    fn new(
-        (packets, types): (&'static str, &[PacketType]),
-        messages: &'static str,
-        bytes: &'static str,
-    ) -> Self {
+    fn new(packets: &'static str, types: &[PacketType], messages: &'static str, bytes: &'static str) -> Self {
         let of_type = |of: &PacketType| (*of, counter!(packets, "type" => of.name().to_ascii_lowercase()));
         Self {
             packets: types.iter().map(of_type).collect(),

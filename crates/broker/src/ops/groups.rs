@@ -55,13 +55,13 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 async fn open(node: &Node) -> Result<(), StreamError> {
-    let (streams, dispatcher) = (node.cluster.streams(), &node.dispatcher);
+    let streams = node.cluster.streams();
+    let dispatcher = &node.dispatcher;
+    if !dispatcher.share_policy.prefer_connected {
+        return Ok(());
+    }
     let room = STREAMS_MAX.saturating_sub(streams.all().len());
-    let groups = dispatcher
-        .router
-        .all_groups()
-        .into_iter()
-        .filter(|_| dispatcher.share_policy.prefer_connected);
+    let groups = dispatcher.router.all_groups().into_iter();
     let lacking = groups.filter(|group| group.persistent() > 0 && streams.find(&group.name).is_none());
     for group in lacking.take(room) {
         streams.open_group(&group.name, opening(dispatcher, 0)).await?;
@@ -70,7 +70,8 @@ async fn open(node: &Node) -> Result<(), StreamError> {
 }
 
 async fn close(node: &Node, abandoned: &mut Abandoned) -> Result<(), StreamError> {
-    let (streams, before) = (node.cluster.streams(), std::mem::take(abandoned));
+    let streams = node.cluster.streams();
+    let before = std::mem::take(abandoned);
     // The version is read before the members: one that joins later changes it.
     for stream in streams.all() {
         if stream.is_declared || node.dispatcher.router.group(&stream.name).is_some() {

@@ -78,11 +78,11 @@ impl Observer for NodeObserver {
         let Ok(parsed) = SubscriptionFilter::parse(filter.into()) else {
             return;
         };
-        match added {
-            true => self
-                .router
-                .learn(filter, parsed.filter(), &member.client, member.into()),
-            false => self.router.forget(filter, parsed.filter(), &member.client),
+        if added {
+            self.router
+                .learn(filter, parsed.filter(), &member.client, member.into())
+        } else {
+            self.router.forget(filter, parsed.filter(), &member.client)
         }
     }
 
@@ -94,7 +94,9 @@ impl Observer for NodeObserver {
     fn session_ended(&self, client: &str, reason: &'static str) {
         match reason {
             "expired" => self.metrics.sessions_expired.increment(1),
-            "administrative" => drop(self.registry.fence(client, Epoch::MAX, Close::Administrative)),
+            "administrative" => {
+                self.registry.fence(client, Epoch::MAX, Close::Administrative);
+            }
             _ => {}
         }
     }

@@ -201,9 +201,10 @@ impl Operator {
             Some(_) => return Ok(Disconnected::NotConnected),
             None => return Ok(Disconnected::Unknown),
         }
-        Ok(match end_session {
-            true => Disconnected::Ended,
-            false => Disconnected::Told,
+        Ok(if end_session {
+            Disconnected::Ended
+        } else {
+            Disconnected::Told
         })
     }
 }
@@ -285,7 +286,8 @@ pub(crate) fn connection(node: &Arc<Node>, client: &str) -> ConnectionFacts {
     let Some(connected) = node.registry.get(client) else {
         return ConnectionFacts::default();
     };
-    let (facts, mut subscriptions) = (&connected.facts, Vec::new());
+    let facts = &connected.facts;
+    let mut subscriptions = Vec::new();
     if facts.subscriptions.load(Ordering::Relaxed) > 0 {
         let router = &node.dispatcher.router;
         router.for_each_non_persistent(|filter, mailbox, grant| {

@@ -52,7 +52,9 @@ pub(crate) async fn run(node: Arc<Node>, signal: Arc<OutboxSignal>) {
         tokio::select! {
             biased;
             () = node.stopping.cancelled() => break,
-            Some(shard) = draining.next() => drop(busy.remove(&shard)),
+            Some(shard) = draining.next() => {
+                busy.remove(&shard);
+            }
             () = signal.notify.notified() => {}
         }
     }
@@ -216,7 +218,9 @@ fn run_of_retained(
         let stored = &message.publication;
         stored.topic.len() + stored.payload.len() + stored.properties.len()
     };
-    let (wanted, mut bytes, mut run) = (kind(&first), size(&first), vec![first]);
+    let wanted = kind(&first);
+    let mut bytes = size(&first);
+    let mut run = vec![first];
     while let Some(next) = rest.next_if(|next| kind(next) == wanted && bytes + size(next) <= PART_BYTES_MAX) {
         bytes += size(&next);
         run.extend(is_allowed(node, &next).then_some(next));
@@ -282,8 +286,9 @@ fn user_of(node: &Node, message: &OutboxMessage) -> Option<String> {
 /// would refuse them again.
 fn check_results(results: &[RoutingResult]) -> Result<(), ProposeError> {
     let is_done = |result: &RoutingResult| !result.is_failed() || result.reason_code == REFUSED;
-    match results.iter().all(is_done) {
-        true => Ok(()),
-        false => Err(ProposeError::Busy),
+    if results.iter().all(is_done) {
+        Ok(())
+    } else {
+        Err(ProposeError::Busy)
     }
 }

@@ -28,8 +28,10 @@ const CACHED_MAX: u64 = 25;
 
 /// Checks memory regularly until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
-    let (mut accountant, mut shedding) = (Accountant::default(), Shedding::default());
-    let (mut due, mut last_held) = (Instant::now(), None);
+    let mut accountant = Accountant::default();
+    let mut shedding = Shedding::default();
+    let mut due = Instant::now();
+    let mut last_held = None;
     loop {
         tokio::select! {
             () = sleep_until(due) => {}
@@ -65,9 +67,10 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// The time until the next check. `is_steady`: the known uses have not changed. An idle node with
 /// much room checks with its heartbeats, which saves it many wake-ups.
 fn check_interval(is_steady: bool, account: Option<Account>) -> Duration {
-    match is_steady && account.is_some_and(|account| account.in_use < account.budget / 4) {
-        true => BEAT,
-        false => MEMORY_CHECK_INTERVAL,
+    if is_steady && account.is_some_and(|account| account.in_use < account.budget / 4) {
+        BEAT
+    } else {
+        MEMORY_CHECK_INTERVAL
     }
 }
 
@@ -81,10 +84,13 @@ fn enter(node: &Node, account: &Account, reserved: u64) {
     }
     node.overload.set(level);
     node.metrics.overload_level.set(f64::from(level as u8));
-    let (number, counted, what) = (level as u8, kind.as_str(), level.consequence());
-    match level > previous {
-        true => warn!(level = number, in_use, counted, budget, reserved, "{what}"),
-        false => info!(level = number, in_use, counted, budget, reserved, "{what}"),
+    let number = level as u8;
+    let counted = kind.as_str();
+    let what = level.consequence();
+    if level > previous {
+        warn!(level = number, in_use, counted, budget, reserved, "{what}")
+    } else {
+        info!(level = number, in_use, counted, budget, reserved, "{what}")
     }
 }
 
@@ -93,7 +99,8 @@ fn enter(node: &Node, account: &Account, reserved: u64) {
 /// counted.
 fn limit_within(percent: u64, used: u64, in_use: u64, budget: u64) -> u64 {
     let part = budget / 100 * percent;
-    let (room, excess) = (part.saturating_sub(in_use), in_use.saturating_sub(part));
+    let room = part.saturating_sub(in_use);
+    let excess = in_use.saturating_sub(part);
     used.saturating_add(room / 4).saturating_sub(excess)
 }
 
@@ -143,8 +150,10 @@ pub(crate) async fn shorten_queues(node: Arc<Node>) {
             () = sleep_until(next_tick(SHORTEN_INTERVAL)) => {}
             () = node.stopping.cancelled() => return,
         }
-        let excess = node.overload.surplus.excess();
-        let Some((thousandths, kept_bytes)) = excess.filter(|_| node.overload.refuses_persistence()) else {
+        if !node.overload.refuses_persistence() {
+            continue;
+        }
+        let Some((thousandths, kept_bytes)) = node.overload.surplus.excess() else {
             continue;
         };
         let dropped = tokio::select! {

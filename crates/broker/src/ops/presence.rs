@@ -36,7 +36,8 @@ pub(crate) fn publication(event: &PresenceEvent) -> Publication {
             "disconnected"
         }
     };
-    let (node, client) = (level(&connection.node_name), level(&event.client));
+    let node = level(&connection.node_name);
+    let client = level(&event.client);
     Publication {
         topic: format!("$SYS/brokers/{node}/clients/{client}/{name}"),
         payload: fields.to_string().into(),
@@ -64,7 +65,10 @@ fn level(name: &str) -> String {
     for character in name.chars() {
         match character {
             _ if level.len() >= LEVEL_BYTES_MAX => break,
-            '/' | '+' | '#' | '%' | '\0' => drop(write!(level, "%{:02X}", character as u8)),
+            '/' | '+' | '#' | '%' | '\0' => {
+                // Writing to a String cannot fail.
+                let _ = write!(level, "%{:02X}", character as u8);
+            }
             _ => level.push(character),
         }
     }

@@ -29,9 +29,10 @@ pub(crate) fn shares(connections: &[(NodeId, u64)]) -> Vec<Share> {
     let of = |&(node, connections): &(NodeId, u64)| Share {
         node,
         connections,
-        excess: match connections > share + share / 20 {
-            true => connections - share,
-            false => 0,
+        excess: if connections > share + share / 20 {
+            connections - share
+        } else {
+            0
         },
     };
     connections.iter().map(of).collect()

@@ -48,7 +48,8 @@ impl Shedding {
 }
 
 fn by_tenant(mailboxes: Vec<Arc<Mailbox>>) -> Vec<Holders> {
-    let (mut tenants, mut places) = (Vec::new(), HashMap::default());
+    let mut tenants = Vec::new();
+    let mut places = HashMap::default();
     for mailbox in mailboxes {
         let (waiting, part) = mailbox.waiting();
         // A tenant counts even if only its sockets hold memory.
@@ -90,7 +91,8 @@ fn level(mut sizes: Vec<u64>, bytes: u64) -> u64 {
         return u64::MAX;
     }
     sizes.sort_unstable();
-    let (mut sum, mut count) = (0, 0);
+    let mut sum = 0;
+    let mut count = 0;
     while let Some(size) = sizes.pop() {
         (sum, count) = (sum + size, count + 1);
         let level = sum.saturating_sub(bytes) / count;

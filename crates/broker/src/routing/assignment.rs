@@ -48,7 +48,8 @@ pub(crate) async fn assign(
 
 /// Chooses a member of each shared subscription that gets a message.
 fn choose(dispatcher: &Dispatcher, shard: ShardId, outboxed: &OutboxMessage) -> Vec<Assignment> {
-    let (stored, router) = (&outboxed.publication, &dispatcher.router);
+    let stored = &outboxed.publication;
+    let router = &dispatcher.router;
     let Some(message) = from_stored(stored) else {
         return Vec::new();
     };

@@ -88,8 +88,10 @@ fn is_single(append: &AppendRecord) -> bool {
 impl Appending {
     pub(crate) fn new(
         dispatcher: &Dispatcher,
-        (stream, members): (&Stream, Option<&ShareGroup>),
-        (message, publisher): (&LiveMessage, &str),
+        stream: &Stream,
+        members: Option<&ShareGroup>,
+        message: &LiveMessage,
+        publisher: &str,
         source: Option<OutboxId>,
     ) -> Self {
         let record = cluster::record_of(&to_stored(message, publisher), 0);
@@ -99,9 +101,10 @@ impl Appending {
             record.publisher_key
         };
         let limits = dispatcher.backlog_limits.load();
-        let times = members
-            .filter(|_| limits.are_set())
-            .map_or(0, |members| members.persistent().max(1) as u64);
+        let times = match members {
+            Some(members) if limits.are_set() => members.persistent().max(1) as u64,
+            _ => 0,
+        };
         let floor = source.and_then(|source| dispatcher.cluster.shards().source_floor(source.number));
         let append = AppendRecord {
             source_shard: source.map(|source| source.shard.into()),

@@ -182,9 +182,10 @@ fn route(
         dispatcher.metrics.no_subscribers.increment(1);
     }
     RoutingResult {
-        reason_code: match matched {
-            true => ReasonCode::Success,
-            false => ReasonCode::NoMatchingSubscribers,
+        reason_code: if matched {
+            ReasonCode::Success
+        } else {
+            ReasonCode::NoMatchingSubscribers
         },
         destinations: if qos == QoS::AtMostOnce { 0 } else { destinations },
         // The first destination that has room clears it.
@@ -233,7 +234,8 @@ fn send(
     let mut answers = Vec::new();
     for proposal in proposals {
         let (done, answer) = oneshot::channel();
-        let (shared_later, mut acks) = (Arc::clone(dispatcher), proposal.acks);
+        let shared_later = Arc::clone(dispatcher);
+        let mut acks = proposal.acks;
         let report = Box::new(move |result: Result<Vec<ShardResponse>, ProposeError>| {
             let without_room = match &result {
                 Ok(responses) => acks.without_room(responses),

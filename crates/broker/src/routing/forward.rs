@@ -140,7 +140,8 @@ impl<T: Send + 'static> NodeBatch<T> {
             answer,
         };
         let waiting = Arc::new(Mutex::new(Some(waiting)));
-        let (answered, later) = (Arc::clone(&waiting), Arc::clone(dispatcher));
+        let answered = Arc::clone(&waiting);
+        let later = Arc::clone(dispatcher);
         let done = move |result| {
             let waiting = answered.lock().take();
             if let Some(waiting) = waiting {
@@ -154,7 +155,11 @@ impl<T: Send + 'static> NodeBatch<T> {
         dispatcher
             .metrics
             .forwarded(count, sent.is_err().then_some(qos_0));
-        let refused = sent.is_err().then(|| waiting.lock().take()).flatten();
+        let refused = if sent.is_err() {
+            waiting.lock().take()
+        } else {
+            None
+        };
         if let Some(Waiting { tickets, answer, .. }) = refused {
             answer(tickets, ReasonCode::QuotaExceeded);
         }

@@ -89,17 +89,20 @@ pub(crate) fn gone(dispatcher: &Dispatcher, group: &ShareGroup, shard: ShardId) 
         let session = dispatcher.cluster.sessions().session_info(client);
         session.is_some_and(|session| session.connected)
     };
-    match dispatcher.share_policy.prefer_connected {
-        true => group.gone(shard, dispatcher.cluster.node_id(), is_connected),
-        false => SmallVec::new(),
+    if dispatcher.share_policy.prefer_connected {
+        group.gone(shard, dispatcher.cluster.node_id(), is_connected)
+    } else {
+        SmallVec::new()
     }
 }
 
 /// Hands over messages in order. Returns the highest error, or success.
 pub(crate) async fn all(dispatcher: &Arc<Dispatcher>, messages: Vec<Handover>) -> ReasonCode {
-    let (mut worst, mut messages) = (ReasonCode::Success, messages.into_iter().peekable());
+    let mut worst = ReasonCode::Success;
+    let mut messages = messages.into_iter().peekable();
     while messages.peek().is_some() {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while let Some(next) = messages.next_if(|_| batch.len() < BATCH_MESSAGES && bytes < BATCH_BYTES) {
             bytes += next.message.publication.size();
             batch.push(hand_over(dispatcher, next));
@@ -127,9 +130,16 @@ pub(crate) async fn hand_over(dispatcher: &Arc<Dispatcher>, mut handover: Handov
         .group_route(&handover.group, &dispatcher.cluster)
         && let Some(stream) = group.backlog_for(handover.message.qos)
     {
-        let message = (&handover.message, &*handover.publisher);
-        let appending = Appending::new(dispatcher, (stream, Some(&group.members)), message, None);
-        let (shard, command) = (appending.shard, appending.command(dispatcher));
+        let appending = Appending::new(
+            dispatcher,
+            stream,
+            Some(&group.members),
+            &handover.message,
+            &handover.publisher,
+            None,
+        );
+        let shard = appending.shard;
+        let command = appending.command(dispatcher);
         match dispatcher.cluster.shards().request(shard, command).await {
             Ok(response) if is_rejected(&response) => {}
             Ok(_) => return ReasonCode::Success,

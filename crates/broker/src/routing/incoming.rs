@@ -154,7 +154,7 @@ impl Lane {
         // Once only: the next member may be behind too.
         let is_behind = here.as_ref().is_some_and(|here| here.mailbox.is_behind()) && handover.hops == 0;
         let has_other = is_behind && group.is_some_and(|group| group.has_room(dispatcher.cluster.node_id()));
-        let mut permit = has_other.then(turn).flatten();
+        let permit = if has_other { turn() } else { None };
         if permit.is_some() {
             handover.except.clear();
         } else if let Some(here) = here {
@@ -163,7 +163,10 @@ impl Lane {
                 return;
             }
         }
-        let Some(permit) = permit.take().or_else(turn).filter(|_| handover.hops <= HOPS_MAX) else {
+        if handover.hops > HOPS_MAX {
+            return dispatcher.metrics.dropped(handover.message.qos, 1);
+        }
+        let Some(permit) = permit.or_else(turn) else {
             return dispatcher.metrics.dropped(handover.message.qos, 1);
         };
         let dispatcher = Arc::clone(dispatcher);

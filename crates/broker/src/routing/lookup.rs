@@ -22,7 +22,8 @@ impl LookedUp {
 
 /// Finds the routes of topics. It waits only if other nodes have to be asked.
 pub(crate) async fn look_up(dispatcher: &Dispatcher, topics: Vec<TopicName>) -> LookedUp {
-    let (router, cluster) = (&dispatcher.router, &dispatcher.cluster);
+    let router = &dispatcher.router;
+    let cluster = &dispatcher.cluster;
     let mut seen = HashSet::default();
     let topics: Vec<&TopicName> = topics.iter().filter(|topic| seen.insert(*topic)).collect();
     let names: Vec<&str> = topics.iter().map(|topic| topic.as_str()).collect();

@@ -363,10 +363,8 @@ impl Mailbox {
     /// Removes the oldest messages of each kind until they have freed these bytes.
     pub(crate) fn take_oldest(&self, mut bytes: Waiting) -> Vec<Event> {
         self.take_if(|event| {
-            let (size, left) = (
-                event.bytes().all as u64,
-                &mut bytes[usize::from(event.is_acknowledged())],
-            );
+            let size = event.bytes().all as u64;
+            let left = &mut bytes[usize::from(event.is_acknowledged())];
             let goes = size > 0 && *left > 0;
             *left = left.saturating_sub(size);
             goes

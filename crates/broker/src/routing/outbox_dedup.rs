@@ -73,7 +73,8 @@ impl OutboxDedup {
     /// Forgets messages up to a number: the outbox does not send them again.
     pub(crate) fn done(&self, shard: ShardId, up_to: u64) {
         let stays = |(known, number, _): &ShareKey| *known != shard || *number > up_to;
-        let (mut shared, mut assigned) = (self.shared.lock(), self.assigned.lock());
+        let mut shared = self.shared.lock();
+        let mut assigned = self.assigned.lock();
         if !shared.is_empty() {
             shared.retain(stays);
         }

@@ -208,7 +208,8 @@ impl<T: Copy + Send + 'static> Publisher<T> {
 
     /// The route of a topic, as far as this node knows it.
     pub(crate) fn route(&mut self, dispatcher: &Dispatcher, topic: &TopicName) -> Arc<Route> {
-        let (router, cluster) = (&dispatcher.router, &dispatcher.cluster);
+        let router = &dispatcher.router;
+        let cluster = &dispatcher.cluster;
         self.routes
             .get(topic, [&router.changes, cluster.routes().changes()], || {
                 router.route(topic.as_str(), cluster)
@@ -264,7 +265,11 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         stream: &proto::Stream,
         group: Option<&ShareGroup>,
     ) {
-        let login = self.login.as_ref().filter(|_| stream.integration().is_some());
+        let login = if stream.integration().is_some() {
+            self.login.as_ref()
+        } else {
+            None
+        };
         // A bridge never sends a message back.
         if login.is_some_and(|login| login.is_bridge && *self.client == stream.name) {
             return;
@@ -275,21 +280,26 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         }
         let mut appending = Appending::new(
             dispatcher,
-            (stream, group),
-            (&pending.message, &self.client),
+            stream,
+            group,
+            &pending.message,
+            &self.client,
             pending.source,
         );
         if let Some(login) = login {
             appending.set_user(&login.user);
         }
-        let handover = group
-            .filter(|_| !is_qos_0)
-            .map(|group| self.handover(pending, group, None));
+        let handover = match group {
+            Some(group) if !is_qos_0 => Some(self.handover(pending, group, None)),
+            _ => None,
+        };
         let proposal = self.propose(pending, appending.shard, |last| {
             let is_joined = last.is_some_and(|last| appending.join(last));
             (!is_joined).then(|| appending.command(dispatcher))
         });
-        handover.into_iter().for_each(|handover| proposal.keep(handover));
+        if let Some(handover) = handover {
+            proposal.keep(handover);
+        }
     }
 
     /// The message for another member, in case its destination no longer exists.
@@ -425,9 +435,8 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             .and_then(|assignment| {
                 group.assigned(assignment, pending.message.qos, dispatcher.cluster.node_id())
             });
-        if let Some(stream) = route
-            .backlog_for(pending.message.qos)
-            .filter(|_| assigned.is_none())
+        if assigned.is_none()
+            && let Some(stream) = route.backlog_for(pending.message.qos)
         {
             return self.store(dispatcher, pending, stream, Some(group));
         }
@@ -462,9 +471,10 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                 }
             }
         }
-        match except.is_empty() {
-            true => dispatcher.metrics.no_subscribers.increment(1),
-            false => dispatcher.metrics.dropped(pending.message.qos, 1),
+        if except.is_empty() {
+            dispatcher.metrics.no_subscribers.increment(1);
+        } else {
+            dispatcher.metrics.dropped(pending.message.qos, 1);
         }
     }
 

@@ -88,7 +88,8 @@ pub(crate) async fn publish(
     let mut results = vec![RoutingResult::failed(ReasonCode::UnspecifiedError); messages.len()];
     let mut by_node: Vec<(Option<NodeId>, Vec<usize>, Vec<RetainedPublish>)> = Vec::new();
     // One look for each shard, so that a change of its leader cannot split its messages.
-    let (shards, mut leaders) = (dispatcher.cluster.shards(), HashMap::default());
+    let shards = dispatcher.cluster.shards();
+    let mut leaders = HashMap::default();
     for (index, message) in messages.into_iter().enumerate() {
         let topic = &message.stored.topic;
         let leader = leaders.entry(shards.shard_of_topic(topic));
@@ -153,9 +154,12 @@ async fn publish_again(dispatcher: &Arc<Dispatcher>, messages: Vec<RetainedPubli
         .collect();
     let mut results = publish_here(dispatcher, again).await.into_iter();
     let unknown = RoutingResult::failed(ReasonCode::UnspecifiedError);
-    let results = lost.into_iter().map(|is_lost| match is_lost {
-        true => unknown,
-        false => results.next().unwrap_or(unknown),
+    let results = lost.into_iter().map(|is_lost| {
+        if is_lost {
+            unknown
+        } else {
+            results.next().unwrap_or(unknown)
+        }
     });
     results.collect()
 }

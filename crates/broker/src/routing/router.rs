@@ -49,9 +49,10 @@ impl Subscriber {
     /// Options for messages of this publisher. `None`: they are the client's own, and No Local is
     /// set. A client id stands for the same client on every connection. [MQTT-3.8.3-3]
     pub(crate) fn granted(&self, publisher: &str) -> Option<&Arc<DeliveryOptions>> {
-        match self.grant.no_local && *self.mailbox.client == *publisher {
-            true => self.own_grant.as_ref(),
-            false => Some(&self.grant),
+        if self.grant.no_local && *self.mailbox.client == *publisher {
+            self.own_grant.as_ref()
+        } else {
+            Some(&self.grant)
         }
     }
 }
@@ -375,9 +376,10 @@ fn merge_overlapping(subscribers: &mut Vec<Subscriber>) {
 }
 
 fn own_grant(subscriber: &Subscriber) -> Option<Arc<DeliveryOptions>> {
-    match subscriber.grant.no_local {
-        true => subscriber.own_grant.clone(),
-        false => Some(Arc::clone(&subscriber.grant)),
+    if subscriber.grant.no_local {
+        subscriber.own_grant.clone()
+    } else {
+        Some(Arc::clone(&subscriber.grant))
     }
 }
 

@@ -82,7 +82,9 @@ impl Member {
             (None, Some(known)) => (known.qos, known.shard),
             (None, None) => return None,
         };
-        if let (Some(shard), true) = (shard, qos.min(granted) > QoS::AtMostOnce) {
+        if let Some(shard) = shard
+            && qos.min(granted) > QoS::AtMostOnce
+        {
             return Some(MemberRoute::Shard(shard));
         }
         if let Some(LocalMember { mailbox, grant, .. }) = &self.here {
@@ -286,9 +288,10 @@ impl ShareGroup {
             .filter(|member| member.is_connected(this_node))
         {
             let kept_here = member.known.is_some_and(|known| known.shard == Some(shard));
-            match kept_here && member.here.is_none() && !is_connected(&member.client) {
-                true => gone.push(member.client.clone()),
-                false => has_other = true,
+            if kept_here && member.here.is_none() && !is_connected(&member.client) {
+                gone.push(member.client.clone());
+            } else {
+                has_other = true;
             }
         }
         if !has_other {
@@ -301,12 +304,14 @@ impl ShareGroup {
     /// member could take. `down`: a node that is dead.
     pub(crate) fn is_left_behind(&self, shard: ShardId, down: NodeId, this_node: NodeId) -> bool {
         let members = self.members.lock();
-        let (mut kept, mut connected) = (false, false);
+        let mut kept = false;
+        let mut connected = false;
         for member in &members.list {
             let elsewhere = member.elsewhere(this_node).filter(|node| *node != down);
-            match member.here.is_some() || elsewhere.is_some() {
-                true => connected = true,
-                false => kept |= member.known.is_some_and(|known| known.shard == Some(shard)),
+            if member.here.is_some() || elsewhere.is_some() {
+                connected = true;
+            } else {
+                kept |= member.known.is_some_and(|known| known.shard == Some(shard));
             }
         }
         kept && connected
@@ -352,9 +357,10 @@ impl ShareGroup {
     pub(crate) fn list(&self, this_node: NodeId) -> Vec<(ByteString, Option<NodeId>, bool)> {
         let members = self.members.lock();
         let member = |member: &Member| {
-            let node = match member.here.is_some() {
-                true => Some(this_node),
-                false => member.elsewhere(this_node),
+            let node = if member.here.is_some() {
+                Some(this_node)
+            } else {
+                member.elsewhere(this_node)
             };
             let shard = member.here.as_ref().and_then(|here| here.shard);
             let kept = shard.or(member.known.and_then(|known| known.shard)).is_some();

@@ -146,9 +146,10 @@ impl KeySets {
             }
             Some(problem) => {
                 self.counted[1].increment(1);
-                let consequence = match was_known {
-                    true => "the previous keys stay in use",
-                    false => "tokens are refused until a fetch succeeds",
+                let consequence = if was_known {
+                    "the previous keys stay in use"
+                } else {
+                    "tokens are refused until a fetch succeeds"
                 };
                 warn!(
                     problem,

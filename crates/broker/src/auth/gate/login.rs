@@ -67,12 +67,15 @@ impl GateState {
         let has_credentials = login.username.is_some() || login.password.is_some();
         let keys = self.keys(login);
         // The queue slots are held until the login is decided.
-        let _queue_slots = match has_credentials && self.knows_users() {
-            true => self.login_queue.wait_for_slots(&keys).await?,
-            false => Vec::new(),
+        let _queue_slots = if has_credentials && self.knows_users() {
+            self.login_queue.wait_for_slots(&keys).await?
+        } else {
+            Vec::new()
         };
         let policy = self.policy.load_full();
-        let (mut was_checked, mut is_denied, mut cause) = (false, false, None);
+        let mut was_checked = false;
+        let mut is_denied = false;
+        let mut cause = None;
         for method in &self.auth.order {
             let started = Instant::now();
             let decision = match method {
@@ -108,9 +111,10 @@ impl GateState {
             return Ok(Admission::new(login.principal(None), "anonymous"));
         }
         Err(Refusal {
-            reason_code: match claims_identity {
-                true => ReasonCode::BadUserNameOrPassword,
-                false => ReasonCode::NotAuthorized,
+            reason_code: if claims_identity {
+                ReasonCode::BadUserNameOrPassword
+            } else {
+                ReasonCode::NotAuthorized
             },
             result: LoginResult::Refused,
             cause,
@@ -155,8 +159,10 @@ impl GateState {
     }
 
     async fn by_password(&self, login: &Login) -> Result<Decision, Refusal> {
-        let (true, Some(user), Some(password)) = (self.has_passwords(), &login.username, &login.password)
-        else {
+        if !self.has_passwords() {
+            return Ok(Decision::NotMine);
+        }
+        let (Some(user), Some(password)) = (&login.username, &login.password) else {
             return Ok(Decision::NotMine);
         };
         // The first stored user must not add the cost of a password hash to each login by token.
@@ -166,7 +172,10 @@ impl GateState {
         let Passwords { file, is_stored } = self.passwords(user);
         let verified = self.hashing.run(file.check(user), password.clone()).await;
         let is_correct = verified.map_err(|_| Refusal::busy())?;
-        if let (true, Some(renewals)) = (is_correct && !is_stored, &self.renewals) {
+        if is_correct
+            && !is_stored
+            && let Some(renewals) = &self.renewals
+        {
             renewals.note(&file, user, password);
         }
         Ok(match (is_correct, file.knows(user)) {
@@ -227,12 +236,13 @@ impl GateState {
             return Ok(verified);
         }
         fetched.fetch_unknown_key().await;
-        match fetched.are_known() {
-            true => Ok(by(&fetched.keys())),
-            false => Err(Refusal::new(
+        if fetched.are_known() {
+            Ok(by(&fetched.keys()))
+        } else {
+            Err(Refusal::new(
                 ReasonCode::ServerUnavailable,
                 LoginResult::Unavailable,
-            )),
+            ))
         }
     }
 

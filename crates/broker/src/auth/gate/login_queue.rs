@@ -92,8 +92,10 @@ impl QueueState {
     /// The keys whose queues a login has to pass.
     fn queue_keys(&self, keys: &LoginKeys) -> Vec<Key> {
         let is_proven = keys.own().is_some_and(|key| self.proven.has(key));
-        let shared = keys.shared.iter().filter(|_| !is_proven);
-        keys.login.iter().chain(shared).cloned().collect()
+        if is_proven {
+            return keys.login.iter().cloned().collect();
+        }
+        keys.login.iter().chain(keys.shared.iter()).cloned().collect()
     }
 }
 
@@ -203,9 +205,10 @@ impl LockedFailures<'_> {
     }
 
     fn may_try(&self, key: &Key) -> Result<(), TooSoon> {
-        match self.inner.wait(key, self.now).is_zero() {
-            true => Ok(()),
-            false => Err(TooSoon),
+        if self.inner.wait(key, self.now).is_zero() {
+            Ok(())
+        } else {
+            Err(TooSoon)
         }
     }
 

@@ -165,7 +165,8 @@ impl Gate {
         config: &Config,
         clock: Arc<dyn Clock>,
     ) -> Result<Self, Vec<Problem>> {
-        let (auth, access) = (config.auth.clone(), config.access.clone());
+        let auth = config.auth.clone();
+        let access = config.access.clone();
         let scope = StoredScope::new(config, other.map(|(_, listener)| listener));
         let other = other.map(|(gate, _)| &gate.inner);
         let secret = other.map_or_else(rand::random, |other| other.secret);
@@ -274,14 +275,15 @@ impl Authenticator for Gate {
     }
 
     fn permissions_with(&self, stored: Option<&Rules>, principal: &Principal) -> Option<Permissions> {
-        let (policy, principal) = (self.inner.policy.load(), self.inner.with_stored_groups(principal));
+        let policy = self.inner.policy.load();
+        let principal = self.inner.with_stored_groups(principal);
         let by_file = policy.rules.as_ref().map(|rules| rules.permissions(&principal));
-        let by_rules = match stored.filter(|_| self.inner.scope.rules) {
-            Some(stored) => Some(Permissions::joined(
+        let by_rules = match stored {
+            Some(stored) if self.inner.scope.rules => Some(Permissions::joined(
                 stored.permissions(&principal),
                 by_file.unwrap_or_default(),
             )),
-            None => by_file,
+            _ => by_file,
         };
         match &principal.acl {
             Some(acl) => Some(acl.followed_by(by_rules)),
@@ -294,7 +296,8 @@ impl Authenticator for Gate {
     }
 
     fn might_publish(&self, principal: &Principal, topic: &TopicName) -> bool {
-        let (policy, principal) = (self.inner.policy.load(), self.inner.with_stored_groups(principal));
+        let policy = self.inner.policy.load();
+        let principal = self.inner.with_stored_groups(principal);
         match (self.inner.stored_rules().as_deref(), policy.rules.as_deref()) {
             (Some(stored), Some(file)) => stored
                 .might_allow(&principal, topic)
@@ -367,12 +370,13 @@ impl GateState {
             Some(name) => name == Some(&principal.client_id),
             None => rule.permits(principal.user.as_deref(), &principal.client_id, is_known),
         };
-        match is_permitted {
-            true => Ok(()),
-            false => Err(Refusal::new(
+        if is_permitted {
+            Ok(())
+        } else {
+            Err(Refusal::new(
                 ReasonCode::ClientIdentifierNotValid,
                 LoginResult::Refused,
-            )),
+            ))
         }
     }
 

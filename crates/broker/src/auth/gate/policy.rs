@@ -34,11 +34,12 @@ impl Policy {
             let read = lines(path, |text| PasswordFile::parse(text, secret));
             read.map_err(|message| report("auth.password_file", message)).ok()
         });
-        let tokens = match auth.has_tokens() {
-            false => None,
-            true => tokens(auth)
+        let tokens = if auth.has_tokens() {
+            tokens(auth)
                 .map_err(|message| report("auth.jwt_keys", message))
-                .ok(),
+                .ok()
+        } else {
+            None
         };
         let rules = match (&access.rules, &access.mosquitto_acl) {
             (Some(path), _) => lines(path, Rules::parse)

@@ -127,8 +127,10 @@ impl Renewals {
                         },
                     });
                 }
-                let has_room = batch.len() < BATCH_MAX;
-                next = has_room.then(|| waiting.try_recv().ok()).flatten();
+                if batch.len() >= BATCH_MAX {
+                    break;
+                }
+                next = waiting.try_recv().ok();
             }
             self.write(batch.into()).await;
             tokio::time::sleep(PAUSE).await;
@@ -138,7 +140,9 @@ impl Renewals {
     /// Writes new hashes to the file, and waits while somebody else changes it.
     async fn write(&self, batch: Arc<[Hashed]>) {
         loop {
-            let (path, batch, marks) = (self.path.clone(), Arc::clone(&batch), Arc::clone(&self.marks));
+            let path = self.path.clone();
+            let batch = Arc::clone(&batch);
+            let marks = Arc::clone(&self.marks);
             let edit = move || edited_file::edit(&path, |text| renewed(text, &batch, &marks));
             match run_blocking(edit).await {
                 Ok(()) => return,

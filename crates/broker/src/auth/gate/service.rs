@@ -63,7 +63,8 @@ impl Service {
         let settings = config.auth.http.clone();
         settings.url.as_ref()?;
         let milliseconds = |span: config::TimeSpan| span.get().as_millis() as u64;
-        let (allow_ms, deny_ms) = (milliseconds(settings.allow_for), milliseconds(settings.deny_for));
+        let allow_ms = milliseconds(settings.allow_for);
+        let deny_ms = milliseconds(settings.deny_for);
         let cache = ResponseCache::new(rand::random(), settings.cache_max as usize, allow_ms, deny_ms);
         let breaker = CircuitBreaker::new(settings.failures_max, milliseconds(settings.pause));
         let listeners = config.listeners.iter();
@@ -108,7 +109,8 @@ impl Service {
         };
         let (key, now_ms) = {
             let cache = self.cache.lock();
-            let (key, now_ms) = (cache.key(&request_body), self.clock.now_ms());
+            let key = cache.key(&request_body);
+            let now_ms = self.clock.now_ms();
             if let Some(answer) = cache.get(&key, now_ms) {
                 self.from_cache.increment(1);
                 return Ok(answer);
@@ -128,7 +130,8 @@ impl Service {
         if !self.breaker.lock().may_ask(self.clock.now_ms()) {
             return Err(ServiceError::Paused);
         }
-        let (service, client) = (Arc::clone(self), client.clone());
+        let service = Arc::clone(self);
+        let client = client.clone();
         let user = self.hasher.hash_one(&login.username);
         let response = tokio::spawn(async move {
             let answer = service.fetch(&client, &request_body.into()).await;
@@ -176,7 +179,8 @@ impl Service {
 
     /// Tells the circuit breaker how a request for a user has ended.
     fn record(&self, error: Option<&ServiceError>, user: u64) {
-        let (mut breaker, now_ms) = (self.breaker.lock(), self.clock.now_ms());
+        let mut breaker = self.breaker.lock();
+        let now_ms = self.clock.now_ms();
         let problem = match error {
             // A rate limit may concern a single user, and shows that the service runs.
             None | Some(ServiceError::Response(ResponseError::Throttled)) => {

@@ -97,7 +97,11 @@ impl GateState {
     }
 
     pub(super) fn stored_hashes(&self, user: &str) -> Option<String> {
-        self.scope.passwords.then(|| self.stored.hashes(user))?
+        if self.scope.passwords {
+            self.stored.hashes(user)
+        } else {
+            None
+        }
     }
 
     /// A number that changes with a user's password. `None`: the user has none.
@@ -113,13 +117,18 @@ impl GateState {
     }
 
     pub(super) fn stored_rules(&self) -> Option<Arc<Rules>> {
-        self.scope.rules.then(|| self.stored.rules())?
+        if self.scope.rules {
+            self.stored.rules()
+        } else {
+            None
+        }
     }
 
     pub(super) fn with_stored_groups<'a>(&self, principal: &'a Principal) -> Cow<'a, Principal> {
-        match self.scope.users {
-            true => self.stored.with_groups(principal),
-            false => Cow::Borrowed(principal),
+        if self.scope.users {
+            self.stored.with_groups(principal)
+        } else {
+            Cow::Borrowed(principal)
         }
     }
 }

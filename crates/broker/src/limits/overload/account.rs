@@ -122,10 +122,7 @@ fn fullest(resident: Resident, memory_max: u64, groups: &[Charge], machine: Opti
     let configured = (memory_max > 0).then(|| of_process(memory_max));
     let accounts = configured.into_iter().chain(groups.iter().map(of_group));
     accounts
-        .reduce(|one, other| match other.is_fuller_than(&one) {
-            true => other,
-            false => one,
-        })
+        .reduce(|one, other| if other.is_fuller_than(&one) { other } else { one })
         .unwrap_or_else(|| of_process(machine.map_or(u64::MAX, allowed)))
 }
 

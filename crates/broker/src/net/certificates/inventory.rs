@@ -106,9 +106,10 @@ impl Entry {
         } = self.validity;
         let lifetime_s = not_after_s.saturating_sub(not_before_s);
         // A fixed period would warn about these all the time.
-        let warning_s = match self.kind == Kind::RevocationList || lifetime_s <= SHORT_LIVED_S {
-            true => WARNING_S.min(lifetime_s / 3),
-            false => WARNING_S,
+        let warning_s = if self.kind == Kind::RevocationList || lifetime_s <= SHORT_LIVED_S {
+            WARNING_S.min(lifetime_s / 3)
+        } else {
+            WARNING_S
         };
         let is_expired = self.kind != Kind::Authority && now_s > not_after_s;
         if is_expired || self.is_early(now_s) || !self.defects.is_empty() {
@@ -154,7 +155,8 @@ impl Entry {
             Some(problem) => problem,
             None => expiry,
         };
-        let (file, noun) = (self.file.display(), self.kind.noun());
+        let file = self.file.display();
+        let noun = self.kind.noun();
         format!(
             "{}: {file}: the {noun} {:?} {state}",
             self.used_by, self.validity.name

@@ -95,10 +95,11 @@ impl ProxyCheck {
             let Some(byte) = read::first_byte(stream).await else {
                 return Ok(None);
             };
-            match may_begin_with(byte) {
-                true => {}
-                false if required => return Err(Rejection::Missing),
-                false => return Ok(Some(Header::default())),
+            if !may_begin_with(byte) {
+                if required {
+                    return Err(Rejection::Missing);
+                }
+                return Ok(Some(Header::default()));
             }
             match read::header(stream).await {
                 Ok(header) => Ok(Some(header)),

@@ -35,7 +35,8 @@ pub(super) struct ClientHello<S> {
 
 /// Reads the ClientHello. If it is invalid, sends a TLS alert before returning the error.
 pub(super) async fn read<S: Stream>(mut stream: S) -> io::Result<ClientHello<S>> {
-    let (mut acceptor, mut kept) = (Acceptor::default(), Vec::new());
+    let mut acceptor = Acceptor::default();
+    let mut kept = Vec::new();
     loop {
         let mut piece = [0; PIECE_BYTES];
         let length = stream.read(&mut piece).await?;
@@ -64,9 +65,11 @@ pub(super) async fn read<S: Stream>(mut stream: S) -> io::Result<ClientHello<S>>
                 // is no way out, since both sides sign the whole handshake.
                 let is_about_name =
                     error == Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName);
-                return Err(match server_name(&kept).filter(|_| is_about_name) {
-                    Some(name) => io::Error::new(io::ErrorKind::InvalidData, InvalidServerName::new(&name)),
-                    None => io::Error::new(io::ErrorKind::InvalidData, error),
+                return Err(match server_name(&kept) {
+                    Some(name) if is_about_name => {
+                        io::Error::new(io::ErrorKind::InvalidData, InvalidServerName::new(&name))
+                    }
+                    _ => io::Error::new(io::ErrorKind::InvalidData, error),
                 });
             }
         }
@@ -81,7 +84,8 @@ fn extensions(message: &[u8]) -> Option<Vec<(u16, &[u8])>> {
     let _session = vector::<1>(&mut rest)?;
     let _cipher_suites = vector::<2>(&mut rest)?;
     let _compression = vector::<1>(&mut rest)?;
-    let (mut unread, mut found) = (vector::<2>(&mut rest)?, Vec::new());
+    let mut unread = vector::<2>(&mut rest)?;
+    let mut found = Vec::new();
     while let Some((kind, rest)) = unread.split_first_chunk::<2>() {
         unread = rest;
         found.push((u16::from_be_bytes(*kind), vector::<2>(&mut unread)?));

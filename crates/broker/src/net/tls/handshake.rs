@@ -121,13 +121,15 @@ impl ProducesTickets for Handshake {
         let count = usize::from(rest.try_get_u8().ok()?);
         let (positions, encoded) = rest.split_at_checked(count * 4)?;
         let presented = positions.chunks_exact(4).map(|mut position| {
-            let (start, length) = (usize::from(position.get_u16()), usize::from(position.get_u16()));
+            let start = usize::from(position.get_u16());
+            let length = usize::from(position.get_u16());
             Some(CertificateDer::from(encoded.get(start..start + length)?.to_vec()))
         });
         let presented = presented.collect::<Option<Vec<_>>>()?;
-        let chain = match presented.is_empty() {
-            true => None,
-            false => Some(self.trust.as_ref()?.verify(presented, UnixTime::now()).ok()?),
+        let chain = if presented.is_empty() {
+            None
+        } else {
+            Some(self.trust.as_ref()?.verify(presented, UnixTime::now()).ok()?)
         };
         *self.session.lock() = TlsSession {
             began_ms: Some(began_ms),

@@ -48,7 +48,8 @@ impl Revocations {
     /// The operator chose the file, so an entry needs no valid signature: a damaged list must not
     /// readmit anybody. It only has to be clear that the entry means this certificate.
     pub(super) fn is_revoked(&self, certificate: &X509Certificate<'_>, issuer_key: Option<&[u8]>) -> bool {
-        let (lists, serial) = (self.of(certificate.issuer()), &certificate.serial);
+        let lists = self.of(certificate.issuer());
+        let serial = &certificate.serial;
         let key_id = authority_key_id(certificate.extensions());
         let is_of_issuer = |list: &RevocationList| {
             let is_same_key = list

@@ -140,9 +140,10 @@ impl Scope {
                 ParsedExtension::CRLDistributionPoints(points) => Some(&points.points),
                 _ => None,
             });
-        let Some(points) = points.filter(|_| !self.points.is_empty()) else {
+        let Some(points) = points else { return true };
+        if self.points.is_empty() {
             return true;
-        };
+        }
         let mut names = points
             .iter()
             .flat_map(|point| &point.distribution_point)

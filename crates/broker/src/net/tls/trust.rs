@@ -44,7 +44,8 @@ impl Trust {
     pub(super) fn read(ca: &Path, crl: Option<&Path>, algorithms: Algorithms) -> Result<Self, PemError> {
         let certificates = PemFile::read(ca)?.certificates()?;
         let revocations = crl.map(|path| Revocations::read(path, algorithms)).transpose()?;
-        let (mut anchors, mut parsed) = (Vec::new(), Vec::new());
+        let mut anchors = Vec::new();
+        let mut parsed = Vec::new();
         for (index, der) in certificates.iter().enumerate() {
             let wrong = |error: Error| PemError {
                 path: ca.to_owned(),
@@ -194,7 +195,8 @@ fn review_authorities(
     let issuers_of = |of| all().filter(|issuer| is_issuer(*issuer, of)).collect();
     let issuers: Vec<Vec<usize>> = all().map(issuers_of).collect();
     let is_listed = |index: usize| {
-        let (authority, issuer) = (&authorities[index], issuers[index].first());
+        let authority = &authorities[index];
+        let issuer = issuers[index].first();
         // The serial number of a root does not come from its own counter, so a client may share it.
         let is_root = issuer.is_none() && authority.subject().as_raw() == authority.issuer().as_raw();
         !is_root && lists.is_revoked(authority, issuer.map(|issuer| key(*issuer)))

@@ -75,9 +75,10 @@ impl SignatureVerificationAlgorithm for OverOriginal<'_> {
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
-        let message = match message == self.certificate.re_encoded {
-            true => &self.certificate.signed,
-            false => message,
+        let message = if message == self.certificate.re_encoded {
+            &self.certificate.signed
+        } else {
+            message
         };
         self.algorithm.verify_signature(public_key, message, signature)
     }

@@ -28,9 +28,9 @@ impl Operator {
     pub fn principal_of(&self, session: &SessionFacts, author: Option<&Author>) -> Principal {
         let known = author.and_then(author::principal);
         let is_of_a_tenant = self.node.tenants().is_of_a_tenant(&session.client);
-        let (tenant, client_id) = match session.client.split_once('/').filter(|_| is_of_a_tenant) {
-            Some((tenant, client_id)) => (Some(tenant.to_owned()), client_id),
-            None => (None, session.client.as_str()),
+        let (tenant, client_id) = match session.client.split_once('/') {
+            Some((tenant, client_id)) if is_of_a_tenant => (Some(tenant.to_owned()), client_id),
+            _ => (None, session.client.as_str()),
         };
         Principal {
             user: Some(session.user.clone()).filter(|user| !user.is_empty()),

@@ -69,7 +69,8 @@ impl Operator {
         let (live, mut outcomes) = self.validate(publisher, messages).await;
         let mut live = live.into_iter().enumerate().peekable();
         while let Some(retain) = live.peek().map(|(_, message)| is_retained(message)) {
-            let (mut indexes, mut batch) = (Vec::new(), Vec::new());
+            let mut indexes = Vec::new();
+            let mut batch = Vec::new();
             while let Some((index, message)) = live.next_if(|(_, message)| is_retained(message) == retain) {
                 if let Some(message) = message {
                     indexes.push(index);
@@ -179,7 +180,8 @@ impl Operator {
             None => Publication::from_parts(topic, &message.properties, message.payload),
         };
         let publication = publication.with_message_expiry_interval(message.expiry_s);
-        let (qos, retain) = (qos_of(message.qos.into()), message.retain);
+        let qos = qos_of(message.qos.into());
+        let retain = message.retain;
         let limits = DecodeLimits {
             packet_size_max: live.limits.packet_size_max.as_u32(),
             topic_levels_max: live.limits.topic_levels_max,

@@ -67,7 +67,11 @@ impl Operator {
         for (index, part) in parts.into_iter().enumerate() {
             match self.command_of(backup, part) {
                 Ok((shard, mut command, bytes)) => {
-                    let body = shared[index].then(|| self.name_body(&mut command)).flatten();
+                    let body = if shared[index] {
+                        self.name_body(&mut command)
+                    } else {
+                        None
+                    };
                     enter(&mut entries, shard, index, command, bytes)
                         .bodies
                         .extend(body);
@@ -114,7 +118,8 @@ impl Operator {
             cluster
                 .shards()
                 .request_with_bodies(entry.shard, entry.commands.clone(), entry.bodies.clone());
-        let (responses, mut unannounced) = (request.await?.into_iter(), None);
+        let responses = request.await?.into_iter();
+        let mut unannounced = None;
         let outcomes = responses
             .map(|response| outcome_of(response, entry.shard, &mut unannounced))
             .collect();

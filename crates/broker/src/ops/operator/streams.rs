@@ -27,9 +27,12 @@ impl Operator {
         stream: &Stream,
         partitions: Vec<Vec<(RestoreRecord, StreamRecord)>>,
     ) -> Result<u64, StreamError> {
-        let (streams, mut restored) = (self.node.cluster.streams(), 0);
+        let streams = self.node.cluster.streams();
+        let mut restored = 0;
         for (partition, records) in partitions.into_iter().enumerate() {
-            let (mut entry, mut bytes, mut left) = (Vec::new(), 0, records.len());
+            let mut entry = Vec::new();
+            let mut bytes = 0;
+            let mut left = records.len();
             for (record, message) in records {
                 bytes += message.publication.len();
                 entry.push((record, message));
@@ -51,7 +54,8 @@ impl Operator {
     /// # Errors
     /// The group has no persistent member, or the cluster cannot create its backlog.
     pub async fn reopen_group(&self, name: &str, open: OpenGroup) -> Result<Arc<Stream>, StreamError> {
-        let (router, streams) = (&self.node.dispatcher.router, self.node.cluster.streams());
+        let router = &self.node.dispatcher.router;
+        let streams = self.node.cluster.streams();
         let has_members = async {
             while router.group(name).is_none_or(|group| group.persistent() == 0) {
                 sleep(MEMBERS_INTERVAL).await;

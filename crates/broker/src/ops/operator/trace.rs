@@ -114,7 +114,8 @@ impl Trace {
 /// A line with the client's node at once, and after each change. The stream never ends.
 fn moves(node: Arc<Node>, client: String) -> impl Stream<Item = Line> {
     stream::unfold(None, move |last| {
-        let (node, client_id) = (Arc::clone(&node), client.clone());
+        let node = Arc::clone(&node);
+        let client_id = client.clone();
         async move {
             let place = loop {
                 match place(&node, &client_id).await {
