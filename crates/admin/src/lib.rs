@@ -229,12 +229,14 @@ async fn startupz(State(shared): State<Shared>, parameters: Parameters) -> impl 
 
 async fn metrics(State(shared): State<Shared>) -> impl IntoResponse {
     let _guard = shared.rendering.lock().await;
-    if let Some(Ok(operator)) = shared.node.get().map(|node| node.operator()) {
+    // A node that is starting or stopping has no operator.
+    let operator = shared.node.get().and_then(|node| node.operator().ok());
+    if let Some(operator) = &operator {
         operator.export_traffic();
     }
     let mut text = shared.metrics.render();
-    if let Some(node) = shared.node.get() {
-        stream_metrics::write(&mut text, node);
+    if let Some(operator) = &operator {
+        stream_metrics::write(&mut text, operator);
     }
     process::write_build_info(&mut text, &shared.build);
     process::write_metrics(&mut text, shared.started.elapsed());

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
 use std::sync::Arc;
 
+use broker::operator::Operator;
 use cluster::proto::{Election, IntegrationState, NodeStreams, PartitionFacts, Stream};
 
-use crate::node::Node;
 use crate::process::{head, sample};
 
 /// Members of one group that get a series of their own on this node.
@@ -93,9 +93,8 @@ const FAMILIES: [Family; 10] = [
     },
 ];
 
-/// Appends the metrics of this node's partitions. A node that is stopping has none.
-pub(crate) fn write(text: &mut String, node: &Node) {
-    let Ok(operator) = node.operator() else { return };
+/// Appends the metrics of this node's partitions.
+pub(crate) fn write(text: &mut String, operator: &Operator) {
     let streams = operator.cluster().streams();
     // A node without a lease may still believe that it leads, while another one has taken over.
     let known = match operator.cluster().is_ready() {
@@ -294,7 +293,14 @@ fn escaped(value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cluster::proto::MemberLoans;
+    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+    use broker::Broker;
+    use broker::auth::Anonymous;
+    use broker::config::Config;
+    use broker::operator::{NewMessage, Outcome};
+    use cluster::proto::{DeclareStream, MemberLoans};
+    use cluster::{Clock, Cluster, SystemClock};
 
     use super::*;
 
@@ -352,6 +358,64 @@ mod tests {
         assert_eq!(of("oldest_message_age_seconds"), [format!("{labels} 2")]);
         assert_eq!(of("limit_bytes"), [""; 0]);
         assert_eq!(of("disk_used_bytes"), [" 3000"]);
+    }
+
+    /// A wall clock that a test can set ahead.
+    #[derive(Default)]
+    struct WallClock {
+        system: SystemClock,
+        ahead_ms: AtomicU64,
+    }
+
+    impl Clock for WallClock {
+        fn now_ms(&self) -> u64 {
+            self.system.now_ms() + self.ahead_ms.load(Relaxed)
+        }
+    }
+
+    #[tokio::test]
+    async fn setting_the_wall_clock_does_not_age_messages() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut config = Config::default();
+        config.node.data_dir = folder.path().to_owned();
+        config.storage.shards = Some(1);
+        config.listeners.clear();
+        let clock = Arc::new(WallClock::default());
+        let starting = Broker::start_on(
+            config,
+            Arc::new(Anonymous),
+            clock.clone(),
+            Box::new(Cluster::start),
+        );
+        let broker = starting.await.unwrap();
+        let operator = broker.operator();
+        let declaration = DeclareStream {
+            filters: vec!["a".to_owned()],
+            ..DeclareStream::default()
+        };
+        operator
+            .cluster()
+            .streams()
+            .declare("kept", declaration)
+            .await
+            .unwrap();
+        let message = NewMessage {
+            topic: "a".to_owned(),
+            qos: 1,
+            ..NewMessage::default()
+        };
+        assert_eq!(operator.publish(vec![message]).await, [Outcome::Done(true)]);
+        assert!(operator.cluster().streams().local_facts().partitions[0].oldest_ms > 0);
+
+        clock.ahead_ms.store(3_600_000, Relaxed);
+        let mut text = String::new();
+        write(&mut text, &operator);
+        let line = text
+            .lines()
+            .find(|line| line.starts_with("flotilla_stream_oldest_message_age_seconds{"));
+        let (_, age_s) = line.unwrap().rsplit_once(' ').unwrap();
+        assert!(age_s.parse::<u64>().unwrap() < 1800, "{text}");
+        broker.shutdown().await;
     }
 
     #[test]

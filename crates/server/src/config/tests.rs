@@ -682,3 +682,14 @@ fn documented_reference_is_up_to_date() {
          docs/configuration.md"
     );
 }
+
+#[test]
+fn an_empty_list_of_listeners_gives_the_default_ones_and_a_warning() {
+    let sources = Sources {
+        file: "listeners = []",
+        ..Sources::default()
+    };
+    let loaded = sources.load().unwrap();
+    assert_eq!(loaded.config.listeners.len(), 2);
+    assert!(loaded.warnings()[0].contains("`listeners = []` has no effect"));
+}
