@@ -1,4 +1,4 @@
-//! The contents of the archived data directories: an example of everything that a cluster stores.
+//! The contents of the archived data directories: an example of everything that 0.1.0 stores.
 //! An old version writes them with `write`, and `check` reads them.
 
 use std::collections::BTreeSet;
@@ -11,8 +11,8 @@ use mqtt_codec::{PacketId, ProtocolVersion, Publish, QoS, ReasonCode, RetainHand
 use tokio::task::block_in_place;
 use tokio::time::timeout;
 
-const MOMENT: Duration = Duration::from_millis(500);
-const WITHIN: Duration = Duration::from_secs(20);
+pub(crate) const MOMENT: Duration = Duration::from_millis(500);
+pub(crate) const WITHIN: Duration = Duration::from_secs(20);
 const FOR_EVER: u32 = u32::MAX;
 const AN_HOUR: u32 = 3600;
 /// Expiry and will delay of half an hour, in seconds.
@@ -57,7 +57,7 @@ fn readers() -> Vec<(ConnectOptions, u32)> {
     .collect()
 }
 
-fn kept(name: &str) -> ConnectOptions {
+pub(crate) fn kept(name: &str) -> ConnectOptions {
     ConnectOptions::v5(name).resume().session_expiry(FOR_EVER)
 }
 
@@ -95,12 +95,7 @@ fn picky() -> SubscriptionOptions {
 pub async fn write(cluster: &mut Cluster) -> Result<Vec<Client>> {
     write_sessions(cluster).await?;
     write_retained(cluster.mqtt_addr(0)).await?;
-    for node in cluster.all() {
-        block_in_place(|| -> Result<()> {
-            cluster.stop(node)?;
-            cluster.restart(node)
-        })?;
-    }
+    restart_all(cluster)?;
     let last = cluster.mqtt_addr(cluster.all().len() - 1);
     let mut writer = Client::connect(last, ConnectOptions::v5("writer")).await?;
     for message in messages() {
@@ -111,6 +106,17 @@ pub async fn write(cluster: &mut Cluster) -> Result<Vec<Client>> {
     }
     write_half_done(cluster, &mut writer).await?;
     write_wills(cluster).await
+}
+
+/// Restarts one node after the other. Each writes a checkpoint when it stops.
+pub(crate) fn restart_all(cluster: &mut Cluster) -> Result<()> {
+    block_in_place(|| {
+        for node in cluster.all() {
+            cluster.stop(node)?;
+            cluster.restart(node)?;
+        }
+        Ok(())
+    })
 }
 
 async fn write_sessions(cluster: &Cluster) -> Result<()> {
@@ -382,7 +388,7 @@ async fn check_half_done(one: SocketAddr, other: SocketAddr) -> Result<()> {
     reader.expect_no_publish(MOMENT).await
 }
 
-async fn publish(client: &mut Client, message: Message) -> Result<()> {
+pub(crate) async fn publish(client: &mut Client, message: Message) -> Result<()> {
     let reason = client.publish(message).await?;
     ensure!((reason as u8) < 0x80, "{reason:?}");
     Ok(())

@@ -6,10 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use harness::{Cluster, ClusterOptions};
 use tokio::task::block_in_place;
-use upgrade_tests::{Away, OLD_PROGRAM, check, pack, unpack, write};
+use upgrade_tests::{Away, OLD_PROGRAM, Webhook, check, check_additions, options_for_additions, write_additions, write_late_additions, pack, unpack, write};
 
-/// The folders with data that released versions wrote.
-const LAYOUTS: [&str; 2] = ["layout-2", "layout-2-protocol-3"];
+/// The folders with data that version 0.1.0 wrote.
+const FIRST_LAYOUTS: [&str; 2] = ["layout-2", "layout-2-protocol-3"];
+/// The folders of later versions. They also have the additions.
+const LATER_LAYOUTS: [&str; 1] = ["layout-3"];
 /// Environment variable with the name of the layout to write.
 const LAYOUT: &str = "FLOTILLA_WRITE_LAYOUT";
 
@@ -46,24 +48,29 @@ impl Archive {
         data.join(layout).join(format!("{}.tar.gz", self.name))
     }
 
-    fn cluster(self) -> Result<Cluster> {
+    fn cluster(self, webhook: &Webhook) -> Result<Cluster> {
+        let mut options = options_for_additions(webhook);
+        options.config += "[limits]\nsession_expiry_max = \"49710d6h28m14s\"\n";
         Cluster::prepare(ClusterOptions {
             nodes: self.nodes,
             movable: true,
-            config: "[limits]\nsession_expiry_max = \"49710d6h28m14s\"\n".to_owned(),
-            ..ClusterOptions::default()
+            ..options
         })
     }
 
     async fn open(self, away: Away) -> Result<()> {
-        for layout in LAYOUTS {
-            let mut cluster = self.cluster()?;
+        for layout in FIRST_LAYOUTS.into_iter().chain(LATER_LAYOUTS) {
+            let webhook = Webhook::start().await?;
+            let mut cluster = self.cluster(&webhook)?;
             let written = unpack(&cluster, &self.path(layout))?;
             if let Some(duration) = away.duration() {
                 written.opened_after(&cluster, duration)?;
             }
             block_in_place(|| cluster.launch_all(START_TIMEOUT))?;
-            check(&cluster, away).await.with_context(|| layout.to_owned())?;
+            if LATER_LAYOUTS.contains(&layout) {
+                check_additions(&cluster, &webhook).await.context(layout)?;
+            }
+            check(&cluster, away).await.context(layout)?;
         }
         Ok(())
     }
@@ -102,13 +109,16 @@ async fn writes_the_archives() -> Result<()> {
     let program = PathBuf::from(std::env::var_os(OLD_PROGRAM).context(OLD_PROGRAM)?);
     let layout = std::env::var(LAYOUT).context(LAYOUT)?;
     for archive in [KILLED, STOPPED, THREE] {
-        let mut cluster = archive.cluster()?;
+        let webhook = Webhook::start().await?;
+        let mut cluster = archive.cluster(&webhook)?;
         cluster
             .all()
             .into_iter()
             .for_each(|node| cluster.set_program(node, &program));
         block_in_place(|| cluster.launch_all(START_TIMEOUT))?;
+        write_additions(&mut cluster).await?;
         let connected = write(&mut cluster).await?;
+        write_late_additions(&cluster).await?;
         for &node in archive.killed {
             cluster.kill9(node);
         }

@@ -1,34 +1,38 @@
-//! Nodes of an older version are upgraded one by one under load, and one is downgraded in between.
+//! Nodes of an older version are upgraded one by one under load, and some are downgraded again.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::{Load, RECOVERY};
-use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions};
+use harness::{Broker, BrokerOptions, Client, Cluster};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
-use upgrade_tests::{Away, OLD_PROGRAM, check, roam, roamer_options, write};
+use upgrade_tests::{Away, OLD_PROGRAM, Webhook, check, check_additions, options_for_additions, write_additions, write_late_additions, roam, roamer_options, write};
 
 /// Acknowledged messages between two steps.
 const PROGRESS: usize = 1000;
 
-/// A node, and whether it gets the new version.
-const STEPS: [(usize, bool); 5] = [(0, true), (1, true), (1, false), (1, true), (2, true)];
+/// A node, and whether it gets the new version. The way back stays open after the last node, because
+/// both versions have the same protocol and layout.
+const STEPS: [(usize, bool); 7] = [(0, true), (1, true), (1, false), (1, true), (2, true), (0, false), (0, true)];
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a build of an older commit: cargo xtask upgrade --from COMMIT"]
 async fn nodes_are_upgraded_one_by_one_and_every_promise_is_kept() -> Result<()> {
     let old = PathBuf::from(std::env::var_os(OLD_PROGRAM).context(OLD_PROGRAM)?);
     let new = harness::program()?;
-    let mut cluster = Cluster::prepare(ClusterOptions::default())?;
+    let webhook = Webhook::start().await?;
+    let mut cluster = Cluster::prepare(options_for_additions(&webhook))?;
     cluster
         .all()
         .into_iter()
         .for_each(|node| cluster.set_program(node, &old));
     block_in_place(|| cluster.launch_all(RECOVERY))?;
+    write_additions(&mut cluster).await?;
     let connected = write(&mut cluster).await?;
+    write_late_additions(&cluster).await?;
 
     let load = Load::start(&cluster, &cluster.all()).await?;
     let addresses = cluster.all().into_iter().map(|node| cluster.mqtt_addr(node));
@@ -51,6 +55,7 @@ async fn nodes_are_upgraded_one_by_one_and_every_promise_is_kept() -> Result<()>
     ensure!(times > STEPS.len(), "the client connected {times} times");
     load.judge(&cluster).await?;
     drop(connected);
+    check_additions(&cluster, &webhook).await?;
     check(&cluster, Away::AMinute).await
 }
 

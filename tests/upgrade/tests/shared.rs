@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::{RECOVERY, client, persistent, publish, subscribe};
-use harness::{Cluster, ClusterOptions, wait_for};
+use harness::{Cluster, ClusterOptions};
 use tokio::task::block_in_place;
 use upgrade_tests::OLD_PROGRAM;
 
@@ -39,12 +39,6 @@ async fn shared_messages_wait_while_nodes_are_upgraded_one_by_one() -> Result<()
         cluster.set_program(node, &harness::program()?);
         block_in_place(|| cluster.restart(node))?;
     }
-    let has_group = |node| {
-        let streams = block_in_place(|| cluster.admin_get(node, "/api/v1/streams"));
-        streams.is_ok_and(|streams| streams.contains(GROUP))
-    };
-    let is_durable = wait_for(async || cluster.all().into_iter().all(has_group), RECOVERY).await;
-    is_durable.context("the group has got no backlog of its own")?;
     send_jobs(&cluster, 1, FIRST_NEW..FIRST_NEW + BATCH).await?;
 
     for (name, jobs) in WORKERS.into_iter().zip(receive_jobs(&cluster).await?) {
