@@ -6,7 +6,7 @@ use std::fmt::Debug;
 
 use cluster_proto::{
     AdoptRequest, CallRequest, CallResponse, ForwardRequest, ForwardResponse, HelloRequest, HelloResponse,
-    MetaCommand, ShardEntry, SnapshotPart,
+    MetaCommand, ShardEntry,
 };
 use cluster_state::{ApplyContext, EntryKind, MetaState, ShardState};
 use libfuzzer_sys::fuzz_target;
@@ -21,7 +21,6 @@ fuzz_target!(|bytes: &[u8]| {
     survives::<CallResponse>(bytes);
     survives::<ForwardRequest>(bytes);
     survives::<ForwardResponse>(bytes);
-    survives::<SnapshotPart>(bytes);
     shard(bytes);
     meta(bytes);
     // The same bytes as the records of a snapshot.

@@ -1939,8 +1939,7 @@ pub struct Inspected {
     /// Numbers of subscriptions that are not stored in a shard, in the order of `addresses`.
     #[prost(uint32, repeated, tag = "10")]
     pub subscription_counts: ::prost::alloc::vec::Vec<u32>,
-    /// Set in answers about a node. Older versions do not set it: they omit shared subscriptions, both
-    /// lists of counts and the kinds of refusals, and ignore `kind` and `part` of a `RefusalQuery`.
+    /// Set in answers about a node. Version 0.2.0 reads it.
     #[prost(bool, tag = "11")]
     pub detailed: bool,
     /// One for each client in the query. Empty if it is not connected, or has a large identity.
@@ -2670,7 +2669,7 @@ pub struct HelloResponse {
     #[prost(message, repeated, tag = "3")]
     pub members: ::prost::alloc::vec::Vec<Member>,
     /// The answer to `asks_to_refill`. Empty: every group has a majority of ready voters without the
-    /// caller. Absent: no answer, as from an older version.
+    /// caller. Absent: no answer.
     #[prost(string, optional, tag = "4")]
     pub refill_refusal: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -2937,22 +2936,21 @@ pub struct NodeNumbers {
     pub uptime_s: u64,
     #[prost(uint64, tag = "8")]
     pub resident_bytes: u64,
-    /// Subscriptions that are not stored in a shard. Older versions do not report them.
+    /// Subscriptions that are not stored in a shard.
     #[prost(uint64, optional, tag = "9")]
     pub subscriptions: ::core::option::Option<u64>,
-    /// The bound address of the admin listener. Older versions do not report it.
+    /// The bound address of the admin listener.
     #[prost(string, tag = "10")]
     pub admin_address: ::prost::alloc::string::String,
-    /// The node has not caught up, or holds no lease. Older versions do not report it.
+    /// The node has not caught up, or holds no lease.
     #[prost(bool, tag = "11")]
     pub unready: bool,
-    /// Older versions do not report them.
     #[prost(message, optional, tag = "12")]
     pub resources: ::core::option::Option<NodeResources>,
     /// The admin listener serves HTTPS.
     #[prost(bool, tag = "13")]
     pub is_admin_encrypted: bool,
-    /// The most urgent ones. Older versions do not report them.
+    /// The most urgent ones.
     #[prost(message, repeated, tag = "14")]
     pub certificate_notices: ::prost::alloc::vec::Vec<CertificateNotice>,
     /// The node has found damage in its files. Since protocol 4.
@@ -3036,7 +3034,7 @@ pub struct ConnectionFacts {
     /// Set only if the session is not persistent.
     #[prost(message, repeated, tag = "9")]
     pub subscriptions: ::prost::alloc::vec::Vec<Subscription>,
-    /// Whether `subscriptions` includes shared ones. Older versions omit them.
+    /// Whether `subscriptions` includes shared ones. Always set: version 0.2.0 reads it.
     #[prost(bool, tag = "10")]
     pub with_shared: bool,
 }
@@ -3199,36 +3197,7 @@ pub struct TransferLeaderAnswer {
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct SnapshotPart {
-    /// Set in the first part only.
-    #[prost(message, optional, tag = "1")]
-    pub header: ::core::option::Option<SnapshotHeader>,
-    /// A piece of an encoded `raft.v1.Snapshot`.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub data: ::prost::bytes::Bytes,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct SnapshotHeader {
-    #[prost(message, optional, tag = "1")]
-    pub opening: ::core::option::Option<Opening>,
-    #[prost(uint64, tag = "2")]
-    pub group: u64,
-    #[prost(message, optional, tag = "3")]
-    pub vote: ::core::option::Option<super::raft::v1::Vote>,
-    #[prost(message, optional, tag = "4")]
-    pub applied: ::core::option::Option<super::raft::v1::Applied>,
-    /// Length of the data in all parts together. Fewer bytes arrive if the sender gives up.
-    #[prost(uint64, optional, tag = "5")]
-    pub data_bytes: ::core::option::Option<u64>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SnapshotAnswer {
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<super::raft::v1::Vote>,
-}
 /// A part of a snapshot: first its message bodies in the order of their keys, then its records.
-/// Since protocol 4, which does not use `InstallSnapshot`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotChunk {
     #[prost(uint64, tag = "1")]
@@ -3302,7 +3271,7 @@ pub struct ReadIndexAnswer {
     /// Whether `replicas` is about to change.
     #[prost(bool, tag = "3")]
     pub is_changing: bool,
-    /// Absent if it was not asked for, or if the leader runs an older version.
+    /// Absent if it was not asked for.
     #[prost(message, optional, tag = "4")]
     pub membership: ::core::option::Option<GroupMembership>,
 }
@@ -3476,7 +3445,7 @@ pub struct Fetched {
     /// The size of the messages that were left out for `reserved_bytes`.
     #[prost(uint64, tag = "4")]
     pub withheld_bytes: u64,
-    /// The term of the answering leader. 0: it runs an older version.
+    /// The term of the answering leader.
     #[prost(uint64, tag = "5")]
     pub term: u64,
 }
@@ -3559,7 +3528,7 @@ pub struct BarrierAnswer {
     /// announced.
     #[prost(uint64, tag = "1")]
     pub meta_index: u64,
-    /// The node serves clients. Older versions do not report it.
+    /// The node serves clients.
     #[prost(bool, tag = "2")]
     pub serves: bool,
 }
@@ -3587,7 +3556,6 @@ pub struct RenewLease {
     /// The count of the node's `VolumeMark`. 0: not reported.
     #[prost(uint64, tag = "8")]
     pub volume_count: u64,
-    /// Older versions do not report it.
     #[prost(message, optional, tag = "9")]
     pub health: ::core::option::Option<HealthReport>,
 }

@@ -182,33 +182,6 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Peer", "Forward"));
             self.inner.streaming(req, path, codec).await
         }
-        /// The complete state of a group, in parts. The first part names the group.
-        pub async fn install_snapshot(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<
-                Message = ::cluster_proto::SnapshotPart,
-            >,
-        ) -> std::result::Result<
-            tonic::Response<::cluster_proto::SnapshotAnswer>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Peer/InstallSnapshot",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Peer", "InstallSnapshot"));
-            self.inner.client_streaming(req, path, codec).await
-        }
     }
 }
 /// Generated server implementations.
@@ -265,14 +238,6 @@ pub mod peer_server {
             &self,
             request: tonic::Request<tonic::Streaming<::cluster_proto::ForwardRequest>>,
         ) -> std::result::Result<tonic::Response<Self::ForwardStream>, tonic::Status>;
-        /// The complete state of a group, in parts. The first part names the group.
-        async fn install_snapshot(
-            &self,
-            request: tonic::Request<tonic::Streaming<::cluster_proto::SnapshotPart>>,
-        ) -> std::result::Result<
-            tonic::Response<::cluster_proto::SnapshotAnswer>,
-            tonic::Status,
-        >;
     }
     #[derive(Debug)]
     pub struct PeerServer<T> {
@@ -532,54 +497,6 @@ pub mod peer_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Peer/InstallSnapshot" => {
-                    #[allow(non_camel_case_types)]
-                    struct InstallSnapshotSvc<T: Peer>(pub Arc<T>);
-                    impl<
-                        T: Peer,
-                    > tonic::server::ClientStreamingService<
-                        ::cluster_proto::SnapshotPart,
-                    > for InstallSnapshotSvc<T> {
-                        type Response = ::cluster_proto::SnapshotAnswer;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<::cluster_proto::SnapshotPart>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::install_snapshot(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InstallSnapshotSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -142,7 +142,7 @@ impl Affected {
     }
 
     /// Reviews the change. With `keeps_longer_bans`, bans that would shorten others are taken out
-    /// of it, since members with protocol 3 ignore that field.
+    /// of it, with a warning.
     pub fn review(self, change: &mut ChangeAccess, around: &Surroundings) -> Review {
         let mut review = Review::default();
         let stored = parse(self.rules.as_deref());

@@ -46,6 +46,10 @@ pub(crate) fn of_disagreements(hold: Option<Hold>, differences: &[SettingDiffere
                 "Another cluster has a member in this node's place",
             ),
             Hold::OlderCopy(_) => ("older_volume", "This node runs on an older copy of its data"),
+            Hold::Upgrade(_) => (
+                "unfinished_upgrade",
+                "This node waits for the upgrade of a member",
+            ),
         };
         let text = format!("It serves no clients: {}.", hold.reason());
         alarm(

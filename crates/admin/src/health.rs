@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 type Check = Box<dyn Fn() -> bool + Send + Sync>;
+type HoldCheck = Box<dyn Fn() -> Option<String> + Send + Sync>;
 type LoadCheck = Box<dyn Fn() -> u8 + Send + Sync>;
 
 /// Overload level from which new connections are refused.
@@ -16,6 +17,7 @@ pub struct Health {
     ready_check: OnceLock<Check>,
     overload_check: OnceLock<LoadCheck>,
     drain_check: OnceLock<Check>,
+    hold_check: OnceLock<HoldCheck>,
     was_ready: AtomicBool,
     stopping: AtomicBool,
 }
@@ -58,6 +60,12 @@ impl Health {
         drop(self.drain_check.set(Box::new(check)));
     }
 
+    /// Sets the function that explains why the node is kept from serving. Further calls have no
+    /// effect.
+    pub fn set_hold_check(&self, reason: impl Fn() -> Option<String> + Send + Sync + 'static) {
+        drop(self.hold_check.set(Box::new(reason)));
+    }
+
     /// Marks the process as stopping. It is not ready from now on, so that load balancers choose
     /// other nodes.
     pub fn set_stopping(&self) {
@@ -92,8 +100,12 @@ impl Health {
                 ("not-draining", !draining),
                 ("not-stopping", !stopping),
             ],
-            note: self.overload(),
+            note: self.hold().or_else(|| self.overload()),
         }
+    }
+
+    fn hold(&self) -> Option<String> {
+        self.hold_check.get()?()
     }
 
     /// A note about overload. The node stays ready while it refuses new connections: otherwise,

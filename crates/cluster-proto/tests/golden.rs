@@ -31,8 +31,7 @@ macro_rules! named {
 /// Messages that are sent or written on their own. All others are parts of these.
 fn wholes() -> Vec<(&'static str, Recode)> {
     let peers = named!("flotilla.v1", cluster_proto:
-        HelloRequest HelloResponse AdoptRequest AdoptResponse CallRequest CallResponse ForwardRequest ForwardResponse
-        SnapshotPart SnapshotAnswer);
+        HelloRequest HelloResponse AdoptRequest AdoptResponse CallRequest CallResponse ForwardRequest ForwardResponse);
     let logs = named!("flotilla.v1", cluster_proto: ShardEntry MetaCommand);
     let checkpoints = named!("flotilla.v1", cluster_proto:
         MetaRecord Member PlacementRecord RouteRecord ShareMemberRecord UserRecord RulesRecord AccessRecord Ban VolumeRecord
@@ -172,7 +171,7 @@ fn the_calls_between_nodes_keep_their_names() {
         .services()
         .flat_map(|service| service.methods().collect::<Vec<_>>());
     let names: Vec<String> = methods.map(|method| method.full_name().to_owned()).collect();
-    for name in ["Hello", "Adopt", "Calls", "Forward", "InstallSnapshot"] {
+    for name in ["Hello", "Adopt", "Calls", "Forward"] {
         assert!(
             names.contains(&format!("flotilla.v1.Peer.{name}")),
             "{name} is not in {names:?}"

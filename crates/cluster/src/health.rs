@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::base::protocol::since;
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 
@@ -192,10 +191,7 @@ impl Health {
 
     /// Takes in a member's report, and names the sick nodes. Called on the meta group's leader.
     pub(crate) fn diagnose(&self, request: &RenewLease) -> Vec<Finding> {
-        if self.meta.protocol() < since::HEALTH
-            || self.local.is_alone()
-            || self.local.config.faults.ignores_symptoms()
-        {
+        if self.local.is_alone() || self.local.config.faults.ignores_symptoms() {
             return Vec::new();
         }
         let members: Vec<(NodeId, bool)> = self.meta.read(|state| {

@@ -8,6 +8,7 @@ mod greetings;
 mod heartbeats;
 mod hold;
 pub(crate) mod other_cluster;
+mod outdated;
 mod readiness;
 mod renewal;
 mod voters;
@@ -47,6 +48,7 @@ pub(crate) struct Membership {
     pub(crate) expired: ExpiredLeases,
     pub(crate) draining: Draining,
     pub(crate) other_cluster: OtherCluster,
+    outdated: outdated::OutdatedPeers,
     /// The addresses that the other members had before this start. A node that has any never founds
     /// a cluster.
     pub(crate) recorded_peers: Vec<String>,
@@ -79,6 +81,7 @@ impl Membership {
             expired: ExpiredLeases::default(),
             draining: Draining::default(),
             other_cluster,
+            outdated: outdated::OutdatedPeers::default(),
             recorded_peers,
             has_joined: AtomicBool::new(false),
             retired: AtomicBool::new(false),

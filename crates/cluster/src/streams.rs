@@ -24,7 +24,6 @@ pub use election::CANDIDATE_TIMEOUT;
 pub use facts::StreamStatus;
 pub use records::{add_record, publication_of, record_body, record_of};
 
-use crate::base::protocol::since;
 use crate::base::{FaultInjection, ProposeError};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
@@ -43,12 +42,6 @@ pub enum StreamError {
     /// The present state does not permit it.
     #[error("{0}")]
     Conflict(String),
-    /// A member may not know the commands.
-    #[error(
-        "streams can be used once all members have been up with this version of Flotilla: check \
-         `flotilla ctl cluster status`, and upgrade or start the others"
-    )]
-    OldProtocol,
     /// There was no answer. A change may still take effect.
     #[error("the request was not confirmed ({0}): check `flotilla ctl cluster status`, and repeat it")]
     Unavailable(#[from] ProposeError),
@@ -81,11 +74,6 @@ impl Streams {
             elections: election::Elections::default(),
             samples: facts::Samples::default(),
         }
-    }
-
-    /// Whether all members support streams.
-    pub fn are_available(&self) -> bool {
-        self.meta.protocol() >= since::STREAMS
     }
 
     /// Whether this node decides for the cluster which groups begin and end.

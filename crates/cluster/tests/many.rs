@@ -495,8 +495,8 @@ async fn peers_of_other_versions_or_clusters_are_refused_with_a_reason() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_protocol_version_is_used_once_all_nodes_support_it() {
-    const OLD: u32 = 1;
-    const NEW: u32 = 2;
+    const OLD: u32 = cluster::PROTOCOL;
+    const NEW: u32 = OLD + 1;
     let fleet = Fleet::new(3);
     let mut nodes = Vec::new();
     for (number, protocol) in [(1, NEW), (2, NEW), (3, OLD)] {
@@ -567,20 +567,4 @@ async fn a_moved_node_is_found_despite_outdated_name_resolution() {
     for client in shards.map(|number| format!("client-{number}")) {
         connect(&nodes[0].cluster, &client).await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_are_not_stored_beside_a_node_that_could_not_apply_them() {
-    let fleet = Fleet::new(3);
-    let mut nodes = Vec::new();
-    for (number, protocol) in [(1, 3), (2, 3), (3, 2)] {
-        let dir = tempfile::tempdir().unwrap();
-        nodes.push(fleet.start_as(protocol, number, dir).await.unwrap());
-    }
-    ready(&nodes[0].cluster).await;
-    let changed = nodes[0].cluster.ops().change_access(Default::default()).await;
-    assert!(
-        matches!(changed, Err(cluster::access::ChangeError::OlderMembers)),
-        "{changed:?}"
-    );
 }

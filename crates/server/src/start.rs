@@ -331,6 +331,11 @@ fn set_health_checks(health: &Health, broker: &SharedBroker, integrations: &Arc<
         broker.as_ref().map_or(0, Broker::overload_level)
     });
     let watched = Arc::clone(broker);
+    health.set_hold_check(move || {
+        let broker = watched.read().unwrap_or_else(PoisonError::into_inner);
+        Some(broker.as_ref()?.cluster().hold()?.reason().to_owned())
+    });
+    let watched = Arc::clone(broker);
     health.set_drain_check(move || {
         let broker = watched.read().unwrap_or_else(PoisonError::into_inner);
         broker.as_ref().is_some_and(Broker::is_draining)

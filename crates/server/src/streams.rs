@@ -103,14 +103,14 @@ async fn declare_all(streams: &[Stream], broker: &SharedBroker, undeclared: &Gau
     }
 }
 
-/// Retries while the cluster is unavailable or has an older protocol. `None`: the node has stopped.
+/// Retries while the cluster is unavailable. `None`: the node has stopped.
 async fn declare_when_possible(stream: &Stream, broker: &SharedBroker) -> Option<Result<(), StreamError>> {
     let (name, mut has_warned) = (stream.cluster_name(), false);
     loop {
         let cluster = ready_cluster(broker).await?;
         match cluster.streams().declare(&name, declaration(stream)).await {
             // `NotFound`: it was deleted at the same moment.
-            Err(error @ (StreamError::Unavailable(_) | StreamError::OldProtocol | StreamError::NotFound)) => {
+            Err(error @ (StreamError::Unavailable(_) | StreamError::NotFound)) => {
                 if !std::mem::replace(&mut has_warned, true) {
                     warn!(stream = ?name, %error, "cannot declare a stream of the configuration yet: retrying");
                 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cluster_proto::{
     AdoptRequest, AdoptResponse, Empty, Failed, ForwardMessage, HelloRequest, HelloResponse, Introduction,
-    NodeId, Opening, Publication, SnapshotAnswer, SnapshotHeader, call_request, call_response,
+    NodeId, Opening, Publication, call_request, call_response,
 };
 use tokio_util::sync::CancellationToken;
 use transport::{BoxFuture, Net, PeerService, Peers, Proof, Received, Reply, TcpNet, serve};
@@ -108,12 +108,4 @@ impl PeerService for Sink {
     }
 
     fn forward(&self, _from: &Introduction, _messages: Vec<ForwardMessage>) {}
-
-    fn snapshot(
-        &self,
-        _header: SnapshotHeader,
-        _data: Bytes,
-    ) -> BoxFuture<'_, Result<SnapshotAnswer, Failed>> {
-        Box::pin(async { Ok(SnapshotAnswer::default()) })
-    }
 }

@@ -5,26 +5,23 @@ use std::sync::Arc;
 
 use cluster_proto::{
     AdoptRequest, AdoptResponse, CallRequest, Failed, ForwardRequest, HelloRequest, HelloResponse, NodeId,
-    Opening, SnapshotAnswer, SnapshotPart, call_request, forward_request,
+    Opening, call_request, forward_request,
 };
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::answers::Answering;
 use crate::generated::peer_server::Peer;
-use crate::limits::{OPENING_TIMEOUT, SNAPSHOTS_MAX};
+use crate::limits::OPENING_TIMEOUT;
 use crate::net::Caller;
 use crate::received::{Acknowledging, Received};
 use crate::server::PeerService;
-use crate::snapshot;
 
 pub(crate) struct Endpoint {
     service: Arc<dyn PeerService>,
     received: Arc<Received>,
     stop: CancellationToken,
-    snapshots: Semaphore,
 }
 
 impl Endpoint {
@@ -37,7 +34,6 @@ impl Endpoint {
             service,
             received,
             stop,
-            snapshots: Semaphore::new(SNAPSHOTS_MAX),
         }
     }
 
@@ -101,19 +97,6 @@ impl Peer for Endpoint {
             }
             Err(failed) => Acknowledging::refused(failed),
         }))
-    }
-
-    async fn install_snapshot(
-        &self,
-        request: Request<Streaming<SnapshotPart>>,
-    ) -> Result<Response<SnapshotAnswer>, Status> {
-        let Caller { proof, .. } = caller_of(&request);
-        let receiving = snapshot::receive(request.into_inner(), &proof, &self.service, &self.snapshots);
-        tokio::select! {
-            biased;
-            () = self.stop.cancelled() => Err(Status::unavailable("the node is stopping")),
-            received = receiving => received.map(Response::new),
-        }
     }
 }
 

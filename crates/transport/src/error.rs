@@ -1,8 +1,7 @@
 //! Errors of requests to peers. They tell whether the request may have had an effect.
 
 use cluster_proto::{Failed, failed};
-use prost::Message;
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// The reason why a request to a peer failed.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -65,23 +64,6 @@ pub(crate) fn failed(reason: failed::Reason, detail: impl Into<String>) -> Faile
         reason: reason.into(),
         leader: 0,
         detail: detail.into(),
-    }
-}
-
-/// Encodes a failure as a gRPC status, for methods whose answer has no field for it.
-pub(crate) fn status_of(failed: &Failed) -> Status {
-    Status::with_details(
-        Code::FailedPrecondition,
-        failed.detail.clone(),
-        failed.encode_to_vec().into(),
-    )
-}
-
-/// Decodes a status made by [`status_of`]. Any other status means that the connection ended.
-pub(crate) fn error_of(status: &Status) -> PeerError {
-    match Failed::decode(status.details()) {
-        Ok(failed) if status.code() == Code::FailedPrecondition => PeerError::Failed(failed),
-        _ => PeerError::Lost(text_of(status)),
     }
 }
 

@@ -1,5 +1,5 @@
-//! gRPC between the nodes of a cluster. It carries calls (requests with one answer each),
-//! snapshots, and published messages. The latter use several ordered streams to each node, called
+//! gRPC between the nodes of a cluster. It carries calls (requests with one answer each)
+//! and published messages. The latter use several ordered streams to each node, called
 //! lanes. The messages are defined in `proto/peer.proto`; the crate `cluster` handles them.
 //!
 //! [`Peers`] sends requests to other nodes, and [`serve`] passes their requests to this node's
@@ -23,7 +23,6 @@ mod net;
 mod peers;
 mod received;
 mod server;
-mod snapshot;
 mod tcp;
 mod tls;
 mod window;
@@ -43,7 +42,7 @@ pub use error::PeerError;
 pub use lane::ForwardDone;
 pub use limits::{
     CALL_BYTES_MAX, CALLS_MAX, LANE_BYTES_MAX, LANE_BYTES_REFUSED, LANE_MESSAGES_MAX, LANES,
-    MESSAGE_BYTES_MAX, SNAPSHOT_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
 };
 pub use memory::{MemoryNet, MemoryNode};
 pub use net::{Accepted, BoxFuture, Incoming, Io, Net, Proof, host_of};

@@ -37,13 +37,6 @@ pub(crate) const JOIN_MESSAGES_MAX: usize = 512;
 /// removed.
 pub(crate) const RECEIVED_MAX: usize = 4096;
 
-/// Largest snapshot.
-pub const SNAPSHOT_BYTES_MAX: usize = 4 << 30;
-/// Size of one part of a snapshot.
-pub(crate) const SNAPSHOT_PART_BYTES: usize = 1 << 20;
-/// Snapshots that a node receives at the same time. Others wait, since each is held in memory.
-pub(crate) const SNAPSHOTS_MAX: usize = 2;
-
 /// Connections from peers, each of which opens up to eight. At the limit, others wait in the
 /// operating system's queue.
 pub(crate) const CONNECTIONS_MAX: usize = 1024;
@@ -70,8 +63,6 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the first message of a stream, and for the answer to it.
 pub(crate) const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout between two parts of a snapshot.
-pub(crate) const SNAPSHOT_PART_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for the first attempt to connect before a second one starts, at the other known address.
 pub(crate) const HEAD_START: Duration = Duration::from_millis(250);
 /// Back-off after the first failed attempt to connect. It doubles with each further one.

@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use cluster_proto::{
     AdoptRequest, AdoptResponse, ForwardMessage, HelloRequest, HelloResponse, Introduction, NodeId, Opening,
-    SnapshotAnswer, SnapshotHeader, call_request, call_response,
+    call_request, call_response,
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
@@ -19,12 +18,11 @@ use tokio_util::sync::CancellationToken;
 use crate::calls::{Calls, client};
 use crate::connection::connect;
 use crate::dial::PeerLocation;
-use crate::error::{PeerError, error_of};
+use crate::error::{PeerError, text_of};
 use crate::heartbeats::Heartbeats;
 use crate::lane::{ForwardDone, Lane};
 use crate::limits::{BULK_RATE_MIN, BULK_TIMEOUT_MAX, LANES, OPEN_AHEAD_INTERVAL, ROUND_TRIP_MAX};
 use crate::net::Net;
-use crate::snapshot;
 use crate::window::Window;
 
 /// The stream of a call. Calls on different streams do not delay each other.
@@ -204,7 +202,7 @@ impl Peers {
             let answer = client.hello(request).await;
             answer
                 .map(tonic::Response::into_inner)
-                .map_err(|status| error_of(&status))
+                .map_err(|status| PeerError::Lost(text_of(&status)))
         })
         .await
     }
@@ -224,7 +222,7 @@ impl Peers {
             let answer = client.adopt(request).await;
             answer
                 .map(tonic::Response::into_inner)
-                .map_err(|status| error_of(&status))
+                .map_err(|status| PeerError::Lost(text_of(&status)))
         })
         .await
     }
@@ -300,26 +298,6 @@ impl Peers {
     pub async fn snapshot_turn(&self, node: NodeId) -> Result<OwnedSemaphorePermit, PeerError> {
         let snapshots = self.node(node).ok_or(PeerError::Gone)?.snapshots.clone();
         snapshots.acquire_owned().await.map_err(|_| PeerError::Gone)
-    }
-
-    /// Sends a snapshot of a group's state in one piece. `header.opening` is set here.
-    ///
-    /// # Errors
-    /// The peer did not install the snapshot in time.
-    pub async fn snapshot(
-        &self,
-        node: NodeId,
-        header: SnapshotHeader,
-        data: Bytes,
-        within: Duration,
-    ) -> Result<SnapshotAnswer, PeerError> {
-        let node = self.node(node).ok_or(PeerError::Gone)?;
-        let send = snapshot::send(&node.peer, header, data);
-        tokio::select! {
-            biased;
-            () = node.peer.gone.cancelled() => Err(PeerError::Gone),
-            sent = with_deadline(within, send) => sent,
-        }
     }
 
     /// Sends messages in a lane (a number below [`LANES`]), after all earlier messages of that

@@ -225,8 +225,8 @@ impl Stream for Acknowledging {
 
 #[cfg(test)]
 mod tests {
+    use cluster_proto::call_request;
     use cluster_proto::{AdoptRequest, AdoptResponse, ForwardMessage, HelloRequest, HelloResponse, Opening};
-    use cluster_proto::{SnapshotAnswer, SnapshotHeader, call_request};
 
     use super::*;
     use crate::answers::Reply;
@@ -343,14 +343,6 @@ mod tests {
             self.0
                 .lock()
                 .extend(messages.iter().map(|message| message.source_number));
-        }
-
-        fn snapshot(
-            &self,
-            _header: SnapshotHeader,
-            _data: bytes::Bytes,
-        ) -> BoxFuture<'_, Result<SnapshotAnswer, Failed>> {
-            Box::pin(async { Ok(SnapshotAnswer::default()) })
         }
     }
 }

@@ -4,10 +4,9 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use cluster_proto::{
     AdoptRequest, AdoptResponse, Failed, ForwardMessage, HelloRequest, HelloResponse, Introduction, NodeId,
-    Opening, SnapshotAnswer, SnapshotHeader, call_request,
+    Opening, call_request,
 };
 use futures_util::Stream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -35,8 +34,7 @@ pub trait PeerService: Send + Sync + 'static {
     /// authenticated beyond their TLS certificate.
     fn adopt(&self, request: AdoptRequest, proof: Proof) -> BoxFuture<'_, AdoptResponse>;
 
-    /// Decides whether to accept a stream or a snapshot, from its opening and the caller's
-    /// certificate.
+    /// Decides whether to accept a stream, from its opening and the caller's certificate.
     ///
     /// # Errors
     /// The reason for the refusal.
@@ -54,9 +52,6 @@ pub trait PeerService: Send + Sync + 'static {
     /// Handles messages of a lane, each once and in order. They are acknowledged when this returns.
     /// It must not block.
     fn forward(&self, from: &Introduction, messages: Vec<ForwardMessage>);
-
-    /// Installs a snapshot of a group's state.
-    fn snapshot(&self, header: SnapshotHeader, data: Bytes) -> BoxFuture<'_, Result<SnapshotAnswer, Failed>>;
 }
 
 /// Serves peers until `stop`. Then all streams end, and connections that remain after a short time

@@ -97,13 +97,11 @@ fn plain(seed: u64) -> Options {
 fn power_failures_during_the_migration_lose_nothing() {
     for_seeds("power_failures_during_the_migration_lose_nothing", |seed| {
         let mut options = spilling(seed);
-        (options.protocol, options.features) = (
-            3,
-            Features {
-                backlog: true,
-                ..Features::default()
-            },
-        );
+        options.faults.keeps_layout_2 = true;
+        options.features = Features {
+            backlog: true,
+            ..Features::default()
+        };
         follow(&options, &[Procedure::Upgrade, Suffer(Damaged(Damage::CutLog))])
     });
 }

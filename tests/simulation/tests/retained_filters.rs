@@ -100,7 +100,6 @@ fn wildcards_get_their_retained_messages_on_every_node() {
         let options = Options {
             nodes: 5,
             shards: 8,
-            protocol: if seed % 4 == 2 { 3 } else { cluster::PROTOCOL },
             ..sound(seed, 32_000)
         };
         run(&options, async |world| story(&world).await)

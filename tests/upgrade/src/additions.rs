@@ -1,5 +1,5 @@
-//! The contents that version 0.2.0 has added to those of `contents`: streams, backlogs, dead letters,
-//! route patterns, and stored users, rules and bans.
+//! The contents that version 0.2.0 has added to those of `contents`: streams, backlogs, dead
+//! letters, route patterns, and stored users, rules and bans.
 
 use std::ops::Range;
 
@@ -21,7 +21,11 @@ const GROUP: &str = "$share/ingest/meters/#";
 const FAULTY_GROUP: &str = "$share/faulty/faults";
 /// A cluster finds a pattern in 64 filters.
 const DEVICES: usize = 70;
-const RULES: [&str; 3] = ["allow all house/# group=family", "deny all house/#", "allow all #"];
+const RULES: [&str; 3] = [
+    "allow all house/# group=family",
+    "deny all house/#",
+    "allow all #",
+];
 const PASSWORD: &str = "secret";
 
 /// Options of a cluster that has an integration, and admits anonymous clients beside its users.
@@ -81,12 +85,17 @@ async fn finish_first_readings(cluster: &Cluster) -> Result<()> {
     worker.disconnect().await?;
     let backlog = format!("\"backlog\":{},", EARLY.end - FINISHED);
     let is_committed = async || streams(cluster).contains(&backlog);
-    wait_for(is_committed, WITHIN).await.with_context(|| streams(cluster))
+    wait_for(is_committed, WITHIN)
+        .await
+        .with_context(|| streams(cluster))
 }
 
 /// A worker crashes on a message until that is a dead letter.
 async fn write_dead_letter(cluster: &Cluster) -> Result<()> {
-    ctl(cluster, &format!("shares declare {FAULTY_GROUP} --deliveries-max 3"))?;
+    ctl(
+        cluster,
+        &format!("shares declare {FAULTY_GROUP} --deliveries-max 3"),
+    )?;
     let mut writer = Client::connect(cluster.mqtt_addr(0), ConnectOptions::v5("writer")).await?;
     publish(&mut writer, Message::new("faults", "not a number").qos(1)).await?;
     for attempt in 0..3 {
@@ -106,7 +115,9 @@ async fn write_devices(cluster: &Cluster) -> Result<()> {
         device.disconnect().await?;
     }
     let is_found = async || has_pattern(cluster);
-    wait_for(is_found, WITHIN).await.context("no route pattern was found")
+    wait_for(is_found, WITHIN)
+        .await
+        .context("no route pattern was found")
 }
 
 /// Checks all additions. The integration delivers its backlog to `webhook`.
@@ -118,7 +129,9 @@ pub async fn check_additions(cluster: &Cluster, webhook: &Webhook) -> Result<()>
     check_stream(cluster).await.context("a stream")?;
     check_group(cluster).await.context("a declared group")?;
     check_dead_letter(cluster).await.context("a dead letter")?;
-    check_integration(cluster, webhook).await.context("an integration")
+    check_integration(cluster, webhook)
+        .await
+        .context("an integration")
 }
 
 async fn check_devices(cluster: &Cluster) -> Result<()> {
@@ -144,7 +157,10 @@ async fn check_access(cluster: &Cluster) -> Result<()> {
             let (code, mut client) = login(user, PASSWORD).await?;
             ensure!(code == ReasonCode::Success, "{user}: {code:?}");
             let code = client.publish(Message::new("house/door", "open").qos(1)).await?;
-            ensure!((code != ReasonCode::NotAuthorized) == is_allowed, "{user}: {code:?}");
+            ensure!(
+                (code != ReasonCode::NotAuthorized) == is_allowed,
+                "{user}: {code:?}"
+            );
         }
         ensure!(login("emil", PASSWORD).await?.0 == ReasonCode::Banned);
         // Each node gets one wrong password, so that no back-off begins.
@@ -152,13 +168,18 @@ async fn check_access(cluster: &Cluster) -> Result<()> {
     }
     ctl(cluster, "rules rollback --force")?;
     let earlier = ctl(cluster, "rules")?;
-    ensure!(earlier.contains(RULES[1]) && !earlier.contains(RULES[0]), "{earlier}");
+    ensure!(
+        earlier.contains(RULES[1]) && !earlier.contains(RULES[0]),
+        "{earlier}"
+    );
     Ok(())
 }
 
 async fn check_stream(cluster: &Cluster) -> Result<()> {
     let mut reader = connect_to_last(cluster, "replay").await?;
-    reader.subscribe_from("$stream/readings", 1, Some("earliest")).await?;
+    reader
+        .subscribe_from("$stream/readings", 1, Some("earliest"))
+        .await?;
     expect_numbers(&mut reader, 0..LATE.end).await?;
     reader.expect_no_publish(MOMENT).await
 }
@@ -174,7 +195,10 @@ async fn check_dead_letter(cluster: &Cluster) -> Result<()> {
     let mut worker = connect_to_last(cluster, "mended").await?;
     worker.subscribe(FAULTY_GROUP, 1).await?;
     worker.expect_no_publish(MOMENT).await?;
-    ctl(cluster, &format!("shares dead-letters requeue {FAULTY_GROUP} --all"))?;
+    ctl(
+        cluster,
+        &format!("shares dead-letters requeue {FAULTY_GROUP} --all"),
+    )?;
     let requeued = worker.receive().await?;
     ensure!(requeued.publication.payload() == "not a number", "{requeued:?}");
     Ok(())
@@ -192,7 +216,10 @@ async fn check_integration(cluster: &Cluster, webhook: &Webhook) -> Result<()> {
 async fn expect_numbers(client: &mut Client, numbers: Range<usize>) -> Result<()> {
     for number in numbers {
         let payload = client.receive().await?.publication.payload();
-        ensure!(payload == number.to_string(), "expected {number}, got {payload:?}");
+        ensure!(
+            payload == number.to_string(),
+            "expected {number}, got {payload:?}"
+        );
     }
     Ok(())
 }

@@ -6,7 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use harness::{Cluster, ClusterOptions};
 use tokio::task::block_in_place;
-use upgrade_tests::{Away, OLD_PROGRAM, Webhook, check, check_additions, options_for_additions, write_additions, write_late_additions, pack, unpack, write};
+use upgrade_tests::{
+    Away, OLD_PROGRAM, Webhook, check, check_additions, options_for_additions, pack, unpack, write,
+    write_additions, write_late_additions,
+};
 
 /// The folders with data that version 0.1.0 wrote.
 const FIRST_LAYOUTS: [&str; 2] = ["layout-2", "layout-2-protocol-3"];

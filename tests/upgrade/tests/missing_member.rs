@@ -30,7 +30,10 @@ async fn two_of_three() -> Result<Cluster> {
         let is_explained = matches!(&probe, Err(error) if format!("{error:#}").contains(REMEDY));
         ensure!(is_explained, "{probe:?}");
         let identity = std::fs::read_to_string(cluster.data_dir(node).join("IDENTITY"))?;
-        ensure!(identity.contains("layout = 2"), "0.1.0 cannot open this: {identity}");
+        ensure!(
+            identity.contains("layout = 2"),
+            "0.1.0 cannot open this: {identity}"
+        );
     }
     Ok(cluster)
 }
@@ -49,7 +52,7 @@ async fn nodes_serve_when_the_last_member_has_started() -> Result<()> {
 async fn nodes_serve_when_the_last_member_is_forgotten() -> Result<()> {
     let mut cluster = two_of_three().await?;
     block_in_place(|| {
-        ctl(cluster.admin_addr(0), "cluster forget node-3 --yes", "")?;
+        ctl(cluster.admin_addr(0), "cluster forget node-3", "")?;
         cluster.wait_ready(&[0, 1], LIMIT)?;
         cluster.wipe(2)?;
         cluster.restart(2)
@@ -64,7 +67,9 @@ async fn a_waiting_node_serves_after_a_recovery() -> Result<()> {
         cluster.stop(1)?;
         cluster.stop(0)?;
         let mut recover = harness::flotilla(cluster.admin_addr(0))?;
-        recover.args(["recover", "--yes", "--data-dir"]).arg(cluster.data_dir(0));
+        recover
+            .args(["recover", "--yes", "--data-dir"])
+            .arg(cluster.data_dir(0));
         let output = recover.output()?;
         ensure!(output.status.success(), "{output:?}");
         cluster.restart(0)?;

@@ -9,14 +9,25 @@ use harness::{Broker, BrokerOptions, Client, Cluster};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
-use upgrade_tests::{Away, OLD_PROGRAM, Webhook, check, check_additions, options_for_additions, write_additions, write_late_additions, roam, roamer_options, write};
+use upgrade_tests::{
+    Away, OLD_PROGRAM, Webhook, check, check_additions, options_for_additions, roam, roamer_options, write,
+    write_additions, write_late_additions,
+};
 
 /// Acknowledged messages between two steps.
 const PROGRESS: usize = 1000;
 
-/// A node, and whether it gets the new version. The way back stays open after the last node, because
-/// both versions have the same protocol and layout.
-const STEPS: [(usize, bool); 7] = [(0, true), (1, true), (1, false), (1, true), (2, true), (0, false), (0, true)];
+/// A node, and whether it gets the new version. The way back stays open after the last node,
+/// because both versions have the same protocol and layout.
+const STEPS: [(usize, bool); 7] = [
+    (0, true),
+    (1, true),
+    (1, false),
+    (1, true),
+    (2, true),
+    (0, false),
+    (0, true),
+];
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a build of an older commit: cargo xtask upgrade --from COMMIT"]

@@ -161,7 +161,7 @@ impl World {
         affected.review(change, &around)
     }
 
-    /// Applies a command as under protocol 3, where only the review keeps longer bans.
+    /// Applies a command without `keeps_longer_bans`, so that only the review keeps longer bans.
     fn apply(&mut self, mut change: ChangeAccess) {
         (change.request, change.keeps_longer_bans) = (self.random.random(), false);
         let context = ApplyContext {

@@ -122,11 +122,6 @@ impl PasswordHash {
         !matches!(self, Self::Argon2id { .. } | Self::Scram(_))
     }
 
-    /// Whether nodes before protocol 4 can read it. They refuse the user otherwise.
-    pub fn is_in_protocol_3(&self) -> bool {
-        !matches!(self, Self::Salted(hash) if !hash.is_in_protocol_3())
-    }
-
     /// Whether `mosquitto_passwd` writes this kind. Version 2.1 can be built with argon2id.
     pub(super) fn is_kind_of_mosquitto(&self) -> bool {
         matches!(

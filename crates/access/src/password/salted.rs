@@ -137,11 +137,6 @@ impl SaltedHash {
         }
     }
 
-    /// Whether nodes before protocol 4 can read it.
-    pub(super) fn is_in_protocol_3(&self) -> bool {
-        self.digest == Digest::Sha256 && matches!(self.method, Method::Prefix | Method::Suffix)
-    }
-
     pub(super) fn verify(&self, password: &[u8]) -> bool {
         let Self {
             digest, salt, hash, ..

@@ -125,13 +125,6 @@ impl Lists {
     }
 
     async fn propose(&self, mut change: ChangeAccess) -> Result<(), AdminError> {
-        let is_new =
-            |hash| access::password::PasswordHash::parse(hash).is_ok_and(|hash| !hash.is_in_protocol_3());
-        let mut hashes = change.users.iter().filter_map(|user| user.hashes.as_deref());
-        if self.cluster.protocol() == 3 && hashes.any(|hashes| hashes.split(' ').any(is_new)) {
-            let reason = "older members cannot read this kind of password hash: upgrade all nodes first";
-            return Err(AdminError::Conflict(reason.to_owned()));
-        }
         change.request = rand::random();
         self.cluster
             .ops()

@@ -102,7 +102,7 @@ async fn behind(this: ThisNode, Query(query): Query<BehindQuery>) -> Reply<Behin
     });
     let notes = silent.into_iter().map(|node| {
         let name = names.get(node);
-        format!("{name} did not respond, or runs an older version: its slow subscribers are missing.")
+        format!("{name} did not respond: its slow subscribers are missing.")
     });
     Ok(Json(Behind {
         covers: this.covers(&operator, queues.shards),
@@ -194,7 +194,7 @@ async fn disconnect(
     Path(client): Path<String>,
     Query(query): Query<DisconnectQuery>,
 ) -> Done {
-    let operator = this.operator()?;
+    let operator = this.ready()?;
     match operator
         .disconnect(&client, query.session == SessionAction::End)
         .await

@@ -215,7 +215,7 @@ fn failure(name: &str, error: &StreamError) -> AdminError {
     match error {
         StreamError::NotFound => not_found(name),
         StreamError::Invalid(_) => AdminError::Invalid(reason),
-        StreamError::Conflict(_) | StreamError::OldProtocol => AdminError::Conflict(reason),
+        StreamError::Conflict(_) => AdminError::Conflict(reason),
         StreamError::Unavailable(_) => AdminError::Unavailable(reason),
     }
 }

@@ -179,7 +179,7 @@ impl Reader {
             true => !part.cursor.read.is_done(),
             false => part.cursor.read.position() != part.before.0.position(),
         };
-        !part.copies.is_empty() || is_tracked && has_changed && self.shards().has_digests()
+        !part.copies.is_empty() || is_tracked && has_changed
     }
 
     /// Adds the copies to the session's queue, and records where each subscription continues.
@@ -188,14 +188,6 @@ impl Reader {
             .iter_mut()
             .filter(|part| self.has_to_store(part, is_first))
             .collect();
-        if !self.shards().has_digests() {
-            if !self.has_room(&parts) {
-                parts.iter_mut().for_each(|part| part.refuse());
-                return Ok(());
-            }
-            let appends = parts.iter().flat_map(|part| self.appends(part)).collect();
-            return self.shards().request_batch(self.shard, appends).await.map(drop);
-        }
         let mut bodies = Vec::new();
         let mut commands: Vec<_> = is_first.then(|| self.track(&parts)).into_iter().collect();
         commands.extend(parts.iter().map(|part| self.queue(part, &mut bodies)));
@@ -244,32 +236,5 @@ impl Reader {
             cursor: Some(part.cursor.stored(&part.cursor.read)),
             copies: copies.collect(),
         }))
-    }
-
-    /// Whether the session's queue has room for the copies, as far as this node knows. Before
-    /// protocol 4, the shard would drop messages to make room.
-    fn has_room(&self, parts: &[&mut Part]) -> bool {
-        let queued = self.node.cluster.sessions().session_info(&self.mailbox.client);
-        let (mut messages, mut bytes) = queued.map_or((0, 0), |info| {
-            (info.queued_messages as usize, info.queued_bytes as usize)
-        });
-        for (_, copy) in parts.iter().flat_map(|part| &part.copies) {
-            messages += 1;
-            bytes += copy.topic.len() + copy.properties.len() + copy.payload.len();
-        }
-        let limits = &self.node.live().session;
-        messages == 1 || messages <= limits.queue_messages_max && bytes <= limits.queue_bytes_max
-    }
-
-    /// The commands for a part before protocol 4, each of which carries its message.
-    fn appends(&self, part: &Part) -> Vec<ShardCommand> {
-        let appends = part.copies.iter().map(|(_, publication)| proto::Append {
-            publication: Some(publication.clone()),
-            only_client: self.mailbox.client.to_string(),
-            share_filter: part.cursor.subscription.name.to_string(),
-            retained: true,
-            ..proto::Append::default()
-        });
-        appends.map(Command::Append).map(command).collect()
     }
 }

@@ -44,7 +44,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         loop {
             sleep_until(cluster::next_tick(INTERVAL)).await;
             let streams = node.cluster.streams();
-            if !streams.are_managed_here() || !streams.are_available() {
+            if !streams.are_managed_here() {
                 abandoned.clear();
             } else if let Err(error) = open(&node).await.and(close(&node, &mut abandoned).await) {
                 debug!(%error, "changing the backlog of a group failed: trying again");

@@ -164,4 +164,6 @@ flags! {
     one_connect_queue,
     /// The wills of a dead node's clients enter the outbox all at once, in any order.
     wills_at_once,
+    /// Checkpoints keep the layout of version 0.1.0, so that a later start has data to migrate.
+    keeps_layout_2,
 }

@@ -15,8 +15,7 @@ use super::view::ConnectionSummary;
 pub enum KickedBy {
     /// The client has connected again.
     Connection {
-        /// The new connection's address. `None`: the other node runs an older version that does not
-        /// report it.
+        /// The new connection's address, if it is known.
         address: Option<String>,
         /// Whether the new connection has a clean start.
         discards: bool,

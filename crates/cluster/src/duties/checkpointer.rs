@@ -7,8 +7,7 @@ use storage::{GroupId, RaftLog};
 use tokio::time::Instant;
 
 use super::damage::may_repair;
-use crate::base::protocol::since;
-use crate::base::simulation_env;
+use crate::base::{protocol, simulation_env};
 use crate::local::{Disk, LocalNode};
 use crate::meta::{Meta, MetaGroup};
 use crate::raft::RaftGroup;
@@ -80,10 +79,13 @@ impl Checkpointer<'_> {
         checkpoint_meta(&self.local.disk, self.local.is_alone(), &self.meta.group).await;
     }
 
-    /// Raises the layout of the data directory, once no member can go back to an older version.
+    /// Raises the layout of the data directory, once no member can go back to version 0.1.0.
     async fn enable_segments(&self) {
+        if self.local.config.faults.keeps_layout_2() {
+            return;
+        }
         let segments = self.shards.context.segments.clone();
-        if segments.is_enabled() || self.meta.protocol() < since::SEGMENTS {
+        if segments.is_enabled() || !self.meta.uses_protocol(protocol::OLDEST) {
             return;
         }
         if let Ok(Err(error)) = simulation_env::blocking(move || segments.enable()).await

@@ -116,7 +116,7 @@ async fn confirm_at_start(data_dir: &DataDir, config: &Config) -> Result<Result<
         return Ok(Err("the node has no cluster".to_owned()));
     };
     let me = Introduction {
-        protocol_min: 1,
+        protocol_min: protocol::OLDEST,
         protocol_max: protocol::LATEST,
         cluster_id: identity.cluster_id.unwrap_or_default(),
         node: identity.node_id,

@@ -4,12 +4,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_proto::{
-    Found, Incarnation, Member, NodeDown, NodeId, Place, RaiseProtocol, meta_command::Command,
-};
+use cluster_proto::{Found, Incarnation, Member, NodeDown, NodeId, Place, meta_command::Command};
 use cluster_state::spread_around;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
+use crate::base::protocol;
 use crate::health::{Health, symptom_name};
 use crate::local::LocalNode;
 use crate::membership::{Membership, wanted_voters};
@@ -65,35 +64,26 @@ impl MetaDuties<'_> {
             self.raise_protocol().await;
             self.meta.group.finish_abandoned_change().await;
             self.reconcile_voters().await;
-            waited = self.place_shards(waited, &mut settled).await;
+            if self.meta.uses_protocol(protocol::OLDEST) {
+                waited = self.place_shards(waited, &mut settled).await;
+            }
         }
     }
 
-    /// Starts to use the latest version that all members support. Called on the leader of the meta
-    /// group.
+    /// Starts to use the latest version that all members support. A new cluster does not wait for
+    /// its members: none has data of an earlier version.
     async fn raise_protocol(&self) {
-        let used = self.meta.protocol();
-        if used >= self.local.config.protocol {
+        if self.meta.uses_protocol(self.local.config.protocol) {
             return;
         }
-        let Some(version) = self.common_protocol().filter(|version| *version > used) else {
-            return;
+        let is_new = self.meta.group.is_established_leader() && !self.meta.has_placed_shards();
+        let version = match self.common_protocol() {
+            Some(version) => version,
+            None if is_new => protocol::OLDEST,
+            None => return,
         };
-        let raise = Command::RaiseProtocol(RaiseProtocol { version });
-        if let Ok((_, response)) = self.meta.propose(raise, META_TIMEOUT).await
-            && response.accepted
-        {
-            // A new node without peers has no older version to shut out.
-            if self.local.peer_config().is_none() && self.local.identity.incarnation() == Incarnation(1) {
-                return debug!(version, "protocol version chosen");
-            }
-            info!(
-                target: "audit",
-                event = "protocol raised",
-                version,
-                "the cluster now uses this protocol version: nodes with older versions are refused from now on"
-            );
-        }
+        // The next round repeats it.
+        let _ = self.meta.raise_protocol(version, META_TIMEOUT).await;
     }
 
     /// The latest version that all members support. `None`: a member is not running and may return

@@ -13,7 +13,7 @@ use tracing::{debug, info, warn};
 use super::leadership::Leadership;
 use super::leadership::Transfers;
 use super::replicas::{Removals, Uninitialized};
-use crate::base::protocol::since;
+use crate::base::protocol;
 use crate::health::Health;
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
@@ -115,6 +115,11 @@ impl ShardDuties<'_> {
     /// Carries out the duties of a shard's leader once. True: some work is unfinished, and the next
     /// round should follow soon.
     async fn lead(&self, slot: &Slot, group: &RaftGroup<Shard>, memory: &mut RoundState) -> bool {
+        if !self.meta.uses_protocol(protocol::OLDEST) {
+            // The shard's data stays as it is. A member can be forgotten only with settled voters.
+            group.finish_abandoned_change().await;
+            return false;
+        }
         let mut is_behind = self.sessions.end_dead_connections(slot, group);
         is_behind |= self.tick(slot, group).await;
         group.finish_abandoned_change().await;
@@ -205,7 +210,7 @@ impl ShardDuties<'_> {
             let is_older = |known: &ShardVoters| {
                 known.index < members.index && NodeId::encode_all(&members.voters) != known.nodes
             };
-            state.protocol() >= since::VOTERS && state.voters(shard.0).is_none_or(is_older)
+            state.voters(shard.0).is_none_or(is_older)
         });
         if !should_log || members.is_joint || !self.local.lease.is_held() {
             return;

@@ -18,8 +18,9 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::Membership;
+use super::outdated::runs_first_version;
 use super::voters::voter_count;
-use crate::base::{Config, StartError, StatusLog, simulation_env};
+use crate::base::{Config, StartError, StatusLog, protocol, simulation_env};
 use crate::local::KnowsLeader;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,7 +44,7 @@ impl Membership {
         let mut seeds = peers.map(|peers| peers.seeds.clone()).unwrap_or_default();
         seeds.sort();
         Introduction {
-            protocol_min: self.meta.protocol(),
+            protocol_min: self.oldest_protocol(),
             protocol_max: self.local.config.protocol,
             cluster_id: self.local.identity.cluster_id(),
             node: self.local.id.0,
@@ -177,6 +178,9 @@ impl Membership {
                 silent.push(seed.as_str());
                 continue;
             };
+            if other.protocol_max < protocol::OLDEST {
+                return SeedAnswers::Wait(runs_first_version(seed));
+            }
             if let Some(shards) = self.shards_to_adopt(&other) {
                 return SeedAnswers::Shards(shards);
             }

@@ -98,8 +98,9 @@ impl Membership {
         is_same_cluster && other.node_id() != self.local.id && !self.meta.is_retired(other.node_id())
     }
 
-    /// Takes in what a peer says about itself: its address, and the marks of the volumes.
+    /// Takes in what a peer says about itself: its version, its address, and the volumes' marks.
     pub(crate) fn record_introduction(&self, other: &Introduction) {
+        self.outdated.note(other);
         self.local
             .links
             .record_own_address(other.node_id(), Incarnation(other.incarnation), &other.address);

@@ -12,13 +12,15 @@ pub enum Hold {
     OtherCluster(String),
     /// The data directory was restored from an older copy, and has not caught up.
     OlderCopy(&'static str),
+    /// The cluster has the protocol of version 0.1.0, and a member has not run a later version yet.
+    Upgrade(String),
 }
 
 impl Hold {
     /// The finding, and its remedy.
     pub fn reason(&self) -> &str {
         match self {
-            Self::OtherCluster(reason) => reason,
+            Self::OtherCluster(reason) | Self::Upgrade(reason) => reason,
             Self::OlderCopy(reason) => reason,
         }
     }
@@ -27,12 +29,15 @@ impl Hold {
 impl Membership {
     /// The reason why this node is kept from serving, if there is one.
     pub(crate) fn hold(&self) -> Option<Hold> {
-        let older_copy = || match self.cannot_catch_up() {
-            true => Some(CANNOT_CATCH_UP),
-            false => self.local.volume.is_older_copy().then_some(OLDER_COPY),
-        };
-        let other_cluster = self.other_cluster.conflict().map(Hold::OtherCluster);
-        other_cluster.or_else(|| older_copy().map(Hold::OlderCopy))
+        if let Some(reason) = self.other_cluster.conflict() {
+            Some(Hold::OtherCluster(reason))
+        } else if self.cannot_catch_up() {
+            Some(Hold::OlderCopy(CANNOT_CATCH_UP))
+        } else if self.local.volume.is_older_copy() {
+            Some(Hold::OlderCopy(OLDER_COPY))
+        } else {
+            self.upgrade_obstacle().map(Hold::Upgrade)
+        }
     }
 
     /// Takes in the marks of the volumes that another node knows.

@@ -9,17 +9,18 @@ use transport::Channel;
 
 use super::Membership;
 use super::voters::wanted_voters;
-use crate::base::protocol::since;
+use crate::base::protocol;
 use crate::shard::Slot;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Membership {
     /// Whether this node is up to date: it has applied the meta group's log up to the granted lease
-    /// and up to the other members' latest announcements of routes, the others know its settings,
-    /// and each replica here has caught up and votes.
+    /// and up to the other members' latest announcements of routes, the cluster's protocol is
+    /// recent enough, the others know its settings, and each replica here has caught up and votes.
     pub(crate) async fn catch_up(&self, meta_index: LogIndex) -> bool {
         self.meta.wait_applied(meta_index, CATCH_UP_TIMEOUT).await
+            && self.meta.uses_protocol(protocol::OLDEST)
             && self.meta.declare_settings().await
             && self.exchange_routes().await
             && self.replicas_caught_up().await
@@ -54,8 +55,7 @@ impl Membership {
     }
 
     async fn replicas_caught_up(&self) -> bool {
-        if self.meta.read(|state| state.replicas(0).is_empty()) {
-            // No shard has been placed yet.
+        if !self.meta.has_placed_shards() {
             return false;
         }
         let has_caught_up = async |slot: &Slot| {
@@ -75,15 +75,15 @@ impl Membership {
     }
 
     /// Whether this node votes in every group that needs it. A shard with fewer replicas than it
-    /// could have is about to be placed here. That is known only if the nodes share their settings.
+    /// could have is about to be placed here.
     fn votes_everywhere(&self) -> bool {
-        let (agreed, is_shared) = (self.meta.agreed(), self.meta.protocol() >= since::SETTINGS);
+        let agreed = self.meta.agreed();
         let members = self.meta.members();
         let usable = members.iter().filter(|member| !member.leaving && !member.down);
         let copies = agreed.replication_factor.min(usable.count());
         let votes_in = |slot: &Slot| match self.meta.is_placed_here(slot.id) {
             true => slot.replica().is_some_and(|replica| replica.is_voter()),
-            false => !is_shared || self.meta.read(|state| state.replicas(slot.id.0).len()) >= copies,
+            false => self.meta.read(|state| state.replicas(slot.id.0).len()) >= copies,
         };
         let meta = &self.meta.group;
         let has_final_voters = |leader: NodeId| {
@@ -91,7 +91,7 @@ impl Membership {
             !raft.is_joint
                 && wanted_voters(&members, &raft.voters, leader, agreed.meta_voters_max) == raft.voters
         };
-        (meta.is_voter() || !is_shared || meta.leader().is_some_and(has_final_voters))
+        (meta.is_voter() || meta.leader().is_some_and(has_final_voters))
             && self.shards.slots.iter().all(|slot| votes_in(slot))
     }
 }

@@ -99,8 +99,6 @@ impl Membership {
             if !self.local.is_alone() {
                 self.local.volume.end_comparison();
             }
-            // The cluster may have raised its protocol only now. The next renewal tries again.
-            self.meta.declare_settings().await;
             return;
         }
         if self.cannot_catch_up() {

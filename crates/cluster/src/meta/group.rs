@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_proto::{
-    Failed, LogIndex, Member, MetaCommand, MetaResponse, NodeId, NodeSettings, Propose, ShardId,
-    call_request, call_response, failed::Reason, meta_command::Command,
+    Failed, Incarnation, LogIndex, Member, MetaCommand, MetaResponse, NodeId, NodeSettings, Propose,
+    RaiseProtocol, ShardId, call_request, call_response, failed::Reason, meta_command::Command,
 };
 use cluster_state::MetaState;
 use foldhash::HashMap;
@@ -15,6 +15,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use prost::Message;
 use tokio::time::timeout;
+use tracing::info;
 use transport::Channel;
 
 use super::machine::Meta;
@@ -63,6 +64,37 @@ impl MetaGroup {
     /// The version of the cluster protocol in use.
     pub(crate) fn protocol(&self) -> u32 {
         self.read(MetaState::protocol)
+    }
+
+    /// Whether the cluster uses this version of the protocol, or a later one.
+    pub(crate) fn uses_protocol(&self, version: u32) -> bool {
+        self.protocol() >= version
+    }
+
+    /// Starts to use a later version of the protocol. Nodes without it are refused from then on.
+    pub(crate) async fn raise_protocol(&self, version: u32, within: Duration) -> Result<(), ProposeError> {
+        if self.uses_protocol(version) {
+            return Ok(());
+        }
+        let raise = Command::RaiseProtocol(RaiseProtocol { version });
+        let (_, response) = self.propose(raise, within).await?;
+        // A new node without peers has no older version to shut out.
+        let is_new =
+            self.local.peer_config().is_none() && self.local.identity.incarnation() == Incarnation(1);
+        if response.accepted && !is_new {
+            info!(
+                target: "audit",
+                event = "protocol raised",
+                version,
+                "the cluster now uses this protocol version: nodes with older versions are refused from now on"
+            );
+        }
+        Ok(())
+    }
+
+    /// Whether the shards were placed. Until then the cluster has no data.
+    pub(crate) fn has_placed_shards(&self) -> bool {
+        self.read(|state| !state.replicas(0).is_empty())
     }
 
     /// A member of the cluster.

@@ -21,8 +21,7 @@ use storage::{GroupId, Segments, SharedKv, StateStore, StorageError};
 use tokio::sync::{Notify, watch};
 
 use crate::base::Observer;
-use crate::base::protocol::since;
-use crate::raft::{Applied, Machine, Responses};
+use crate::raft::{Applied, Machine, Responses, SnapshotBodies};
 
 /// Key of the record that says up to which log entry a checkpoint goes.
 pub(crate) const APPLIED: &[u8] = b"a";
@@ -376,12 +375,8 @@ impl Machine for Meta {
         self.checkpointed.lock().clone()
     }
 
-    fn records(&self) -> Result<proto::Snapshot, StorageError> {
-        read_records(&self.store.lock())
-    }
-
-    fn sends_chunks(&self) -> bool {
-        self.read(MetaState::protocol) >= since::SEGMENTS
+    fn open_chunks(&self) -> Result<(proto::Snapshot, Option<SnapshotBodies>), StorageError> {
+        Ok((read_records(&self.store.lock())?, None))
     }
 
     fn install(&self, snapshot: proto::Snapshot, _: Option<Segments>) -> Result<(), StorageError> {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use cluster_proto::{DeclareSettings, NodeSettings, meta_command::Command};
 
 use super::group::{META_TIMEOUT, MetaGroup};
-use crate::base::protocol::since;
 use crate::base::{AckLevel, Config};
 
 /// The configured values. A node without peers has one copy of everything, and no time limits.
@@ -61,13 +60,11 @@ impl MetaGroup {
         })
     }
 
-    /// Declares this node's settings, unless the meta group has them or cannot store them yet.
-    /// False: that has failed.
+    /// Declares this node's settings, unless the meta group has them. False: that has failed.
     pub(crate) async fn declare_settings(&self) -> bool {
         let is_declared = self.read(|state| {
             let me = state.member(self.local.id.0);
-            state.protocol() < since::SETTINGS
-                || me.is_some_and(|me| me.settings.as_ref() == Some(&self.settings))
+            me.is_some_and(|me| me.settings.as_ref() == Some(&self.settings))
         });
         if is_declared || self.local.config.faults.own_settings() {
             return true;

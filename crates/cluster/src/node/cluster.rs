@@ -8,6 +8,7 @@ use cluster_state::SettingDifference;
 use cluster_state::access::AccessState;
 
 use super::Node;
+use crate::membership::Hold;
 use crate::ops::Ops;
 use crate::routes::Routes;
 use crate::sessions::Sessions;
@@ -73,6 +74,11 @@ impl Cluster {
         self.0.local.is_ready()
     }
 
+    /// The reason why this node is kept from serving, if there is one.
+    pub fn hold(&self) -> Option<Hold> {
+        self.0.membership.hold()
+    }
+
     /// Whether this node has found damage in its files.
     pub fn is_damaged(&self) -> bool {
         self.0.shards.log.damage().is_some()
@@ -95,8 +101,7 @@ impl Cluster {
         self.0.local.clock.clone()
     }
 
-    /// The version of the cluster protocol in use, which all members support. Features of later
-    /// versions must not be used yet.
+    /// The version of the cluster protocol in use, which all members support.
     pub fn protocol(&self) -> u32 {
         self.0.meta.protocol()
     }

@@ -3,12 +3,11 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use cluster_proto::{
     AdoptRequest, AdoptResponse, AppendEntries, Barrier, BarrierAnswer, Empty, Epoch, Failed, ForwardMessage,
     HeartbeatsRepeated, HelloRequest, HelloResponse, Introduction, JoinCluster, Kick, Kicked, LogIndex,
-    Member, NodeId, Opening, Proposed, RenewLease, SnapshotAnswer, SnapshotHeader, TransferLeader,
-    TransferLeaderAnswer, call_request, call_response, failed::Reason, kick,
+    Member, NodeId, Opening, Proposed, RenewLease, TransferLeader, TransferLeaderAnswer, call_request,
+    call_response, failed::Reason, kick,
 };
 use cluster_state::MetaState;
 use futures_util::future::BoxFuture;
@@ -18,7 +17,6 @@ use transport::{PeerService, Proof, Reply};
 
 use super::Node;
 use crate::base::KickedBy;
-use crate::base::protocol::since;
 use crate::local::{CANNOT_CATCH_UP, failed};
 use crate::raft::{META_GROUP, Machine, RaftGroup, rpc};
 
@@ -199,7 +197,8 @@ impl PeerService for Service {
                 opening.to, node.local.id
             )));
         }
-        let (oldest, latest) = (node.meta.protocol(), node.local.config.protocol);
+        let oldest = node.membership.oldest_protocol();
+        let latest = node.local.config.protocol;
         if from.protocol_min > latest || from.protocol_max < oldest {
             return Err(refused(format!(
                 "this node speaks versions {oldest} to {latest} of the peers' protocol, not {} to {}: start the later version of \
@@ -251,28 +250,6 @@ impl PeerService for Service {
             node.local.observer.forwarded(from.node_id(), messages);
         }
     }
-
-    fn snapshot(&self, header: SnapshotHeader, data: Bytes) -> BoxFuture<'_, Result<SnapshotAnswer, Failed>> {
-        Box::pin(async move {
-            let node = self.node()?;
-            let vote = match node
-                .shards
-                .slot_of_group(header.group)
-                .and_then(|slot| slot.replica())
-            {
-                Some(replica) => replica.receive_whole(header, data).await,
-                None if header.group == META_GROUP => node.meta.group.receive_whole(header, data).await,
-                None => {
-                    return Err(Failed {
-                        reason: Reason::NoReplica.into(),
-                        ..Failed::default()
-                    });
-                }
-            };
-            let vote = Some(vote.map_err(unknown)?);
-            Ok(SnapshotAnswer { vote })
-        })
-    }
 }
 
 fn unknown(detail: String) -> Failed {
@@ -299,8 +276,7 @@ impl Node {
         }
         match body {
             Body::AppendEntries(request) => {
-                let can_repeat = from.protocol_max.min(self.local.config.protocol) >= since::SCALE;
-                self.raft_call(request.group, RaftCall::Append { request, can_repeat }, reply);
+                self.raft_call(request.group, RaftCall::Append(request), reply);
             }
             Body::RepeatHeartbeats(request) => reply.send(self.answer_heartbeats(from, &request.heartbeats)),
             Body::Vote(request) => self.raft_call(request.group, RaftCall::Vote(request), reply),
@@ -391,7 +367,6 @@ impl Node {
     /// Closes a client's connection on this node. Answers once it has ended and its last commands
     /// are committed, or after `KICK_TIMEOUT`.
     fn answer_kick(self: Arc<Self>, kick: Kick, reply: Reply) {
-        let is_told = kick.by.is_some();
         let discards = kick.discards;
         let connection = |address| KickedBy::Connection { address, discards };
         let by = match kick.by {
@@ -414,11 +389,7 @@ impl Node {
             // The answer is the same after a timeout: the caller does not wait longer either.
             let _ = tokio::time::timeout(KICK_TIMEOUT, gone).await;
             let address = kicked.map(|kicked| kicked.address).unwrap_or_default();
-            reply.send(match is_told {
-                true => call_response::Body::Kicked(Kicked { address }),
-                // The caller runs an older version, which does not know `Kicked`.
-                false => call_response::Body::Done(Empty {}),
-            });
+            reply.send(call_response::Body::Kicked(Kicked { address }));
         });
     }
 
@@ -510,7 +481,7 @@ impl Node {
                 replica.pauses_votes() || replica.is_promised() || !replica.may_vote(request)
             }
             RaftCall::Transfer(request) => NodeId(request.to) == self.local.id && replica.is_filling(),
-            RaftCall::Append { .. } | RaftCall::Snapshot(_) => false,
+            RaftCall::Append(_) | RaftCall::Snapshot(_) => false,
         };
         if is_refused {
             return reply.send(failed(Reason::NoReplica, None));
@@ -524,10 +495,7 @@ impl Node {
 
 /// A request of the Raft protocol.
 enum RaftCall {
-    Append {
-        request: AppendEntries,
-        can_repeat: bool,
-    },
+    Append(AppendEntries),
     Vote(cluster_proto::RequestVote),
     PreVote(cluster_proto::RequestVote),
     Transfer(TransferLeader),
@@ -538,8 +506,8 @@ impl RaftCall {
     async fn make<M: Machine>(self, group: &RaftGroup<M>) -> call_response::Body {
         let raft = &group.raft;
         let made = match self {
-            RaftCall::Append { request, can_repeat } => {
-                let appended = group.append(request, can_repeat).await;
+            RaftCall::Append(request) => {
+                let appended = group.append(request).await;
                 appended.map(call_response::Body::AppendEntries)
             }
             RaftCall::Snapshot(chunk) => {

@@ -10,13 +10,19 @@ use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
 use super::Node;
-use crate::base::StartError;
-use crate::base::protocol::since;
+use crate::base::{ProposeError, StartError, protocol};
 use crate::raft::META_GROUP;
 use crate::shard::{Slot, command};
 
 /// Time limit for each command of the meta group.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+
+fn meta_failed(error: ProposeError) -> StartError {
+    StartError::Group {
+        group: META_GROUP,
+        reason: error.to_string(),
+    }
+}
 
 impl Node {
     /// Founds or resumes the cluster, places all shards here, and ends the connections of the
@@ -34,6 +40,9 @@ impl Node {
             member: Some(self.membership.own_member()),
         };
         self.commit_at_start(Command::Join(join)).await?;
+        // No other node has a replica of the meta group, so none has to agree.
+        let raised = self.meta.raise_protocol(protocol::OLDEST, COMMAND_TIMEOUT).await;
+        raised.map_err(meta_failed)?;
         self.membership.has_joined.store(true, Ordering::Release);
         if !self.meta.declare_settings().await {
             return Err(StartError::Group {
@@ -74,10 +83,7 @@ impl Node {
 
     async fn commit_at_start(&self, command: Command) -> Result<(), StartError> {
         let proposed = self.meta.propose(command, COMMAND_TIMEOUT).await;
-        proposed.map(drop).map_err(|error| StartError::Group {
-            group: META_GROUP,
-            reason: error.to_string(),
-        })
+        proposed.map(drop).map_err(meta_failed)
     }
 
     async fn start_single_replica(&self, slot: &Arc<Slot>) -> Result<(), StartError> {
@@ -103,7 +109,7 @@ impl Node {
             .slots
             .iter()
             .filter_map(|slot| Some((slot.id, slot.led_here()?)));
-        let led: Vec<_> = led.filter(|_| self.meta.protocol() >= since::REWIND).collect();
+        let led: Vec<_> = led.collect();
         for (source, sender) in &led {
             let rewind = RewindSource {
                 source_shard: u32::from(*source),

@@ -58,7 +58,7 @@ impl Node {
         self.spawn(async |node| node.repair().run().await);
         self.spawn(async |node| node.routes.run_announcer().await);
         self.spawn(async |node| node.routes.run_upkeep().await);
-        self.spawn(async |node| node.shards.run_remote_queues().await);
+        self.spawn(async |node| node.shards.run_body_cleanup().await);
         self.spawn(async |node| node.streams.run_upkeep().await);
         self.spawn(async |node| node.key_sharing().run().await);
         self.spawn(async |node| node.meta_duties().run().await);

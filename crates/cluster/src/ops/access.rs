@@ -3,15 +3,11 @@
 use std::time::Duration;
 
 use cluster_proto::{ChangeAccess, meta_command::Command};
-use tokio::time::timeout;
 
 use super::Ops;
 use crate::base::ProposeError;
-use crate::base::protocol::since;
 use crate::time::Clock;
 
-/// Time for a cluster that was just started or upgraded to raise its protocol version.
-const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(5);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason why a change is not in force on all nodes.
@@ -21,12 +17,6 @@ pub enum ChangeError {
     /// [`refusal`](cluster_state::access::refusal).
     #[error("{0}")]
     Refused(String),
-    /// A member may not know the command.
-    #[error(
-        "users, rules and bans can be stored once all members have been up with this version of \
-         Flotilla: check `flotilla ctl cluster status`, and upgrade or start the others"
-    )]
-    OlderMembers,
     /// A single node has no room for more users.
     #[error("the disk is nearly full: free some space")]
     DiskFull,
@@ -42,20 +32,12 @@ impl Ops {
     /// # Errors
     /// The change was refused, or not confirmed in time.
     pub async fn change_access(&self, mut change: ChangeAccess) -> Result<(), ChangeError> {
-        let mut applied = self.meta.group.machine.watch_applied();
-        let raised =
-            async { while self.meta.protocol() < since::ACCESS && applied.changed().await.is_ok() {} };
-        timeout(PROTOCOL_TIMEOUT, raised)
-            .await
-            .map_err(|_| ChangeError::OlderMembers)?;
         // Access can still be taken away on a full disk.
         let adds_users = change.users.iter().any(|user| user.exists != Some(true));
         if adds_users && self.local.is_short_of_disk() {
             return Err(ChangeError::DiskFull);
         }
-        let has_safeguards = self.meta.protocol() >= since::ACCESS_SAFEGUARDS;
-        change.keeps_longer_bans &= has_safeguards;
-        change.keeps_earlier_rules = has_safeguards;
+        change.keeps_earlier_rules = true;
         change.now_ms = self.local.clock.now_ms();
         let (index, response) = self
             .meta

@@ -2,7 +2,7 @@
 //! others ask that node, so the number of calls grows only in proportion to the nodes.
 //!
 //! The collector is the live member with the smallest id. If it does not answer, the next one
-//! stands in. A node collects by itself if that fails too, without a lease, and before protocol 4.
+//! stands in. A node collects by itself if that fails too, or if it has no lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,6 @@ use tokio::time::Instant;
 use transport::Channel;
 
 use super::Ops;
-use crate::base::protocol::since;
 use crate::base::sum;
 
 /// Time limit for a collector's answer. It may wait a second for a silent node, twice.
@@ -137,7 +136,7 @@ impl Ops {
         collectors.retain(|node| *node < self.local.id);
         collectors.sort_unstable();
         for node in collectors.into_iter().take(COLLECTORS) {
-            if self.meta.protocol() < since::SCALE || !self.local.lease.is_held() {
+            if !self.local.lease.is_held() {
                 break;
             }
             let body = call_request::Body::AskCensus(request);

@@ -7,18 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use cluster_proto::raft::{self as proto, LeaderId, Vote};
+use cluster_proto::raft::{LeaderId, Vote};
 use cluster_proto::{
     AppendEntries, AppendEntriesAnswer, LogIndex, NodeId, RequestVote, ShardId, SnapshotChunk,
-    SnapshotHeader, SnapshotProgress, VoteAnswer, append_entries_answer::Answer,
+    SnapshotProgress, VoteAnswer, append_entries_answer::Answer,
 };
 use openraft::async_runtime::WatchReceiver;
 use openraft::error::Fatal;
 use openraft::impls::BasicNode;
 use openraft::raft::{AppendEntriesResponse, ReadPolicy};
 use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState, SnapshotPolicy};
-use prost::Message;
 use storage::{GroupId, GroupLog, Note};
 use tokio::time::{Instant, timeout};
 use transport::Peers;
@@ -26,7 +24,7 @@ use transport::Peers;
 use super::heartbeat_answer::{HeartbeatAnswers, end_of};
 use super::kept_log::KeptLog;
 use super::log_store::LogStore;
-use super::machine::{Machine, StateMachine, received_snapshot};
+use super::machine::{Machine, StateMachine};
 use super::network::Network;
 use super::snapshot_receiver::{Received, Receiver};
 use super::types::{Membership, Snapshot, TypeConfig};
@@ -222,13 +220,8 @@ impl<M: Machine> RaftGroup<M> {
             && ids.any(|id| id.index <= applied.index && term(id.leader) > applied.committed_leader_id().term)
     }
 
-    /// Handles entries or a heartbeat from the group's leader. `can_repeat`: both nodes know
-    /// `RepeatHeartbeats`.
-    pub(crate) async fn append(
-        &self,
-        request: AppendEntries,
-        can_repeat: bool,
-    ) -> Result<AppendEntriesAnswer, String> {
+    /// Handles entries or a heartbeat from the group's leader.
+    pub(crate) async fn append(&self, request: AppendEntries) -> Result<AppendEntriesAnswer, String> {
         if self.is_contradicted_by(&request) {
             self.has_diverged.store(true, Ordering::Release);
         }
@@ -239,7 +232,7 @@ impl<M: Machine> RaftGroup<M> {
         let is_heartbeat = request.entries.is_empty();
         let heartbeats = self.heartbeats.as_ref().zip(end_of(&request));
         // Heartbeats end a pause of the votes, so they must pass here until then.
-        let is_repeatable = can_repeat && is_heartbeat && !self.pauses_votes();
+        let is_repeatable = is_heartbeat && !self.pauses_votes();
         let mut repeatable = is_repeatable.then(|| request.clone());
         let request = rpc::append(request).map_err(|error| error.to_string())?;
         let mut appending = pin!(self.raft.append_entries(request));
@@ -342,19 +335,6 @@ impl<M: Machine> RaftGroup<M> {
             Received::Progress(progress) => Ok(progress),
             Received::Complete(snapshot) => self.install(vote, *snapshot).await.map(over),
         }
-    }
-
-    /// Installs a snapshot that was sent whole. Returns this replica's vote.
-    pub(crate) async fn receive_whole(&self, header: SnapshotHeader, data: Bytes) -> Result<Vote, String> {
-        let machine = self.machine.clone();
-        let applied = header.applied.unwrap_or_default();
-        let checked = simulation_env::blocking(move || {
-            let records = proto::Snapshot::decode(data);
-            let records = records.map_err(|error| format!("the snapshot is damaged: {error}"))?;
-            received_snapshot(&*machine, &applied, records, None)
-        });
-        let snapshot = checked.await.map_err(|error| error.to_string())??;
-        self.install(header.vote.unwrap_or_default(), snapshot).await
     }
 
     /// An error during the installation would end the group, so the snapshot must be checked.

@@ -10,7 +10,6 @@ use cluster_proto::raft as proto;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
-use prost::Message;
 use storage::{GroupLog, SegmentKey, Segments, StorageError};
 use tokio::time::Instant;
 
@@ -47,14 +46,8 @@ pub(crate) trait Machine: Send + Sync + 'static {
     fn checkpoint(&self) -> Result<proto::Applied, StorageError>;
     /// The last entry that a durable checkpoint covers; none without a checkpoint.
     fn checkpointed(&self) -> Option<proto::Applied>;
-    /// All records of the last checkpoint, with the message bodies that they refer to. Blocks.
-    fn records(&self) -> Result<proto::Snapshot, StorageError>;
-    /// Whether all members accept snapshots in chunks.
-    fn sends_chunks(&self) -> bool;
-    /// Like `records`, but the bodies stay on the disk. Blocks.
-    fn open_chunks(&self) -> Result<(proto::Snapshot, Option<SnapshotBodies>), StorageError> {
-        Ok((self.records()?, None))
-    }
+    /// All records of the last checkpoint, and the place of the bodies that they refer to. Blocks.
+    fn open_chunks(&self) -> Result<(proto::Snapshot, Option<SnapshotBodies>), StorageError>;
     /// A body of a snapshot that is in none of its segments. None: it was released. Blocks.
     fn other_body(&self, _: &SegmentKey) -> Result<Option<Bytes>, StorageError> {
         Ok(None)
@@ -120,26 +113,8 @@ impl Applied {
 pub(crate) enum SnapshotData {
     /// A checkpoint in this node's state store.
     Stored(StateMachine),
-    /// A peer's snapshot, and its bodies if they came in chunks.
+    /// A peer's snapshot, and its bodies if the group has any.
     Received(proto::Snapshot, Option<Segments>),
-}
-
-impl SnapshotData {
-    /// Reads and encodes the records. Also returns the log position they belong to. Blocks,
-    /// possibly for long.
-    pub(crate) fn encode(self) -> Result<(Option<proto::Applied>, Bytes), StorageError> {
-        let (records, _) = self.read()?;
-        let encoded = records.encode_to_vec();
-        Ok((records.applied, encoded.into()))
-    }
-
-    /// Reads the records and the log position they belong to. Blocks.
-    fn read(self) -> Result<(proto::Snapshot, Option<Segments>), StorageError> {
-        match self {
-            Self::Stored(stored) => Ok((stored.call(|machine| machine.records())?, None)),
-            Self::Received(snapshot, bodies) => Ok((snapshot, bodies)),
-        }
-    }
 }
 
 /// Adapter from a machine to openraft. Not generic, so that openraft is compiled only once.
@@ -239,11 +214,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         let began = Instant::now();
-        let install = move |machine: &dyn Machine| {
-            let (records, bodies) = snapshot.read()?;
-            machine.install(records, bodies)
+        let SnapshotData::Received(records, bodies) = snapshot else {
+            return Err(io::Error::other("a replica cannot install its own checkpoint"));
         };
-        self.blocking(install).await?;
+        self.blocking(move |machine| machine.install(records, bodies))
+            .await?;
         record_snapshot_step(SnapshotStep::Install, began.elapsed());
         Ok(())
     }

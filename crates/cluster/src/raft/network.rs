@@ -5,10 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::raft::Vote;
-use cluster_proto::{
-    AppendEntries, NodeId, SnapshotHeader, append_entries_answer::Answer, call_request, call_response,
-};
+use cluster_proto::{AppendEntries, NodeId, append_entries_answer::Answer, call_request, call_response};
 use openraft::BasicNode;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -22,11 +19,11 @@ use tokio::time::Instant;
 use transport::{Channel, PeerError, Peers};
 
 use super::snapshot_metric::{SnapshotStep, record_snapshot_step};
-use super::snapshot_sender::{INSTALL_TIMEOUT, Transfer};
+use super::snapshot_sender::Transfer;
 use super::types::{Snapshot, TypeConfig, VoteOf};
 use super::{HeartbeatAnswers, KeptLog, META_GROUP, SnapshotData, VotePause};
 use super::{convert, rpc};
-use crate::base::{FaultInjection, simulation_env};
+use crate::base::FaultInjection;
 use crate::local::Volume;
 
 /// Time limit for heartbeats and votes. Later answers are useless: leases and elections end before.
@@ -190,31 +187,6 @@ fn unreachable(reason: &str) -> Unreachable<TypeConfig> {
     Unreachable::from_string(reason.to_owned())
 }
 
-/// Sends a snapshot in one piece, as protocols before 4 do. Returns the receiver's vote.
-async fn send_whole(
-    peers: &Peers,
-    target: NodeId,
-    group: GroupId,
-    vote: Vote,
-    snapshot: SnapshotData,
-) -> Result<Vote, String> {
-    let encoded = simulation_env::blocking(move || snapshot.encode()).await;
-    let encoded = encoded.map_err(|error| error.to_string())?;
-    let (applied, data) = encoded.map_err(|error| error.to_string())?;
-    // The checkpoint may be newer than the one that openraft has asked for.
-    let header = SnapshotHeader {
-        group,
-        vote: Some(vote),
-        applied,
-        ..SnapshotHeader::default()
-    };
-    let answer = peers.snapshot(target, header, data, INSTALL_TIMEOUT).await;
-    Ok(answer
-        .map_err(|error| error.to_string())?
-        .vote
-        .unwrap_or_default())
-}
-
 fn unexpected() -> RPCError<TypeConfig> {
     unreachable("the peer sent an unexpected answer").into()
 }
@@ -319,19 +291,17 @@ impl RaftNetworkV2<TypeConfig> for Replica {
                 ),
             };
             let began = Instant::now();
-            let vote = match snapshot.snapshot {
-                SnapshotData::Stored(stored) if stored.machine.sends_chunks() => {
-                    let transfer = Transfer {
-                        peers,
-                        target,
-                        group,
-                        vote,
-                        stored,
-                    };
-                    transfer.run().await?
-                }
-                whole => send_whole(&peers, target, group, vote, whole).await?,
+            let SnapshotData::Stored(stored) = snapshot.snapshot else {
+                return Err("only a stored checkpoint can be sent".to_owned());
             };
+            let transfer = Transfer {
+                peers,
+                target,
+                group,
+                vote,
+                stored,
+            };
+            let vote = transfer.run().await?;
             sending.arrived();
             record_snapshot_step(SnapshotStep::Send, began.elapsed());
             Ok::<_, String>(vote)

@@ -22,7 +22,7 @@ const BYTES_PER_SECOND_MAX: f64 = (128 << 20) as f64;
 /// Time limit for the receiver to write a chunk. It may have to wait for a checkpoint.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for the receiver to install the snapshot.
-pub(super) const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The transfer of a group's last checkpoint to one node.
 pub(super) struct Transfer {

@@ -588,14 +588,6 @@ impl Machine for Shard {
         self.checkpointed.lock().clone()
     }
 
-    fn records(&self) -> Result<proto::Snapshot, StorageError> {
-        self.read_whole_snapshot()
-    }
-
-    fn sends_chunks(&self) -> bool {
-        self.node.segments.is_enabled()
-    }
-
     fn open_chunks(&self) -> Result<(proto::Snapshot, Option<SnapshotBodies>), StorageError> {
         let (snapshot, bodies) = self.open_snapshot_chunks()?;
         Ok((snapshot, Some(bodies)))

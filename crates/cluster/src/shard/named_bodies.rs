@@ -20,7 +20,6 @@ use transport::Channel;
 use super::reads::PAUSE;
 use super::{Shards, command};
 use crate::base::ProposeError;
-use crate::base::protocol::since;
 use crate::local::Delivery;
 
 /// Messages up to this size in total are sent without asking whether the shard has them.
@@ -83,11 +82,6 @@ impl NamedBodies {
 }
 
 impl Shards {
-    /// Whether all members support commands that name messages by their digests.
-    pub fn has_digests(&self) -> bool {
-        self.meta.protocol() >= since::DIGESTS
-    }
-
     /// Computes a message's digest.
     pub fn name_body(&self, publication: Publication) -> NamedBody {
         if publication.payload.len() <= SESSION_READ_BYTES {

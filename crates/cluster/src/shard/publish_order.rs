@@ -25,8 +25,7 @@ const OUTBOX_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum ForwardedRetained {
     /// One answer for each message.
     Done(Vec<RetainedAnswer>),
-    /// Nothing was done: the node does not lead their shards, cannot be reached or runs an older
-    /// version.
+    /// Nothing was done: the node does not lead their shards, or cannot be reached.
     NotDone,
     /// The answer is missing. The messages may have been published.
     Unknown,
@@ -100,7 +99,7 @@ impl Shards {
                 .await
             {
                 Ok(_) => Some(true),
-                // The leader runs an older version.
+                // The outbox has made no progress at the leader.
                 Err(Some(failed)) if failed.reason() == Reason::Unknown => Some(false),
                 Err(_) => None,
             }

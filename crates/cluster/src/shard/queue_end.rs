@@ -12,7 +12,6 @@ use transport::Channel;
 use super::slot::Slot;
 use super::{PAUSE, Shards};
 use crate::base::ProposeError;
-use crate::base::protocol::since;
 use crate::local::{Delivery, failed, retry};
 
 /// Time limit for each step. Electing a new leader takes less.
@@ -27,12 +26,9 @@ impl Shards {
     /// `proposer` has proposed so far.
     ///
     /// # Errors
-    /// The shard has no leader, or not all members support the request yet.
+    /// The shard has no leader.
     pub async fn queue_end(&self, client: &str, proposer: Option<NodeId>) -> Result<u64, ProposeError> {
-        let slot = self
-            .slot_of_client(client)
-            .filter(|_| self.meta.protocol() >= since::STREAMS);
-        let slot = slot.ok_or(ProposeError::NoQuorum)?;
+        let slot = self.slot_of_client(client).ok_or(ProposeError::NoQuorum)?;
         if let Some(node) = proposer {
             self.flush_on(node, slot).await;
         }

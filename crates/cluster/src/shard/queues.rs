@@ -6,7 +6,6 @@ use cluster_proto::{Epoch, FetchQueue, ShardId};
 use cluster_state::source_number;
 
 use super::Shards;
-use crate::base::protocol::since;
 use crate::base::{Fetch, OutboxMessage, ProposeError, SessionWaker};
 
 /// Most messages of an outbox that are sent before the first of them is marked as done.
@@ -75,18 +74,20 @@ impl Shards {
     }
 
     /// The lowest `source_number` that an outbox may still repeat while it sends this message.
-    /// `None`: some members do not know `Append.source_floor` yet.
+    /// `None` only in tests.
     pub fn source_floor(&self, outbox_number: u64) -> Option<u64> {
-        let first = outbox_number.saturating_sub(OUTBOX_BATCH_MAX as u64);
-        let is_known =
-            self.meta.protocol() >= since::SOURCE_FLOOR && !self.local.config.faults.shares_in_order();
-        is_known.then(|| source_number(first))
+        if self.local.config.faults.shares_in_order() {
+            return None;
+        }
+        Some(source_number(
+            outbox_number.saturating_sub(OUTBOX_BATCH_MAX as u64),
+        ))
     }
 
-    /// Whether all members support the assignment of an outbox's messages to members of shared
-    /// subscriptions.
+    /// Whether an outbox's messages are assigned to members of shared subscriptions. Only tests turn
+    /// that off.
     pub fn records_assignments(&self) -> bool {
-        self.meta.protocol() >= since::ASSIGNMENTS && !self.local.config.faults.chooses_again()
+        !self.local.config.faults.chooses_again()
     }
 
     /// The pending messages of a shard's outbox with their numbers, oldest first. Empty unless this

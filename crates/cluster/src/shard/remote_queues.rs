@@ -16,7 +16,6 @@ use transport::Channel;
 use super::retained::answer_bytes;
 use super::slot::Slot;
 use super::{Bodies, Shards};
-use crate::base::protocol::since;
 use crate::base::{Fetch, Queued, SessionWaker};
 use crate::local::Delivery;
 
@@ -29,10 +28,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Pause between two reads while this node's new replica catches up. The leader sends no notices to
 /// a member of the group.
 const CATCH_UP_DELAY: Duration = Duration::from_secs(1);
-/// Leaders of older versions may lose a notice. Until all are upgraded, each session is woken once
-/// in this many seconds.
-const PARTS: usize = 8;
-const WAKE_INTERVAL: Duration = Duration::from_secs(1);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The connected sessions without a replica here, by client id.
 #[derive(Default)]
@@ -99,12 +95,11 @@ impl RemoteQueues {
         waker.into_iter().for_each(|waker| waker.queue_grew());
     }
 
-    /// Wakes the sessions that `is_chosen` accepts by their position and client id.
-    fn wake_some(&self, is_chosen: impl Fn(usize, &str) -> bool) {
+    /// Wakes the sessions whose client ids `is_chosen` accepts.
+    fn wake_some(&self, is_chosen: impl Fn(&str) -> bool) {
         let mut sessions = self.sessions.lock();
-        let chosen = sessions.iter_mut().enumerate();
-        let chosen = chosen.filter(|(position, (client, _))| is_chosen(*position, client));
-        let wakers: Vec<_> = chosen.map(|(_, (_, session))| session.note_growth()).collect();
+        let chosen = sessions.iter_mut().filter(|(client, _)| is_chosen(client));
+        let wakers: Vec<_> = chosen.map(|(_, session)| session.note_growth()).collect();
         drop(sessions);
         wakers.into_iter().for_each(|waker| waker.queue_grew());
     }
@@ -128,24 +123,20 @@ impl Shards {
         }
         if grew.clients.is_empty() {
             self.remote_queues
-                .wake_some(|_, client| self.shard_of_client(client) == slot.id);
+                .wake_some(|client| self.shard_of_client(client) == slot.id);
         }
         grew.clients
             .iter()
             .for_each(|client| self.remote_queues.wake(client));
     }
 
-    /// Frees the bodies that were read in vain, and polls the leaders of older versions.
-    pub(crate) async fn run_remote_queues(&self) {
-        for part in 0.. {
+    /// Frees the bodies that were read in vain, until the node stops.
+    pub(crate) async fn run_body_cleanup(&self) {
+        loop {
             tokio::select! {
                 biased;
                 () = self.local.lifecycle.stop.cancelled() => return,
-                () = tokio::time::sleep_until(crate::time::next_tick(WAKE_INTERVAL)) => {}
-            }
-            if self.meta.protocol() < since::QUEUE_NOTICES {
-                self.remote_queues
-                    .wake_some(|position, _| position % PARTS == part % PARTS);
+                () = tokio::time::sleep_until(crate::time::next_tick(CLEANUP_INTERVAL)) => {}
             }
             self.replicas()
                 .for_each(|replica| replica.machine.drop_unfetched());

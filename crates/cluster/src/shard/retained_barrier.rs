@@ -21,7 +21,6 @@ use super::retained_pages::RetainedRead;
 use super::retained_questions::{Question, Surveyed};
 use super::slot::Slot;
 use crate::base::ProposeError;
-use crate::base::protocol::since;
 use crate::time::Clock;
 
 /// Number of filters of a SUBSCRIBE that the leaders search for. The others may match anywhere.
@@ -111,10 +110,7 @@ impl Shards {
             let shards = read.shards();
             answers.shards[usize::from(shards.start)..usize::from(shards.end)].fill(None);
         }
-        match self.meta.protocol() >= since::SCALE {
-            true => self.ask_leaders(&mut answers).await,
-            false => self.ask_read_indexes(&mut answers).await,
-        }
+        self.ask_leaders(&mut answers).await;
         let are_all_searched = answers.filters.len() == reads.len();
         let to_read = self.slots.iter().zip(&mut answers.shards);
         let to_read =
@@ -128,18 +124,6 @@ impl Shards {
         });
         join_all(applying.collect::<Vec<_>>()).await;
         RetainedBarrier(Some(Arc::new(answers)))
-    }
-
-    /// Gets the missing answers before protocol 4, with a request for each shard.
-    async fn ask_read_indexes(&self, answers: &mut Answers) {
-        let mut asking = Vec::new();
-        for (slot, answer) in self.slots.iter().zip(&mut answers.shards) {
-            asking.extend(answer.is_none().then_some(async move {
-                let index = self.read_index(slot.id, READ_TIMEOUT).await;
-                *answer = index.ok().map(Surveyed::unsearched);
-            }));
-        }
-        join_all(asking).await;
     }
 
     /// Gets the missing answers with a question to each leader.

@@ -19,7 +19,6 @@ use super::reads::READ;
 use super::retained::{answer_bytes, topic_after};
 use super::retained_barrier::RetainedBarrier;
 use crate::base::ProposeError;
-use crate::base::protocol::since;
 use crate::raft::{Machine, RaftGroup};
 use crate::time::Clock;
 
@@ -241,14 +240,12 @@ impl Shards {
     /// one, which follows a change of leader.
     async fn ask_pages(&self, requests: Vec<ReadRetained>) -> Result<Vec<Retained>, ProposeError> {
         let mut by_leader: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-        if self.meta.protocol() >= since::SCALE {
-            for (position, request) in requests.iter().enumerate() {
-                let leader = self
-                    .slot_of_number(request.shard)
-                    .and_then(|slot| self.leader_to_ask(slot));
-                if let Some(leader) = leader.filter(|leader| *leader != self.local.id) {
-                    by_leader.entry(leader).or_default().push(position);
-                }
+        for (position, request) in requests.iter().enumerate() {
+            let leader = self
+                .slot_of_number(request.shard)
+                .and_then(|slot| self.leader_to_ask(slot));
+            if let Some(leader) = leader.filter(|leader| *leader != self.local.id) {
+                by_leader.entry(leader).or_default().push(position);
             }
         }
         let mut asking = Vec::new();

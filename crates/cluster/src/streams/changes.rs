@@ -9,13 +9,10 @@ use cluster_proto::{
     change_stream::Change, meta_command::Command, partition_command::Action, shard_response::Response,
 };
 use cluster_state::meta::{NO_SUCH_STREAM, STREAMS_MAX, check_declaration};
-use tokio::time::timeout;
 
 use super::requests::shard_of;
 use super::{StreamError, Streams, record_body};
 
-/// Time for a cluster that was just started or upgraded to raise its protocol version.
-const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(5);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Streams {
@@ -25,17 +22,12 @@ impl Streams {
     /// The declaration is invalid, does not fit the existing stream, or was not confirmed.
     pub async fn declare(&self, name: &str, declare: DeclareStream) -> Result<Arc<Stream>, StreamError> {
         check_declaration(name, &declare).map_err(StreamError::Invalid)?;
-        let mut applied = self.meta.group.machine.watch_applied();
-        let raised = async { while !self.are_available() && applied.changed().await.is_ok() {} };
-        timeout(PROTOCOL_TIMEOUT, raised)
-            .await
-            .map_err(|_| StreamError::OldProtocol)?;
         self.change(name, Change::Declare(declare)).await?;
         self.sync_shards_of(name).await
     }
 
     /// Gives a shared subscription a stream, unless it has one. `None`: the cluster has no room for
-    /// it, or does not support streams yet.
+    /// it.
     ///
     /// # Errors
     /// The change was not confirmed.
@@ -43,7 +35,7 @@ impl Streams {
         let is_full = self
             .meta
             .read(|state| state.streams().iter().len() >= STREAMS_MAX);
-        if !self.are_available() || is_full && self.find(name).is_none() {
+        if is_full && self.find(name).is_none() {
             return Ok(None);
         }
         match self.change(name, Change::Open(open)).await {

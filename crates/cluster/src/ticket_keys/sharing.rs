@@ -8,7 +8,6 @@ use futures_util::future::join_all;
 use transport::Channel;
 
 use super::TicketKeys;
-use crate::base::protocol::since;
 use crate::local::{LocalNode, failed};
 use crate::meta::MetaGroup;
 use crate::time::{Clock, next_tick};
@@ -60,9 +59,6 @@ impl KeySharing<'_> {
         let (Some(peers), Some((version, message))) = (&self.local.links.peers, self.keys.export()) else {
             return;
         };
-        if self.meta.protocol() < since::TICKET_KEYS {
-            return;
-        }
         let live = self.meta.live_members();
         confirmed.retain(|node, _| live.contains(node));
         let calls = live.into_iter().filter_map(|node| {

@@ -301,10 +301,7 @@ impl ClusterClock {
 
     /// Takes the cluster's time from the leader's answer to a request sent at `asked`.
     pub(crate) fn follow(&self, lease: &Lease, asked: Instant) {
-        let Some(time_ms) = lease.time_ms else {
-            // The leader runs an older version that does not report the cluster's time.
-            return self.use_own_clock();
-        };
+        let time_ms = lease.time_ms();
         if time_ms == 0 {
             return;
         }

@@ -4,11 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use cluster_proto::{
     AdoptRequest, AdoptResponse, Failed, ForwardMessage, HeartbeatsRepeated, HelloRequest, HelloResponse,
-    Introduction, NodeId, Opening, Proposed, ReadIndex, ReadIndexAnswer, SnapshotAnswer, SnapshotHeader,
-    call_request, call_response, failed,
+    Introduction, NodeId, Opening, Proposed, ReadIndex, ReadIndexAnswer, call_request, call_response, failed,
 };
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -26,7 +24,6 @@ pub(crate) struct Fake {
     held: Mutex<Vec<(u64, Reply)>>,
     calls: Mutex<Vec<u64>>,
     forwarded: Mutex<Vec<u64>>,
-    snapshots: Mutex<Vec<Bytes>>,
     seen: Mutex<Vec<(u64, String)>>,
     /// Addresses that the certificate of every caller must name.
     members_at: Mutex<Vec<String>>,
@@ -71,10 +68,6 @@ impl Fake {
     /// Admitted nodes, with the addresses that they connected from.
     pub(crate) fn seen(&self) -> Vec<(u64, String)> {
         self.seen.lock().clone()
-    }
-
-    pub(crate) fn snapshots(&self) -> Vec<Bytes> {
-        self.snapshots.lock().clone()
     }
 }
 
@@ -168,17 +161,6 @@ impl PeerService for Fake {
     fn forward(&self, _from: &Introduction, messages: Vec<ForwardMessage>) {
         let numbers = messages.iter().map(|message| message.source_number);
         self.forwarded.lock().extend(numbers);
-    }
-
-    fn snapshot(
-        &self,
-        _header: SnapshotHeader,
-        data: Bytes,
-    ) -> BoxFuture<'_, Result<SnapshotAnswer, Failed>> {
-        Box::pin(async move {
-            self.snapshots.lock().push(data);
-            Ok(SnapshotAnswer::default())
-        })
     }
 }
 

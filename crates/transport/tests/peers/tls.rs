@@ -4,8 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
-use cluster_proto::{ForwardMessage, NodeId, SnapshotHeader};
+use cluster_proto::{ForwardMessage, NodeId};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -103,9 +102,6 @@ async fn a_caller_may_only_use_addresses_that_its_certificate_names() {
             ),
         }
     }
-    let peers = known(authority.node("one.example").net(), &server);
-    let refused = peers.snapshot(NodeId(2), SnapshotHeader::default(), Bytes::new(), AMPLE);
-    assert!(refused.await.is_err() && fake.snapshots().is_empty());
 }
 
 /// Whether a connection between two nodes stays open when one of them trusts only `kept`.

@@ -61,8 +61,8 @@ pub struct Setup {
     pub replication_factor: usize,
     /// Clients need a tenant. Those of the simulation have none.
     pub has_tenants: bool,
-    /// The latest protocol that the node knows.
-    pub protocol: u32,
+    /// The node writes its checkpoints as version 0.1.0 did.
+    pub keeps_layout_2: bool,
 }
 
 impl Setup {
@@ -78,7 +78,7 @@ impl Setup {
             down_after: options.down_after,
             replication_factor: 3,
             has_tenants: false,
-            protocol: options.protocol,
+            keeps_layout_2: options.faults.keeps_layout_2,
         }
     }
 }
@@ -338,8 +338,10 @@ impl Machine {
                 replace_after: self.options.replace_after,
                 ..PeerConfig::new(Arc::new(SimulatedNet(self.firewall.clone())), &own)
             }),
-            faults: self.options.faults,
-            protocol: setup.protocol,
+            faults: cluster::FaultInjection {
+                keeps_layout_2: setup.keeps_layout_2,
+                ..self.options.faults
+            },
             // Small, so that segments fill up and are compacted.
             segment_bytes: 4 << 10,
             checkpoint_interval: self.options.checkpoint_interval,

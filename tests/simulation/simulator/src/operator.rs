@@ -36,7 +36,7 @@ const STREAMS: [Stream; 3] = [("one/new", 1, V5), ("two/new", 2, V5), ("two/old"
 /// A procedure of the manual.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Procedure {
-    /// Restarts each node with the latest protocol. Then nodes lose power while they migrate.
+    /// Restarts each node without `keeps_layout_2`. Then nodes lose power while they migrate.
     Upgrade,
     /// Starts nodes until there are this many.
     Grow(usize),
@@ -258,17 +258,11 @@ impl Operator {
         let (world, nodes) = (self.world.clone(), self.world.installed());
         for &node in &nodes {
             self.settle().await?;
-            world.configure(node, |setup| setup.protocol = cluster::PROTOCOL);
+            world.configure(node, |setup| setup.keeps_layout_2 = false);
             world.fault(Fault::Crash(node));
             self.pause(100..500).await;
             world.fault(Fault::Restart(node));
         }
-        let is_raised = |node: &usize| {
-            world
-                .cluster(*node)
-                .is_some_and(|node| node.protocol() == cluster::PROTOCOL)
-        };
-        wait_until("the protocol is raised", PATIENCE, || nodes.iter().any(is_raised)).await?;
         for &node in nodes.iter().cycle().take(2 * nodes.len()) {
             self.pause(20..300).await;
             world.fault(Fault::Crash(node));

@@ -41,8 +41,6 @@ pub struct Options {
     pub shards: u16,
     /// Simulated time of one step. With more than a millisecond, every message takes one step.
     pub step: Duration,
-    /// The latest protocol that the nodes know until they are upgraded.
-    pub protocol: u32,
     /// Durability of acknowledged messages.
     pub ack: AckLevel,
     /// Time for which a node serves clients without hearing from a leader.
@@ -83,7 +81,6 @@ impl Options {
             spare: 0,
             shards: 4,
             step: STEP,
-            protocol: cluster::PROTOCOL,
             ack: AckLevel::QuorumSynced,
             lease: Duration::from_secs(3),
             down_after: Duration::from_secs(5),

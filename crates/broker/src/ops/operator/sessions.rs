@@ -132,9 +132,7 @@ impl Operator {
     /// Replaces the message of a command by its digest, so that its shard stores it once.
     fn name_body(&self, command: &mut ShardCommand) -> Option<NamedBody> {
         let shards = self.node.cluster.shards();
-        let Some(Command::RestoreMessage(message)) =
-            command.command.as_mut().filter(|_| shards.has_digests())
-        else {
+        let Some(Command::RestoreMessage(message)) = command.command.as_mut() else {
             return None;
         };
         let mut publication = message.publication.take()?;

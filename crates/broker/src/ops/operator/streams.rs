@@ -70,11 +70,10 @@ impl Operator {
             return Ok(stream);
         }
         let opened = streams.open_group(name, open).await?;
-        opened.ok_or_else(|| match streams.are_available() {
-            true => StreamError::Conflict(format!(
+        opened.ok_or_else(|| {
+            StreamError::Conflict(format!(
                 "the cluster has {STREAMS_MAX} streams and groups, which is the limit: delete one"
-            )),
-            false => StreamError::OldProtocol,
+            ))
         })
     }
 }

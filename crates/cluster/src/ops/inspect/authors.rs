@@ -14,7 +14,7 @@ const CLIENTS_PER_QUESTION: usize = 250;
 
 impl Ops {
     /// The identities of the connected ones among these sessions, by client id. The clients of a
-    /// node that does not answer, or runs an older version, are missing.
+    /// node that does not answer are missing.
     pub async fn authors(&self, sessions: &[SessionFacts]) -> HashMap<String, Author> {
         let asked = clients_by_node(sessions)
             .into_iter()

@@ -1,23 +1,18 @@
 //! State that only the node of a connection has: its address, and the subscriptions that end with
-//! it. Nodes of older versions omit shared subscriptions, which are then read from the routing
-//! table.
+//! it.
 
 use std::collections::HashMap;
 
 use cluster_proto::inspect::Question;
 use cluster_proto::{
-    AddressesOf, AskConnection, ClientSubscription, ConnectionFacts, NodeId, SessionFacts, Subscription,
-    SubscriptionQuery, call_request, call_response,
+    AddressesOf, AskConnection, ClientSubscription, ConnectionFacts, NodeId, SessionFacts, SubscriptionQuery,
+    call_request, call_response,
 };
 use futures_util::future::join_all;
 
 use super::super::Ops;
-use super::share_members::ShareMembers;
 use super::{by_client_and_filter, filter_of};
 use crate::base::ConnectionSummary;
-
-/// Subscriptions that are fetched from a node of an older version to count them.
-const COUNTED_MAX: u64 = 10_000;
 
 impl Ops {
     /// A page of the subscriptions of clients whose sessions are not kept in a shard, with their
@@ -27,18 +22,8 @@ impl Ops {
         query: &SubscriptionQuery,
     ) -> (Vec<(NodeId, ClientSubscription)>, Vec<NodeId>) {
         let (answers, silent) = self.ask_nodes(&Question::Connected(query.clone())).await;
-        let is_wanted = |client: &str, filter: &str| {
-            (client, filter) > (&query.behind_client, &query.behind_filter)
-                && client.contains(&query.client_part)
-                && filter.contains(&query.filter_part)
-        };
         let mut found = Vec::new();
-        for (node, mut answer) in answers {
-            if !answer.detailed {
-                answer
-                    .subscriptions
-                    .extend(self.announced_shares(node, is_wanted).await);
-            }
+        for (node, answer) in answers {
             found.extend(answer.subscriptions.into_iter().map(|one| (node, one)));
         }
         found.sort_by(|(_, a), (_, b)| by_client_and_filter(a, b));
@@ -63,12 +48,6 @@ impl Ops {
         };
         if !facts.connected {
             return None;
-        }
-        if !facts.with_shared {
-            let shared = self.announced_shares(node, |member, _| member == client).await;
-            facts
-                .subscriptions
-                .extend(shared.into_iter().filter_map(|one| one.subscription));
         }
         facts.subscriptions.sort_by(|a, b| a.filter.cmp(&b.filter));
         Some(facts)
@@ -101,58 +80,13 @@ impl Ops {
             clients: clients.clone(),
         });
         let answer = self.ask_node(node, &question).await?;
-        let counts = match answer.detailed {
-            true => answer.subscription_counts,
-            false => self.count_subscriptions(node, &clients).await?,
-        };
-        let summaries = answer.addresses.into_iter().zip(counts);
+        let summaries = answer.addresses.into_iter().zip(answer.subscription_counts);
         let summaries = summaries.map(|(address, subscriptions)| ConnectionSummary {
             address,
             subscriptions,
         });
         let found = clients.into_iter().zip(summaries);
         Some(found.filter(|(_, summary)| !summary.address.is_empty()).collect())
-    }
-
-    /// Counts the subscriptions of clients on a node that can only list them.
-    async fn count_subscriptions(&self, node: NodeId, clients: &[String]) -> Option<Vec<u32>> {
-        let question = Question::Connected(SubscriptionQuery {
-            behind_client: clients.iter().min()?.clone(),
-            limit: COUNTED_MAX,
-            ..SubscriptionQuery::default()
-        });
-        let plain = self.ask_node(node, &question).await?.subscriptions;
-        let mut counts: HashMap<&str, u32> = clients.iter().map(|client| (client.as_str(), 0)).collect();
-        let shared = self
-            .announced_shares(node, |client, _| counts.contains_key(client))
-            .await;
-        for one in plain.iter().chain(&shared) {
-            counts.entry(&one.client).and_modify(|count| *count += 1);
-        }
-        Some(clients.iter().map(|client| counts[client.as_str()]).collect())
-    }
-
-    /// Non-persistent shared subscriptions of a node in the routing table, which knows only their
-    /// QoS. `is_wanted` gets the client id and the filter.
-    async fn announced_shares(
-        &self,
-        node: NodeId,
-        is_wanted: impl Fn(&str, &str) -> bool,
-    ) -> Vec<ClientSubscription> {
-        let (mut members, mut found) = (ShareMembers::after(self, ""), Vec::new());
-        while let Some((filter, member)) = members.next().await {
-            if member.node_id() == node && member.shard.is_none() && is_wanted(&member.client, &filter) {
-                found.push(ClientSubscription {
-                    client: member.client,
-                    subscription: Some(Subscription {
-                        filter,
-                        qos: member.qos,
-                        ..Subscription::default()
-                    }),
-                });
-            }
-        }
-        found
     }
 }
 

@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 
 use cluster_proto::inspect::Question;
-use cluster_proto::{Amount, Counts, CountsOf, Measure, NodeId, ShardCounts, ShardId, TotalsOf};
+use cluster_proto::{Amount, Counts, CountsOf, Measure, NodeId, ShardCounts, ShardId};
 use futures_util::future::join_all;
 
 use super::super::Ops;
-use crate::base::protocol::since;
 use crate::base::sum;
 
 /// The result of counting in several shards.
@@ -17,9 +16,6 @@ pub(in crate::ops) struct Counted {
     pub(in crate::ops) shards: Vec<ShardCounts>,
     /// One for each measure.
     amounts: Vec<Amount>,
-    /// The first so many of `shards` are in `amounts`. Before protocol 4, other nodes report only
-    /// totals.
-    measured: usize,
 }
 
 impl Ops {
@@ -39,12 +35,16 @@ impl Ops {
         let counted = self.count(question).await;
         let totals = sum(counted.shards.iter().filter_map(|shard| shard.totals));
         let amounts = measures.iter().zip(&counted.amounts).map(|(measure, amount)| {
-            let (amount, answered) = match measure.is_total() {
-                true => (measure.of_totals(&totals), &counted.shards[..]),
-                false => (*amount, &counted.shards[..counted.measured]),
+            let amount = if measure.is_total() {
+                measure.of_totals(&totals)
+            } else {
+                *amount
             };
             let needed = self.shards.shards_of_measure(measure);
-            let answered = answered.iter().filter(|one| needed.contains(&(one.shard as u16)));
+            let answered = counted
+                .shards
+                .iter()
+                .filter(|one| needed.contains(&(one.shard as u16)));
             extrapolate(amount, answered.count() as u64, needed.len() as u64)
         });
         amounts.collect()
@@ -53,17 +53,7 @@ impl Ops {
     /// Counts in each of the requested shards once.
     pub(in crate::ops) async fn count(&self, question: CountsOf) -> Counted {
         let Counts { shards, amounts } = self.shards.count_here(&question);
-        let mut counted = Counted {
-            measured: shards.len(),
-            shards,
-            amounts,
-        };
-        if self.meta.protocol() < since::SCALE {
-            let missing = counted.missing(&question.shards);
-            let totals = join_all(missing.map(|shard| self.totals_of(shard))).await;
-            counted.shards.extend(totals.into_iter().flatten());
-            return counted;
-        }
+        let mut counted = Counted { shards, amounts };
         let mut tried = Vec::new();
         loop {
             let mut by_node: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
@@ -89,15 +79,6 @@ impl Ops {
             }
         }
     }
-
-    async fn totals_of(&self, shard: ShardId) -> Option<ShardCounts> {
-        let answer = self.ask_shard(shard, Question::Totals(TotalsOf {})).await?;
-        Some(ShardCounts {
-            shard: shard.into(),
-            totals: answer.totals,
-            ..ShardCounts::default()
-        })
-    }
 }
 
 impl Counted {
@@ -109,7 +90,6 @@ impl Counted {
 
     fn add(&mut self, counts: Counts) {
         self.shards.extend(counts.shards);
-        self.measured = self.shards.len();
         for (sum, more) in self.amounts.iter_mut().zip(counts.amounts) {
             *sum = *sum + more;
         }

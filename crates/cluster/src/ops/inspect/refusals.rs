@@ -4,26 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use cluster_proto::inspect::Question;
-use cluster_proto::{Inspected, NodeId, Refusal, RefusalKind, RefusalQuery};
+use cluster_proto::{NodeId, Refusal, RefusalQuery};
 
 use super::super::Ops;
-use crate::base::RefusalPage;
-
-/// Classifies a refusal from a node of an older version, which reports no kinds.
-fn infer_kind(refusal: &Refusal) -> RefusalKind {
-    match refusal.reason_code {
-        _ if refusal.action != "connect" => RefusalKind::Rule,
-        None if refusal.reason.contains("did not use TLS") => RefusalKind::Plaintext,
-        None if refusal.reason.contains("allowed_origins") => RefusalKind::WebSocket,
-        None => RefusalKind::Tls,
-        Some(0x85..=0x87 | 0x8C | 0x9F) => RefusalKind::Login,
-        Some(0x80 | 0x88 | 0x89) => RefusalKind::Unavailable,
-        Some(0x95) => RefusalKind::Oversized,
-        Some(0x97) => RefusalKind::Limit,
-        Some(0x9C) => RefusalKind::Operator,
-        Some(_) => RefusalKind::Protocol,
-    }
-}
 
 /// The refusals of all nodes that match a query.
 #[derive(Debug, Default)]
@@ -45,45 +28,15 @@ impl Ops {
             ..ClusterRefusals::default()
         };
         for (node, answer) in answers {
-            let Some(page) = self.refusal_page(node, query, answer).await else {
-                found.silent.push(node);
-                continue;
-            };
-            found.items.extend(page.items.into_iter().map(|one| (node, one)));
-            for (kind, count) in page.counts {
-                *found.counts.entry(kind).or_default() += count;
+            found
+                .items
+                .extend(answer.refusals.into_iter().map(|one| (node, one)));
+            for counted in answer.refusal_counts {
+                *found.counts.entry(counted.kind).or_default() += counted.count;
             }
         }
         found.items.sort_by_key(|(_, one)| Reverse(one.at_ms));
         found.items.truncate(query.limit as usize);
         found
-    }
-
-    /// Reads a node's answer. A node of an older version cannot search, so all of its refusals are
-    /// fetched: 1,000 at the most.
-    async fn refusal_page(
-        &self,
-        node: NodeId,
-        query: &RefusalQuery,
-        answer: Inspected,
-    ) -> Option<RefusalPage> {
-        if answer.detailed {
-            let counts = answer.refusal_counts.into_iter();
-            return Some(RefusalPage {
-                items: answer.refusals,
-                counts: counts.map(|one| (one.kind, one.count)).collect(),
-            });
-        }
-        let everything = Question::Refusals(RefusalQuery {
-            limit: u64::MAX,
-            ..query.clone()
-        });
-        let mut all = self.ask_node(node, &everything).await?.refusals;
-        for one in &mut all {
-            one.kind = infer_kind(one).as_str().to_owned();
-        }
-        let mut page = RefusalPage::default();
-        page.search(query, &all);
-        Some(page)
     }
 }

@@ -14,8 +14,8 @@ use super::Shard;
 use super::joined::{Joined, join};
 use super::spilled::Spilled;
 
-/// Prefix of bodies in the tree and in whole snapshots. The rest of the key is the message id.
-pub(super) const BODY: u8 = b'm';
+/// Prefix of bodies in the tree. The rest of the key is the message id.
+const BODY: u8 = b'm';
 
 /// A read costs at least as much as this many bytes.
 const READ_BYTES_MIN: usize = 512;

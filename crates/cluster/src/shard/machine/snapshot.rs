@@ -1,6 +1,5 @@
 //! Snapshots of a shard: the records of its last checkpoint, and the bodies that they refer to.
-//! Bodies are sent in chunks, and the receiver writes them to segments. Before protocol 4, they are
-//! records of a snapshot that is sent whole.
+//! Bodies are sent in chunks, and the receiver writes them to segments.
 
 use std::sync::atomic::Ordering;
 
@@ -10,7 +9,7 @@ use cluster_state::{Changes, MessageId};
 use storage::{SegmentKey, Segments, StorageError};
 
 use super::Shard;
-use super::bodies::{BODY, body_key, message_of, segment_key};
+use super::bodies::{message_of, segment_key};
 use super::checkpoint::{Disk, restore_state};
 use super::spilled::Spilled;
 use crate::meta::{index_of, read_records, replace_records};
@@ -20,25 +19,12 @@ use crate::raft::{OwnBodies, SnapshotBodies};
 const MESSAGE: u8 = b'i';
 
 impl Shard {
-    /// Reads a snapshot with its bodies.
-    pub(super) fn read_whole_snapshot(&self) -> Result<proto::Snapshot, StorageError> {
-        let disk = self.disk.lock();
-        let mut snapshot = read_state(&disk)?;
-        // The receiver refuses a snapshot without a released message's body, and gets the next.
-        for body in self.encoded_bodies(ids_with_prefix(&snapshot, MESSAGE).into_iter()) {
-            let (id, body) = body?;
-            let (key, value) = (body_key(id).into(), body.into());
-            snapshot.records.push(proto::Record { key, value });
-        }
-        Ok(snapshot)
-    }
-
     /// Reads the records of a snapshot. Its bodies are spilled first: their segments then stay
     /// however long the transfer takes, which the log would not.
     pub(super) fn open_snapshot_chunks(&self) -> Result<(proto::Snapshot, SnapshotBodies), StorageError> {
         let mut disk = self.disk.lock();
         let snapshot = read_state(&disk)?;
-        let (ids, index) = (ids_with_prefix(&snapshot, MESSAGE), self.checkpoint_index());
+        let (ids, index) = (message_ids(&snapshot), self.checkpoint_index());
         if disk.spilled.up_to < index {
             self.write(&mut disk, Changes::new(), index, &ids)?;
         }
@@ -60,7 +46,7 @@ impl Shard {
 
     /// The bodies that this replica need not be sent for a snapshot at this index.
     pub(super) fn bodies_before(&self, index: u64) -> Result<OwnBodies, StorageError> {
-        // The sender uses chunks, so the cluster's protocol allows segments.
+        // The bodies arrive in segments, also while the cluster waits for its upgrade.
         self.node.segments.enable()?;
         let disk = self.disk.lock();
         let Spilled {
@@ -88,18 +74,12 @@ impl Shard {
         snapshot: &proto::Snapshot,
         segments: Option<&Segments>,
     ) -> Result<(), String> {
-        let (faults, included) = (self.node.faults, ids_with_prefix(snapshot, BODY));
-        let has = |id: &MessageId| match segments {
-            Some(segments) => segments.contains(&segment_key(*id)),
-            None => included.binary_search(id).is_ok(),
-        };
-        match ids_with_prefix(snapshot, MESSAGE)
-            .iter()
-            .filter(|id| !has(id))
-            .count()
-        {
+        if self.node.faults.skips_missing_bodies() {
+            return Ok(());
+        }
+        let has = |id: &MessageId| segments.is_some_and(|segments| segments.contains(&segment_key(*id)));
+        match message_ids(snapshot).iter().filter(|id| !has(id)).count() {
             0 => Ok(()),
-            _ if faults.skips_missing_bodies() => Ok(()),
             count => Err(format!("the snapshot lacks the bodies of {count} messages")),
         }
     }
@@ -114,13 +94,11 @@ impl Shard {
         let mut disk = self.disk.lock();
         disk.require_intact()?;
         let applied = snapshot.applied.clone().unwrap_or_default();
-        match segments {
-            Some(segments) => disk.spilled.segments = segments,
-            None => write_included_bodies(&mut disk, &mut snapshot)?,
+        if let Some(segments) = segments {
+            disk.spilled.segments = segments;
         }
         disk.spilled.blocks.clear();
-        disk.spilled
-            .retain(&ids_with_prefix(&snapshot, MESSAGE), index_of(&applied))?;
+        disk.spilled.retain(&message_ids(&snapshot), index_of(&applied))?;
         let (key, value) = (Spilled::KEY.into(), disk.spilled.record().into());
         snapshot.records.push(proto::Record { key, value });
         replace_records(&mut disk.store, snapshot)?;
@@ -173,26 +151,10 @@ fn read_state(disk: &Disk) -> Result<proto::Snapshot, StorageError> {
     Ok(snapshot)
 }
 
-/// Takes the bodies out of a snapshot that was sent whole, and spills them.
-fn write_included_bodies(disk: &mut Disk, snapshot: &mut proto::Snapshot) -> Result<(), StorageError> {
-    let ids = ids_with_prefix(snapshot, BODY);
-    let is_body = |record: &mut proto::Record| record.key.first() == Some(&BODY);
-    let mut records: Vec<proto::Record> = snapshot.records.extract_if(.., is_body).collect();
-    records.sort_unstable_by(|one, other| one.key.cmp(&other.key));
-    records.dedup_by(|one, other| one.key == other.key);
-    let bodies = records.into_iter();
-    let mut bodies = bodies.filter_map(|body| Some(Ok((message_of(&body.key[1..])?, body.value.into()))));
-    if !disk.spilled.uses_segments() {
-        return disk.spilled.write_tree(&mut disk.store, &ids, &mut bodies);
-    }
-    disk.spilled.segments = disk.spilled.segments.emptied();
-    disk.spilled.write_segments(&mut bodies)
-}
-
-/// The messages of a snapshot's records of one kind, in order.
-fn ids_with_prefix(snapshot: &proto::Snapshot, prefix: u8) -> Vec<MessageId> {
+/// The messages that a snapshot refers to, in order.
+fn message_ids(snapshot: &proto::Snapshot) -> Vec<MessageId> {
     let keys = snapshot.records.iter();
-    let keys = keys.filter_map(|record| record.key.strip_prefix(&[prefix]));
+    let keys = keys.filter_map(|record| record.key.strip_prefix(&[MESSAGE]));
     let mut ids: Vec<MessageId> = keys.filter_map(message_of).collect();
     ids.sort_unstable();
     ids

@@ -1,8 +1,8 @@
 //! The spilled message bodies: those that were copied out of the log.
 //!
 //! They go to segments once the cluster's protocol allows it. Until then they go to a tree of the
-//! state store, where older versions find them. The tree's bodies then move to segments, the newest
-//! first, so that the keys of the segments never interleave.
+//! state store, where version 0.1.0 finds them. The tree's bodies then move to segments, the
+//! newest first, so that the keys of the segments never interleave.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

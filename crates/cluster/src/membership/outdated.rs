@@ -1,0 +1,61 @@
+//! Members that keep a cluster on a protocol with which this program serves no clients.
+//!
+//! Nodes of version 0.1.0 and of this version refuse each other's calls, but answer greetings.
+
+use std::collections::BTreeMap;
+
+use cluster_proto::{Introduction, NodeId};
+use parking_lot::Mutex;
+
+use super::Membership;
+use crate::base::protocol;
+
+/// The names of the peers that ran version 0.1.0 when they were last heard.
+#[derive(Default)]
+pub(super) struct OutdatedPeers(Mutex<BTreeMap<NodeId, String>>);
+
+/// The explanation for a node that runs version 0.1.0.
+pub(super) fn runs_first_version(name: &str) -> String {
+    format!(
+        "{name} runs Flotilla 0.1.0, which cannot work with this version: stop all nodes and start them with this \
+         version, or upgrade them one by one to 0.2.0 first"
+    )
+}
+
+impl OutdatedPeers {
+    pub(super) fn note(&self, peer: &Introduction) {
+        let mut peers = self.0.lock();
+        if peer.protocol_max < protocol::OLDEST {
+            peers.insert(peer.node_id(), peer.name.clone());
+        } else {
+            peers.remove(&peer.node_id());
+        }
+    }
+}
+
+impl Membership {
+    /// The earliest version of the protocol that a peer has to support.
+    pub(crate) fn oldest_protocol(&self) -> u32 {
+        self.meta.protocol().max(protocol::OLDEST)
+    }
+
+    /// The reason why the cluster's protocol cannot be raised far enough, with its remedy.
+    pub(super) fn upgrade_obstacle(&self) -> Option<String> {
+        if self.meta.uses_protocol(protocol::OLDEST) {
+            return None;
+        }
+        if let Some(name) = self.outdated.0.lock().values().next() {
+            return Some(runs_first_version(name));
+        }
+        // A node that replays the log passes through states that are long over.
+        if self.meta.applied_index() < self.health.committed_meta()? {
+            return None;
+        }
+        let mut members = self.meta.members().into_iter();
+        let name = members.find(|member| member.down)?.name;
+        Some(format!(
+            "the cluster has data of Flotilla 0.1.0, and serves once all members have run a later version: start \
+             {name} with this version, or run `flotilla ctl cluster forget {name}` if it is gone for good"
+        ))
+    }
+}
