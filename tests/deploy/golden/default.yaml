@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 spec:
   podSelector:
     matchLabels:
@@ -74,9 +74,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -94,9 +94,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/cluster-tls.yaml
@@ -108,9 +108,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
   annotations:
     helm.sh/resource-policy: keep
 type: kubernetes.io/tls
@@ -128,9 +128,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 data:
   flotilla.toml: |
     # Generated from the values of the chart. All keys: docs/configuration.md.
@@ -171,9 +171,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -196,9 +196,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: admin
 spec:
   type: ClusterIP
@@ -219,9 +219,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: mqtt
 spec:
   type: ClusterIP
@@ -242,9 +242,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: ws
 spec:
   type: ClusterIP
@@ -265,11 +265,11 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
   annotations:
-    checksum/pods: 5f90ce0a562fe7b6333c3315b0280526417c100ca296823a3fcb895d253d5ac2
+    checksum/pods: 2293f05b7fcf4c53d74e904b31650ee32cb604208d685dc88bc9abd2d0c2ce3c
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -326,7 +326,7 @@ spec:
               app.kubernetes.io/instance: flotilla
       containers:
         - name: flotilla
-          image: flotilla:0.2.0
+          image: flotilla:0.3.0
           imagePullPolicy: IfNotPresent
           args: [start, --config, /etc/flotilla/config/flotilla.toml]
           env:
@@ -461,7 +461,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: smoke-test
-      image: flotilla:0.2.0
+      image: flotilla:0.3.0
       imagePullPolicy: IfNotPresent
       args:
         - smoke-test

@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     team: messaging
   annotations:
     owner: messaging
@@ -85,9 +85,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     team: messaging
   annotations:
     owner: messaging
@@ -108,9 +108,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     team: messaging
   annotations:
     owner: messaging
@@ -125,9 +125,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     team: messaging
   annotations:
     helm.sh/resource-policy: keep
@@ -147,9 +147,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     team: messaging
   annotations:
     owner: messaging
@@ -235,9 +235,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     team: messaging
     app.kubernetes.io/component: peers
   annotations:
@@ -263,9 +263,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     team: messaging
     app.kubernetes.io/component: admin
   annotations:
@@ -289,9 +289,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     team: messaging
     app.kubernetes.io/component: mqtt
   annotations:
@@ -315,9 +315,9 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     team: messaging
     app.kubernetes.io/component: ws
   annotations:
@@ -341,12 +341,12 @@ metadata:
   labels:
     app.kubernetes.io/name: broker
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     team: messaging
   annotations:
-    checksum/pods: 6b1a3aec848f09fdb362a6c627fd139f8c1579d2e7e37bffa150607395fd2413
+    checksum/pods: 5475b88252508986462e9b9d3c72722e84176563225dd847a19c0ce13813119f
     owner: messaging
 spec:
   serviceName: flotilla-broker-headless
@@ -432,7 +432,7 @@ spec:
           name: before
       containers:
         - name: flotilla
-          image: flotilla:0.2.0
+          image: flotilla:0.3.0
           imagePullPolicy: IfNotPresent
           args: [start, --config, /etc/flotilla/config/flotilla.toml]
           env:
@@ -578,7 +578,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: smoke-test
-      image: flotilla:0.2.0
+      image: flotilla:0.3.0
       imagePullPolicy: IfNotPresent
       args:
         - smoke-test

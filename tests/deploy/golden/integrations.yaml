@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 spec:
   podSelector:
     matchLabels:
@@ -83,9 +83,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -103,9 +103,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/cluster-tls.yaml
@@ -117,9 +117,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
   annotations:
     helm.sh/resource-policy: keep
 type: kubernetes.io/tls
@@ -137,9 +137,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 data:
   flotilla.toml: |
     # Generated from the values of the chart. All keys: docs/configuration.md.
@@ -207,9 +207,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -232,9 +232,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: admin
 spec:
   type: ClusterIP
@@ -255,9 +255,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: mqtt
 spec:
   type: ClusterIP
@@ -278,9 +278,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: ws
 spec:
   type: ClusterIP
@@ -301,11 +301,11 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
   annotations:
-    checksum/pods: c0233b5636091c9a84444b1c86492c31f89248abb9351d391d4a70c308194ffc
+    checksum/pods: fd2072a9bef13fa10104c329367dafc7ffe7dd81d6ce31fc4bef64886cd41814
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -362,7 +362,7 @@ spec:
               app.kubernetes.io/instance: flotilla
       containers:
         - name: flotilla
-          image: flotilla:0.2.0
+          image: flotilla:0.3.0
           imagePullPolicy: IfNotPresent
           args: [start, --config, /etc/flotilla/config/flotilla.toml]
           env:
@@ -511,7 +511,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: smoke-test
-      image: flotilla:0.2.0
+      image: flotilla:0.3.0
       imagePullPolicy: IfNotPresent
       args:
         - smoke-test

@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 spec:
   podSelector:
     matchLabels:
@@ -78,9 +78,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: IfHealthyBudget
@@ -98,9 +98,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 data:
   flotilla.toml: |
     # Generated from the values of the chart. All keys: docs/configuration.md.
@@ -150,9 +150,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -175,9 +175,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: admin
 spec:
   type: ClusterIP
@@ -198,9 +198,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: mqtt
 spec:
   type: ClusterIP
@@ -221,9 +221,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: mqtts
 spec:
   type: ClusterIP
@@ -244,9 +244,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: wss
 spec:
   type: NodePort
@@ -269,9 +269,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
   annotations:
     checksum/pods: dab4819bf888bb6c47541c28b7f2c625e0b466ceddb6fbd8513623419621113e
 spec:

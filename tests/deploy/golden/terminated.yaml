@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 spec:
   podSelector:
     matchLabels:
@@ -72,9 +72,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -92,9 +92,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/configmap.yaml
@@ -106,9 +106,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
 data:
   flotilla.toml: |
     # Generated from the values of the chart. All keys: docs/configuration.md.
@@ -147,9 +147,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -172,9 +172,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: admin
   annotations:
     team: messaging
@@ -197,9 +197,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
     app.kubernetes.io/component: ws
 spec:
   type: LoadBalancer
@@ -221,11 +221,11 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.2.0
+    helm.sh/chart: flotilla-0.3.0
   annotations:
-    checksum/pods: 1981c461c53f8b96ef767c8cd4c3acc47c46772000606adc2e5ced488f1b42b1
+    checksum/pods: 0826dbd91ab92fccb00467e5385bf03930f49fb234f98bcc025f268c57c3e07e
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -282,7 +282,7 @@ spec:
               app.kubernetes.io/instance: flotilla
       containers:
         - name: flotilla
-          image: flotilla:0.2.0
+          image: flotilla:0.3.0
           imagePullPolicy: IfNotPresent
           args: [start, --config, /etc/flotilla/config/flotilla.toml]
           env:
@@ -410,7 +410,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: smoke-test
-      image: flotilla:0.2.0
+      image: flotilla:0.3.0
       imagePullPolicy: IfNotPresent
       args:
         - smoke-test

@@ -45,7 +45,7 @@ fn a_new_version_of_the_chart_alone_does_not_change_the_stateful_set() -> Result
     let chart = read("helm/flotilla/Chart.yaml")?;
     std::fs::write(
         newer.join("Chart.yaml"),
-        chart.replace("version: 0.2.0", "version: 9.9.9"),
+        chart.replace("version: 0.3.0", "version: 9.9.9"),
     )?;
     let today = render(&helm, &[])?;
     let said = run(
@@ -312,7 +312,7 @@ fn the_chart_depends_on_no_other_chart_or_image() -> Result<()> {
         .map(str::trim)
         .collect();
     ensure!(
-        images.len() >= 2 && images.iter().all(|image| *image == "image: flotilla:0.2.0"),
+        images.len() >= 2 && images.iter().all(|image| *image == "image: flotilla:0.3.0"),
         "{images:?}"
     );
     Ok(())
