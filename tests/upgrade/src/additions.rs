@@ -166,7 +166,7 @@ async fn check_access(cluster: &Cluster) -> Result<()> {
         // Each node gets one wrong password, so that no back-off begins.
         ensure!(login("anna", "wrong").await?.0 == ReasonCode::BadUserNameOrPassword);
     }
-    ctl(cluster, "rules rollback --force")?;
+    ctl(cluster, "rules rollback")?;
     let earlier = ctl(cluster, "rules")?;
     ensure!(
         earlier.contains(RULES[1]) && !earlier.contains(RULES[0]),

@@ -68,7 +68,7 @@ async fn a_waiting_node_serves_after_a_recovery() -> Result<()> {
         cluster.stop(0)?;
         let mut recover = harness::flotilla(cluster.admin_addr(0))?;
         recover
-            .args(["recover", "--yes", "--data-dir"])
+            .args(["recover", "--others-are-gone", "--data-dir"])
             .arg(cluster.data_dir(0));
         let output = recover.output()?;
         ensure!(output.status.success(), "{output:?}");

@@ -165,13 +165,11 @@ fn read_index_in(answer: call_response::Body) -> Option<ReadIndexAnswer> {
     }
 }
 
-/// The voters that a leader has named. An older version does not tell them from learners.
+/// The voters that a leader has named in its answer to `ask_membership`.
 pub(crate) fn voters_in(answer: &ReadIndexAnswer) -> Vec<NodeId> {
-    let voters = answer
-        .membership
-        .as_ref()
-        .and_then(|membership| membership.voters.as_ref());
-    NodeId::decode_all(voters.map_or(&answer.replicas, |voters| &voters.nodes))
+    let membership = answer.membership.as_ref();
+    let voters = membership.and_then(|membership| membership.voters.as_ref());
+    voters.map_or_else(Vec::new, |voters| NodeId::decode_all(&voters.nodes))
 }
 
 /// The read index and the members of a shard's group, if this node leads it.
