@@ -20,6 +20,7 @@ mod retained_questions;
 mod slot;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use cluster_proto::ShardId;
 use cluster_state::shard_of;
@@ -163,5 +164,16 @@ impl Shards {
         }
         group.machine.enable_effects(self.local.is_alone());
         Ok(group)
+    }
+
+    /// The shards whose replicas on this node have a route for a topic.
+    pub(crate) fn with_route_for(&self, topic: &str) -> impl Iterator<Item = ShardId> {
+        let slots = self.slots.iter().zip(&*self.context.has_filters);
+        // The flag spares a lock for each shard without subscriptions.
+        slots
+            .filter(move |(slot, has_filters)| {
+                has_filters.load(Ordering::Acquire) && slot.has_route_for(topic)
+            })
+            .map(|(slot, _)| slot.id)
     }
 }

@@ -11,6 +11,16 @@ use tracing::info;
 
 use super::Membership;
 
+/// A node accepts 1,024 connections from its peers, and each of them opens up to eight.
+const MEMBERS_MAX: usize = 128;
+
+/// Whether a node may join. One that returns, also with an empty disk, needs no room.
+fn has_room_for(node: &Member, members: &[Member]) -> bool {
+    let is_same =
+        |member: &Member| member.node == node.node || !node.name.is_empty() && member.name == node.name;
+    members.len() < MEMBERS_MAX || members.iter().any(is_same)
+}
+
 impl Membership {
     /// Grants or refuses a member's lease, as the leader of the meta group. None: this node does
     /// not lead with a quorum.
@@ -41,8 +51,9 @@ impl Membership {
             };
             self.compare_volumes(self.local.id, &[mark]);
         }
-        let (mut expired, length) = (self.meta.live_members(), self.meta.agreed().lease);
-        expired.retain(|node| heartbeats.has_expired(*node, length));
+        let lease_length = self.meta.agreed().lease;
+        let mut expired = self.meta.live_members();
+        expired.retain(|node| heartbeats.has_expired(*node, lease_length));
         let mut lease = Granted {
             granted,
             expired: NodeId::encode_all(&expired),
@@ -78,6 +89,14 @@ impl Membership {
 
     /// Admits a node, as the leader of the meta group. None: the command was not committed.
     pub(crate) async fn admit_member(&self, member: Member) -> Option<JoinAnswer> {
+        if !has_room_for(&member, &self.meta.members()) {
+            return Some(JoinAnswer {
+                reason: format!(
+                    "the cluster has {MEMBERS_MAX} members, which is the limit: remove one first"
+                ),
+                ..JoinAnswer::default()
+            });
+        }
         let (node, incarnation) = (member.node_id(), member.incarnation);
         let (name, address) = (member.name.clone(), member.address.clone());
         // Counts as a heartbeat: the silence before must not get the node declared down again.
@@ -113,5 +132,29 @@ impl Membership {
             is_over,
             is_retired,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(node: u64, name: &str) -> Member {
+        Member {
+            node,
+            name: name.to_owned(),
+            ..Member::default()
+        }
+    }
+
+    #[test]
+    fn a_full_cluster_admits_only_its_own_members() {
+        let full: Vec<Member> = (1..=MEMBERS_MAX as u64)
+            .map(|node| member(node, &format!("n{node}")))
+            .collect();
+        assert!(has_room_for(&member(500, "new"), &full[1..]));
+        assert!(!has_room_for(&member(500, "new"), &full));
+        assert!(has_room_for(&member(7, "renamed"), &full));
+        assert!(has_room_for(&member(500, "n7"), &full), "it has lost its disk");
     }
 }

@@ -28,7 +28,8 @@ impl Membership {
             loop {
                 if self.meta.is_founded() && !self.is_retired() {
                     self.check_other_cluster().await;
-                    self.apply_hold(&mut said);
+                    self.update_bar();
+                    self.log_hold(&mut said);
                     if !self.local.lease.is_held() {
                         self.greet_some().await;
                     }
@@ -39,11 +40,8 @@ impl Membership {
         self.local.lifecycle.stop.run_until_cancelled(greeting).await;
     }
 
-    /// Logs why this node is kept from serving, and withholds its lease if it cannot catch up.
-    fn apply_hold(&self, said: &mut StatusLog) {
-        if self.cannot_catch_up() {
-            self.local.lease.set_barred(true);
-        }
+    /// Logs why this node is kept from serving.
+    fn log_hold(&self, said: &mut StatusLog) {
         if let Some(hold) = self.hold().filter(|hold| said.should_log(hold.reason())) {
             warn!(reason = hold.reason(), "this node serves no clients");
         }

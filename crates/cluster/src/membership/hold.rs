@@ -40,6 +40,12 @@ impl Membership {
         }
     }
 
+    /// Withholds the lease while another node contradicts this node's data directory.
+    pub(super) fn update_bar(&self) {
+        let is_barred = self.other_cluster.conflict().is_some() || self.cannot_catch_up();
+        self.local.lease.set_barred(is_barred);
+    }
+
     /// Takes in the marks of the volumes that another node knows.
     pub(crate) fn compare_volumes(&self, from: NodeId, marks: &[VolumeMark]) {
         let trusts = self.local.config.faults.trusts_older_volumes();

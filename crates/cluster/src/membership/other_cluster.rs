@@ -103,10 +103,8 @@ impl Membership {
         };
         let has_changed = known.is_some() != reason.is_some();
         let text = reason.as_ref().map_or(String::new(), |_| address.clone());
-        self.local
-            .lease
-            .set_barred(reason.is_some() || self.cannot_catch_up());
         *self.other_cluster.conflict.lock() = reason.map(|reason| Conflict { address, reason });
+        self.update_bar();
         if has_changed {
             let identity = self.local.identity.clone();
             let written = simulation_env::blocking(move || identity.write_text(FILE, &text)).await;

@@ -7,9 +7,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_proto::{
-    Failed, JoinAnswer, JoinCluster, Lease as Granted, LogIndex, Member, NodeId, RenewLease, Restriction,
+    JoinAnswer, JoinCluster, Lease as Granted, LogIndex, Member, NodeId, RenewLease, Restriction,
     call_request, call_response, failed::Reason,
 };
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tracing::{error, info, warn};
 use transport::Channel;
@@ -26,9 +27,28 @@ const RENEW_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The latest lease that this node was granted before it became ready.
+#[derive(Clone, Copy)]
+struct Grant {
+    /// The start of the period in which the node has held its lease without a break.
+    held_since: Instant,
+    /// The node has to apply the meta group's log up to this index.
+    meta_index: LogIndex,
+}
+
 impl Membership {
-    /// Renews the lease for as long as the node runs.
+    /// Renews the lease for as long as the node runs. The catch-up runs beside the renewals, because
+    /// it can take longer than a lease over slow links.
     pub(crate) async fn run_lease(&self) {
+        let (grants, granted) = watch::channel(None);
+        tokio::select! {
+            biased;
+            () = self.run_renewals(&grants) => {}
+            () = self.run_catch_up(granted) => {}
+        }
+    }
+
+    async fn run_renewals(&self, grants: &watch::Sender<Option<Grant>>) {
         let mut renew = Ticks::new(RENEW_INTERVAL);
         loop {
             tokio::select! {
@@ -60,15 +80,26 @@ impl Membership {
             self.compare_clocks(&lease, asked);
             self.expired
                 .apply_lease(asked, NodeId::decode_all(&lease.expired));
-            if self.health.apply_lease(&lease, self.local.lease.is_ready()) == Restriction::Service {
+            let is_sick =
+                self.health.apply_lease(&lease, self.local.lease.is_ready()) == Restriction::Service;
+            let has_recovered = !is_sick && self.health.set_out(false);
+            if lease.granted && !is_sick && !has_recovered && self.has_joined.load(Ordering::Acquire) {
+                self.take_lease(asked, &lease, grants);
+                continue;
+            }
+            grants.send_replace(None);
+            if is_sick {
                 if self.withdraw_from_service() {
                     // The leader declares this node down when it hears that it has stopped serving.
                     renew.reset_after(Duration::ZERO);
                 }
-            } else if self.health.set_out(false) {
+            } else if has_recovered {
                 self.begin_incarnation().await;
             } else if lease.granted {
-                self.granted(asked, lease).await;
+                // The volume is an older copy, and an earlier process used this incarnation. Shards
+                // would take this process's entries for repetitions of the earlier ones.
+                warn!("the data directory is an older copy of this node's: starting another incarnation");
+                self.begin_incarnation().await;
             } else {
                 self.join().await;
             }
@@ -84,57 +115,51 @@ impl Membership {
         !self.health.set_out(true)
     }
 
-    async fn granted(&self, asked: Instant, lease: Granted) {
-        if !self.has_joined.load(Ordering::Acquire) {
-            // The volume is an older copy, and an earlier process used this incarnation. Shards
-            // would take this process's entries for repetitions of the earlier ones.
-            warn!("the data directory is an older copy of this node's: starting another incarnation");
-            return self.begin_incarnation().await;
-        }
-        self.draining.apply_lease(&lease);
+    /// Extends the lease, and passes it on to the catch-up if the node needs one.
+    fn take_lease(&self, asked: Instant, lease: &Granted, grants: &watch::Sender<Option<Grant>>) {
+        self.draining.apply_lease(lease);
         self.compare_volumes(self.local.id, &lease.marks);
-        self.extend_lease(asked);
-        if self.local.lease.is_ready() && !self.local.volume.is_older_copy() {
-            // A node that started alone was ready without catching up.
-            if !self.local.is_alone() {
-                self.local.volume.end_comparison();
-            }
-            return;
-        }
-        if self.cannot_catch_up() {
-            return;
-        }
-        let has_caught_up = tokio::select! {
-            biased;
-            has_caught_up = self.catch_up(LogIndex(lease.meta_index)) => has_caught_up,
-            () = self.keep_lease(asked) => false,
+        let held_since = match *grants.borrow() {
+            Some(grant) if self.local.lease.is_held() => grant.held_since,
+            _ => asked,
         };
-        if has_caught_up {
-            self.begin_to_serve();
-        }
-    }
-
-    fn extend_lease(&self, asked: Instant) {
         let peers = self.local.peer_config();
         let length = peers.map_or(Duration::from_secs(3), |peers| peers.lease);
         self.local.lease.renew(asked, length);
+        let has_caught_up = self.local.lease.is_ready() && !self.local.volume.is_older_copy();
+        // A node that started alone was ready without catching up.
+        if has_caught_up && !self.local.is_alone() {
+            self.local.volume.end_comparison();
+        }
+        if has_caught_up || self.cannot_catch_up() {
+            grants.send_replace(None);
+        } else {
+            let meta_index = LogIndex(lease.meta_index);
+            grants.send_replace(Some(Grant {
+                held_since,
+                meta_index,
+            }));
+        }
     }
 
-    /// Renews the lease during a catch-up, which can take longer than a lease over slow links.
-    /// Returns when the lease is refused or has expired. Other nodes may then have stopped waiting
-    /// for this one, so the catch-up has to start again.
-    async fn keep_lease(&self, mut asked: Instant) {
-        loop {
-            sleep_until(asked + RENEW_INTERVAL).await;
-            asked = Instant::now();
-            match self.ask_lease().await {
-                _ if !self.local.lease.is_held() => return,
-                Some(lease) if lease.granted => {
-                    self.health.apply_lease(&lease, self.local.lease.is_ready());
-                    self.extend_lease(asked);
-                }
-                Some(_) => return,
-                None => {}
+    /// Tries to catch up after each grant. An attempt ends if the lease is refused or has expired
+    /// meanwhile: other nodes may have stopped waiting for this one.
+    async fn run_catch_up(&self, mut grants: watch::Receiver<Option<Grant>>) {
+        while grants.changed().await.is_ok() {
+            let Some(grant) = *grants.borrow_and_update() else {
+                continue;
+            };
+            let mut later_grants = grants.clone();
+            let is_broken =
+                |later: &Option<Grant>| later.is_none_or(|later| later.held_since != grant.held_since);
+            let has_caught_up = tokio::select! {
+                biased;
+                _ = later_grants.wait_for(is_broken) => false,
+                has_caught_up = self.catch_up(grant.meta_index) => has_caught_up,
+            };
+            if has_caught_up {
+                self.begin_to_serve();
+                grants.mark_unchanged();
             }
         }
     }
@@ -218,14 +243,7 @@ impl Membership {
             call_response::Body::Lease(lease) => Some(lease),
             _ => None,
         };
-        let answer = self
-            .local
-            .links
-            .ask_leader(&*self.meta, delivery, body, accept)
-            .await;
-        answer
-            .inspect_err(|refusal| self.note_refusal(refusal.as_ref()))
-            .ok()
+        self.ask_meta_leader(delivery, body, accept).await
     }
 
     /// Asks any peer next if the leader is unknown: it may know the leader.
@@ -271,15 +289,6 @@ impl Membership {
         if self.rejections.lock().should_log(reason) {
             let name = &self.local.config.name;
             warn!(name, reason, "the cluster rejects this node");
-        }
-    }
-
-    fn note_refusal(&self, refusal: Option<&Failed>) {
-        let Some(failed) = refusal else { return };
-        match failed.reason() {
-            Reason::Retired => self.retire(),
-            Reason::Refused => self.log_rejection(&failed.detail),
-            _ => {}
         }
     }
 
@@ -336,13 +345,26 @@ impl Membership {
             call_response::Body::Join(answer) => Some(answer),
             _ => None,
         };
-        let answer = self
-            .local
-            .links
-            .ask_leader(&*self.meta, delivery, body, accept)
-            .await;
-        answer
-            .inspect_err(|refusal| self.note_refusal(refusal.as_ref()))
-            .ok()
+        self.ask_meta_leader(delivery, body, accept).await
+    }
+
+    /// Sends one request to the meta group's leader, and acts on a refusal.
+    async fn ask_meta_leader<T>(
+        &self,
+        delivery: Delivery,
+        body: call_request::Body,
+        accept: impl FnOnce(call_response::Body) -> Option<T>,
+    ) -> Option<T> {
+        let links = &self.local.links;
+        let refusal = match links.ask_leader(&*self.meta, delivery, body, accept).await {
+            Ok(answer) => return Some(answer),
+            Err(refusal) => refusal?,
+        };
+        match refusal.reason() {
+            Reason::Retired => self.retire(),
+            Reason::Refused => self.log_rejection(&refusal.detail),
+            _ => {}
+        }
+        None
     }
 }

@@ -19,8 +19,8 @@ use crate::meta::MetaGroup;
 /// Time limit for one request. After it, a node that was declared down meanwhile is not asked
 /// again.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time limit for the barrier. Longer than it takes to declare a silent node down.
-const WAIT_MAX: Duration = Duration::from_secs(15);
+/// Time limit for the barrier, beyond the time after which a silent node is declared down.
+const WAIT_MARGIN: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The index up to which each member is known to have applied the meta group's log.
@@ -47,7 +47,7 @@ impl RouteBarrier {
         links: &Links,
         index: LogIndex,
     ) -> Result<(), ProposeError> {
-        if !meta.wait_applied(index, WAIT_MAX).await {
+        if !meta.wait_applied(index, time_limit(meta)).await {
             return Err(ProposeError::NoQuorum);
         }
         let members = meta.live_members().into_iter();
@@ -76,13 +76,17 @@ impl RouteBarrier {
                 continue;
             }
             drop(applied);
-            if begun.elapsed() > WAIT_MAX {
+            if begun.elapsed() > time_limit(meta) {
                 metrics::counter!("flotilla_route_barrier_timeouts_total").increment(1);
                 return Err(ProposeError::NoQuorum);
             }
             sleep(PAUSE).await;
         }
     }
+}
+
+fn time_limit(meta: &MetaGroup) -> Duration {
+    meta.agreed().down_after + WAIT_MARGIN
 }
 
 async fn ask(meta: &MetaGroup, links: &Links, node: NodeId, index: LogIndex) -> Option<LogIndex> {

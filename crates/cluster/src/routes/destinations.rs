@@ -4,7 +4,6 @@
 //! has every route whose SUBACK came before.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
 use cluster_proto::found_route::Certainty;
 use cluster_proto::{FoundRoute, NodeId, ShardId};
@@ -89,10 +88,8 @@ impl Routes {
             });
         }
         if from_replicas {
-            for (slot, has_filters) in self.shards.slots.iter().zip(&*self.shards.context.has_filters) {
-                if has_filters.load(Ordering::Acquire) && slot.has_route_for(topic) {
-                    found.add(Destination::Shard(slot.id.0));
-                }
+            for shard in self.shards.with_route_for(topic) {
+                found.add(Destination::Shard(shard.0));
             }
         }
         found

@@ -39,11 +39,28 @@ impl Notice {
     /// Adds one session, or all.
     fn add(&mut self, client: Option<Arc<str>>, term: u64) {
         self.term = self.term.max(term);
-        self.bytes += client.as_ref().map_or(0, |client| client.len());
-        self.is_for_all |= client.is_none() || self.bytes > NAMED_BYTES_MAX;
-        match self.is_for_all {
-            true => self.clients.clear(),
-            false => self.clients.extend(client),
+        match client {
+            None => self.is_for_all = true,
+            Some(client) => {
+                let bytes = client.len();
+                if self.clients.insert(client) {
+                    self.bytes += bytes;
+                }
+            }
+        }
+        self.is_for_all |= self.bytes > NAMED_BYTES_MAX;
+        if self.is_for_all {
+            self.clients.clear();
+        }
+    }
+
+    /// Takes back a notice that has not arrived.
+    fn add_lost(&mut self, lost: Notice) {
+        if lost.is_for_all {
+            self.add(None, lost.term);
+        }
+        for client in lost.clients {
+            self.add(Some(client), lost.term);
         }
     }
 
@@ -110,28 +127,30 @@ impl Shards {
 
     async fn send_notices(self: Arc<Self>, to: (NodeId, ShardId)) {
         let (owner, shard) = to;
-        while let (Some(Notice { clients, term, .. }), Some(peers)) =
-            (self.take_notice(to), &self.local.links.peers)
+        while let Some(notice) = self.take_notice(to)
+            && let Some(peers) = &self.local.links.peers
         {
             let grew = call_request::Body::QueuesGrew(QueuesGrew {
                 shard: u32::from(shard),
-                clients: clients.iter().map(ToString::to_string).collect(),
-                term,
+                clients: notice.clients.iter().map(ToString::to_string).collect(),
+                term: notice.term,
             });
-            let sent = peers.call(owner, Channel::Data, grew, NOTICE_TIMEOUT).await;
-            if sent.is_err() && !self.local.config.faults.notifies_once() {
-                let mut notices = self.queue_notices.0.lock();
-                let notice = notices.entry(to).or_default();
-                if clients.is_empty() {
-                    notice.add(None, term);
-                }
-                clients
-                    .into_iter()
-                    .for_each(|client| notice.add(Some(client), term));
+            if peers
+                .call(owner, Channel::Data, grew, NOTICE_TIMEOUT)
+                .await
+                .is_ok()
+            {
+                continue;
             }
-            if sent.is_err() {
-                sleep(RETRY_DELAY).await;
+            if !self.local.config.faults.notifies_once() {
+                self.queue_notices
+                    .0
+                    .lock()
+                    .entry(to)
+                    .or_default()
+                    .add_lost(notice);
             }
+            sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -139,6 +158,15 @@ impl Shards {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_repeated_session_counts_once() {
+        let mut notice = Notice::default();
+        for _ in 0..3 {
+            notice.add(Some("a".repeat(NAMED_BYTES_MAX / 2).into()), 1);
+        }
+        assert!(!notice.is_for_all && notice.clients.len() == 1);
+    }
 
     #[test]
     fn notice_for_too_many_sessions_becomes_one_for_all() {

@@ -33,10 +33,11 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 /// The connected sessions without a replica here, by client id.
 #[derive(Default)]
 pub(crate) struct RemoteQueues {
-    sessions: Mutex<BTreeMap<String, Session>>,
+    sessions: Mutex<BTreeMap<String, RemoteReader>>,
 }
 
-struct Session {
+/// A connection that reads its session's queue from the shard's leader.
+struct RemoteReader {
     epoch: Epoch,
     waker: Arc<dyn SessionWaker>,
     reading: FetchState,
@@ -55,7 +56,7 @@ enum FetchState {
 
 impl RemoteQueues {
     pub(crate) fn attach(&self, client: &str, epoch: Epoch, waker: Arc<dyn SessionWaker>) {
-        let session = Session {
+        let session = RemoteReader {
             epoch,
             waker,
             reading: FetchState::Idle,
@@ -91,7 +92,11 @@ impl RemoteQueues {
     }
 
     fn wake(&self, client: &str) {
-        let waker = self.sessions.lock().get_mut(client).map(Session::note_growth);
+        let waker = self
+            .sessions
+            .lock()
+            .get_mut(client)
+            .map(RemoteReader::note_growth);
         waker.into_iter().for_each(|waker| waker.queue_grew());
     }
 
@@ -105,7 +110,7 @@ impl RemoteQueues {
     }
 }
 
-impl Session {
+impl RemoteReader {
     fn note_growth(&mut self) -> Arc<dyn SessionWaker> {
         self.has_grown = true;
         self.waker.clone()

@@ -106,7 +106,7 @@ impl Slot {
     }
 
     /// Whether this node's replica has a route for a topic.
-    pub(crate) fn has_route_for(&self, topic: &str) -> bool {
+    pub(super) fn has_route_for(&self, topic: &str) -> bool {
         let replica = self.replica.load();
         let has_route =
             |group: &Arc<RaftGroup<Shard>>| group.machine.read(|state| state.has_route_for(topic));
