@@ -85,13 +85,16 @@ impl Health {
     }
 
     fn observed(&self, report: HealthReport, serving: Vec<NodeId>, is_deaf: bool, lease: Duration) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         // A node that has lost its lease while others serve is the sick one.
         if is_deaf || state.heard.is_some_and(|heard| now > heard + lease) && !serving.is_empty() {
             let cut_off = finding(self.local.id, Symptom::Unreachable, Restriction::Leadership);
             state.probation.note(cut_off, now);
         }
-        (state.observed, state.serving, state.is_deaf) = (report, serving, is_deaf);
+        state.observed = report;
+        state.serving = serving;
+        state.is_deaf = is_deaf;
     }
 
     /// Records that a member's renewal has reached this node, whatever the answer.
@@ -128,15 +131,18 @@ impl Health {
 
     /// Takes in the leader's findings. Returns this node's restriction.
     pub(crate) fn apply_lease(&self, lease: &Lease, is_ready: bool) -> Restriction {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         let own = |findings: &[Finding]| {
             findings
                 .iter()
                 .copied()
                 .find(|finding| finding.node_id() == self.local.id)
         };
-        let (before, own) = (own(&state.findings), own(&lease.findings));
-        (state.heard, state.committed_meta) = (Some(now), LogIndex(lease.meta_index));
+        let before = own(&state.findings);
+        let own = own(&lease.findings);
+        state.heard = Some(now);
+        state.committed_meta = LogIndex(lease.meta_index);
         state.take_findings(&lease.findings, self.local.id, now);
         let restriction = own.map_or(Restriction::None, |own| own.restriction());
         // A node that has not served yet has harmed nobody. It only waits for the symptom to end.
@@ -200,7 +206,8 @@ impl Health {
                 .map(|member| (member.node_id(), member.down))
                 .collect()
         });
-        let (now, age_max) = (Instant::now(), self.meta.agreed().lease);
+        let now = Instant::now();
+        let age_max = self.meta.agreed().lease;
         let mut reports = self.reports.lock();
         reports.extend(
             request
@@ -217,9 +224,10 @@ impl Health {
             members: members.len(),
             leader: self.local.id,
         };
-        match self.local.config.faults.restricts_without_majority() {
-            true => observations.suspects(),
-            false => observations.findings(),
+        if self.local.config.faults.restricts_without_majority() {
+            observations.suspects()
+        } else {
+            observations.findings()
         }
     }
 }

@@ -56,7 +56,10 @@ impl LocalNode {
 
     /// The links for a request to a node. `None`: this node answers the request itself.
     pub(crate) fn peers_for(&self, node: NodeId) -> Option<&transport::Peers> {
-        self.links.peers.as_ref().filter(|_| node != self.id)
+        if node == self.id {
+            return None;
+        }
+        self.links.peers.as_ref()
     }
 
     /// Whether the node refuses new data because its disk is nearly full.

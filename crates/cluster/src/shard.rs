@@ -137,7 +137,8 @@ impl Shards {
 
     /// The empty log of a shard whose earlier replica was removed from this node.
     pub(crate) fn erased_log(&self, shard: ShardId) -> Result<Option<GroupLog>, StartError> {
-        let (log, id) = (&self.log, group_of(shard));
+        let log = &self.log;
+        let id = group_of(shard);
         if !log.was_removed(id) || self.local.config.faults.founds_again() {
             return Ok(None);
         }
@@ -147,7 +148,9 @@ impl Shards {
 
     /// Starts this node's replica of a shard from the disk.
     pub(crate) async fn start_replica(&self, slot: &Arc<Slot>) -> Result<Arc<RaftGroup<Shard>>, StartError> {
-        let (id, shard, context) = (group_of(slot.id), slot.id, self.context.clone());
+        let id = group_of(slot.id);
+        let shard = slot.id;
+        let context = self.context.clone();
         let log = self.log.group(id).map_err(storage_failed)?;
         let bodies_log = log.clone();
         let machine = simulation_env::blocking(move || Shard::open(shard, id, context, bodies_log)).await;

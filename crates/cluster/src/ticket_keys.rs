@@ -101,7 +101,8 @@ impl TicketKeys {
     fn rotate(&self, now_ms: u64) -> Option<()> {
         let mut ring = self.ring.write();
         if ring.current(now_ms).is_none() {
-            let (mut id, mut secret) = ([0; 8], vec![0; AES_256_GCM.key_len()]);
+            let mut id = [0; 8];
+            let mut secret = vec![0; AES_256_GCM.key_len()];
             aws_lc_rs::rand::fill(&mut id).ok()?;
             aws_lc_rs::rand::fill(&mut secret).ok()?;
             ring.add(TicketKey {

@@ -74,8 +74,9 @@ pub enum StartError {
 }
 
 pub(crate) fn storage_failed(error: StorageError) -> StartError {
-    match error.is_damage() {
-        true => StartError::Damaged(error.to_string()),
-        false => StartError::Storage(error.to_string()),
+    if error.is_damage() {
+        StartError::Damaged(error.to_string())
+    } else {
+        StartError::Storage(error.to_string())
     }
 }

@@ -26,10 +26,8 @@ impl RefusalPage {
                     .iter()
                     .any(|text| text.contains(&query.part))
         });
-        let (limit, before) = (
-            usize::try_from(query.limit).unwrap_or(usize::MAX),
-            self.items.len(),
-        );
+        let limit = usize::try_from(query.limit).unwrap_or(usize::MAX);
+        let before = self.items.len();
         for one in matches {
             *self.counts.entry(one.kind.clone()).or_default() += one.count;
             if is(&query.kind, &one.kind) && self.items.len() - before < limit {

@@ -56,9 +56,10 @@ pub(crate) fn align(deadline: Instant, step: Duration) -> Option<Instant> {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    match is_simulated() {
-        true => Ok(work()),
-        false => tokio::task::spawn_blocking(work).await,
+    if is_simulated() {
+        Ok(work())
+    } else {
+        tokio::task::spawn_blocking(work).await
     }
 }
 

@@ -25,7 +25,8 @@ pub(crate) async fn run(clock: Arc<ClusterClock>, identity: Arc<NodeIdentity>, s
         let Some(record) = clock.record_due() else {
             continue;
         };
-        let (identity, text) = (identity.clone(), record.to_text());
+        let identity = identity.clone();
+        let text = record.to_text();
         let written = simulation_env::blocking(move || identity.write_text(FILE, &text)).await;
         match written {
             Ok(Ok(())) => {}

@@ -48,7 +48,10 @@ pub(crate) fn recorded_peers(data_dir: &DataDir) -> Result<Vec<String>, StorageE
 
 /// The nodes to ask for the confirmation. None for a node without a cluster.
 fn addresses(data_dir: &DataDir, config: &Config) -> Result<BTreeSet<String>, StorageError> {
-    let Some(peers) = config.peers.as_ref().filter(|_| !config.faults.ignores_damage()) else {
+    if config.faults.ignores_damage() {
+        return Ok(BTreeSet::new());
+    }
+    let Some(peers) = &config.peers else {
         return Ok(BTreeSet::new());
     };
     let all = recorded_peers(data_dir)?
@@ -126,7 +129,8 @@ async fn confirm_at_start(data_dir: &DataDir, config: &Config) -> Result<Result<
         ..Introduction::default()
     };
     let peers = Peers::new(peer_config.net.clone(), Arc::new(Introduction::default));
-    let (addresses, begun) = (addresses(data_dir, config)?, Instant::now());
+    let addresses = addresses(data_dir, config)?;
+    let begun = Instant::now();
     loop {
         let confirmed = confirm(&peers, &addresses, &me).await;
         if confirmed.is_ok() || config.faults.repairs_unasked() {
@@ -178,7 +182,8 @@ impl Repair<'_> {
 
     /// Keeps the gauges and the file of the peers up to date.
     async fn keep_records(&self) {
-        let (found, set_aside) = (damage_gauge("found"), damage_gauge("set_aside"));
+        let found = damage_gauge("found");
+        let set_aside = damage_gauge("set_aside");
         let mut recorded = self.membership.recorded_peers.clone();
         // Files are set aside only before the node starts.
         let mut may_have_set_aside = true;
@@ -191,11 +196,9 @@ impl Repair<'_> {
             if !should_log && !may_have_set_aside {
                 continue;
             }
-            let (data_dir, text, is_short) = (
-                self.local.identity.data_dir.clone(),
-                peers.join("\n"),
-                self.local.disk.is_short(),
-            );
+            let data_dir = self.local.identity.data_dir.clone();
+            let text = peers.join("\n");
+            let is_short = self.local.disk.is_short();
             let kept = simulation_env::blocking(move || {
                 if is_short && data_dir.has_set_aside() {
                     warn!("the disk is nearly full: removing the damaged files that were set aside");

@@ -41,7 +41,8 @@ impl MetaDuties<'_> {
     /// Carries out the duties while this node leads the meta group.
     pub(crate) async fn run(&self) {
         let mut look = Ticks::new(CHECK_INTERVAL);
-        let (mut waited, mut settled) = (0, None);
+        let mut waited = 0;
+        let mut settled = None;
         loop {
             tokio::select! {
                 biased;
@@ -236,14 +237,14 @@ impl MetaDuties<'_> {
             member.down && self.membership.heartbeats.silent_for(member.node_id()) >= agreed.replace_after
         };
         let staying = members.into_iter().filter(|member| !member.leaving);
-        let (absent, usable): (Vec<Member>, Vec<Member>) = staying.partition(is_absent);
-        let absent = absent
-            .iter()
-            .filter(|_| !self.local.config.faults.drops_absent_voters());
+        let (mut absent, usable): (Vec<Member>, Vec<Member>) = staying.partition(is_absent);
+        if self.local.config.faults.drops_absent_voters() {
+            absent.clear();
+        }
         let input = PlacementInput {
             placed,
             usable,
-            absent: absent.map(|member| member.node).collect(),
+            absent: absent.iter().map(|member| member.node).collect(),
             factor: agreed.replication_factor,
         };
         if settled.as_ref() == Some(&input) {

@@ -51,9 +51,10 @@ fn led_group(slot: &Slot, led: &mut BTreeSet<ShardId>, is_starting: bool) -> Opt
         return None;
     };
     if led.insert(slot.id) {
-        match is_starting {
-            true => debug!(shard = slot.id.0, "this node leads the shard"),
-            false => info!(shard = slot.id.0, "this node leads the shard"),
+        if is_starting {
+            debug!(shard = slot.id.0, "this node leads the shard")
+        } else {
+            info!(shard = slot.id.0, "this node leads the shard")
         }
         group.machine.set_leads(true);
         slot.proposer.retry_now();
@@ -88,7 +89,8 @@ impl ShardDuties<'_> {
             }
             let mut is_behind = false;
             for slot in self.shards.slots.iter() {
-                let (uninitialized, removals) = (&mut memory.uninitialized, &mut memory.removals);
+                let uninitialized = &mut memory.uninitialized;
+                let removals = &mut memory.removals;
                 is_behind |= self.host(slot, uninitialized, removals).await;
             }
             if self.local.lease.is_ready() {
@@ -192,9 +194,10 @@ impl ShardDuties<'_> {
             }
             None => {
                 let extra: BTreeSet<NodeId> = members.learners.difference(&placed).copied().collect();
-                match extra.is_empty() {
-                    true => Ok(()),
-                    false => group.remove_learners(extra).await,
+                if extra.is_empty() {
+                    Ok(())
+                } else {
+                    group.remove_learners(extra).await
                 }
             }
         };

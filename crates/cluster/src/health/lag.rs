@@ -30,21 +30,25 @@ impl Lag {
     /// Takes two growing counts: the requested and the completed work. Work that has been stuck for
     /// `limit` has a lasting delay.
     pub(super) fn observe(&mut self, requested: u64, completed: u64, limit: Duration) {
-        match completed >= self.awaited.min(requested) {
-            true => (self.awaited, self.waited) = (requested, Duration::ZERO),
-            false => self.waited += INTERVAL,
+        if completed >= self.awaited.min(requested) {
+            self.awaited = requested;
+            self.waited = Duration::ZERO;
+        } else {
+            self.waited += INTERVAL;
         }
         let lateness_max = limit.saturating_sub(LATE_AFTER).max(LATE_AFTER);
         // The limit falls when the lease is shortened.
         self.lateness = self.lateness.min(lateness_max);
-        self.lateness = match self.is_late() {
-            true => (self.lateness + INTERVAL).min(lateness_max),
-            false => self.lateness.saturating_sub(INTERVAL / LATENESS_DECAY),
+        self.lateness = if self.is_late() {
+            (self.lateness + INTERVAL).min(lateness_max)
+        } else {
+            self.lateness.saturating_sub(INTERVAL / LATENESS_DECAY)
         };
         self.is_lasting = self.lateness >= lateness_max;
-        self.recent_for = match self.is_late() {
-            true => RECENT,
-            false => self.recent_for.saturating_sub(INTERVAL),
+        self.recent_for = if self.is_late() {
+            RECENT
+        } else {
+            self.recent_for.saturating_sub(INTERVAL)
         };
     }
 

@@ -26,15 +26,18 @@ impl Probation {
             let is_relapse = self
                 .last_symptom
                 .is_some_and(|last| now < last + DELAY_RESET_AFTER);
-            self.delay = match is_relapse {
-                true => (self.delay * 2).min(DELAY_MAX),
-                false => DELAY_FIRST,
+            self.delay = if is_relapse {
+                (self.delay * 2).min(DELAY_MAX)
+            } else {
+                DELAY_FIRST
             };
-            (self.finding, self.last_symptom) = (Some(finding), Some(now));
+            self.finding = Some(finding);
+            self.last_symptom = Some(now);
             return;
         };
         if finding.restriction >= known.restriction {
-            (self.finding, self.last_symptom) = (Some(finding), Some(now));
+            self.finding = Some(finding);
+            self.last_symptom = Some(now);
         }
     }
 
@@ -46,7 +49,10 @@ impl Probation {
     /// The finding that still restricts this node.
     pub(super) fn finding(&self, now: Instant) -> Option<Finding> {
         let is_on = self.last_symptom.is_some_and(|last| now < last + self.delay);
-        self.finding.filter(|_| is_on)
+        if !is_on {
+            return None;
+        }
+        self.finding
     }
 }
 

@@ -65,8 +65,9 @@ impl Health {
                     watch.observe_replicas(self, shards, limit);
                     if let Some(peers) = &self.local.links.peers {
                         watch.probe(&self.meta, peers, self.local.id, limit);
-                        let measured = watch.round_trips().filter(|_| !self.local.config.faults.short_deadlines());
-                        measured.for_each(|(node, time)| peers.set_round_trip(node, time));
+                        if !self.local.config.faults.short_deadlines() {
+                            watch.round_trips().for_each(|(node, time)| peers.set_round_trip(node, time));
+                        }
                     }
                     watch.observe_renewals(self, self.meta.group.leads(), limit);
                     let is_deaf = watch.is_deaf(limit) && !self.local.config.faults.leads_unheard();
@@ -102,9 +103,10 @@ impl Watch {
         let committed_meta = health.committed_meta().unwrap_or_default();
         let meta = (META_GROUP, committed_meta, health.meta.applied_index());
         // A node may wait long until it is added to its groups. That must not make it sick later.
-        let observe = match health.is_catching_up() {
-            true => Lag::observe_expected,
-            false => Lag::observe,
+        let observe = if health.is_catching_up() {
+            Lag::observe_expected
+        } else {
+            Lag::observe
         };
         let mut before = std::mem::take(&mut self.replicas);
         for (group, committed, applied) in shards.chain([meta]) {
@@ -135,7 +137,8 @@ impl Watch {
                 link.renewed += renewals.get(node).unwrap_or(&0);
                 link.renewals.observe(link.renewed + 1, link.renewed, limit);
             } else {
-                (link.renewals, link.renewed) = (Lag::default(), 0);
+                link.renewals = Lag::default();
+                link.renewed = 0;
             }
         }
     }
@@ -144,9 +147,12 @@ impl Watch {
     /// would stay the leader while they lose their leases. A peer gets more time while it looks for
     /// the new leader, or catches up between two renewals.
     fn is_deaf(&self, limit: Duration) -> bool {
-        let is_unheard = |link: &Link| match link.renewed > 0 && link.serves {
-            true => link.renewals.is_late(),
-            false => link.renewals.waited() >= limit,
+        let is_unheard = |link: &Link| {
+            if link.renewed > 0 && link.serves {
+                link.renewals.is_late()
+            } else {
+                link.renewals.waited() >= limit
+            }
         };
         let unheard = self.peers(|link| is_unheard(link) && !link.lag.is_late());
         unheard.len() * 2 > self.links.len()
@@ -156,7 +162,8 @@ impl Watch {
         let Some(link) = self.links.get_mut(&node) else {
             return;
         };
-        (link.is_asked, link.serves) = (false, answer.is_some_and(|(_, serves)| serves));
+        link.is_asked = false;
+        link.serves = answer.is_some_and(|(_, serves)| serves);
         if let Some((round_trip, _)) = answer {
             link.answered += 1;
             link.round_trips.push_front(round_trip);
@@ -193,11 +200,14 @@ impl Watch {
     }
 
     fn report(&self) -> HealthReport {
-        let symptom = match () {
-            () if self.is_damaged => Symptom::Damage,
-            () if self.disk.is_lasting() => Symptom::Disk,
-            () if self.replicas.values().any(Lag::is_lasting) => Symptom::Apply,
-            () => Symptom::None,
+        let symptom = if self.is_damaged {
+            Symptom::Damage
+        } else if self.disk.is_lasting() {
+            Symptom::Disk
+        } else if self.replicas.values().any(Lag::is_lasting) {
+            Symptom::Apply
+        } else {
+            Symptom::None
         };
         HealthReport {
             symptom: symptom.into(),
@@ -216,10 +226,8 @@ impl Watch {
 /// proposals.
 fn probe(peers: &Peers, node: NodeId) -> BoxFuture<'static, Probed> {
     let body = call_request::Body::Barrier(Barrier::default());
-    let (begun, call) = (
-        Instant::now(),
-        peers.call(node, Channel::Data, body, PROBE_TIMEOUT),
-    );
+    let begun = Instant::now();
+    let call = peers.call(node, Channel::Data, body, PROBE_TIMEOUT);
     let probed = move |answer| match answer {
         Ok(call_response::Body::Barrier(answer)) => (node, Some((begun.elapsed(), answer.serves))),
         _ => (node, None),

@@ -25,7 +25,8 @@ pub(crate) async fn open_data_dir(
     let begun = Instant::now();
     let mut is_reported = false;
     loop {
-        let (files, directory) = (files.clone(), path.to_owned());
+        let files = files.clone();
+        let directory = path.to_owned();
         let opened = simulation_env::blocking(move || DataDir::open_on(&files, &directory)).await;
         let waited = begun.elapsed();
         match opened.map_err(|error| StartError::Storage(error.to_string()))? {

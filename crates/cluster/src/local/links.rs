@@ -55,7 +55,10 @@ impl Links {
         address: &str,
         decide: impl FnOnce(Option<Incarnation>) -> Option<Incarnation>,
     ) {
-        let Some(peers) = self.peers.as_ref().filter(|_| node != self.node_id) else {
+        if node == self.node_id {
+            return;
+        }
+        let Some(peers) = &self.peers else {
             return;
         };
         let mut addresses = self.addresses.lock();
@@ -74,7 +77,8 @@ impl Links {
     /// Replaces a member's address by the latest one that is known here.
     pub(crate) fn update_address(&self, member: &mut Member) {
         if let Some((incarnation, address)) = self.addresses.lock().get(&member.node_id()) {
-            (member.incarnation, member.address) = (incarnation.0, address.clone());
+            member.incarnation = incarnation.0;
+            member.address = address.clone();
         }
     }
 

@@ -145,13 +145,16 @@ impl Volume {
             nodes.insert(from);
         }
         if is_found_older {
-            (state.offset, state.durable_offset) = (None, None);
+            state.offset = None;
+            state.durable_offset = None;
             drop(state);
             return self.save();
         }
         let is_due = state.offered_at.is_none_or(|at| at.elapsed() >= SAVE_INTERVAL);
         if state.is_dirty && is_due && !state.is_waiting && !state.is_saving {
-            (state.is_dirty, state.is_waiting, state.offered_at) = (false, true, Some(Instant::now()));
+            state.is_dirty = false;
+            state.is_waiting = true;
+            state.offered_at = Some(Instant::now());
             let volume = Arc::downgrade(self);
             let saved = move |_| {
                 volume
@@ -189,10 +192,8 @@ impl Volume {
         let mut must_save = state.is_postponed
             || state.is_waiting && state.offered_at.is_some_and(|at| at.elapsed() >= SHARING_TIMEOUT);
         if state.compared.is_none() && state.progress.replace(progress) != Some(progress) {
-            let (own, write) = (
-                state.marks.get(&self.node).copied().unwrap_or(0),
-                self.log.synced_write(),
-            );
+            let own = state.marks.get(&self.node).copied().unwrap_or(0);
+            let write = self.log.synced_write();
             let raised = match state.durable_offset {
                 Some(offset) => {
                     state.durable = own.max(write.saturating_add_signed(offset));
@@ -221,15 +222,19 @@ impl Volume {
         if !state.is_dirty || state.is_saving {
             return;
         }
-        (state.is_dirty, state.is_saving) = (false, true);
-        let (count, record) = (state.marks.get(&self.node).copied().unwrap_or(0), state.record());
+        state.is_dirty = false;
+        state.is_saving = true;
+        let count = state.marks.get(&self.node).copied().unwrap_or(0);
+        let record = state.record();
         drop(state);
-        let (volume, offset) = (Arc::downgrade(self), record.own_offset);
+        let volume = Arc::downgrade(self);
+        let offset = record.own_offset;
         let saved = move |result: std::io::Result<()>| {
             // A failed write ends the log, and the node with it.
             if let (Ok(()), Some(volume)) = (result, volume.upgrade()) {
                 let mut state = volume.state.lock();
-                (state.durable, state.is_saving) = (state.durable.max(count), false);
+                state.durable = state.durable.max(count);
+                state.is_saving = false;
                 state.durable_offset = offset.filter(|_| offset == state.offset);
             }
         };

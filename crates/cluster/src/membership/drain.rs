@@ -46,9 +46,10 @@ impl Draining {
 impl Membership {
     /// Whether a node is out of service, as far as this node knows.
     pub(crate) fn is_draining(&self, node: NodeId) -> bool {
-        match node == self.local.id {
-            true => self.draining.is_on(),
-            false => self.draining.heard.lock().contains(&node),
+        if node == self.local.id {
+            self.draining.is_on()
+        } else {
+            self.draining.heard.lock().contains(&node)
         }
     }
 }

@@ -33,7 +33,8 @@ impl Membership {
             let member = state.member(request.node)?;
             Some(!member.down && member.incarnation == request.incarnation)
         });
-        let (heartbeats, findings) = (&self.heartbeats, self.health.diagnose(request));
+        let heartbeats = &self.heartbeats;
+        let findings = self.health.diagnose(request);
         if request.health.as_ref().is_some_and(|health| health.is_out) {
             heartbeats.note_out(request.node_id(), Incarnation(request.incarnation));
         }
@@ -97,7 +98,8 @@ impl Membership {
                 ..JoinAnswer::default()
             });
         }
-        let (node, incarnation) = (member.node_id(), member.incarnation);
+        let node = member.node_id();
+        let incarnation = member.incarnation;
         let (name, address) = (member.name.clone(), member.address.clone());
         // Counts as a heartbeat: the silence before must not get the node declared down again.
         self.heartbeats.record_renewal(node, false);

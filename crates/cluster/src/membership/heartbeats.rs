@@ -62,10 +62,11 @@ impl Heartbeats {
     pub(crate) fn record_renewal(&self, node: NodeId, draining: bool) {
         let mut reports = self.reports.lock();
         reports.heard.insert(node, Instant::now());
-        match draining {
-            true => reports.draining.insert(node),
-            false => reports.draining.remove(&node),
-        };
+        if draining {
+            reports.draining.insert(node);
+        } else {
+            reports.draining.remove(&node);
+        }
     }
 
     /// Records that a sick member has stopped serving for the rest of an incarnation.
@@ -81,7 +82,7 @@ impl Heartbeats {
     /// Whether a member is to be declared down. It gets no further lease in this incarnation.
     pub(crate) fn is_overdue(&self, node: NodeId, incarnation: Incarnation, agreed: &Agreed) -> bool {
         let is_out = self.reports.lock().out.get(&node) == Some(&incarnation);
-        is_out || self.is_silent_at(node, (agreed.lease, agreed.down_after), Instant::now())
+        is_out || self.is_silent_at(node, agreed.lease, agreed.down_after, Instant::now())
     }
 
     /// Whether every lease that this leader or an earlier one has granted to a member is over.
@@ -91,7 +92,7 @@ impl Heartbeats {
 
     /// The silence of the former leader began with its last call, before the election. That counts
     /// as soon as every lease that it has granted itself is over.
-    fn is_silent_at(&self, node: NodeId, (lease, down_after): (Duration, Duration), now: Instant) -> bool {
+    fn is_silent_at(&self, node: NodeId, lease: Duration, down_after: Duration, now: Instant) -> bool {
         let silence = self.silent_at(node, now);
         let former = self.former_leader.lock().filter(|(leader, _)| *leader == node);
         let is_new = !self.reports.lock().heard.contains_key(&node);
@@ -102,10 +103,11 @@ impl Heartbeats {
     /// Records whether a member serves clients.
     pub(crate) fn note_readiness(&self, node: NodeId, unready: bool) {
         let mut reports = self.reports.lock();
-        match unready {
-            true => reports.unready.insert(node),
-            false => reports.unready.remove(&node),
-        };
+        if unready {
+            reports.unready.insert(node);
+        } else {
+            reports.unready.remove(&node);
+        }
     }
 
     /// Members that do not serve clients yet.
@@ -127,8 +129,10 @@ impl Heartbeats {
     fn protocol_at(&self, node: NodeId, now: Instant) -> Option<u32> {
         let reports = self.reports.lock();
         let silent_for = now.saturating_duration_since(*reports.heard.get(&node)?);
-        let is_here = silent_for < RUNNING_SILENCE_MAX && !reports.draining.contains(&node);
-        reports.protocols.get(&node).copied().filter(|_| is_here)
+        if silent_for >= RUNNING_SILENCE_MAX || reports.draining.contains(&node) {
+            return None;
+        }
+        reports.protocols.get(&node).copied()
     }
 
     /// Members that are out of service or stopping.
@@ -190,11 +194,7 @@ mod tests {
             let (heard, died) = (Heartbeats::default(), Instant::now());
             *heard.former_leader.lock() = Some((NodeId(7), died));
             heard.leading_at(true, died + Duration::from_millis(elected_ms));
-            heard.is_silent_at(
-                node,
-                (3 * SECOND, 5 * SECOND),
-                died + Duration::from_millis(now_ms),
-            )
+            heard.is_silent_at(node, 3 * SECOND, 5 * SECOND, died + Duration::from_millis(now_ms))
         };
         assert!(!is_silent(NodeId(7), 1500, 4900) && is_silent(NodeId(7), 1500, 5000));
         assert!(!is_silent(NodeId(7), 4000, 7300) && is_silent(NodeId(7), 4000, 7400));

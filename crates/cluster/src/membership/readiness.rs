@@ -81,9 +81,12 @@ impl Membership {
         let members = self.meta.members();
         let usable = members.iter().filter(|member| !member.leaving && !member.down);
         let copies = agreed.replication_factor.min(usable.count());
-        let votes_in = |slot: &Slot| match self.meta.is_placed_here(slot.id) {
-            true => slot.replica().is_some_and(|replica| replica.is_voter()),
-            false => self.meta.read(|state| state.replicas(slot.id.0).len()) >= copies,
+        let votes_in = |slot: &Slot| {
+            if self.meta.is_placed_here(slot.id) {
+                slot.replica().is_some_and(|replica| replica.is_voter())
+            } else {
+                self.meta.read(|state| state.replicas(slot.id.0).len()) >= copies
+            }
         };
         let meta = &self.meta.group;
         let has_final_voters = |leader: NodeId| {

@@ -202,9 +202,10 @@ impl Membership {
                 () = sleep_until(expiry.min(next_tick(RENEW_INTERVAL))) => {}
             }
             if !self.local.lease.is_held() && self.local.lease.set_ready(false) {
-                self.fence(match self.local.lease.is_barred() {
-                    true => "another node contradicts this node's data directory",
-                    false => "lease expired: no answer from a meta group leader with a quorum",
+                self.fence(if self.local.lease.is_barred() {
+                    "another node contradicts this node's data directory"
+                } else {
+                    "lease expired: no answer from a meta group leader with a quorum"
                 });
             }
         }

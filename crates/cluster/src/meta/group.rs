@@ -139,11 +139,12 @@ impl MetaGroup {
 
     /// The presumed leader of the meta group.
     pub(crate) fn leader(&self) -> Option<NodeId> {
-        let known = self
-            .group
-            .leader()
-            .filter(|_| !self.is_stalled.load(Ordering::Relaxed));
-        known.or_else(|| NodeId::known(self.leader_hint.load(Ordering::Relaxed)))
+        if !self.is_stalled.load(Ordering::Relaxed)
+            && let Some(leader) = self.group.leader()
+        {
+            return Some(leader);
+        }
+        NodeId::known(self.leader_hint.load(Ordering::Relaxed))
     }
 
     /// The index up to which this node has applied the meta group's log.

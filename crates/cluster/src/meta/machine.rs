@@ -82,9 +82,10 @@ impl AppliedState {
 
     fn note_held(&mut self, node: NodeId) {
         for shard in 0..self.state.shards() {
-            match self.state.holders(shard).contains(&node.0) {
-                true => drop(self.held_since.entry(shard).or_insert(index_of(&self.applied))),
-                false => drop(self.held_since.remove(&shard)),
+            if self.state.holders(shard).contains(&node.0) {
+                self.held_since.entry(shard).or_insert(index_of(&self.applied));
+            } else {
+                self.held_since.remove(&shard);
             }
         }
     }
@@ -209,11 +210,13 @@ impl Meta {
         let memory = self.memory.read();
         let me = memory.state.member(self.node.0);
         let has_joined = me.is_some_and(|me| me.incarnation == incarnation.0);
-        let since = memory.held_since.get(&shard.0).filter(|_| has_joined);
-        let tenure = since.map(|since| Tenure {
-            since: LogIndex(*since),
-            incarnation,
-        });
+        let tenure = match memory.held_since.get(&shard.0) {
+            Some(since) if has_joined => Some(Tenure {
+                since: LogIndex(*since),
+                incarnation,
+            }),
+            _ => None,
+        };
         look(&memory.state, tenure)
     }
 

@@ -222,9 +222,10 @@ impl PeerService for Service {
         }
         node.check_certificate(from, proof)?;
         node.membership.record_introduction(from);
-        match node.membership.cannot_catch_up() {
-            true => Err(refused(CANNOT_CATCH_UP)),
-            false => Ok(()),
+        if node.membership.cannot_catch_up() {
+            Err(refused(CANNOT_CATCH_UP))
+        } else {
+            Ok(())
         }
     }
 
@@ -314,9 +315,10 @@ impl Node {
             Body::AskNumbers(_) => reply.send(call_response::Body::Numbers(self.local.observer.numbers())),
             Body::AskToMove(asked) => {
                 reply.send(
-                    match self.local.observer.move_clients(asked.count, asked.per_second) {
-                        true => call_response::Body::Done(Empty {}),
-                        false => refusal("this node is already moving clients to other nodes"),
+                    if self.local.observer.move_clients(asked.count, asked.per_second) {
+                        call_response::Body::Done(Empty {})
+                    } else {
+                        refusal("this node is already moving clients to other nodes")
                     },
                 );
             }

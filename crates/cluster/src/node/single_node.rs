@@ -93,11 +93,11 @@ impl Node {
             group.initialize(voters).await?;
         }
         group.lead_if_alone().await?;
-        match group.is_only_replica().await? {
-            true => group.wait_for_lead().await,
-            // The group still has a replica on a node that has left since.
-            false => Ok(()),
+        // Otherwise the group still has a replica on a node that has left since.
+        if group.is_only_replica().await? {
+            group.wait_for_lead().await?;
         }
+        Ok(())
     }
 
     /// Makes the shards agree on the numbers of their outboxes. On a recovered disk, one shard may

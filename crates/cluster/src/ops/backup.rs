@@ -61,7 +61,8 @@ impl Ops {
             Ok(group) => group,
             Err(refusal) => return refusal,
         };
-        let (from, now_ms) = (request.from.unwrap_or_default(), self.local.clock.now_ms());
+        let from = request.from.unwrap_or_default();
+        let now_ms = self.local.clock.now_ms();
         match simulation_env::blocking(move || group.machine.session_copies(from, now_ms)).await {
             Ok(Ok(copies)) => call_response::Body::Sessions(copies),
             Ok(Err(error)) => {

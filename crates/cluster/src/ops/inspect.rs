@@ -89,7 +89,8 @@ impl Ops {
             .ask_shard(shard, question)
             .await
             .ok_or(ShardUnavailable(shard))?;
-        let (queue, subscriptions) = (found.queue, found.subscriptions.into_iter());
+        let queue = found.queue;
+        let subscriptions = found.subscriptions.into_iter();
         Ok(found.sessions.into_iter().next().map(|facts| SessionDetails {
             facts,
             subscriptions: subscriptions.filter_map(|one| one.subscription).collect(),
@@ -246,7 +247,8 @@ impl Ops {
         let asked = others
             .chain([self.local.id])
             .map(async |node| (node, self.ask_node(node, question).await));
-        let (mut answers, mut silent) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut silent = Vec::new();
         for (node, answer) in join_all(asked).await {
             match answer {
                 Some(answer) => answers.push((node, answer)),

@@ -180,10 +180,14 @@ impl Ops {
             gauge!("flotilla_cluster_info", "cluster_id" => status.cluster_id.clone()).set(1.0);
         }
         for (state, gauge) in &handles.members {
-            let own = status.members.iter().map(|member| match () {
-                () if member.down => "down",
-                () if member.leaving => "leaving",
-                () => "up",
+            let own = status.members.iter().map(|member| {
+                if member.down {
+                    "down"
+                } else if member.leaving {
+                    "leaving"
+                } else {
+                    "up"
+                }
             });
             gauge.set(own.filter(|own| own == state).count() as f64);
         }

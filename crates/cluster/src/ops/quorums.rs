@@ -108,12 +108,13 @@ impl Ops {
 
 impl Quorum {
     fn check_confirmed(&self) -> Result<(), String> {
-        match self.is_confirmed {
-            true => Ok(()),
-            false => Err(format!(
+        if self.is_confirmed {
+            Ok(())
+        } else {
+            Err(format!(
                 "{} has no leader with a majority, or its voters are changing: start the nodes that are down, and try again",
                 self.group
-            )),
+            ))
         }
     }
 }
@@ -135,9 +136,10 @@ fn check(status: &Status, quorums: &[Quorum], node: NodeId, ready: &ReadyNodes) 
             continue;
         }
         let missing: Vec<String> = missing.into_iter().map(name).collect();
-        let advice = match missing.is_empty() {
-            true => "it needs three voters to do without one".to_owned(),
-            false => format!("wait for {}", missing.join(", ")),
+        let advice = if missing.is_empty() {
+            "it needs three voters to do without one".to_owned()
+        } else {
+            format!("wait for {}", missing.join(", "))
         };
         return Err(format!(
             "{} would have {} of its {} voters ready, which is no majority: {advice}",
@@ -151,9 +153,10 @@ fn check(status: &Status, quorums: &[Quorum], node: NodeId, ready: &ReadyNodes) 
 
 /// Checks that no other damaged node has to stop first. Ready nodes take turns by ascending id.
 fn check_turn(node: NodeId, ready: &ReadyNodes) -> Result<(), String> {
-    match ready.contains_key(&node) && ready.range(..node).any(|(_, other)| other.is_damaged) {
-        true => Err("another damaged node is repaired first".to_owned()),
-        false => Ok(()),
+    if ready.contains_key(&node) && ready.range(..node).any(|(_, other)| other.is_damaged) {
+        Err("another damaged node is repaired first".to_owned())
+    } else {
+        Ok(())
     }
 }
 

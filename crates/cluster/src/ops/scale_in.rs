@@ -94,25 +94,34 @@ fn plan(status: &Status, to: usize, copies: usize) -> Result<ScaleIn, String> {
     }
     let going = leave_order(status, to);
     let is_leaving = going.iter().any(|member| member.leaving);
-    let silent = status.members.iter().find(|member| match is_leaving {
-        // Wait for a node that is leaving, unless it is down and cannot finish.
-        true => member.down && member.leaving,
-        false => member.down && !going.is_empty(),
-    });
+    // Wait for a node that is leaving, unless it is down and cannot finish.
+    let is_needed = |member: &MemberStatus| {
+        if is_leaving {
+            member.leaving
+        } else {
+            !going.is_empty()
+        }
+    };
+    let silent = status
+        .members
+        .iter()
+        .find(|member| member.down && is_needed(member));
     if let Some(member) = silent {
         return Err(format!(
             "{} does not answer: bring it back, or run `flotilla ctl cluster forget {}` if it is gone for good",
             member.name, member.node
         ));
     }
-    let state = match going.is_empty() {
-        _ if is_leaving => ScaleInState::Leaving,
-        _ if !status.is_settled() || status.meta_leader.is_none() => ScaleInState::Settling,
-        true => ScaleInState::Done,
-        false if to < copies => {
-            return Err(too_few_copies(copies, to));
-        }
-        false => ScaleInState::Ready,
+    let state = if is_leaving {
+        ScaleInState::Leaving
+    } else if !status.is_settled() || status.meta_leader.is_none() {
+        ScaleInState::Settling
+    } else if going.is_empty() {
+        ScaleInState::Done
+    } else if to < copies {
+        return Err(too_few_copies(copies, to));
+    } else {
+        ScaleInState::Ready
     };
     Ok(ScaleIn {
         state,
@@ -170,8 +179,10 @@ fn natural_order(name: &str) -> Vec<u8> {
 /// The number after the last `-` of a pod's name.
 fn ordinal(name: &str) -> Option<u32> {
     let (_, last) = name.rsplit_once('-')?;
-    let digits = !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit());
-    digits.then(|| last.parse().ok()).flatten()
+    if !last.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    last.parse().ok()
 }
 
 #[cfg(test)]

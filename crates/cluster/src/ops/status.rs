@@ -133,11 +133,17 @@ impl Ops {
         };
         let has_majority = voters.iter().filter(is_up).count() * 2 > voters.len();
         // A node without a replica only guesses the leader, unless it has sent a request lately.
-        let reported = replica.is_none().then(|| self.reported_leader(slot.id)).flatten();
+        let leader = if !has_majority {
+            None
+        } else if replica.is_none() {
+            self.reported_leader(slot.id).or_else(|| slot.known_leader())
+        } else {
+            slot.known_leader()
+        };
         ShardStatus {
             shard: slot.id.0,
             placed,
-            leader: reported.or_else(|| slot.known_leader()).filter(|_| has_majority),
+            leader,
             voters: voters.into_iter().collect(),
             is_changing,
             applied: replica.map(|replica| replica.machine.applied_index()),

@@ -108,7 +108,10 @@ impl State {
         if std::mem::replace(&mut self.patterns, patterns.all().len()) != self.patterns {
             self.search_behind = Some(String::new());
         }
-        let Some(behind) = self.search_behind.as_deref().filter(|_| self.changed.is_empty()) else {
+        if !self.changed.is_empty() {
+            return;
+        }
+        let Some(behind) = self.search_behind.as_deref() else {
             return;
         };
         let rest = self
@@ -127,11 +130,13 @@ impl State {
             batch.keyed.push(node_route(node, &filter, wanted, self.version));
             set_route(&mut self.keyed, filter.clone(), wanted);
         }
-        let in_meta = wanted.filter(|_| !is_keyed);
+        let in_meta = if is_keyed { None } else { wanted };
         if in_meta == self.announced.get(&filter).copied() {
             return;
         }
-        batch.moved.extend((in_meta != wanted).then(|| filter.clone()));
+        if in_meta != wanted {
+            batch.moved.push(filter.clone());
+        }
         batch.changes.push(node_route(node, &filter, in_meta, 0));
         // If a client subscribes while the route is being removed, this makes the next batch
         // announce it again.
@@ -164,8 +169,12 @@ fn node_route(node: NodeId, filter: &str, route: Option<Route>, version: u64) ->
 
 fn set_route(routes: &mut BTreeMap<String, Route>, filter: String, route: Option<Route>) {
     match route {
-        Some(route) => drop(routes.insert(filter, route)),
-        None => drop(routes.remove(&filter)),
+        Some(route) => {
+            routes.insert(filter, route);
+        }
+        None => {
+            routes.remove(&filter);
+        }
     }
 }
 
@@ -211,17 +220,23 @@ impl Announcer {
 
     /// Adds a connected subscriber of a filter. `durable`: its session is persistent.
     pub(crate) fn want(&self, filter: &str, durable: bool) {
-        self.count(filter, |wanted| match durable {
-            true => wanted.durable += 1,
-            false => wanted.transient += 1,
+        self.count(filter, |wanted| {
+            if durable {
+                wanted.durable += 1
+            } else {
+                wanted.transient += 1
+            }
         });
     }
 
     /// Removes a subscriber that `want` added.
     pub(crate) fn unwant(&self, filter: &str, durable: bool) {
-        self.count(filter, |wanted| match durable {
-            true => wanted.durable = wanted.durable.saturating_sub(1),
-            false => wanted.transient = wanted.transient.saturating_sub(1),
+        self.count(filter, |wanted| {
+            if durable {
+                wanted.durable = wanted.durable.saturating_sub(1)
+            } else {
+                wanted.transient = wanted.transient.saturating_sub(1)
+            }
         });
     }
 
@@ -230,9 +245,10 @@ impl Announcer {
         let before = state.wanted.get(filter).copied().unwrap_or_default();
         let mut after = before;
         change(&mut after);
-        match after == SubscriberCounts::default() {
-            true => drop(state.wanted.remove(filter)),
-            false => drop(state.wanted.insert(filter.to_owned(), after)),
+        if after == SubscriberCounts::default() {
+            state.wanted.remove(filter);
+        } else {
+            state.wanted.insert(filter.to_owned(), after);
         }
         if !state.is_active || before.route() == after.route() {
             return;

@@ -44,7 +44,8 @@ impl Routes {
                 .meta
                 .propose(Command::AddPattern(pattern.encode()), PROPOSE_TIMEOUT)
                 .await;
-            let (patterns, before) = (self.patterns(), sample.len());
+            let patterns = self.patterns();
+            let before = sample.len();
             sample.retain(|filter| !patterns.is_keyed(filter));
             if added.is_err() || sample.len() == before {
                 // The next pass tries again.
@@ -57,7 +58,8 @@ impl Routes {
 
     /// The next filters of the table that are not keyed. `next_slot` is 0 after the last one.
     async fn sample(&self, next_slot: &mut usize) -> Vec<String> {
-        let (mut sample, end) = (Vec::new(), *next_slot + SLOTS_MAX);
+        let mut sample = Vec::new();
+        let end = *next_slot + SLOTS_MAX;
         while sample.len() < SAMPLE_MAX && *next_slot < end {
             let slots = *next_slot..*next_slot + SLOTS_PER_BATCH;
             *next_slot = self.meta.read(|state| {

@@ -82,7 +82,7 @@ impl Routes {
                 .group
                 .machine
                 .read_tenure(shard, incarnation, |state, tenure| {
-                    let tenure = tenure.filter(|_| !self.local.is_alone());
+                    let tenure = if self.local.is_alone() { None } else { tenure };
                     let mut table = table.write();
                     if table.tenure != tenure {
                         let fills = tenure.is_some() && !self.local.config.faults.holds_without_filling();
@@ -153,7 +153,8 @@ impl Routes {
         let links = &self.local.links;
         match source {
             RouteTarget::Node(node) if NodeId(node) != self.local.id => {
-                let (peers, body) = (links.peers.as_ref()?, keyed_request(Request::ReadOwn(read)));
+                let peers = links.peers.as_ref()?;
+                let body = keyed_request(Request::ReadOwn(read));
                 page_in(
                     peers
                         .call(NodeId(node), READ.channel, body, READ.within)

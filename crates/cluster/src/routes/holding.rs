@@ -56,7 +56,8 @@ impl Routes {
     /// The routes of a keyed filter, as far as this node holds them. Without a lease it may have
     /// been declared down, and is then no longer told of changes.
     pub(super) fn find_here(&self, filter: &str) -> FoundRoute {
-        let (shard, incarnation) = (self.shard_of_filter(filter), self.local.identity.incarnation());
+        let shard = self.shard_of_filter(filter);
+        let incarnation = self.local.identity.incarnation();
         let found = self
             .meta
             .group
@@ -65,7 +66,10 @@ impl Routes {
                 let table = self.tables[usize::from(shard)].read();
                 (tenure.is_some() && table.tenure == tenure).then(|| table.find(filter, state))
             });
-        found.filter(|_| self.local.lease.serves()).unwrap_or_default()
+        if !self.local.lease.serves() {
+            return FoundRoute::default();
+        }
+        found.unwrap_or_default()
     }
 
     /// A page of a table. `None`: this node does not hold all of it.

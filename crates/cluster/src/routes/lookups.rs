@@ -78,8 +78,10 @@ async fn ask(peers: &Peers, holder: NodeId, request: Request, within: Duration) 
 impl Routes {
     /// The routes of keyed filters. Those that no holder has named in time are left out.
     pub(super) async fn find(&self, mut open: BTreeSet<String>) -> BTreeMap<String, FoundRoute> {
-        let (begun, count) = (Instant::now(), open.len());
-        let (mut found, mut patience) = (BTreeMap::new(), PATIENCE_MIN);
+        let begun = Instant::now();
+        let count = open.len();
+        let mut found = BTreeMap::new();
+        let mut patience = PATIENCE_MIN;
         loop {
             self.ask_in_turn(&mut open, patience, &mut found).await;
             // An answer with too many shards is accepted if no holder has an exact one.

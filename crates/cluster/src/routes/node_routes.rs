@@ -61,9 +61,10 @@ impl Routes {
                     self.changes().note_all();
                 }
             }
-            let batch = match self.local.is_alone() || !self.local.identity.has_cluster() {
-                true => None,
-                false => self.announcer.next(&self.patterns()),
+            let batch = if self.local.is_alone() || !self.local.identity.has_cluster() {
+                None
+            } else {
+                self.announcer.next(&self.patterns())
             };
             if let Some(batch) = batch {
                 let is_announced = self.announce(batch).await;

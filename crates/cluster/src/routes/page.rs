@@ -12,7 +12,8 @@ pub(super) fn page_of<'a, T>(
     limit: usize,
     mut wanted: impl FnMut(&str) -> Option<T>,
 ) -> (Vec<T>, Option<String>) {
-    let (mut page, mut bytes) = (Vec::new(), 0);
+    let mut page = Vec::new();
+    let mut bytes = 0;
     for (seen, filter) in (1..).zip(filters) {
         page.extend(wanted(filter));
         bytes += filter.len();

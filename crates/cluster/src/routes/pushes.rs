@@ -41,7 +41,8 @@ impl Routes {
         if changes.is_empty() {
             return true;
         }
-        let (node, incarnation) = (self.local.id, self.local.identity.incarnation().0);
+        let node = self.local.id;
+        let incarnation = self.local.identity.incarnation().0;
         let mut by_holder: BTreeMap<NodeId, Vec<RouteChange>> = BTreeMap::new();
         let is_live = self.meta.read(|state| {
             for change in changes {
@@ -78,7 +79,8 @@ impl Routes {
                 self.pushes.clone(),
                 self.meta.clone(),
                 peers.clone(),
-                (self.local.id, holder),
+                self.local.id,
+                holder,
             );
             tokio::spawn(
                 self.local
@@ -90,9 +92,10 @@ impl Routes {
             Queue::default()
         });
         for change in changes {
-            match change.added || queue.changes.len() < QUEUE_MAX {
-                true => queue.changes.push_back((incarnation, change)),
-                false => metrics::counter!("flotilla_route_removals_dropped_total").increment(1),
+            if change.added || queue.changes.len() < QUEUE_MAX {
+                queue.changes.push_back((incarnation, change))
+            } else {
+                metrics::counter!("flotilla_route_removals_dropped_total").increment(1)
             }
         }
     }
@@ -130,12 +133,7 @@ impl Routes {
 impl Pushes {
     /// Takes confirmed changes from a queue, and returns the next ones. `None`: the queue has
     /// ended.
-    fn advance(
-        &self,
-        (node, holder): (NodeId, NodeId),
-        confirmed: usize,
-        is_live: bool,
-    ) -> Option<ChangeRoutes> {
+    fn advance(&self, node: NodeId, holder: NodeId, confirmed: usize, is_live: bool) -> Option<ChangeRoutes> {
         let mut queues = self.0.lock();
         let queue = queues.get_mut(&holder)?;
         queue.changes.drain(..confirmed);
@@ -154,14 +152,14 @@ impl Pushes {
 }
 
 /// Sends a queue from this node to a holder, until it is empty.
-async fn send(pushes: Arc<Pushes>, meta: Arc<MetaGroup>, peers: Peers, (node, holder): (NodeId, NodeId)) {
+async fn send(pushes: Arc<Pushes>, meta: Arc<MetaGroup>, peers: Peers, node: NodeId, holder: NodeId) {
     // The routes of one SUBSCRIBE to its node and to its shard come from different tasks.
     tokio::task::yield_now().await;
     let mut confirmed = 0;
     while let Some(batch) = meta.read(|state| {
         // One lock for both: a holder that returns must not lose changes that were queued since.
         let is_live = state.member(holder.0).is_some_and(|member| !member.down);
-        pushes.advance((node, holder), confirmed, is_live)
+        pushes.advance(node, holder, confirmed, is_live)
     }) {
         confirmed = batch.changes.len();
         let body = keyed_request(Request::Change(batch));

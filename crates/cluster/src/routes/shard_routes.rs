@@ -153,7 +153,8 @@ impl Routes {
                 .machine
                 .read_applied(|state, index| (index, state.unannounced_routes(usize::MAX)));
             for filters in wanting.chunks(CHANGES_MAX) {
-                let (shard, filters) = (slot.id, filters.to_vec());
+                let shard = slot.id;
+                let filters = filters.to_vec();
                 if self
                     .announce_shard(Unannounced {
                         shard,
@@ -188,9 +189,10 @@ impl Routes {
             .iter()
             .map(added)
             .partition(|route| patterns.is_keyed(&route.filter));
-        match self.push(&keyed) {
-            true => self.change_routes(plain).await,
-            false => Err(ProposeError::NoQuorum),
+        if self.push(&keyed) {
+            self.change_routes(plain).await
+        } else {
+            Err(ProposeError::NoQuorum)
         }
     }
 

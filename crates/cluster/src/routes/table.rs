@@ -82,7 +82,10 @@ impl Table {
 
     /// Applies a change of `batch`, by the rules for versions in `RouteChange`.
     pub(super) fn change(&mut self, change: &RouteChange, batch: &ChangeRoutes) {
-        let Some(route) = Route::of(change, batch.incarnation).filter(|_| self.tenure.is_some()) else {
+        if self.tenure.is_none() {
+            return;
+        }
+        let Some(route) = Route::of(change, batch.incarnation) else {
             return;
         };
         let filter = change.filter.as_str();
@@ -142,7 +145,8 @@ impl Table {
         let next = self
             .routes
             .range::<str, _>((Bound::Excluded(behind), Bound::Unbounded));
-        let (mut last, mut ended) = (None, Vec::new());
+        let mut last = None;
+        let mut ended = Vec::new();
         for (filter, routes) in next.take(max) {
             last = Some(filter);
             if routes.iter().any(|route| route.is_over(meta)) {
@@ -172,9 +176,10 @@ impl Table {
                 RouteTarget::Shard(shard) => found.shards.push(shard.into()),
             }
         }
-        found.set_certainty(match self.unread.is_empty() {
-            true => Certainty::Exact,
-            false => Certainty::TooManyShards,
+        found.set_certainty(if self.unread.is_empty() {
+            Certainty::Exact
+        } else {
+            Certainty::TooManyShards
         });
         found
     }

@@ -55,7 +55,8 @@ async fn shorten(slot: &Slot, group: &RaftGroup<Shard>, thousandths: u64) -> u64
     }
     let waiting: u64 = lengths.iter().sum();
     let length = length_without(lengths, waiting.saturating_mul(thousandths).div_ceil(1000));
-    let (mut behind, mut gone) = (Some(Arc::from("")), 0);
+    let mut behind = Some(Arc::from(""));
+    let mut gone = 0;
     while let Some(client) = behind {
         let surplus = group.machine.read(|state| state.surplus(&client, length, SLICE));
         behind = surplus.behind.clone();

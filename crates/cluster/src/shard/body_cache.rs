@@ -67,9 +67,10 @@ impl Bodies {
 
     /// Waits for room to read bodies from a disk or another node. A session's share needs none.
     pub(crate) async fn reserve(&self, bytes: usize) -> Option<Reservation> {
-        match bytes > SESSION_READ_BYTES {
-            true => Some(self.pool().reserve(bytes).await),
-            false => None,
+        if bytes > SESSION_READ_BYTES {
+            Some(self.pool().reserve(bytes).await)
+        } else {
+            None
         }
     }
 
@@ -82,9 +83,10 @@ impl Bodies {
 
     /// Counts a payload for as long as it exists, unless it is small.
     pub(crate) fn count(&self, payload: Bytes) -> Bytes {
-        match payload.len() > COPIED_BYTES_MAX {
-            true => self.account.share(self.pool(), payload),
-            false => payload,
+        if payload.len() > COPIED_BYTES_MAX {
+            self.account.share(self.pool(), payload)
+        } else {
+            payload
         }
     }
 

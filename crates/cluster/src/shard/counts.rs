@@ -67,9 +67,10 @@ impl Shards {
                 shard: shard.into(),
                 totals: Some(replica.machine.totals()),
                 leader: replica.leader().map_or(0, |leader| leader.0),
-                backlogs: match question.with_backlogs {
-                    true => replica.machine.read(backlogs),
-                    false => Vec::new(),
+                backlogs: if question.with_backlogs {
+                    replica.machine.read(backlogs)
+                } else {
+                    Vec::new()
                 },
             });
         }

@@ -70,7 +70,8 @@ pub(crate) struct ShardContext {
 
 impl ShardContext {
     fn note_filters(&self, shard: ShardId, state: &ShardState) {
-        let (flag, has_filters) = (&self.has_filters[usize::from(shard)], state.has_filters());
+        let flag = &self.has_filters[usize::from(shard)];
+        let has_filters = state.has_filters();
         // The flags share a cache line, which every look-up of a route reads.
         if flag.load(Ordering::Relaxed) != has_filters {
             flag.store(has_filters, Ordering::Release);
@@ -185,8 +186,10 @@ impl Shard {
         if !self.node.far.is_alone() {
             return false;
         }
+        if self.node.faults.syncs_no_clean_start() {
+            return true;
+        }
         let replaces_nothing = |command: &ShardCommand, state: &ShardState| match &command.command {
-            _ if self.node.faults.syncs_no_clean_start() => true,
             Some(shard_command::Command::Connect(connect)) => state.keeps_nothing_for(&connect.client),
             Some(shard_command::Command::Disconnect(end)) => state.keeps_nothing_for(&end.client),
             _ => false,
@@ -351,9 +354,10 @@ impl Shard {
         let full = found.len() + limit;
         let mut visit = |publication: &Publication| {
             found.push(publication.clone());
-            match found.len() < full {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+            if found.len() < full {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
             }
         };
         self.read(|state| state.retained_part(filter, from, now_ms, TOPICS_PER_BATCH, &mut visit))
@@ -386,7 +390,8 @@ impl Shard {
     }
 
     fn keep_bodies(&self, effects: &mut [Effect], entry_bytes: usize) {
-        let (cache, mut stored) = (&self.node.bodies, Vec::new());
+        let cache = &self.node.bodies;
+        let mut stored = Vec::new();
         for effect in &mut *effects {
             let Effect::MessageStored { id, publication } = effect else {
                 continue;
@@ -414,7 +419,9 @@ impl Shard {
         for effect in effects {
             match effect {
                 Effect::MessageReleased { id } => released.push(id),
-                Effect::QueueGrew { client, .. } => drop(grown.insert(client)),
+                Effect::QueueGrew { client, .. } => {
+                    grown.insert(client);
+                }
                 Effect::OutboxReady => outbox = true,
                 Effect::RoutesChanged { filter, added } => self.route_changed(&filter, added),
                 Effect::PartitionChanged { stream } => self.signal_partition(stream),
@@ -452,9 +459,10 @@ impl Shard {
             && self.read(|state| state.has_no_use_for(filter))
         {
             let mut ended = self.ended_routes.lock();
-            match ended.len() < ENDED_ROUTES_MAX {
-                true => ended.push(filter.to_owned()),
-                false => metrics::counter!("flotilla_route_removals_dropped_total").increment(1),
+            if ended.len() < ENDED_ROUTES_MAX {
+                ended.push(filter.to_owned())
+            } else {
+                metrics::counter!("flotilla_route_removals_dropped_total").increment(1)
             }
         }
     }

@@ -95,7 +95,8 @@ impl Shards {
         {
             return known.clone();
         }
-        let (body, mut recent) = (named(publication), recent.lock());
+        let body = named(publication);
+        let mut recent = recent.lock();
         recent.truncate(RECENT_MAX - 1);
         recent.push_front(body.clone());
         body
@@ -184,7 +185,8 @@ impl Shards {
             Ok(group) => group,
             Err(refusal) => return refusal,
         };
-        let (shard, mut bodies) = (ShardId(request.shard as u16), request.bodies);
+        let shard = ShardId(request.shard as u16);
+        let mut bodies = request.bodies;
         // Nodes may ask for overlapping lists, so all messages of a shard have the same turn.
         let _turn = turn(&self.named_bodies.keeping, shard, &[]).lock().await;
         group

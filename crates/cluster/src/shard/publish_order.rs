@@ -114,9 +114,10 @@ impl Shards {
         if slot.replica().is_none() {
             return slot.refusal(Reason::NoReplica);
         }
-        match self.outbox_passed(slot.id, asked.number).await {
-            true => call_response::Body::Done(Empty {}),
-            false => slot.refusal(Reason::Unknown),
+        if self.outbox_passed(slot.id, asked.number).await {
+            call_response::Body::Done(Empty {})
+        } else {
+            slot.refusal(Reason::Unknown)
         }
     }
 

@@ -63,7 +63,9 @@ impl Shards {
                 let body = call_request::Body::FlushProposals(flush);
                 drop(peers.call(node, Channel::Waiting, body, STEP_TIMEOUT).await);
             }
-            None => drop(self.answer_flush(flush).await),
+            None => {
+                self.answer_flush(flush).await;
+            }
         }
     }
 

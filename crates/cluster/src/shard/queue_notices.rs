@@ -75,7 +75,8 @@ impl Shards {
         let Some(group) = self.slot(shard).and_then(|slot| slot.replica()) else {
             return;
         };
-        let (members, term) = (group.members(), group.term());
+        let members = group.members();
+        let term = group.term();
         for (owner, client) in sessions {
             // A member's own replica wakes its sessions.
             if !members.voters.contains(&owner) && !members.learners.contains(&owner) {

@@ -98,9 +98,10 @@ impl Shards {
         };
         let index = group.read_index().await;
         let index = index.map_err(|leader| failed(Reason::NotLeader, leader))?;
-        match group.wait_applied(index, REQUEST_TIMEOUT).await {
-            true => Ok(group),
-            false => Err(failed(Reason::NoQuorum, None)),
+        if group.wait_applied(index, REQUEST_TIMEOUT).await {
+            Ok(group)
+        } else {
+            Err(failed(Reason::NoQuorum, None))
         }
     }
 
@@ -111,7 +112,8 @@ impl Shards {
         let Some(group) = slot.and_then(|slot| slot.led_here()) else {
             return not_leader(slot);
         };
-        let (begun, term) = (Instant::now(), group.term());
+        let begun = Instant::now();
+        let term = group.term();
         let mut is_sure = false;
         loop {
             let fetched = group.machine.fetch(

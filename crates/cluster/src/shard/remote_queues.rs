@@ -221,7 +221,8 @@ impl Shards {
             else {
                 return;
             };
-            (session.reading, session.expected_bytes) = (reading, expected_bytes);
+            session.reading = reading;
+            session.expected_bytes = expected_bytes;
             session.waker.clone()
         };
         if !is_answered {

@@ -220,18 +220,15 @@ impl Shards {
     }
 
     async fn send_survey(&self, node: NodeId, request: SurveyRetained) -> Option<RetainedSurvey> {
-        let answer = match node == self.local.id {
-            true => self.answer_survey(request).await,
-            false => {
-                let (peers, body) = (
-                    self.local.links.peers.as_ref()?,
-                    call_request::Body::SurveyRetained(request),
-                );
-                peers
-                    .call(node, Channel::Data, body, REQUEST_TIMEOUT)
-                    .await
-                    .ok()?
-            }
+        let answer = if node == self.local.id {
+            self.answer_survey(request).await
+        } else {
+            let peers = self.local.links.peers.as_ref()?;
+            let body = call_request::Body::SurveyRetained(request);
+            peers
+                .call(node, Channel::Data, body, REQUEST_TIMEOUT)
+                .await
+                .ok()?
         };
         match answer {
             call_response::Body::RetainedSurvey(survey) => Some(survey),

@@ -134,7 +134,9 @@ impl Shards {
         reads: &mut [RetainedRead],
         mut room: RetainedRoom,
     ) -> Result<Page, ProposeError> {
-        let (mut page, mut looks, mut answers) = (Page::new(), 0, Vec::new());
+        let mut page = Page::new();
+        let mut looks = 0;
+        let mut answers = Vec::new();
         for number in 0..reads.len() {
             let is_empty = barrier.empty_shards(&reads[number].filter);
             while !reads[number].is_done() {
@@ -172,7 +174,8 @@ impl Shards {
 
     /// This node's replica of a shard, if it has passed the barrier.
     fn current_replica(&self, barrier: &RetainedBarrier, shard: u16) -> Option<Arc<RaftGroup<Shard>>> {
-        let (replica, index) = (self.slot(ShardId(shard))?.replica()?, barrier.index(shard)?);
+        let replica = self.slot(ShardId(shard))?.replica()?;
+        let index = barrier.index(shard)?;
         (index.0 == 0 || replica.machine.applied_index() >= index).then_some(replica)
     }
 
@@ -189,7 +192,8 @@ impl Shards {
             .searched_to
             .take()
             .unwrap_or_else(|| topic_after(&read.after_topic));
-        let (mut found, now_ms) = (Vec::new(), self.local.clock.now_ms());
+        let mut found = Vec::new();
+        let now_ms = self.local.clock.now_ms();
         let next = replica
             .machine
             .retained_part(&read.filter, &from, now_ms, room.messages, &mut found);
@@ -301,7 +305,8 @@ impl Shards {
         mut answer: Retained,
         waits: bool,
     ) -> Result<Option<Retained>, ProposeError> {
-        let (bodies, mut _reserved) = (&self.context.bodies, None);
+        let bodies = &self.context.bodies;
+        let mut _reserved = None;
         while answer.publications.is_empty() && answer.withheld_bytes > 0 {
             if !waits && bodies.pool().is_exhausted() {
                 return Ok(None);

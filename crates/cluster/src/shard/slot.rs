@@ -142,9 +142,10 @@ impl Slot {
     /// A refusal for another node. It names a leader only if this node's replica follows one. Nodes
     /// that passed on hints could send a caller in a circle for ever.
     pub(crate) fn refusal(&self, reason: Reason) -> call_response::Body {
-        match self.faults.passes_on_hints() {
-            true => failed(reason, self.leader()),
-            false => failed(reason, self.replica().and_then(|group| group.leader())),
+        if self.faults.passes_on_hints() {
+            failed(reason, self.leader())
+        } else {
+            failed(reason, self.replica().and_then(|group| group.leader()))
         }
     }
 

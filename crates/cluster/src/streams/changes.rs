@@ -104,15 +104,16 @@ impl Streams {
             Action::Append(append).command(stream.id, 0, Some(record_body(record)))
         };
         let count = records.len() as u64;
-        match self
+        if self
             .append(stream, 0, records.into_iter().map(command).collect())
             .await?
             == count
         {
-            true => Ok(()),
-            false => Err(StreamError::Conflict(
+            Ok(())
+        } else {
+            Err(StreamError::Conflict(
                 "the backlog has not taken all messages".to_owned(),
-            )),
+            ))
         }
     }
 

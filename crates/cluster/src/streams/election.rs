@@ -77,7 +77,8 @@ impl Tally {
                 report.state = before.state;
             }
             if report.error.is_empty() {
-                (report.error, report.error_at_ms) = (before.error, before.error_at_ms);
+                report.error = before.error;
+                report.error_at_ms = before.error_at_ms;
             }
         }
         self.report = Some(report);
@@ -112,7 +113,8 @@ impl Streams {
     /// Answers a node's report as the leader of an integration's first partition.
     pub(super) fn elect(&self, stream: u64, candidate: Candidate) -> Records {
         let members = self.meta.live_members().len() + 1;
-        let (now, mut elections) = (Instant::now(), self.elections.0.lock());
+        let now = Instant::now();
+        let mut elections = self.elections.0.lock();
         let tally = elections.entry(stream).or_insert_with(|| Tally::new(stream, now));
         tally.hear(candidate, members, now);
         Records {
@@ -127,7 +129,8 @@ impl Streams {
         &self,
         led: impl Iterator<Item = &'a Arc<Stream>>,
     ) -> BTreeMap<u64, Election> {
-        let (now, mut elections) = (Instant::now(), self.elections.0.lock());
+        let now = Instant::now();
+        let mut elections = self.elections.0.lock();
         let mut before = std::mem::take(&mut *elections);
         for stream in led {
             let tally = before.remove(&stream.id);

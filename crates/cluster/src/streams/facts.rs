@@ -41,7 +41,8 @@ pub(super) struct Samples {
 impl Streams {
     /// The figures of this node's replicas.
     pub fn local_facts(&self) -> NodeStreams {
-        let (streams, mut partitions) = (self.all(), Vec::new());
+        let streams = self.all();
+        let mut partitions = Vec::new();
         for slot in &self.shards.slots {
             let Some(replica) = slot.replica() else { continue };
             let (mut facts, version): (Vec<_>, _) = replica.machine.read(|state| {

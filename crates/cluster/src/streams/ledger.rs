@@ -73,7 +73,9 @@ impl Member {
         for range in over.ranges() {
             for (_, key) in keys.range(range.clone()) {
                 match self.lent_keys.get_mut(key) {
-                    Some(1) => drop(self.lent_keys.remove(key)),
+                    Some(1) => {
+                        self.lent_keys.remove(key);
+                    }
                     Some(count) => *count -= 1,
                     None => {}
                 }
@@ -88,9 +90,10 @@ impl Member {
     }
 
     fn room(&self) -> u64 {
-        match self.has_twin {
-            true => 0,
-            false => u64::from(self.request.credit).saturating_sub(self.queue.len()),
+        if self.has_twin {
+            0
+        } else {
+            u64::from(self.request.credit).saturating_sub(self.queue.len())
         }
     }
 }
@@ -121,7 +124,8 @@ impl Ledger {
         if !self.members.contains_key(id) {
             self.admit(id, &held);
         }
-        let (is_keyed, leaves) = (self.is_keyed(), request.leaves);
+        let is_keyed = self.is_keyed();
+        let leaves = request.leaves;
         let Some(member) = self.members.get_mut(id) else {
             return;
         };
@@ -145,12 +149,13 @@ impl Ledger {
             .ranges()
             .for_each(|range| self.forget(range));
         self.free.extend(&returned);
-        match leaves {
-            true => self.remove(id),
-            false if has_changed => self.members_changed(),
+        if leaves {
+            self.remove(id);
+        } else if has_changed {
+            self.members_changed();
+        } else if has_surplus || !returned.is_empty() {
             // Returned messages go out before those that wait.
-            false if has_surplus || !returned.is_empty() => self.empty_queues(),
-            false => {}
+            self.empty_queues();
         }
     }
 
@@ -268,7 +273,9 @@ impl Ledger {
 
     /// Returns the messages that have become unwanted.
     fn fill_queues(&mut self) -> Vec<u64> {
-        let (strategy, is_keyed, takes_qos_0) = (self.strategy, self.is_keyed(), self.takes_qos_0());
+        let strategy = self.strategy;
+        let is_keyed = self.is_keyed();
+        let takes_qos_0 = self.takes_qos_0();
         let members = self.members.values_mut();
         let mut members: Vec<&mut Member> =
             members.filter(|member| member.is_eligible(takes_qos_0)).collect();
@@ -279,7 +286,8 @@ impl Ledger {
         } else {
             self.free.len().div_ceil(hungry.max(1) as u64)
         };
-        let (mut from, mut unwanted) = (0, Vec::new());
+        let mut from = 0;
+        let mut unwanted = Vec::new();
         while let Some(Range { start, end }) = self.free.range_from(from)
             && members.iter().any(|member| is_keyed || member.room() > 0)
         {

@@ -88,7 +88,7 @@ impl Streams {
         {
             lenders.retain(|_, handle| !handle.requests.is_closed());
             let (requests, received) = mpsc::channel(REQUESTS_MAX);
-            let lender = Lender::new(self.clone(), (shard, stream), group);
+            let lender = Lender::new(self.clone(), shard, stream, group);
             let loans = lender.loans.clone();
             lenders.insert((shard, stream), Handle { requests, loans });
             let stop = self.local.lifecycle.stop.clone();
@@ -120,13 +120,21 @@ struct Lender {
     /// Connected members that may have loans of an earlier leader, and the end of the wait for
     /// them.
     awaited: (BTreeSet<String>, Instant),
-    /// Messages that no member gets: skipped after a rewind, expired, and declined.
-    settled: [Offsets; 3],
+    settled: Settled,
     loans: Loans,
 }
 
+/// Messages that no member gets, and that the partition has not been told of yet.
+#[derive(Default)]
+struct Settled {
+    /// Skipped after a rewind.
+    skipped: Offsets,
+    expired: Offsets,
+    declined: Offsets,
+}
+
 impl Lender {
-    fn new(streams: Arc<Streams>, (shard, stream): (ShardId, u64), group: Arc<RaftGroup<Shard>>) -> Self {
+    fn new(streams: Arc<Streams>, shard: ShardId, stream: u64, group: Arc<RaftGroup<Shard>>) -> Self {
         let has_backlog = group.machine.read(|state| {
             state
                 .partition(stream)
@@ -156,14 +164,15 @@ impl Lender {
             read_to: 0,
             kept: Kept::default(),
             awaited: (awaited.unwrap_or_default(), Instant::now() + COLLECT_TIMEOUT),
-            settled: Default::default(),
+            settled: Settled::default(),
             loans: Loans::default(),
         }
     }
 
     async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
         let signal = self.group.machine.partition_signal(self.stream);
-        let (mut next, mut facts_at) = (requests.recv().await, Instant::now());
+        let mut next = requests.recv().await;
+        let mut facts_at = Instant::now();
         while self.group.leads() {
             let changed = signal.notified();
             self.follow_rewind();
@@ -307,7 +316,7 @@ impl Lender {
             self.ledger
                 .assign(|| self.streams.member_keys(self.stream))
                 .into_iter()
-                .for_each(|offset| self.settled[2].add(offset));
+                .for_each(|offset| self.settled.declined.add(offset));
             if pages == PAGES_PER_ROUND || !self.ledger.wants_more() || !self.read_on().await? {
                 break;
             }
@@ -352,10 +361,13 @@ impl Lender {
             };
             for (offset, record) in &page.records {
                 let holder = claims.iter().find(|(_, claimed)| claimed.contains(*offset));
-                match () {
-                    () if partition.finished().contains(*offset) => {}
-                    () if partition.skips(*offset, record.stored_at_ms) => self.settled[0].add(*offset),
-                    () => self.ledger.add(*offset, record, holder.map(|(id, _)| id)),
+                if partition.finished().contains(*offset) {
+                    continue;
+                }
+                if partition.skips(*offset, record.stored_at_ms) {
+                    self.settled.skipped.add(*offset);
+                } else {
+                    self.ledger.add(*offset, record, holder.map(|(id, _)| id));
                 }
             }
         });
@@ -378,7 +390,8 @@ impl Lender {
         offsets: &[u64],
         member_key: u32,
     ) -> Result<(Vec<OffsetRecord>, Offsets), StorageError> {
-        let (mut found, mut bytes) = (Vec::with_capacity(offsets.len()), 0);
+        let mut found = Vec::with_capacity(offsets.len());
+        let mut bytes = 0;
         for offset in offsets {
             let mut record = self.kept.get(*offset).cloned();
             if record.is_none() && self.read(|partition| !partition.finished().contains(*offset)) {
@@ -392,11 +405,9 @@ impl Lender {
                 break;
             }
         }
-        let (mut records, mut gone, now_ms) = (
-            Vec::with_capacity(found.len()),
-            Offsets::default(),
-            self.streams.local.clock.now_ms(),
-        );
+        let mut records = Vec::with_capacity(found.len());
+        let mut gone = Offsets::default();
+        let now_ms = self.streams.local.clock.now_ms();
         self.group.machine.read(|state| {
             for (offset, record) in found {
                 let partition = state
@@ -407,7 +418,7 @@ impl Lender {
                     // This message's block was replaced during the read. Later messages wait for it.
                     (_, None) => break,
                     (_, Some(record)) if (1..=now_ms).contains(&record.expires_at_ms) => {
-                        self.settled[1].add(offset);
+                        self.settled.expired.add(offset);
                         gone.add(offset);
                     }
                     (Some(partition), record) => records.push(lent(partition, offset, record, member_key)),
@@ -419,13 +430,16 @@ impl Lender {
 
     /// If the command is lost, the next lender finds the same messages.
     fn propose_settled(&mut self) {
-        if self.settled.iter().any(|offsets| !offsets.is_empty()) {
-            let [finished, expired, declined] =
-                std::mem::take(&mut self.settled).map(|offsets| offsets.encode());
+        let Settled {
+            skipped,
+            expired,
+            declined,
+        } = std::mem::take(&mut self.settled);
+        if !(skipped.is_empty() && expired.is_empty() && declined.is_empty()) {
             let settle = Settle {
-                finished,
-                expired,
-                declined,
+                finished: skipped.encode(),
+                expired: expired.encode(),
+                declined: declined.encode(),
                 attempts: Vec::new(),
             };
             let command = Action::Settle(settle).command(self.stream, self.rewinds, None);

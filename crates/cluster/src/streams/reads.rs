@@ -34,13 +34,15 @@ pub(super) async fn page(
     from_ms: u64,
 ) -> Result<Page, StorageError> {
     let select = |partition: &Partition| {
-        let (mut bytes, mut count) = (0, 0);
+        let mut bytes = 0;
+        let mut count = 0;
         let blocks = partition
             .blocks_from(from)
             .skip_while(|block| block.last_ms < from_ms);
         let fitting = blocks.take_while(|block| {
             let has_room = bytes < PAGE_BYTES && count < PAGE_MESSAGES;
-            (bytes, count) = (bytes + block.bytes, count + block.count);
+            bytes += block.bytes;
+            count += block.count;
             has_room
         });
         (fitting.copied().collect::<Vec<Block>>(), partition.end())
@@ -120,13 +122,11 @@ pub(super) async fn dead_letters(
     read: ReadDeadLetters,
 ) -> Option<Records> {
     let shard = &group.machine;
-    let (mut answer, mut bytes) = (
-        Records {
-            next: read.from,
-            ..Records::default()
-        },
-        0,
-    );
+    let mut answer = Records {
+        next: read.from,
+        ..Records::default()
+    };
+    let mut bytes = 0;
     while answer.records.len() < read.count_max as usize && bytes < ANSWER_BYTES {
         let next = shard.read(|state| {
             let (letter, message) = state.partition(stream)?.dead_letters_from(answer.next).next()?;

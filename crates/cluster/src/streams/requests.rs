@@ -115,7 +115,8 @@ impl Streams {
         let Some(group) = slot.replica().filter(|group| group.is_established_leader()) else {
             return std::future::ready(refusal).boxed();
         };
-        let (stream, faults) = (request.stream, self.faults());
+        let stream = request.stream;
+        let faults = self.faults();
         let answer = match request.request {
             Some(Request::Borrow(borrow)) => {
                 self.lend(slot.id, stream, group, borrow).map(Result::ok).boxed()

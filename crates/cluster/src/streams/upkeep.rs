@@ -30,7 +30,8 @@ impl Streams {
         let mut ticks = Ticks::new(INTERVAL);
         let upkeep = async {
             loop {
-                let (generation, streams) = (self.generation(), self.all());
+                let generation = self.generation();
+                let streams = self.all();
                 let commands = self
                     .shards
                     .slots
@@ -76,8 +77,12 @@ impl Streams {
 
     /// The commands that a shard needs, if this node leads it.
     fn due(&self, slot: &Slot, streams: &[Arc<Stream>]) -> Option<Vec<ShardCommand>> {
-        let group = slot.led_here().filter(|_| self.local.clock.is_known())?;
-        let (sync, now_ms) = (self.plans(slot.id), self.local.clock.now_ms());
+        if !self.local.clock.is_known() {
+            return None;
+        }
+        let group = slot.led_here()?;
+        let sync = self.plans(slot.id);
+        let now_ms = self.local.clock.now_ms();
         let mut commands = Vec::new();
         group.machine.read(|state| {
             let is_planned = state

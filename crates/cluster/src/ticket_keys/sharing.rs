@@ -44,9 +44,10 @@ impl KeySharing<'_> {
     /// Takes the keys of another member.
     pub(crate) fn answer(&self, message: ShareTicketKeys) -> call_response::Body {
         self.prune();
-        match self.keys.import(message, self.local.clock.now_ms()) {
-            true => call_response::Body::Done(Empty {}),
-            false => failed(Reason::Refused, None),
+        if self.keys.import(message, self.local.clock.now_ms()) {
+            call_response::Body::Done(Empty {})
+        } else {
+            failed(Reason::Refused, None)
         }
     }
 

@@ -61,7 +61,8 @@ impl Ops {
         let asked = clients_by_node(sessions)
             .into_iter()
             .map(async |(node, clients)| self.summaries_at(node, clients).await.ok_or(node));
-        let (mut found, mut silent) = (HashMap::new(), Vec::new());
+        let mut found = HashMap::new();
+        let mut silent = Vec::new();
         for answer in join_all(asked).await {
             match answer {
                 Ok(summaries) => found.extend(summaries),

@@ -195,15 +195,17 @@ async fn visit_sessions(
 }
 
 async fn sessions(slot: &Slot, query: &SessionQuery) -> Option<Inspected> {
-    let (mut found, mut room) = (Inspected::default(), PageBudget::new(query.limit));
+    let mut found = Inspected::default();
+    let mut room = PageBudget::new(query.limit);
     let add = |client: &str, view: SessionView| {
         if is_wanted(query, client, &view) {
             room.take(client.len() + view.user.len() + 64);
             found.sessions.push(facts(client, view));
         }
-        match room.is_full() {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+        if room.is_full() {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         }
     };
     visit_sessions(slot, &query.behind, add).await?;
@@ -249,11 +251,12 @@ async fn session(slot: &Slot, of: &SessionOf) -> Option<Inspected> {
     let Some((view, subscriptions, queue)) = found else {
         return Some(Inspected::default());
     };
-    let queue = match queue.is_empty() {
-        true => Vec::new(),
-        false => simulation_env::blocking(move || replica.machine.describe_queue(&queue))
+    let queue = if queue.is_empty() {
+        Vec::new()
+    } else {
+        simulation_env::blocking(move || replica.machine.describe_queue(&queue))
             .await
-            .unwrap_or_default(),
+            .unwrap_or_default()
     };
     let subscriptions = subscriptions.into_iter().map(|subscription| ClientSubscription {
         client: String::new(),
@@ -268,7 +271,8 @@ async fn session(slot: &Slot, of: &SessionOf) -> Option<Inspected> {
 }
 
 async fn subscriptions(slot: &Slot, query: &SubscriptionQuery) -> Option<Inspected> {
-    let (mut found, mut room) = (Inspected::default(), PageBudget::new(query.limit));
+    let mut found = Inspected::default();
+    let mut room = PageBudget::new(query.limit);
     // The last page may have ended in the middle of a session.
     let mut behind = query.behind_client.clone();
     add_subscriptions(slot, &behind, query, &mut found, &mut room)?;
@@ -330,9 +334,10 @@ fn clients_with_subscriptions(slot: &Slot, behind: &str) -> Option<Vec<String>> 
             if view.subscriptions > 0 || seen == SLICE {
                 clients.push(client.to_string());
             }
-            match seen == SLICE {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
+            if seen == SLICE {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
             }
         });
     });

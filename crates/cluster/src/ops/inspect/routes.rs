@@ -32,7 +32,8 @@ impl Page<'_> {
     /// The first entries of a sorted list. `read` returns the next entries after a name; fewer than
     /// `NAMES_PER_BATCH` mean the end.
     async fn first_of<T>(&self, read: impl Fn(&str) -> Vec<(String, T)>) -> Vec<(String, T)> {
-        let (mut found, mut behind) = (Vec::new(), self.behind.to_owned());
+        let mut found = Vec::new();
+        let mut behind = self.behind.to_owned();
         while found.len() < self.limit {
             let names = read(&behind);
             let is_last = names.len() < NAMES_PER_BATCH;
@@ -63,7 +64,8 @@ impl RouteView {
         {
             self.shards.insert(place, shard);
         }
-        let (node, qos_0_only) = (member.node, shard.is_some() && member.qos > 0);
+        let node = member.node;
+        let qos_0_only = shard.is_some() && member.qos > 0;
         match self.nodes.iter_mut().find(|known| known.node == NodeId(node)) {
             Some(known) => known.qos_0_only &= qos_0_only,
             None if node != 0 => self.nodes.push(NodeRoute {
@@ -86,13 +88,15 @@ impl Ops {
     ) -> (BTreeMap<String, RouteView>, Vec<ShardId>) {
         let page = Page { behind, limit, part };
         let alone = self.local.is_alone();
-        let mut found = match alone {
-            true => self.kept_routes(&page).await,
-            false => self.announced_routes(&page).await,
+        let mut found = if alone {
+            self.kept_routes(&page).await
+        } else {
+            self.announced_routes(&page).await
         };
-        let silent = match alone || self.routes.patterns().all().is_empty() {
-            true => Vec::new(),
-            false => self.add_keyed(&page, &mut found).await,
+        let silent = if alone || self.routes.patterns().all().is_empty() {
+            Vec::new()
+        } else {
+            self.add_keyed(&page, &mut found).await
         };
         self.add_shares(&page, &mut found).await;
         self.add_connections(&page, &mut found).await;
@@ -116,7 +120,8 @@ impl Ops {
                     let mut all = Destinations::default();
                     all.add_found(&found);
                     let route = routes.entry(found.filter).or_default();
-                    (route.nodes, route.shards) = (all.nodes, all.shards);
+                    route.nodes = all.nodes;
+                    route.shards = all.shards;
                 }
             }
             while routes.len() > page.limit {
@@ -127,8 +132,11 @@ impl Ops {
     }
 
     async fn keyed_routes(&self, page: &Page<'_>, shard: ShardId) -> Option<Vec<FoundRoute>> {
-        let (mut found, mut next) = (Vec::new(), Some(page.behind.to_owned()));
-        while let Some(behind) = next.filter(|_| found.len() < page.limit) {
+        let mut found = Vec::new();
+        let mut next = Some(page.behind.to_owned());
+        while let Some(behind) = next
+            && found.len() < page.limit
+        {
             let list = ListRoutes {
                 shard: shard.into(),
                 behind,
@@ -199,7 +207,8 @@ impl Ops {
     async fn add_shares(&self, page: &Page<'_>, routes: &mut BTreeMap<String, RouteView>) {
         let alone = self.local.is_alone();
         let mut members = ShareMembers::after(self, page.behind);
-        let (mut filters, mut last) = (0, String::new());
+        let mut filters = 0;
+        let mut last = String::new();
         while let Some((filter, member)) = members.next().await {
             if !filter.contains(page.part) {
                 continue;

@@ -33,9 +33,10 @@ struct Table(BTreeMap<String, bool>, u64);
 impl Table {
     fn take(&mut self, batch: &Batch) -> u64 {
         for change in &batch.changes {
-            match change.added {
-                true => drop(self.0.insert(change.filter.clone(), change.qos_0_only)),
-                false => drop(self.0.remove(&change.filter)),
+            if change.added {
+                self.0.insert(change.filter.clone(), change.qos_0_only);
+            } else {
+                self.0.remove(&change.filter);
             }
         }
         self.1 += 1;

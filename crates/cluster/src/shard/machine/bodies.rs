@@ -55,7 +55,9 @@ impl Shard {
 
     /// Reads the first bodies from disk, up to about this size. Returns their number. Blocks.
     pub(crate) fn verify_bodies(&self, ids: &[MessageId], bytes_max: usize) -> Result<usize, StorageError> {
-        let (mut entry, mut bytes, mut count) = (DecodedEntry::default(), 0, 0);
+        let mut entry = DecodedEntry::default();
+        let mut bytes = 0;
+        let mut count = 0;
         while count < ids.len() && bytes < bytes_max {
             let body = self.read_body(ids[count], &mut entry)?;
             bytes += body.map_or(0, |body| body.encoded_len()).max(READ_BYTES_MIN);

@@ -126,7 +126,8 @@ impl Shard {
     /// and their keys. Blocks.
     pub(crate) fn verify_segments(&self) -> Result<Option<(Segments, Vec<SegmentKey>)>, StorageError> {
         let disk = self.disk.lock();
-        let (bodies, values) = (disk.spilled.segments.clone(), disk.store.long_values());
+        let bodies = disk.spilled.segments.clone();
+        let values = disk.store.long_values();
         drop(disk);
         bodies.verify_indexes()?;
         values
@@ -262,7 +263,8 @@ impl Shard {
     /// all are spilled. The checkpoint is written in any case, because it may free space.
     fn spill(&self, disk: &mut Disk, spill_to: u64, needed: &[MessageId]) -> Result<u64, StorageError> {
         let due = &needed[..needed.partition_point(|id| id.index <= spill_to)];
-        let (ids, mut up_to) = (disk.spilled.unspilled(due), spill_to.max(disk.spilled.up_to));
+        let ids = disk.spilled.unspilled(due);
+        let mut up_to = spill_to.max(disk.spilled.up_to);
         if ids.is_empty() {
             return Ok(up_to);
         }
@@ -279,9 +281,10 @@ impl Shard {
             left.is_some()
         };
         let mut bodies = self.encoded_bodies(ids.iter().copied()).take_while(fits);
-        match disk.spilled.uses_segments() {
-            true => disk.spilled.write_segments(&mut bodies)?,
-            false => disk.spilled.write_tree(&mut disk.store, &ids, &mut bodies)?,
+        if disk.spilled.uses_segments() {
+            disk.spilled.write_segments(&mut bodies)?
+        } else {
+            disk.spilled.write_tree(&mut disk.store, &ids, &mut bodies)?
         }
         drop(bodies);
         Ok(up_to)
@@ -290,7 +293,8 @@ impl Shard {
     /// Moves the newest bodies of the tree to segments.
     fn move_bodies(&self, spilled: &mut Spilled, needed: &[MessageId]) -> Result<(), StorageError> {
         let newest = spilled.in_tree.iter().rev().copied();
-        let (mut bodies, mut bytes) = (Vec::new(), 0);
+        let mut bodies = Vec::new();
+        let mut bytes = 0;
         for body in self.encoded_bodies(newest.filter(|id| needed.binary_search(id).is_ok())) {
             let (id, body) = body?;
             bytes += body.len() + RECORD_BYTES as usize;

@@ -24,7 +24,8 @@ impl Shard {
         mut place: SessionPlace,
         now_ms: u64,
     ) -> Result<SessionCopies, StorageError> {
-        let (mut parts, mut bytes) = (Vec::new(), 0);
+        let mut parts = Vec::new();
+        let mut bytes = 0;
         let mut entry = DecodedEntry::default();
         while parts.len() < PARTS_MAX && bytes < BYTES_MAX {
             if place.from_sequence >= place.end_sequence {
@@ -42,7 +43,8 @@ impl Shard {
                 continue;
             }
             let copies = self.read(|state| {
-                let (messages, room) = (PARTS_MAX - parts.len(), BYTES_MAX - bytes);
+                let messages = PARTS_MAX - parts.len();
+                let room = BYTES_MAX - bytes;
                 state.message_copies(&place.client, place.from_sequence, messages, room)
             });
             let Some(last) = copies.last().map(|copy| copy.item.sequence) else {

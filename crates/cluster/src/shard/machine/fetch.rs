@@ -26,9 +26,10 @@ impl Shard {
         messages_max: usize,
         bytes_max: usize,
     ) -> Fetch {
-        let bytes_max = match self.node.bodies.pool().is_exhausted() {
-            true => bytes_max.min(SESSION_READ_BYTES),
-            false => bytes_max,
+        let bytes_max = if self.node.bodies.pool().is_exhausted() {
+            bytes_max.min(SESSION_READ_BYTES)
+        } else {
+            bytes_max
         };
         let queue = self.read(|state| {
             let session = state.session(client)?;
@@ -71,11 +72,13 @@ impl Shard {
     /// Describes queued messages for an operator. May read from disk. A message that cannot be read
     /// is listed without its topic and size.
     pub(crate) fn describe_queue(&self, items: &[QueueItem]) -> Vec<QueuedFacts> {
-        let (mut entry, mut bytes) = (DecodedEntry::default(), 0);
+        let mut entry = DecodedEntry::default();
+        let mut bytes = 0;
         let describe = |item: &QueueItem| {
-            let body = match bytes < DESCRIBED_BYTES_MAX {
-                true => self.body(item.message, &mut entry).ok().flatten(),
-                false => None,
+            let body = if bytes < DESCRIBED_BYTES_MAX {
+                self.body(item.message, &mut entry).ok().flatten()
+            } else {
+                None
             };
             let (topic, size) = body.map(|body| (body.topic, body.payload.len())).unzip();
             bytes += size.unwrap_or(0);
@@ -110,7 +113,8 @@ impl Shard {
                 OutboxBody::Shared(_, share) => Some(Arc::clone(share)),
                 _ => None,
             };
-            let (mut author, mut presence) = (None, None);
+            let mut author = None;
+            let mut presence = None;
             let body = match item.body {
                 OutboxBody::Will(publication, by) => {
                     author = by;

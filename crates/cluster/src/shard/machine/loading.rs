@@ -66,7 +66,8 @@ impl Shard {
     pub(super) fn load(self: &Arc<Self>, client: &str, items: &[QueueItem]) {
         let items = items.iter().take(LOAD_MESSAGES_MAX);
         let sizes: Vec<_> = items.map(|item| (item.message, item.bytes as usize)).collect();
-        let (shard, client) = (self.clone(), Arc::<str>::from(client));
+        let shard = self.clone();
+        let client = Arc::<str>::from(client);
         self.loads.by_client.lock().insert(client.clone(), Load::Waiting);
         self.node.runtime.spawn(async move {
             let loaded = match shard.load_in_turn(&client, sizes).await {
@@ -94,14 +95,18 @@ impl Shard {
     ) -> Result<Loaded, StorageError> {
         let is_large = sizes.iter().map(|(_, bytes)| bytes).sum::<usize>() > SESSION_READ_BYTES;
         let _turn = self.loads.turns[usize::from(is_large)].lock().await;
-        let (mut loaded, mut missing, mut bytes) = (Loaded::default(), Vec::new(), 0);
+        let mut loaded = Loaded::default();
+        let mut missing = Vec::new();
+        let mut bytes = 0;
         if !self.loads.by_client.lock().contains_key(client) {
             return Ok(loaded);
         }
         let cached = self.node.bodies.get(self.id, sizes.iter().map(|(id, _)| *id));
         for ((id, size), body) in sizes.into_iter().zip(cached) {
             match body {
-                Some(body) => drop(loaded.insert(id, Some(body))),
+                Some(body) => {
+                    loaded.insert(id, Some(body));
+                }
                 None => {
                     missing.push(id);
                     bytes += size;
@@ -168,7 +173,9 @@ fn read_bodies(
     let mut loaded = Loaded::default();
     for id in ids {
         match read(*id) {
-            Ok(body) => drop(loaded.insert(*id, body)),
+            Ok(body) => {
+                loaded.insert(*id, body);
+            }
             Err(error) if loaded.is_empty() => return Err(error),
             // The next fetch starts with this message and reports the error.
             Err(_) => break,
@@ -190,9 +197,12 @@ mod tests {
     #[test]
     fn an_unreadable_message_is_not_treated_as_deleted() {
         let fails = AtomicBool::new(true);
-        let body = |message| match message == id(3) && fails.load(Ordering::Relaxed) {
-            true => Err(super::super::bodies::missing(message)),
-            false => Ok(Some(Arc::default())),
+        let body = |message| {
+            if message == id(3) && fails.load(Ordering::Relaxed) {
+                Err(super::super::bodies::missing(message))
+            } else {
+                Ok(Some(Arc::default()))
+            }
         };
         let read = |ids: &[MessageId]| read_bodies(ids, body);
 

@@ -64,7 +64,8 @@ impl Shard {
         let mut bodies = self.node.bodies.get(self.id, blocks.iter().map(|(id, _)| *id));
         if bodies.iter().any(Option::is_none) {
             let bytes = blocks.iter().map(|(_, bytes)| *bytes as usize).sum();
-            let (_reserved, shard) = (self.node.bodies.reserve(bytes).await, Arc::clone(self));
+            let _reserved = self.node.bodies.reserve(bytes).await;
+            let shard = Arc::clone(self);
             let read = simulation_env::blocking(move || {
                 let mut entry = DecodedEntry::default();
                 for ((id, _), body) in blocks.iter().zip(&mut bodies).filter(|(_, body)| body.is_none()) {

@@ -24,7 +24,8 @@ impl Shard {
     pub(super) fn open_snapshot_chunks(&self) -> Result<(proto::Snapshot, SnapshotBodies), StorageError> {
         let mut disk = self.disk.lock();
         let snapshot = read_state(&disk)?;
-        let (ids, index) = (message_ids(&snapshot), self.checkpoint_index());
+        let ids = message_ids(&snapshot);
+        let index = self.checkpoint_index();
         if disk.spilled.up_to < index {
             self.write(&mut disk, Changes::new(), index, &ids)?;
         }
@@ -99,7 +100,8 @@ impl Shard {
         }
         disk.spilled.blocks.clear();
         disk.spilled.retain(&message_ids(&snapshot), index_of(&applied))?;
-        let (key, value) = (Spilled::KEY.into(), disk.spilled.record().into());
+        let key = Spilled::KEY.into();
+        let value = disk.spilled.record().into();
         snapshot.records.push(proto::Record { key, value });
         replace_records(&mut disk.store, snapshot)?;
         disk.store.sync()?;

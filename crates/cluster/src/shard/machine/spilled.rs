@@ -131,7 +131,8 @@ impl Spilled {
     ) -> Result<(), StorageError> {
         self.loose.extend(ids);
         store.apply([self.change()])?;
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for body in bodies {
             let (id, body) = body?;
             bytes += body.len();
