@@ -568,3 +568,24 @@ async fn a_moved_node_is_found_despite_outdated_name_resolution() {
         connect(&nodes[0].cluster, &client).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_cluster_is_founded_until_a_seed_of_the_first_version_is_upgraded() {
+    let fleet = Fleet::new(3);
+    let nodes = [fleet.start(1).await, fleet.start(2).await];
+    let old = fleet.start_as(3, 3, tempfile::tempdir().unwrap()).await.unwrap();
+    let is_named = |node: &common::Node| {
+        let hold = node.cluster.hold();
+        hold.is_some_and(|hold| hold.reason().starts_with("node-3 runs Flotilla 0.1.0"))
+    };
+    wait_for("both name the old node", || nodes.iter().all(is_named)).await;
+    assert!(nodes.iter().all(|node| node.cluster.cluster_id().is_empty()));
+
+    old.cluster.shutdown().await;
+    drop(old.cluster);
+    let upgraded = fleet.start_in(3, old.dir).await;
+    for node in nodes.iter().chain([&upgraded]) {
+        ready(&node.cluster).await;
+        assert_eq!(node.cluster.hold(), None);
+    }
+}

@@ -178,6 +178,7 @@ impl Membership {
                 silent.push(seed.as_str());
                 continue;
             };
+            self.outdated.note(&other);
             if other.protocol_max < protocol::OLDEST {
                 return SeedAnswers::Wait(runs_first_version(seed));
             }

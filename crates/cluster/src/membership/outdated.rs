@@ -44,18 +44,23 @@ impl Membership {
         if self.meta.uses_protocol(protocol::OLDEST) {
             return None;
         }
-        if let Some(name) = self.outdated.0.lock().values().next() {
-            return Some(runs_first_version(name));
+        if let Some(name) = self.missing_member() {
+            return Some(format!(
+                "the cluster has data of Flotilla 0.1.0, and serves once all members have run a later version: start \
+                 {name} with this version, or run `flotilla ctl cluster forget {name}` if it is gone for good"
+            ));
         }
+        let outdated = self.outdated.0.lock();
+        outdated.values().next().map(|name| runs_first_version(name))
+    }
+
+    /// The name of a member that the cluster has declared down.
+    fn missing_member(&self) -> Option<String> {
         // A node that replays the log passes through states that are long over.
         if self.meta.applied_index() < self.health.committed_meta()? {
             return None;
         }
         let mut members = self.meta.members().into_iter();
-        let name = members.find(|member| member.down)?.name;
-        Some(format!(
-            "the cluster has data of Flotilla 0.1.0, and serves once all members have run a later version: start \
-             {name} with this version, or run `flotilla ctl cluster forget {name}` if it is gone for good"
-        ))
+        Some(members.find(|member| member.down)?.name)
     }
 }
