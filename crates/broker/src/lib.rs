@@ -211,7 +211,7 @@ impl Broker {
         tokio::spawn(async move {
             let within = node.live().limits.connect_timeout.get();
             if let Some(accepted) = connection::accept(&node, stream, origin, within, None).await {
-                connection::serve(node, accepted).await;
+                connection::serve(accepted).await;
             }
         });
     }

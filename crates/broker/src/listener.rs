@@ -437,7 +437,7 @@ impl AcceptedSocket {
         if let Some(accepted) = Box::pin(accepting).await {
             place.arrived(TcpProbes::new(&listener, accepted.keep_alive_s()));
             // A new task, because this one is large and the connection may be idle for years.
-            tokio::spawn(connection::serve(node, accepted));
+            tokio::spawn(connection::serve(accepted));
         }
     }
 }

@@ -16,9 +16,9 @@ use futures_util::future::BoxFuture;
 use mqtt_codec::PacketId;
 use mqtt_session::Subscription;
 
-pub(super) use joining::{Joining, join};
+pub(super) use joining::{Joining, choose_stream, join};
 
-use super::attachment::Attachment;
+use super::handle::SessionHandle;
 use crate::node::Node;
 use crate::routing::mailbox::DeliveryOptions;
 use membership::Membership;
@@ -67,53 +67,50 @@ struct Loan {
     record: StreamRecord,
 }
 
-impl Attachment {
+impl Borrowing {
+    /// `queue_end`: messages of the session's queue before this number go first.
+    pub(super) fn new(handle: &SessionHandle, queue_end: u64) -> Box<Self> {
+        let borrower = Borrower {
+            node: Arc::clone(&handle.node),
+            client: handle.client().clone(),
+            epoch: handle.epoch.0,
+            since_ms: handle.node.clock.now_ms(),
+            is_durable: handle.durable,
+        };
+        Box::new(Self {
+            borrower: Arc::new(borrower),
+            memberships: Vec::new(),
+            in_flight: HashMap::default(),
+            is_alone: false,
+            transfers: Vec::new(),
+            queue_end,
+            catalog: None,
+            has_failed: false,
+        })
+    }
+
     /// Adds a subscription that may get messages from a stream, or changes its options.
-    pub(super) fn borrow_for(&mut self, subscription: &Subscription, grant: Arc<DeliveryOptions>) {
-        let borrowing = self.borrowing.get_or_insert_with(|| {
-            let borrower = Borrower {
-                node: Arc::clone(&self.node),
-                client: self.client.clone(),
-                epoch: self.epoch.0,
-                since_ms: self.node.clock.now_ms(),
-                is_durable: self.durable,
-            };
-            Box::new(Borrowing {
-                borrower: Arc::new(borrower),
-                memberships: Vec::new(),
-                in_flight: HashMap::default(),
-                is_alone: false,
-                transfers: Vec::new(),
-                queue_end: self.resumed_queue_end,
-                catalog: None,
-                has_failed: false,
-            })
-        });
-        borrowing.catalog = None;
-        match borrowing
+    pub(super) fn add(&mut self, subscription: &Subscription, grant: Arc<DeliveryOptions>) {
+        self.catalog = None;
+        match self
             .named(&subscription.name)
             .filter(|known| known.reader.is_none() || !known.is_retiring)
         {
             Some(known) => (known.grant, known.is_retiring) = (grant, false),
-            None => borrowing
+            None => self
                 .memberships
-                .push(Membership::new(&borrowing.borrower, subscription, grant)),
+                .push(Membership::new(&self.borrower, subscription, grant)),
         }
     }
 
     /// Continues a stored subscription that reads a stream.
     pub(super) fn read_from(&mut self, position: StreamPosition) {
-        let membership = self
-            .borrowing
-            .as_mut()
-            .and_then(|borrowing| borrowing.named(&position.subscription));
+        let membership = self.named(&position.subscription);
         if let Some(start) = membership.and_then(|membership| membership.reader.as_ref()) {
             let _ = start.set(position);
         }
     }
-}
 
-impl Borrowing {
     fn named(&mut self, name: &str) -> Option<&mut Membership> {
         let named = self
             .memberships

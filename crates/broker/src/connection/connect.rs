@@ -13,7 +13,7 @@ use mqtt_codec::{
     Auth, ConnAck, Connect, DecodeLimits, Decoder, Limit, Packet, PacketCounts, ProtocolVersion, ReasonCode,
     Will, WriteQueue, encode, encoded_len,
 };
-use mqtt_session::{Handshake, ProtocolError, Session};
+use mqtt_session::{Handshake, ProtocolError};
 use mqtt_topic::TopicName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
@@ -30,55 +30,24 @@ use crate::node::{Node, ReloadableSettings};
 use crate::observe::cause::{Cause, HAS_LEFT, SLOW_LOGIN};
 use crate::observe::refusals::Refused;
 use crate::observe::trace::{Event, TracedPacket};
-use crate::routing::registry::ConnectionInfo;
 
-use super::CLOSE_TIMEOUT;
-use super::attachment::Attachment;
 use super::ending::close;
+use super::{CLOSE_TIMEOUT, Connection};
 
 /// Maximum size of a persistent session's will while memory is short.
 const WILL_BYTES_WHILE_SHORT: usize = 1024;
 const SHORT_OF_MEMORY: &str = "this node is short of memory";
 const NO_SHARD: &str = "the session's shard is not available";
 
-/// An accepted connection, with its CONNACK waiting to be written.
-pub(crate) struct Accepted<S> {
-    pub(super) stream: S,
-    pub(super) session: Session,
-    pub(super) decoder: Decoder,
-    pub(super) input: Bytes,
-    pub(super) out: WriteQueue,
-    pub(super) attachment: Attachment,
-    pub(super) access: ClientAccess,
-    /// The will's topic as the client wrote it, for checks against reloaded rules.
-    pub(super) will_topic: Option<TopicName>,
-    pub(super) origin: Origin,
-    pub(super) facts: Arc<ConnectionInfo>,
-    pub(super) method: Option<ByteString>,
-    pub(super) read: Read,
-    /// Number of the client's last message in the shard's outbox, such as its old will; 0: none.
-    pub(super) outbox_number: u64,
-    /// An earlier connection may have left a will or messages in the queues of subscribers.
-    pub(super) has_earlier: bool,
-    /// Subscriptions of a resumed session that have not got all their retained messages.
-    pub(super) cursors: super::resume::Unfinished,
-}
-
-impl<S> Accepted<S> {
-    /// Keep alive as agreed in CONNACK, in seconds; 0: none.
-    pub(crate) fn keep_alive_s(&self) -> u16 {
-        self.facts.keep_alive
-    }
-}
-
 /// Packets and bytes that were read before the connection was accepted.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Read {
-    pub(super) packets: PacketCounts,
-    pub(super) bytes: u64,
+struct Read {
+    packets: PacketCounts,
+    bytes: u64,
 }
 
-/// Reads and answers the CONNECT. `None`: it was refused, or did not arrive in time.
+/// Reads the CONNECT, and returns the connection with its CONNACK waiting to be written. `None`: it
+/// was refused, or did not arrive in time.
 /// `slot` is present if the connection holds one of its listener's slots for handshakes.
 pub(crate) async fn accept<S: Stream>(
     node: &Arc<Node>,
@@ -86,16 +55,14 @@ pub(crate) async fn accept<S: Stream>(
     origin: Origin,
     within: Duration,
     slot: Option<&mut HandshakeSlot>,
-) -> Option<Box<Accepted<S>>> {
+) -> Option<Box<Connection<S>>> {
     let mut arrival = PendingConnection::new(node, stream, origin);
     let checked = match tokio::time::timeout(within, arrival.check_connect()).await {
-        Err(_) => Err(Refusal::Silent(
+        Err(_) if arrival.read.packets.is_empty() => Err(Refusal::Silent(
             Rejected::Timeout,
-            match arrival.read.packets.is_empty() {
-                true => "no CONNECT within the time allowed",
-                false => SLOW_LOGIN,
-            },
+            "no CONNECT within the time allowed",
         )),
+        Err(_) => Err(Refusal::Silent(Rejected::Timeout, SLOW_LOGIN)),
         Ok(checked) => checked,
     };
     // The timeout ends here: claiming the client id must not be cancelled half-way.
@@ -411,7 +378,8 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                 entered.map_err(|error| Refusal::Answer(self.why(&error, Rejected::Will), version, error))?;
         }
         if will.retain {
-            let (node, owner) = (&self.node, access.owner(&self.live.limits));
+            let node = self.node;
+            let owner = access.owner(&self.live.limits);
             let unknown = node.unknown_retained(&[&will.publication], &owner);
             node.quotas.retained.count(&node.cluster, &unknown).await;
             if let Err(limited) = node.may_retain(&will.publication, &owner) {
@@ -484,9 +452,10 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         let takes_over = self.node.registry.get(client).is_some();
         let mut taken = Vec::with_capacity(1);
         for (scope, max, why, detail) in wanted {
-            let Some(scope) = scope.filter(|_| max > 0) else {
+            let Some(scope) = scope else { continue };
+            if max == 0 {
                 continue;
-            };
+            }
             let slot = self
                 .node
                 .quotas
@@ -644,10 +613,10 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         }
         let explained = Packet::ConnAck(Box::new(explained));
         let fits = encoded_len(&explained, version).is_ok_and(|len| len <= self.packet_size_max as usize);
-        match fits {
-            true => explained,
-            false => Packet::ConnAck(Box::new(ConnAck::new(false, error.reason_code))),
+        if fits {
+            return explained;
         }
+        Packet::ConnAck(Box::new(ConnAck::new(false, error.reason_code)))
     }
 
     /// Logs a refusal, and keeps it for the list of recent ones.

@@ -1,8 +1,6 @@
 //! Ending a connection: deliver what the client had sent, send the last packet, release the
 //! session.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -13,14 +11,12 @@ use mqtt_session::{Delivery, ProtocolError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
-use tracing::{debug, info};
+use tracing::debug;
 
 use crate::limits::rate_limit_carryover::Carryover;
-use crate::node::Node;
-use crate::observe::cause::LOGIN_REQUIRED;
-use crate::routing::handover::{self, Handover};
 use crate::routing::mailbox::{Close, Event};
 
+use super::delivering::hand_over;
 use super::{CLOSE_TIMEOUT, Connection, Stream, TURNS_MAX};
 
 /// Time for the client's last messages to reach their destinations. Electing a new shard leader
@@ -131,18 +127,23 @@ struct DrainState {
 }
 
 impl<S: Stream> Connection<S> {
+    pub(super) async fn end(mut self: Box<Self>, mut end: End) {
+        let mut left_over = Vec::new();
+        if end.drains_before_close() {
+            left_over = self.client.handle.mailbox.close_and_take_messages();
+            end = self.drain(end).await;
+        }
+        self.finish(end, left_over).await;
+    }
+
     /// Delivers the client's last messages. Returns the reason for the end, which changes if a
     /// DISCONNECT is among the last packets.
-    pub(super) async fn drain_deliveries(&mut self, end: End) -> End {
-        if !end.drains_before_close() {
-            return end;
-        }
+    async fn drain(&mut self, end: End) -> End {
         if !end.handles_buffered_packets() {
-            self.input.clear();
-            self.upload = None;
+            self.socket.discard_input();
+            self.socket.cancel_upload();
         }
-        self.cursors = None;
-        self.left_over = self.attachment.mailbox.close_and_take_messages();
+        self.delivering.drop_cursors();
         let mut rest = DrainState {
             // A write may fail while received data is still waiting to be read.
             reads: matches!(end, End::Lost),
@@ -162,7 +163,7 @@ impl<S: Stream> Connection<S> {
                 .await
                 .is_err();
             if is_late {
-                debug!(client_id = ?&*self.attachment.client, "the client's last messages are not delivered yet");
+                debug!(client_id = ?&**self.client.id(), "the client's last messages are not delivered yet");
             }
             if is_late || rest.is_taken_over == was_taken_over {
                 return rest.end;
@@ -172,9 +173,7 @@ impl<S: Stream> Connection<S> {
 
     /// Ready when everything is delivered, or when a takeover begins.
     fn poll_rest(&mut self, cx: &mut Context<'_>, rest: &mut DrainState) -> Poll<()> {
-        let now = self.node.clock.now_ms();
-        self.steady = self.node.steady_ms();
-        let began = Instant::now();
+        let began = self.client.begin_turn();
         loop {
             if began.elapsed() > TURNS_MAX {
                 cx.waker().wake_by_ref();
@@ -182,11 +181,11 @@ impl<S: Stream> Connection<S> {
             }
             if matches!(rest.end, End::Lost) {
                 // The client is gone, and a full buffer would stop the input.
-                self.out.clear();
+                self.client.out.clear();
             }
-            let waiting = self.input.len();
+            let waiting = self.socket.buffered();
             let was_taken_over = rest.is_taken_over;
-            let turn = self.drain_turn(cx, now, rest);
+            let turn = self.drain_turn(cx, rest);
             self.settle();
             if rest.is_taken_over != was_taken_over {
                 return Poll::Ready(());
@@ -198,7 +197,7 @@ impl<S: Stream> Connection<S> {
                     rest.reads = false;
                     if !matches!(later, End::Lost) {
                         // Ignore everything after a DISCONNECT or a protocol error.
-                        self.input.clear();
+                        self.socket.discard_input();
                     }
                     if matches!(later, End::Left(_)) {
                         rest.end = later;
@@ -206,47 +205,42 @@ impl<S: Stream> Connection<S> {
                     true
                 }
             };
-            if progress || self.input.len() < waiting {
+            if progress || self.socket.buffered() < waiting {
                 continue;
             }
-            let throttled = self.throttle.waits_until(self.steady).filter(|_| waiting > 0);
-            if let Some(deadline) = throttled {
-                return self.sleep_until(cx, deadline).map(|_| ());
+            if waiting > 0
+                && let Some(deadline) = self.publishing.throttled_until(self.client.steady)
+            {
+                self.timer.wake_at(&self.client, deadline, cx);
+                return Poll::Pending;
             }
-            let waits = self.operation.is_some() || self.waits_for_memory();
-            return match waits || self.is_publishing() || self.batches_under_way > 0 {
-                true => Poll::Pending,
-                false => Poll::Ready(()),
-            };
+            let waits =
+                self.operation.is_running() || self.socket.waits_for_memory() || !self.publishing.is_routed();
+            return if waits { Poll::Pending } else { Poll::Ready(()) };
         }
     }
 
-    fn drain_turn(&mut self, cx: &mut Context<'_>, now: u64, rest: &mut DrainState) -> Result<bool, End> {
-        let mut progress = self.poll_operation(cx, now)?;
-        progress |= self.poll_answers(cx, now, &mut rest.is_taken_over)?;
-        progress |= self.poll_held(cx)?;
-        progress |= self.poll_upload(cx);
-        if rest.reads && self.poll_input(cx, now)? {
+    fn drain_turn(&mut self, cx: &mut Context<'_>, rest: &mut DrainState) -> Result<bool, End> {
+        let mut progress = self.poll_operation(cx)?;
+        progress |= self.poll_answers(cx, &mut rest.is_taken_over)?;
+        progress |= self.publishing.poll_held(&mut self.client, cx)?;
+        progress |= self.socket.poll_upload(cx, self.publishing.is_routed());
+        if rest.reads && self.poll_input(cx)? {
             return Ok(true);
         }
-        if self.may_read() && !self.input.is_empty() {
-            self.decode(now)?;
+        if self.may_read() && self.socket.buffered() > 0 {
+            self.decode()?;
         }
         Ok(progress)
     }
 
     /// Handles answers from the mailbox, which takes no messages any more.
-    fn poll_answers(
-        &mut self,
-        cx: &mut Context<'_>,
-        now: u64,
-        is_taken_over: &mut bool,
-    ) -> Result<bool, End> {
+    fn poll_answers(&mut self, cx: &mut Context<'_>, is_taken_over: &mut bool) -> Result<bool, End> {
         let mut events = std::mem::take(&mut self.events);
-        let flags = self.attachment.mailbox.take(&mut events, cx.waker());
+        let flags = self.client.handle.mailbox.take(&mut events, cx.waker());
         let any = !events.is_empty();
         for answer in events.drain(..) {
-            self.event(answer, now).map_err(|()| End::Unavailable)?;
+            self.event(answer)?;
         }
         self.events = events;
         match flags.close {
@@ -257,204 +251,56 @@ impl<S: Stream> Connection<S> {
         Ok(any)
     }
 
-    /// Ends the connection: sends the last packet and gives back all that the connection held.
-    pub(super) async fn finish(mut self: Box<Self>, end: End) {
-        self.node.metrics.closed(end.metric());
+    /// Sends the last packet, and gives back all that the connection held.
+    async fn finish(mut self: Box<Self>, end: End, left_over: Vec<Event>) {
+        let client = &mut self.client;
+        client.begin_turn();
+        client.node.metrics.closed(end.metric());
         self.attachment.ending = (end.reason(), end.reason_code());
-        self.carry_rates_over();
-        self.report_repeats();
-        // A fenced node must not acknowledge anything. The output may be cut off within a packet,
-        // so nothing can follow it.
-        let withheld = !self.out.is_empty() && !self.node.cluster.may_acknowledge();
-        let has_left = matches!(&end, End::Left(_) | End::Closed(Close::Moving));
-        self.write_disconnect(&end);
-        if withheld {
-            self.out.clear();
+        if let End::Left(packet) = &end {
+            self.attachment.left(packet);
         }
-        self.count_traffic();
-        self.trace_sent(self.node.clock.now_ms());
-        self.trace_end(&end);
-        let finished = self.session.take_finished();
-        if !finished.is_empty() {
-            self.attachment.acknowledge(finished);
-        }
-        self.attachment.sent_before = Some(self.session.next_sequence());
-        if let Some(borrowing) = &mut self.attachment.borrowing {
-            borrowing.take_acknowledged(&mut self.session);
-            borrowing.has_failed = end.is_failure();
-        }
-        let transferred = self.end_transfer().await;
-        let shared_messages = self.undelivered_shared(transferred);
+        // Reconnecting does not reset a client's rate limits.
+        let used = Carryover {
+            published: self.publishing.debt(),
+            delivered: self.delivering.debt(),
+        };
+        client
+            .node
+            .quotas
+            .rate_limits
+            .note(client.id(), used, client.steady * 1000);
+        client.write_last_packet(&end);
+        self.delivering.acknowledge_finished(client);
+        self.attachment.sent_before = Some(client.session.next_sequence());
+        let shared_messages = self.take_shared(&end, left_over).await;
         // The client may reconnect at once, and to another node. Commit the end of this connection
         // before the last packet, so that its will and acknowledgements are settled by then.
-        let left = has_left && !self.node.cluster.is_alone();
-        let committed = left.then(|| self.attachment.end_committed());
-        let Self {
-            attachment,
-            mut stream,
-            mut out,
-            node,
-            ..
-        } = *self;
+        let has_left = matches!(&end, End::Left(_) | End::Closed(Close::Moving));
+        let may_move = has_left && !self.client.node.cluster.is_alone();
+        let committed = may_move.then(|| self.attachment.end_committed());
+        let node = &self.client.node;
         node.farewells.fetch_add(1, Relaxed);
         // Frees the client id before the last packet is written.
-        drop(attachment);
-        hand_over(&node, shared_messages);
-        let farewell = write_rest(&mut stream, &mut out, committed);
+        drop(self.attachment);
+        hand_over(node, shared_messages);
+        let farewell = write_rest(self.socket.stream(), &mut self.client.out, committed);
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, farewell).await;
         node.farewells.fetch_sub(1, Relaxed);
     }
 
-    /// Keeps what the client has used up of its rate limits: reconnecting does not reset them.
-    fn carry_rates_over(&self) {
-        let limiter = self.delivery_limiter.as_ref();
-        let used = Carryover {
-            published: self.throttle.debt(),
-            delivered: limiter.map(|limiter| limiter.debt()).unwrap_or_default(),
-        };
-        let now_us = self.node.steady_ms() * 1000;
-        let client = &self.attachment.client;
-        self.node.quotas.rate_limits.note(client, used, now_us);
-    }
-
-    /// Prepares the last packet, where the client's protocol version has one for this end.
-    fn write_disconnect(&mut self, end: &End) {
-        let reason_code = match end {
-            End::Lost => return,
-            End::Left(packet) => return self.attachment.left(packet),
-            End::Protocol(error) => {
-                self.report_protocol_error(error);
-                self.record_end(end, error.reason_code);
-                let detail = Some(error.detail);
-                return self.session.refuse(error.reason_code, detail, &mut self.out);
-            }
-            End::KeepAlive => {
-                debug!(client_id = ?&*self.attachment.client, "keep-alive timeout");
-                ReasonCode::KeepAliveTimeout
-            }
-            End::Closed(Close::TakenOver) => {
-                self.node.metrics.takeovers.increment(1);
-                if let Some(left_out) = self.node.audit.takeovers[1].line() {
-                    self.audit_with("taken over", self.attachment.mailbox.taken_by(), left_out);
-                }
-                ReasonCode::SessionTakenOver
-            }
-            End::Closed(Close::Administrative) => ReasonCode::AdministrativeAction,
-            End::Closed(Close::Moving) if self.node.cluster.ops().others_serve() => {
-                ReasonCode::UseAnotherServer
-            }
-            End::Closed(Close::Moving | Close::ShuttingDown) => ReasonCode::ServerShuttingDown,
-            End::Closed(Close::Fenced) => match self.node.server_reference() {
-                Some(_) => ReasonCode::UseAnotherServer,
-                None => ReasonCode::ServerBusy,
-            },
-            End::Unavailable => ReasonCode::ServerUnavailable,
-            End::Revoked | End::LoginRequired => {
-                self.audit("access revoked");
-                ReasonCode::NotAuthorized
-            }
-            // DISCONNECT has no reason code for a ban.
-            End::Banned(_) => {
-                self.audit("banned");
-                ReasonCode::NotAuthorized
-            }
-            End::Expired => {
-                self.audit("credentials expired");
-                ReasonCode::MaximumConnectTime
-            }
-        };
-        self.record_end(end, reason_code);
-        let detail = matches!(end, End::LoginRequired).then_some(LOGIN_REQUIRED);
-        match reason_code {
-            ReasonCode::UseAnotherServer => {
-                self.session.redirect(self.node.server_reference(), &mut self.out)
-            }
-            _ => self.session.refuse(reason_code, detail, &mut self.out),
+    /// Settles the loans, and takes the messages that go to other members of their groups.
+    async fn take_shared(&mut self, end: &End, left_over: Vec<Event>) -> Vec<Delivery> {
+        let mut transferred = Vec::new();
+        let mut borrowed = 0;
+        if let Some(borrowing) = self.attachment.subscriptions.borrowing_mut() {
+            borrowing.take_acknowledged(&mut self.client.session);
+            borrowing.has_failed = end.is_failure();
+            transferred = borrowing.end_transfer().await;
+            borrowed = borrowing.in_flight();
         }
-    }
-
-    fn report_protocol_error(&self, error: &ProtocolError) {
-        if let Some(limit) = error.limit {
-            self.node.metrics.exceeded(limit);
-        }
-        let Some(left_out) = self.node.audit.protocol_errors.line() else {
-            return;
-        };
-        let client_id = &*self.attachment.client;
-        match error.limit.map(|limit| limit.as_str()) {
-            Some(limit) => {
-                info!(?client_id, %error, limit, left_out, "connection closed: the client exceeded a limit")
-            }
-            None => info!(?client_id, %error, left_out, "connection closed: protocol error"),
-        }
-    }
-
-    /// Logs why the server ends a connection.
-    fn audit(&self, event: &'static str) {
-        self.audit_with(event, None, 0);
-    }
-
-    /// Like `audit`, with the address of the connection that takes over and the number of
-    /// suppressed log lines.
-    fn audit_with(&self, event: &'static str, next: Option<SocketAddr>, left_out: u64) {
-        let client_id = &*self.attachment.client;
-        info!(target: "audit", event, ?client_id, user = ?self.access.user().unwrap_or_default(), address = %self.origin.peer,
-            next = next.map(tracing::field::display), left_out);
-    }
-
-    /// Translates messages of the session, which have topics as the client sees them.
-    pub(super) fn in_cluster_view(&mut self, messages: Vec<Delivery>) -> Vec<Delivery> {
-        let enter = |delivery: Delivery| {
-            let publication = self.enter(delivery.publication).ok()?;
-            Some(Delivery {
-                publication,
-                ..delivery
-            })
-        };
-        messages.into_iter().filter_map(enter).collect()
-    }
-
-    /// Undelivered messages of shared subscriptions, for other members. [MQTT-4.8.2-5]
-    fn undelivered_shared(&mut self, transferred: Vec<Delivery>) -> Vec<Delivery> {
-        let held = self.live_order.as_ref().map_or(0, |order| order.len());
-        self.node.metrics.dropped_session_ended.increment(held as u64);
-        let borrowed = self
-            .attachment
-            .borrowing
-            .as_ref()
-            .map_or(0, |borrowing| borrowing.in_flight());
-        let waiting =
-            self.session.in_flight() + self.session.queued().0 + self.retained.len() + transferred.len();
-        let waiting = waiting.saturating_sub(borrowed);
-        let mut messages = self.session.take_shared();
-        messages.extend(transferred);
-        let mut messages = self.in_cluster_view(messages);
-        let mut lost = waiting.saturating_sub(messages.len());
-        let left_over = std::mem::take(&mut self.left_over);
-        for event in left_over.into_iter().chain(self.attachment.mailbox.drain()) {
-            match event {
-                Event::DeliverOne(delivery) => messages.push(*delivery),
-                Event::Deliver { batch, .. } => lost += batch.messages.len(),
-                _ => {}
-            }
-        }
-        // A durable session's messages stay in its shard.
-        if !self.session.is_durable() {
-            self.node.metrics.dropped_session_ended.increment(lost as u64);
-        }
-        messages
-    }
-}
-
-/// Passes messages of shared subscriptions on to other members.
-pub(super) fn hand_over(node: &Arc<Node>, messages: Vec<Delivery>) {
-    let messages: Vec<_> = messages.into_iter().filter_map(Handover::left_behind).collect();
-    if !messages.is_empty() {
-        let dispatcher = Arc::clone(&node.dispatcher);
-        // The number of messages is bounded by the client's window and queue.
-        node.finish_later(async move {
-            handover::all(&dispatcher, messages).await;
-        });
+        self.delivering
+            .take_undelivered(&mut self.client, borrowed, transferred, left_over)
     }
 }
 

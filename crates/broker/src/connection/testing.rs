@@ -1,11 +1,19 @@
 //! Test helpers: a connected client at the other end of a pipe.
 
+use std::sync::Arc;
+
 use config::Protocol;
 use tokio::io::{AsyncWriteExt, DuplexStream};
 
-use mqtt_codec::{Connect, Packet, ProtocolVersion, encode};
+use mqtt_codec::{
+    Connect, Packet, ProtocolVersion, QoS, RetainHandling, SubscriptionOptions, WriteQueue, encode,
+};
+use mqtt_session::Subscription;
+use mqtt_topic::SubscriptionFilter;
 
 use super::*;
+use crate::net::Origin;
+use crate::node::Node;
 
 /// A connection that has its client id, and its CONNACK waiting to be written; `clean`: nothing is
 /// kept of its session.
@@ -34,6 +42,27 @@ pub(super) async fn connect(
         .expect("the node is ready");
     let origin = Origin::new("127.0.0.1:1".parse().unwrap(), "test".into(), Protocol::Tcp, true);
     let accepted = accept(node, stream, origin, Duration::from_secs(30), None).await;
-    let accepted = accepted.expect("the client is let in");
-    (Connection::new(Arc::clone(node), accepted), client)
+    (accepted.expect("the client is let in"), client)
+}
+
+/// Enters a subscription into the router, without a SUBSCRIBE.
+pub(super) fn enter(connection: &mut Connection<DuplexStream>, name: &str, qos: QoS) {
+    let subscription = Subscription {
+        stream: None,
+        filter: SubscriptionFilter::parse(name.into()).unwrap(),
+        name: name.into(),
+        options: SubscriptionOptions {
+            qos,
+            no_local: false,
+            retain_as_published: false,
+            retain_handling: RetainHandling::DoNotSend,
+        },
+        subscription_id: 0,
+    };
+    let Connection {
+        attachment, client, ..
+    } = connection;
+    attachment
+        .subscriptions
+        .enter(&client.handle, &client.access, &subscription);
 }

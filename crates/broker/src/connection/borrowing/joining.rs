@@ -9,9 +9,11 @@ use mqtt_codec::{QoS, ReasonCode};
 use mqtt_session::{StreamChoice, Subscription};
 use mqtt_topic::{SubscriptionFilter, TopicFilter};
 
-use super::Borrower;
 use super::partition::track;
-use crate::connection::{Connection, Stream};
+use super::{Borrower, Borrowing};
+use crate::connection::Client;
+use crate::connection::handle::SessionHandle;
+use crate::connection::subscribing::Subscriptions;
 use crate::observe::cause::Cause;
 use crate::routing::backlog::opening;
 
@@ -35,91 +37,88 @@ fn parse_offset(text: &str) -> Option<Option<u64>> {
     }
 }
 
-impl<S: Stream> Connection<S> {
-    /// Turns `$stream/NAME` or `$stream/NAME/FILTER` into a reader, if there is such a stream. Its
-    /// filter becomes the one that access rules are asked about. A reader stays one.
-    pub(in crate::connection) fn choose_stream(
-        &self,
-        subscription: &mut Subscription,
-        offset: Option<&str>,
-    ) -> Result<(), ReasonCode> {
-        let Some(rest) = subscription.name.strip_prefix("$stream/") else {
-            return Ok(());
-        };
-        let (name, filter) = rest
-            .split_once('/')
-            .map_or((rest, None), |(name, filter)| (name, Some(filter)));
-        let space = self.access.tenant.as_ref().map(|tenant| &tenant.space);
-        let name = space.map_or_else(|| name.to_owned(), |space| space.to_global_text(name));
-        let stream = self
-            .node
-            .cluster
-            .streams()
-            .find(&name)
-            .filter(|stream| !stream.is_group());
-        let known = self
-            .attachment
-            .subscriptions
-            .get(&*self.access.in_cluster_view(&subscription.name));
-        if stream.is_none() && !known.is_some_and(|known| known.reads_stream) {
-            return Ok(());
-        }
-        let offset = offset.unwrap_or("latest");
-        let Some(from_ms) = parse_offset(offset) else {
-            let (code, shown) = (
-                ReasonCode::ImplementationSpecificError,
-                offset.chars().take(40).collect::<String>(),
-            );
-            let advice = "use earliest, latest, or microseconds since the Unix epoch";
-            let cause = Cause::new(
-                RefusalKind::Protocol,
-                format!("the stream-offset {shown:?} is invalid"),
-                advice,
-            );
-            self.record_refused("subscribe", &subscription.name, code, cause);
-            return Err(code);
-        };
-        let only = stream
-            .as_ref()
-            .and_then(|stream| stream.filters.first().filter(|_| stream.filters.len() == 1));
-        let only =
-            only.and_then(|only| space.map_or(Some(only.as_str()), |space| space.to_local_topic_text(only)));
-        let checked = TopicFilter::parse(filter.or(only).unwrap_or("#").into())
-            .map_err(|_| ReasonCode::TopicFilterInvalid)?;
-        subscription.stream = Some(Box::new(StreamChoice {
-            name,
-            is_filtered: filter.is_some(),
-            from_ms,
-        }));
-        subscription.filter = SubscriptionFilter::Plain(checked);
-        // QoS 2 would need an entry in the log for each message.
-        subscription.options.qos = subscription.options.qos.min(QoS::AtLeastOnce);
-        Ok(())
+/// Turns `$stream/NAME` or `$stream/NAME/FILTER` into a reader, if there is such a stream. Its
+/// filter becomes the one that access rules are asked about. A reader stays one.
+pub(in crate::connection) fn choose_stream(
+    client: &Client,
+    subscriptions: &Subscriptions,
+    subscription: &mut Subscription,
+    offset: Option<&str>,
+) -> Result<(), ReasonCode> {
+    let Some(rest) = subscription.name.strip_prefix("$stream/") else {
+        return Ok(());
+    };
+    let (name, filter) = rest
+        .split_once('/')
+        .map_or((rest, None), |(name, filter)| (name, Some(filter)));
+    let space = client.access.tenant.as_ref().map(|tenant| &tenant.space);
+    let name = space.map_or_else(|| name.to_owned(), |space| space.to_global_text(name));
+    let stream = client
+        .node
+        .cluster
+        .streams()
+        .find(&name)
+        .filter(|stream| !stream.is_group());
+    if stream.is_none() && !subscriptions.reads_stream(&client.access.in_cluster_view(&subscription.name)) {
+        return Ok(());
     }
+    let offset = offset.unwrap_or("latest");
+    let Some(from_ms) = parse_offset(offset) else {
+        let (code, shown) = (
+            ReasonCode::ImplementationSpecificError,
+            offset.chars().take(40).collect::<String>(),
+        );
+        let advice = "use earliest, latest, or microseconds since the Unix epoch";
+        let cause = Cause::new(
+            RefusalKind::Protocol,
+            format!("the stream-offset {shown:?} is invalid"),
+            advice,
+        );
+        client.record_refused("subscribe", &subscription.name, code, cause);
+        return Err(code);
+    };
+    let only = stream
+        .as_ref()
+        .and_then(|stream| stream.filters.first().filter(|_| stream.filters.len() == 1));
+    let only =
+        only.and_then(|only| space.map_or(Some(only.as_str()), |space| space.to_local_topic_text(only)));
+    let checked = TopicFilter::parse(filter.or(only).unwrap_or("#").into())
+        .map_err(|_| ReasonCode::TopicFilterInvalid)?;
+    subscription.stream = Some(Box::new(StreamChoice {
+        name,
+        is_filtered: filter.is_some(),
+        from_ms,
+    }));
+    subscription.filter = SubscriptionFilter::Plain(checked);
+    // QoS 2 would need an entry in the log for each message.
+    subscription.options.qos = subscription.options.qos.min(QoS::AtLeastOnce);
+    Ok(())
+}
 
+impl Borrowing {
     /// The work for a subscription that was just entered. `is_new`: the session did not have it.
     pub(in crate::connection) fn joining(
         &mut self,
+        handle: &SessionHandle,
         subscription: &Subscription,
         is_new: bool,
     ) -> Option<Joining> {
-        let (name, dispatcher) = (&subscription.name, &self.node.dispatcher);
+        let (name, dispatcher) = (&subscription.name, &handle.node.dispatcher);
         if subscription.stream.is_none() {
             subscription.filter.share()?;
         }
         // The version is read before the members: one that joins later changes it.
-        let stream = self
+        let stream = handle
             .node
             .cluster
             .streams()
             .find(name)
             .filter(|stream| !stream.is_declared);
-        let abandoned = stream.filter(|_| is_new && !self.attachment.has_other_member(name, false));
-        let is_persistent = self.session.is_durable() && subscription.options.qos > QoS::AtMostOnce;
-        let borrowing = self.attachment.borrowing.as_mut()?;
+        let abandoned = stream.filter(|_| is_new && !handle.has_other_member(name, false));
+        let is_persistent = handle.durable && subscription.options.qos > QoS::AtMostOnce;
         let step = match &subscription.stream {
             Some(stream) => {
-                let start = borrowing
+                let start = self
                     .named(name)?
                     .reader
                     .clone()
@@ -132,7 +131,7 @@ impl<S: Stream> Connection<S> {
             ),
             None => Step::Close(abandoned?),
         };
-        Some(Joining(Arc::clone(&borrowing.borrower), step))
+        Some(Joining(Arc::clone(&self.borrower), step))
     }
 }
 

@@ -12,7 +12,7 @@ use tracing::error;
 use super::membership::Membership;
 use super::partition::Outcome;
 use super::{Borrowing, Loan};
-use crate::connection::{Connection, End, Stream};
+use crate::connection::{Client, Delivering, End, Operation};
 use crate::routing::message::from_stored;
 
 /// Messages of one membership that are sent before the next one has its turn.
@@ -53,89 +53,87 @@ impl Borrowing {
             self.memberships.iter_mut().for_each(Membership::follow_catalog);
         }
     }
-}
 
-impl<S: Stream> Connection<S> {
     /// Borrows messages and sends them, as far as the client has room.
-    pub(in crate::connection) fn poll_borrowing(
+    pub(in crate::connection) fn poll(
         &mut self,
+        client: &mut Client,
+        delivering: &mut Delivering,
+        operation: &Operation,
         cx: &mut Context<'_>,
-        now: u64,
     ) -> Result<bool, End> {
-        let Some(mut borrowing) = self.attachment.borrowing.take() else {
-            return Ok(false);
-        };
-        let result = self.borrow(&mut borrowing, cx, now);
-        self.attachment.borrowing = Some(borrowing);
-        result
-    }
-
-    fn borrow(&mut self, borrowing: &mut Borrowing, cx: &mut Context<'_>, now: u64) -> Result<bool, End> {
-        borrowing.take_acknowledged(&mut self.session);
-        borrowing.follow_catalog(cx);
-        let mut any = self.poll_transfers(borrowing, cx, now)?;
-        for place in 0..borrowing.memberships.len() {
-            if borrowing.memberships[place].stream.is_none() {
+        self.take_acknowledged(&mut client.session);
+        self.follow_catalog(cx);
+        let mut any = self.poll_transfers(client, delivering, cx)?;
+        for place in 0..self.memberships.len() {
+            if self.memberships[place].stream.is_none() {
                 continue;
             }
-            any |= self.send_loans(borrowing, place, now)?;
-            let room = if self.takes_loans(borrowing) && !borrowing.has_suspect() {
-                self.session.lend_quota()
+            // A SUBACK comes before the messages of its subscription.
+            if !operation.is_running() {
+                any |= self.send_loans(client, delivering, place)?;
+            }
+            let room = if self.takes_loans(client, delivering) && !self.has_suspect() {
+                client.session.lend_quota()
             } else {
                 0
             };
-            any |= borrowing.memberships[place].poll(cx, room, self.steady);
+            any |= self.memberships[place].poll(cx, room, client.steady);
         }
-        if any && borrowing.memberships.len() > 1 {
+        if any && self.memberships.len() > 1 {
             // The first one gets the room in a window that is nearly full.
-            borrowing.memberships.rotate_left(1);
+            self.memberships.rotate_left(1);
         }
-        for over in borrowing
-            .memberships
-            .extract_if(.., |membership| membership.is_over())
-        {
+        for over in self.memberships.extract_if(.., |membership| membership.is_over()) {
             over.leave(Vec::new(), false);
         }
         Ok(any)
     }
 
-    fn takes_loans(&self, borrowing: &Borrowing) -> bool {
-        let has_room = self.out.len() < self.out_max() && self.paced_until().is_none();
-        let is_in_turn = self.sent_to >= borrowing.queue_end && self.session.queued().0 == 0;
-        has_room && is_in_turn && !borrowing.is_alone && !borrowing.is_transferring()
+    fn takes_loans(&self, client: &Client, delivering: &Delivering) -> bool {
+        let has_room = client.out.len() < client.out_max() && delivering.paced_until(client).is_none();
+        let is_in_turn = delivering.has_sent_before(self.queue_end) && client.session.queued().0 == 0;
+        has_room && is_in_turn && !self.is_alone && !self.is_transferring()
     }
 
-    fn send_loans(&mut self, borrowing: &mut Borrowing, place: usize, now: u64) -> Result<bool, End> {
+    fn send_loans(
+        &mut self,
+        client: &mut Client,
+        delivering: &mut Delivering,
+        place: usize,
+    ) -> Result<bool, End> {
         let mut count = 0;
-        // A SUBACK comes before the messages of its subscription.
-        while count < TURN_MESSAGES && self.operation.is_none() && self.takes_loans(borrowing) {
-            let has_suspect = borrowing.has_suspect();
-            let membership = &mut borrowing.memberships[place];
+        while count < TURN_MESSAGES && self.takes_loans(client, delivering) {
+            let has_suspect = self.has_suspect();
+            let membership = &mut self.memberships[place];
             let Some(next) = membership.peek() else { break };
             let (is_suspect, packet_id) = (membership.has_suspect(), membership.packet_id(next));
-            if !self.session.may_lend(packet_id)
-                || has_suspect && !(is_suspect && borrowing.in_flight.is_empty())
+            if !client.session.may_lend(packet_id)
+                || has_suspect && !(is_suspect && self.in_flight.is_empty())
             {
                 break;
             }
             count += 1;
             let stored = decode(&next.record)?;
             if stored.qos.min(membership.grant.qos as u32) == 2 {
-                self.begin_transfer(borrowing, place)?;
+                self.begin_transfer(client, place)?;
                 continue;
             }
             let Some(mut loan) = membership.pop() else { break };
-            let Some(delivery) = self.delivery_of(membership, &stored) else {
+            let Some(delivery) = delivery_of(client, membership, &stored) else {
                 membership.end(&loan, Outcome::Declined);
                 continue;
             };
             let packet_id = Some(packet_id).filter(|_| delivery.qos > QoS::AtMostOnce);
-            let outcome = self
-                .session
-                .send_lent(&delivery, packet_id, loan.is_repeated, now, &mut self.out);
+            let now = client.now_for(delivery.expires_at);
+            let outcome =
+                client
+                    .session
+                    .send_lent(&delivery, packet_id, loan.is_repeated, now, &mut client.out);
             if outcome == DeliveryOutcome::Sent || membership.reader.is_some() {
                 let publication = &delivery.publication;
-                self.note(
+                delivering.note(
+                    client,
                     outcome,
                     &stored.topic,
                     delivery.qos,
@@ -148,8 +146,8 @@ impl<S: Stream> Connection<S> {
                     if !is_suspect {
                         loan.record = StreamRecord::default();
                     }
-                    borrowing.in_flight.insert(packet_id, (membership.id, loan));
-                    borrowing.is_alone = is_suspect;
+                    self.in_flight.insert(packet_id, (membership.id, loan));
+                    self.is_alone = is_suspect;
                 }
                 (DeliveryOutcome::Sent, None) => membership.end(&loan, Outcome::Finished),
                 (DeliveryOutcome::Expired, _) => membership.end(&loan, Outcome::Expired),
@@ -158,27 +156,31 @@ impl<S: Stream> Connection<S> {
         }
         Ok(count > 0)
     }
+}
 
-    /// A stored message as the client gets it. `None`: it is not for this client.
-    pub(super) fn delivery_of(&self, membership: &Membership, stored: &Publication) -> Option<Delivery> {
-        let (message, grant) = (from_stored(stored)?, &membership.grant);
-        let is_selected = membership
-            .filter
-            .as_ref()
-            .is_none_or(|filter| filter.matches(message.publication.topic()));
-        if !is_selected || grant.no_local && *self.attachment.client == stored.publisher {
-            return None;
-        }
-        let delivery = self.seen(Delivery {
-            publication: message.publication,
-            qos: message.qos.min(grant.qos),
-            retain: message.retain && grant.retain_as_published,
-            subscription_ids: grant.subscription_ids.clone(),
-            expires_at: message.expires_at,
-            share: None,
-        });
-        delivery.filter(|delivery| self.may_receive(delivery))
+/// A stored message as the client gets it. `None`: it is not for this client.
+pub(super) fn delivery_of(
+    client: &Client,
+    membership: &Membership,
+    stored: &Publication,
+) -> Option<Delivery> {
+    let (message, grant) = (from_stored(stored)?, &membership.grant);
+    let is_selected = membership
+        .filter
+        .as_ref()
+        .is_none_or(|filter| filter.matches(message.publication.topic()));
+    if !is_selected || grant.no_local && *client.id() == stored.publisher {
+        return None;
     }
+    let delivery = client.seen(Delivery {
+        publication: message.publication,
+        qos: message.qos.min(grant.qos),
+        retain: message.retain && grant.retain_as_published,
+        subscription_ids: grant.subscription_ids.clone(),
+        expires_at: message.expires_at,
+        share: None,
+    });
+    delivery.filter(|delivery| client.may_receive(delivery))
 }
 
 pub(super) fn decode(record: &StreamRecord) -> Result<Publication, End> {

@@ -13,9 +13,9 @@ use futures_util::future::{BoxFuture, try_join_all};
 use mqtt_session::Delivery;
 
 use super::partition::Outcome;
-use super::sending::decode;
+use super::sending::{decode, delivery_of};
 use super::{Borrower, Borrowing, Loan};
-use crate::connection::{Connection, End, Stream};
+use crate::connection::{Client, Delivering, End};
 
 /// Time that an ending connection waits for a transfer, so that it can pass its messages on.
 const END_TIMEOUT: Duration = Duration::from_millis(500);
@@ -42,17 +42,15 @@ impl Borrowing {
             .last()
             .is_some_and(|transfer| transfer.commit.is_some())
     }
-}
 
-impl<S: Stream> Connection<S> {
     /// Transfers the leading QoS 2 messages of a membership, as far as the window has room.
-    pub(super) fn begin_transfer(&mut self, borrowing: &mut Borrowing, place: usize) -> Result<(), End> {
-        let membership = &mut borrowing.memberships[place];
+    pub(super) fn begin_transfer(&mut self, client: &Client, place: usize) -> Result<(), End> {
+        let membership = &mut self.memberships[place];
         let (mut loans, mut deliveries, mut commands) = (Vec::new(), Vec::new(), Vec::new());
-        let (name, durable): (Arc<str>, _) = ((*membership.name).into(), self.session.is_durable());
+        let (name, durable): (Arc<str>, _) = ((*membership.name).into(), client.session.is_durable());
         while let Some(next) = membership
             .peek()
-            .filter(|_| loans.len() < self.session.lend_quota())
+            .filter(|_| loans.len() < client.session.lend_quota())
         {
             let stored = decode(&next.record)?;
             let shard = membership
@@ -65,16 +63,16 @@ impl<S: Stream> Connection<S> {
             else {
                 break;
             };
-            let delivery = self.delivery_of(membership, &stored);
-            let Some(delivery) = delivery.filter(|delivery| self.session.accepts_size(delivery)) else {
+            let delivery = delivery_of(client, membership, &stored);
+            let Some(delivery) = delivery.filter(|delivery| client.session.accepts_size(delivery)) else {
                 membership.end(&loan, Outcome::Declined);
                 continue;
             };
             let transfer = proto::Transfer {
                 offset: loan.offset,
                 share_filter: name.to_string(),
-                client: self.attachment.client.to_string(),
-                shard: durable.then_some(self.attachment.shard.into()),
+                client: client.id().to_string(),
+                shard: durable.then_some(client.handle.shard.into()),
             };
             commands.push((
                 shard,
@@ -89,11 +87,11 @@ impl<S: Stream> Connection<S> {
                 ..loan
             });
         }
-        borrowing.transfers.push(Transfer {
+        self.transfers.push(Transfer {
             membership: membership.id,
             loans,
             deliveries,
-            commit: Some(commit(Arc::clone(&borrowing.borrower), commands).boxed()),
+            commit: Some(commit(Arc::clone(&self.borrower), commands).boxed()),
             queue_end: 0,
         });
         Ok(())
@@ -102,39 +100,36 @@ impl<S: Stream> Connection<S> {
     /// Continues the transfers. True: one was committed.
     pub(super) fn poll_transfers(
         &mut self,
-        borrowing: &mut Borrowing,
+        client: &mut Client,
+        delivering: &mut Delivering,
         cx: &mut Context<'_>,
-        now: u64,
     ) -> Result<bool, End> {
         let mut any = false;
-        if let Some(transfer) = borrowing.transfers.last_mut()
+        if let Some(transfer) = self.transfers.last_mut()
             && let Some(Poll::Ready(result)) = transfer.commit.as_mut().map(|commit| commit.poll_unpin(cx))
         {
             transfer.commit = None;
             let (is_won, queue_end) = result.map_err(|_| End::Unavailable)?;
             let won = transfer.take_won(&is_won);
-            for delivery in self.in_cluster_view(won) {
-                self.deliver(delivery, now);
+            for delivery in client.in_cluster_view(won) {
+                delivering.deliver(client, delivery);
             }
-            transfer.queue_end = queue_end.max(self.session.next_sequence());
-            if self.session.is_durable() {
-                (borrowing.queue_end, self.pull) = (queue_end, true);
+            transfer.queue_end = queue_end.max(client.session.next_sequence());
+            if client.session.is_durable() {
+                self.queue_end = queue_end;
+                delivering.queue_grew();
             }
             any = true;
         }
-        let is_sent = self.sent_to >= borrowing.queue_end;
+        let is_sent = delivering.has_sent_before(self.queue_end);
         let is_finished = |transfer: &mut Transfer| {
-            is_sent && transfer.commit.is_none() && !self.session.has_in_flight_before(transfer.queue_end)
+            is_sent && transfer.commit.is_none() && !client.session.has_in_flight_before(transfer.queue_end)
         };
-        for transfer in borrowing
-            .transfers
-            .extract_if(.., is_finished)
-            .collect::<Vec<_>>()
-        {
+        for transfer in self.transfers.extract_if(.., is_finished).collect::<Vec<_>>() {
             transfer
                 .loans
                 .iter()
-                .for_each(|loan| borrowing.end(transfer.membership, loan, Outcome::Transferred));
+                .for_each(|loan| self.end(transfer.membership, loan, Outcome::Transferred));
         }
         Ok(any)
     }
@@ -142,11 +137,7 @@ impl<S: Stream> Connection<S> {
     /// Completes the transfer of an ending connection. Returns the messages that a session in
     /// memory has got. A persistent one hands over its unsent messages itself.
     pub(in crate::connection) async fn end_transfer(&mut self) -> Vec<Delivery> {
-        let last = self
-            .attachment
-            .borrowing
-            .as_mut()
-            .and_then(|borrowing| borrowing.transfers.pop());
+        let last = self.transfers.pop();
         let Some((Some(commit), mut transfer)) = last.map(|mut transfer| (transfer.commit.take(), transfer))
         else {
             return Vec::new();
@@ -154,7 +145,8 @@ impl<S: Stream> Connection<S> {
         match tokio::time::timeout(END_TIMEOUT, commit).await {
             Ok(Ok((is_won, _))) => transfer.take_won(&is_won),
             _ => {
-                self.node
+                self.borrower
+                    .node
                     .metrics
                     .dropped_session_ended
                     .increment(transfer.deliveries.len() as u64);

@@ -18,6 +18,8 @@ use tracing::{debug, info};
 
 use crate::auth::author;
 use crate::auth::client_access::ClientAccess;
+use crate::connection::handle::SessionHandle;
+use crate::connection::{AccessState, Attachment, Client, Connection, Socket};
 use crate::limits::refusal::{Rejected, SHORT_OF_DISK};
 use crate::limits::session_quota::PendingSession;
 use crate::net::Stream;
@@ -27,9 +29,8 @@ use crate::routing::mailbox::{LiveMessage, Mailbox, Successor};
 use crate::routing::message::to_owned;
 use crate::routing::registry::{Claim, Connected as Registered, ConnectionInfo};
 
-use super::super::attachment::Attachment;
 use super::waiting::not_admitted;
-use super::{Accepted, CheckedConnect, NO_SHARD, PendingConnection, Refusal, SHORT_OF_MEMORY};
+use super::{CheckedConnect, NO_SHARD, PendingConnection, Refusal, SHORT_OF_MEMORY};
 
 /// Time for the client's previous connection on this node to end.
 const TAKEOVER_WAIT: Duration = Duration::from_secs(1);
@@ -56,7 +57,7 @@ enum Claimed {
 
 impl<S: Stream> PendingConnection<'_, S> {
     /// Takes the client id and its session over from the connection that has them.
-    pub(super) async fn claim(&mut self, mut connect: CheckedConnect) -> Result<Box<Accepted<S>>, Refusal> {
+    pub(super) async fn claim(&mut self, mut connect: CheckedConnect) -> Result<Box<Connection<S>>, Refusal> {
         let node = self.node;
         let ticket = node.cluster.sessions().connect_ticket(&connect.client);
         let ticket = ticket.map_err(|why| not_admitted(why, connect.handshake.version))?;
@@ -69,11 +70,14 @@ impl<S: Stream> PendingConnection<'_, S> {
         // A resumed session stays in its shard, even if it is to end with this connection.
         let durable = connected.session_present || connect.handshake.session_expiry_interval > 0;
         let (mut attachment, facts) = self.register(claim, &mut connect, Epoch(connected.epoch), durable)?;
-        let (client, access) = (&connect.client, &connect.access);
+        let CheckedConnect { client, access, .. } = &connect;
         let mut cursors = Vec::new();
         if durable {
-            cursors = attachment.resume(&connected, access).await;
-            let mailbox = Arc::clone(&attachment.mailbox);
+            cursors = attachment
+                .subscriptions
+                .resume(&attachment.handle, access, &connected)
+                .await;
+            let mailbox = Arc::clone(&attachment.handle.mailbox);
             node.cluster
                 .shards()
                 .attach(client, Epoch(connected.epoch), mailbox);
@@ -82,11 +86,18 @@ impl<S: Stream> PendingConnection<'_, S> {
         // connection yet.
         let is_reloaded = node.authenticator.generation() != connect.generation || self.origin.is_revoked();
         if is_reloaded || !Arc::ptr_eq(&self.live, &node.live()) {
-            attachment.mailbox.recheck();
+            attachment.handle.mailbox.recheck();
         }
         self.report_connected(client, access, connected.session_present);
         let mut accepted = self.finish_handshake(connect, attachment, facts, &connected)?;
-        accepted.cursors = cursors;
+        let Connection {
+            client,
+            publishing,
+            delivering,
+            ..
+        } = &mut *accepted;
+        publishing.follow_outbox(client, connected.outbox_number);
+        delivering.continue_retained(client, cursors);
         Ok(accepted)
     }
 
@@ -118,9 +129,9 @@ impl<S: Stream> PendingConnection<'_, S> {
         if !self.binds_users() {
             return Some(owner);
         }
-        let (session, user) = (sessions.session_info(&connect.client)?, connect.access.user());
-        let is_own =
-            session.epoch.0 == owner.epoch && !is_other_user(&session.user, user.unwrap_or_default());
+        let session = sessions.session_info(&connect.client)?;
+        let user = connect.access.user().unwrap_or_default();
+        let is_own = session.epoch.0 == owner.epoch && !is_other_user(&session.user, user);
         is_own.then_some(owner)
     }
 
@@ -192,27 +203,24 @@ impl<S: Stream> PendingConnection<'_, S> {
             facts: Arc::clone(&facts),
         };
         let is_newest = node.registry.enter(claim, registered);
-        let counted = node.metrics.connections(facts.transport, facts.version);
-        counted.increment(1.0);
-        let mut attachment = Attachment::new(
-            Arc::clone(node),
-            client.clone(),
-            epoch,
-            durable,
-            handshake.session_expiry_interval,
+        let handle = SessionHandle {
+            node: Arc::clone(node),
             mailbox,
-            ended,
-        );
-        attachment.tenant = access.tenant.clone();
-        attachment.counted = counted.clone();
-        attachment.slots = std::mem::take(&mut connect.slots);
-        match is_newest {
-            true => Ok((attachment, facts)),
-            false => Err(Refusal::Silent(
+            epoch,
+            shard: node.cluster.shards().shard_of_client(client),
+            durable,
+        };
+        let expiry = handshake.session_expiry_interval;
+        let slots = std::mem::take(&mut connect.slots);
+        let counted = node.metrics.connections(facts.transport, facts.version).clone();
+        let attachment = Attachment::new(handle, expiry, slots, counted, ended);
+        if !is_newest {
+            return Err(Refusal::Silent(
                 Rejected::Takeover,
                 "another connection with the same client id was opened",
-            )),
+            ));
         }
+        Ok((attachment, facts))
     }
 
     fn report_connected(&self, client: &ByteString, access: &ClientAccess, session_present: bool) {
@@ -238,7 +246,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         attachment: Attachment,
         facts: Arc<ConnectionInfo>,
         connected: &Connected,
-    ) -> Result<Box<Accepted<S>>, Refusal> {
+    ) -> Result<Box<Connection<S>>, Refusal> {
         let handshake = &connect.handshake;
         let mut connack = handshake.accept(connected.session_present, &self.live.session);
         connack.properties.authentication_method = connect.method.clone();
@@ -261,26 +269,17 @@ impl<S: Stream> PendingConnection<'_, S> {
         let Some(stream) = self.stream.take() else {
             return Err(Refusal::Silent(Rejected::Closed, "the connection is closed"));
         };
-        Ok(Box::new(Accepted {
-            stream,
-            session,
-            decoder,
-            input: std::mem::take(&mut self.input),
-            out,
-            attachment,
-            access: connect.access,
-            has_earlier: connect.will_topic.is_some()
-                || connected.outbox_number > 0
-                || connected.session_present
-                || connected.previous.is_some(),
-            will_topic: connect.will_topic,
-            origin: self.origin.clone(),
-            facts,
-            method: connect.method,
-            read: self.read,
-            outbox_number: connected.outbox_number,
-            cursors: Vec::new(),
-        }))
+        let socket = Socket::new(stream, decoder, std::mem::take(&mut self.input));
+        let handle = attachment.handle.clone();
+        let mut client = Client::new(handle, connect.access, self.origin.clone(), facts, session, out);
+        client.tally.received.bytes = self.read.bytes;
+        client.tally.received_packets = self.read.packets;
+        let has_earlier = connect.will_topic.is_some()
+            || connected.outbox_number > 0
+            || connected.session_present
+            || connected.previous.is_some();
+        let access = AccessState::new(connect.will_topic, connect.method);
+        Ok(Connection::new(socket, client, attachment, access, has_earlier))
     }
 
     /// Makes this connection the owner of its session. A connection on another node is asked to
@@ -298,13 +297,15 @@ impl<S: Stream> PendingConnection<'_, S> {
         let mut coming = None;
         let mut owner = self.known_owner(connect);
         // Epoch of the latest connection whose node has answered.
-        let (mut answered, begun) = (0, Instant::now());
+        let mut answered = 0;
+        let begun = Instant::now();
         // Only the shard knows for certain who owns the session.
         for tried in 0..=KICKS_MAX {
             if let Some(owner) = &owner
                 && self.close_remote(connect, owner).await?
             {
-                (answered, takes_over) = (owner.epoch, true);
+                answered = owner.epoch;
+                takes_over = true;
             }
             let has_waited = begun.elapsed() > OVERTAKEN_AFTER;
             let turn = self.await_turn(ticket, handshake.version).await?;
@@ -318,11 +319,11 @@ impl<S: Stream> PendingConnection<'_, S> {
             let closed_epoch = (tried < KICKS_MAX).then_some(asked);
             // The session of a closed connection may have ended with it, which frees its place in
             // the quota.
-            let refused = coming
-                .as_ref()
-                .and_then(|coming| coming.as_ref().err())
-                .filter(|_| !takes_over);
-            let claimed = self.request(connect, turn, closed_epoch, refused.copied());
+            let refused = match &coming {
+                Some(Err(why)) if !takes_over => Some(*why),
+                _ => None,
+            };
+            let claimed = self.request(connect, turn, closed_epoch, refused);
             match claimed.await? {
                 Claimed::Taken(connected) => {
                     let unheard = connected.previous.filter(|previous| previous.epoch > answered);

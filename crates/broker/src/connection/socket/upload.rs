@@ -52,9 +52,10 @@ impl Upload {
 
     /// Ends reading a packet of this size. A large one may have to wait before it is routed.
     pub(super) fn complete(&mut self, account: &Account, size: usize) {
-        match size > LARGE_BYTES {
-            true => drop(self.reserve(account, Use::Routing, size)),
-            false => self.reading = None,
+        if size > LARGE_BYTES {
+            self.reserve(account, Use::Routing, size);
+        } else {
+            self.reading = None;
         }
     }
 
@@ -85,7 +86,8 @@ impl Upload {
         let Some((of, turn)) = &mut self.waiting else {
             return false;
         };
-        let (of, Poll::Ready(granted)) = (*of, Pin::new(turn).poll(cx)) else {
+        let of = *of;
+        let Poll::Ready(granted) = Pin::new(turn).poll(cx) else {
             return false;
         };
         self.waiting = None;

@@ -12,10 +12,11 @@ use crate::observe::cause::{CHECK_CLUSTER, Cause, LOGIN_REQUIRED};
 use crate::observe::refusals::Refused;
 use crate::routing::mailbox::Close;
 
-use super::{Connection, End, Stream};
+use super::Client;
+use crate::connection::End;
 
 /// The cause of a request that a shard or another node did not confirm.
-pub(super) fn unconfirmed() -> Cause {
+pub(crate) fn unconfirmed() -> Cause {
     Cause::new(
         Kind::Unavailable,
         "the cluster did not confirm the request",
@@ -23,7 +24,7 @@ pub(super) fn unconfirmed() -> Cause {
     )
 }
 
-impl<S: Stream> Connection<S> {
+impl Client {
     fn refusal(&self, action: &'static str, reason_code: Option<ReasonCode>, cause: Cause) -> Refused {
         Refused {
             reason_code,
@@ -33,7 +34,7 @@ impl<S: Stream> Connection<S> {
 
     /// Records a refused packet. `topic` is in the cluster's view, or empty if it is not known.
     #[cold]
-    pub(super) fn record_refused(&self, action: &'static str, topic: &str, code: ReasonCode, cause: Cause) {
+    pub(crate) fn record_refused(&self, action: &'static str, topic: &str, code: ReasonCode, cause: Cause) {
         self.node.audit.refused(Refused {
             topic: topic.to_owned(),
             ..self.refusal(action, Some(code), cause)
@@ -41,7 +42,7 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Counts and records a filter that is too long or too deep. Returns its reason code.
-    pub(super) fn refuse_long_filter(&self, filter: &str, limit: Limit) -> ReasonCode {
+    pub(crate) fn refuse_long_filter(&self, filter: &str, limit: Limit) -> ReasonCode {
         self.node.metrics.exceeded(limit);
         let cause = Cause::exceeded(limit, "the topic filter is too long");
         self.record_refused("subscribe", filter, ReasonCode::TopicFilterInvalid, cause);
@@ -50,7 +51,7 @@ impl<S: Stream> Connection<S> {
 
     /// Records the first filter of a SUBSCRIBE that the session has refused, and an excess of
     /// filters.
-    pub(super) fn record_invalid_filters(&self, request: &SubscribeRequest) {
+    pub(crate) fn record_invalid_filters(&self, request: &SubscribeRequest) {
         if let Some((filter, code)) = request.first_refused.clone() {
             let cause = match code {
                 ReasonCode::TopicFilterInvalid => {
@@ -76,7 +77,7 @@ impl<S: Stream> Connection<S> {
 
     /// Records invalid TLS records or WebSocket frames, which end the connection.
     #[cold]
-    pub(super) fn record_read_error(&self, error: &io::Error) {
+    pub(crate) fn record_read_error(&self, error: &io::Error) {
         if let Some(cause) = Cause::unreadable(error) {
             self.node
                 .audit
@@ -86,7 +87,7 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Records why the node closes the connection. Traces have their own event for that.
-    pub(super) fn record_end(&self, end: &End, code: ReasonCode) {
+    pub(crate) fn record_end(&self, end: &End, code: ReasonCode) {
         let cause = match end {
             End::Left(_) | End::Lost | End::Closed(Close::ShuttingDown) => return,
             End::Protocol(error) => Cause::protocol(error),
@@ -99,7 +100,7 @@ impl<S: Stream> Connection<S> {
                 "check the client's network, and that its event loop is not blocked",
             ),
             End::Closed(Close::TakenOver) => {
-                let by = self.attachment.mailbox.taken_by();
+                let by = self.handle.mailbox.taken_by();
                 let from = by.map_or_else(String::new, |by| format!(" from {}", by.ip().to_canonical()));
                 Cause::rejected(
                     Rejected::Takeover,

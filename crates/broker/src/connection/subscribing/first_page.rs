@@ -7,7 +7,8 @@ use bytestring::ByteString;
 use cluster::{ProposeError, RetainedRoom, Unannounced};
 use tracing::debug;
 
-use super::retained_page::{Cursor, Part, Reader};
+use crate::connection::delivering::retained_page::{self, Cursor, Part};
+use crate::connection::handle::SessionHandle;
 
 /// Attempts to store the first retained messages while the session's shard is busy, and the pause
 /// between them.
@@ -21,40 +22,42 @@ pub(super) type AnnounceResult = Result<(Vec<Part>, Vec<(usize, ProposeError)>),
 /// Waits until every node routes by the subscriptions, then reads retained messages, so that no
 /// message is missed.
 pub(super) async fn announce(
-    reader: Reader,
-    (filters, unannounced): (Vec<ByteString>, Option<Unannounced>),
+    handle: SessionHandle,
+    filters: Vec<ByteString>,
+    unannounced: Option<Unannounced>,
     cursors: Vec<(usize, Cursor)>,
     room: RetainedRoom,
 ) -> AnnounceResult {
-    let cluster = &reader.node.cluster;
+    let cluster = &handle.node.cluster;
     if unannounced.is_some() || !cluster.is_alone() {
         let filters: Vec<&str> = filters.iter().map(|filter| &**filter).collect();
         // Boxed, because this future is moved and its waits take kilobytes.
         let announced = Box::pin(cluster.routes().announced(&filters, unannounced)).await;
         if !cluster.is_alone() {
-            reader.node.metrics.announced(announced.is_ok());
+            handle.node.metrics.announced(announced.is_ok());
         }
         announced?;
     }
     let reads: Vec<_> = cursors.iter().map(|(_, cursor)| cursor.read.clone()).collect();
-    let barrier = reader.shards().retained_barrier(&reads).await;
-    let (mut parts, mut unreadable) = (Vec::new(), Vec::new());
+    let barrier = handle.shards().retained_barrier(&reads).await;
+    let mut parts = Vec::new();
+    let mut unreadable = Vec::new();
     for (place, cursor) in cursors {
         match barrier.check(&cursor.read) {
             Ok(()) => parts.push(Part::empty(cursor)),
             Err(error) => unreadable.push((place, error)),
         }
     }
-    if let Err(error) = reader.read(&barrier, &mut parts, room).await {
+    if let Err(error) = retained_page::read(&handle, &barrier, &mut parts, room).await {
         debug!(%error, "the first retained messages of a subscription are read after its SUBACK");
     }
     Ok((parts, unreadable))
 }
 
 /// Stores the first page for a durable session.
-pub(super) async fn store_first(reader: &Reader, parts: &mut [Part]) -> Result<(), ProposeError> {
+pub(super) async fn store_first(handle: &SessionHandle, parts: &mut [Part]) -> Result<(), ProposeError> {
     for _ in 0..STORE_ATTEMPTS {
-        match reader.store(parts, true).await {
+        match retained_page::store(handle, parts, true).await {
             Err(ProposeError::Busy) => tokio::time::sleep(STORE_PAUSE).await,
             stored => return stored,
         }

@@ -6,7 +6,8 @@ use mqtt_codec::{DecodeLimits, Decoder, PACKET_SIZE_MAX, Packet, ProtocolVersion
 
 use crate::observe::trace::{Event, TracedPacket, Tracer};
 
-use super::{Connection, End, Stream};
+use super::Client;
+use crate::connection::End;
 
 /// State of a connection that is traced.
 pub(super) struct Traced {
@@ -32,13 +33,25 @@ impl Traced {
     }
 }
 
-impl<S: Stream> Connection<S> {
-    /// Looks up the traces that want this connection's packets. `seen`: bytes of the output that
-    /// are older than the trace.
+impl Client {
+    /// Looks up the traces that want this connection's packets, if their list has changed. `seen`:
+    /// bytes of the output that are older than the trace.
+    #[inline]
+    pub(crate) fn follow_traces(&mut self, seen: usize) {
+        if self.traces_version != self.node.audit.traces.version() {
+            self.refresh_traces(seen);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_traced(&self) -> bool {
+        self.traced.is_some()
+    }
+
     #[cold]
-    pub(super) fn refresh_traces(&mut self, seen: usize) {
+    fn refresh_traces(&mut self, seen: usize) {
         self.traces_version = self.node.audit.traces.version();
-        let tracers = self.node.audit.traces.of(&self.attachment.client);
+        let tracers = self.node.audit.traces.of(self.id());
         match &mut self.traced {
             _ if tracers.is_empty() => self.traced = None,
             Some(traced) => traced.tracers = tracers,
@@ -48,7 +61,7 @@ impl<S: Stream> Connection<S> {
 
     /// Traces a packet that was read, before it is handled.
     #[cold]
-    pub(super) fn trace_received(&self, packet: &Packet, bytes: usize, now: u64) {
+    pub(crate) fn trace_received(&self, packet: &Packet, bytes: usize) {
         let Some(traced) = &self.traced else { return };
         let topic = match packet {
             Packet::Publish(publish) => self.session.topic_received(publish),
@@ -56,13 +69,14 @@ impl<S: Stream> Connection<S> {
         };
         for tracer in traced.tracers.iter().filter(|tracer| tracer.wants(packet, topic)) {
             let packet = TracedPacket::of(packet, bytes, topic);
-            tracer.record_event(&self.attachment.client, now, Event::Received(packet));
+            tracer.record_event(self.id(), self.now(), Event::Received(packet));
         }
     }
 
     /// Traces new output. Has to be called before it is written.
     #[cold]
-    pub(super) fn trace_sent(&mut self, now: u64) {
+    pub(crate) fn trace_sent(&mut self) {
+        let now = self.now();
         let Some(traced) = &mut self.traced else { return };
         if self.out.len() <= traced.seen {
             return;
@@ -85,20 +99,20 @@ impl<S: Stream> Connection<S> {
                 .filter(|tracer| tracer.wants(&packet, topic))
             {
                 let packet = TracedPacket::of(&packet, waiting - fresh.len(), topic);
-                tracer.record_event(&self.attachment.client, now, Event::Sent(packet));
+                tracer.record_event(self.handle.client(), now, Event::Sent(packet));
             }
         }
     }
 
     /// Records that output was written.
     #[inline]
-    pub(super) fn trace_written(&mut self) {
+    pub(crate) fn trace_written(&mut self) {
         if let Some(traced) = &mut self.traced {
             traced.seen = self.out.len();
         }
     }
 
-    pub(super) fn trace_end(&self, end: &End) {
+    pub(crate) fn trace_end(&self, end: &End) {
         let detail = match end {
             End::Protocol(error) => Some(error.detail),
             _ => None,
@@ -107,7 +121,7 @@ impl<S: Stream> Connection<S> {
         self.node
             .audit
             .traces
-            .record_event(&self.attachment.client, now, || Event::Closed {
+            .record_event(self.id(), now, || Event::Closed {
                 reason: end.metric(),
                 detail,
             });

@@ -10,15 +10,20 @@ use cluster::proto::RetainedPosition;
 use cluster::{ProposeError, RetainedRoom};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use mqtt_codec::QoS;
 use mqtt_session::Subscription;
 
-use super::retained_page::{Cursor, Part, Reader};
-use super::{Connection, End, FILTERS_PER_BATCH, Stream};
+use super::Delivering;
+use super::retained_page::{self, Cursor, Part};
+use crate::connection::handle::SessionHandle;
+use crate::connection::{Client, End, FILTERS_PER_BATCH};
 
 /// Messages and bytes of a page that the connection holds.
-const PAGE: (usize, usize) = (64, 64 << 10);
+const PAGE_MESSAGES: usize = 64;
+const PAGE_BYTES: usize = 64 << 10;
 /// The same for a page that goes to a replicated queue, which takes a log entry.
-const QUEUED_PAGE: (usize, usize) = (256, 512 << 10);
+const QUEUED_PAGE_MESSAGES: usize = 256;
+const QUEUED_PAGE_BYTES: usize = 512 << 10;
 /// Messages of a page for a client whose window is smaller.
 const PAGE_MESSAGES_MIN: usize = 4;
 /// Pause before a page is tried again.
@@ -44,44 +49,99 @@ enum Step {
     Unknown,
 }
 
-impl<S: Stream> Connection<S> {
+impl Delivering {
+    /// Begins a SUBSCRIBE. Values that are sent until `take_first_page` may be newer than its copies.
+    pub(crate) fn begin_subscribe(&mut self) {
+        self.work.superseded.begin_reading();
+    }
+
+    /// Whether copies of retained messages are on their way to the client.
+    pub(super) fn awaits_copies(&self) -> bool {
+        self.work.superseded.may_have_copies()
+            || self.work.cursors.is_some()
+            || !self.work.retained.is_empty()
+    }
+
+    /// Sends the current page, once no queued message is in front of it.
+    pub(super) fn send_retained(&mut self, client: &mut Client, out_max: usize) {
+        while client.out.len() < out_max
+            && client.session.queued().0 == 0
+            && self.paced_until(client).is_none()
+        {
+            let Some(next) = self.work.retained.front() else {
+                self.work.retained.shrink_to_fit();
+                if !self.awaits_copies() {
+                    self.work.superseded.clear();
+                }
+                return;
+            };
+            let copy = &next.publication;
+            if self
+                .work
+                .superseded
+                .replaces(copy.topic().as_str(), copy.payload_slice())
+            {
+                self.work.retained.pop_front();
+                continue;
+            }
+            if next.qos > QoS::AtMostOnce && client.session.send_quota() == 0 {
+                return;
+            }
+            if let Some(delivery) = self.work.retained.pop_front() {
+                self.deliver(client, delivery);
+            }
+        }
+    }
+
     /// A cursor at the first retained message of a subscription, or at a stored position.
-    pub(super) fn cursor(&self, subscription: Subscription, position: Option<RetainedPosition>) -> Cursor {
+    pub(crate) fn cursor(
+        &self,
+        client: &Client,
+        subscription: Subscription,
+        position: Option<RetainedPosition>,
+    ) -> Cursor {
         let filter = subscription.filter.filter();
         Cursor {
             lacks_sys: position.is_none() && filter.is_reserved(),
-            read: self
-                .node
-                .cluster
-                .shards()
-                .retained_read(filter.as_str(), position),
-            reading: self.superseded.reading(),
+            read: client.handle.shards().retained_read(filter.as_str(), position),
+            reading: self.work.superseded.reading(),
             barrier: None,
             subscription,
         }
     }
 
     /// Continues the retained messages that the session's previous connection has not queued.
-    pub(super) fn continue_retained(&mut self, stored: Vec<(Subscription, RetainedPosition)>) {
+    pub(crate) fn continue_retained(
+        &mut self,
+        client: &Client,
+        stored: Vec<(Subscription, RetainedPosition)>,
+    ) {
         let cursors = stored
             .into_iter()
-            .map(|(subscription, position)| self.cursor(subscription, Some(position)));
+            .map(|(subscription, position)| self.cursor(client, subscription, Some(position)));
         let parts = cursors.map(Part::empty).collect();
         self.take_page(parts);
     }
 
     /// The room for the next page. `waits`: it may wait for memory.
-    pub(super) fn page_room(&self, waits: bool) -> RetainedRoom {
-        let limits = &self.node.live().session;
-        let (messages, bytes) = match self.session.is_durable() {
+    pub(crate) fn page_room(&self, client: &Client, waits: bool) -> RetainedRoom {
+        let limits = &client.node.live().session;
+        let (messages, bytes) = if client.session.is_durable() {
             // The other half of the queue stays for live messages.
-            true => (
-                QUEUED_PAGE.0.min(limits.queue_messages_max.div_ceil(2)),
-                QUEUED_PAGE.1.min(limits.queue_bytes_max.div_ceil(2)),
-            ),
-            false => (self.session.send_quota().clamp(PAGE_MESSAGES_MIN, PAGE.0), PAGE.1),
+            (
+                QUEUED_PAGE_MESSAGES.min(limits.queue_messages_max.div_ceil(2)),
+                QUEUED_PAGE_BYTES.min(limits.queue_bytes_max.div_ceil(2)),
+            )
+        } else {
+            (
+                client
+                    .session
+                    .send_quota()
+                    .clamp(PAGE_MESSAGES_MIN, PAGE_MESSAGES),
+                PAGE_BYTES,
+            )
         };
-        let messages = messages.saturating_sub(self.retained.len());
+        let messages = messages.saturating_sub(self.work.retained.len());
         RetainedRoom {
             messages,
             bytes,
@@ -90,88 +150,98 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Prepares for the copies of a page, before the client can get any of them.
-    pub(super) fn note_page(&mut self, parts: &[Part]) {
+    pub(crate) fn note_page(&mut self, parts: &[Part]) {
         for part in parts {
-            part.topics()
-                .for_each(|topic| self.superseded.read_anew(topic, part.cursor.reading));
-            self.superseded.in_queue |= !part.copies.is_empty();
+            for topic in part.topics() {
+                self.work.superseded.read_anew(topic, part.cursor.reading);
+            }
+            self.work.superseded.in_queue |= !part.copies.is_empty();
         }
     }
 
     /// Takes the first page of a SUBSCRIBE, whose copies have not been fetched.
-    pub(super) fn take_first_page(&mut self, parts: Vec<Part>) {
+    pub(crate) fn take_first_page(&mut self, parts: Vec<Part>) {
         let copies: usize = parts.iter().map(|part| part.copies.len()).sum();
         self.take_page(parts);
-        if let Some(cursors) = &mut self.cursors {
+        if let Some(cursors) = &mut self.work.cursors {
             cursors.unfetched += copies;
         }
+        self.work.superseded.end_reading();
     }
 
     /// Takes the messages of a page that is read and stored, and the cursors behind it.
     fn take_page(&mut self, parts: Vec<Part>) {
         for part in parts {
             let name = part.cursor.subscription.name.clone();
-            self.retained.extend(part.deliveries);
-            self.pull |= !part.copies.is_empty();
+            self.work.retained.extend(part.deliveries);
+            self.work.pull |= !part.copies.is_empty();
             if part.cursor.is_done() {
                 self.drop_cursor(&name);
                 continue;
             }
-            let cursors = self.cursors.get_or_insert_default();
+            let cursors = self.work.cursors.get_or_insert_default();
             cursors.is_retry |= part.is_refused;
             cursors.by_name.insert(name, part.cursor);
         }
     }
 
     /// Ends the retained messages of a subscription.
-    pub(super) fn drop_cursor(&mut self, name: &ByteString) {
-        if let Some(cursors) = &mut self.cursors {
+    pub(crate) fn drop_cursor(&mut self, name: &ByteString) {
+        if let Some(cursors) = &mut self.work.cursors {
             cursors.by_name.remove(name);
         }
     }
 
+    /// Ends the retained messages of all subscriptions.
+    pub(crate) fn drop_cursors(&mut self) {
+        self.work.cursors = None;
+    }
+
     /// Records that copies were fetched from the replicated queue.
     pub(super) fn copies_fetched(&mut self, count: usize) {
-        if let Some(cursors) = &mut self.cursors {
+        if let Some(cursors) = &mut self.work.cursors {
             cursors.unfetched = cursors.unfetched.saturating_sub(count);
         }
     }
 
     /// Reads and stores the next page. Ok(true): something was done.
-    pub(super) fn poll_retained(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
-        let Some(cursors) = &mut self.cursors else {
+    pub(super) fn poll_retained(&mut self, client: &Client, cx: &mut Context<'_>) -> Result<bool, End> {
+        let Some(cursors) = &mut self.work.cursors else {
             return Ok(false);
         };
         let Some(step) = &mut cursors.step else {
-            return Ok(self.begin_page());
+            return Ok(self.begin_page(client));
         };
         let Poll::Ready(step) = step.as_mut().poll(cx) else {
             return Ok(false);
         };
         cursors.step = None;
         match step {
-            Step::Read(parts) => self.store_page(parts),
+            Step::Read(parts) => self.store_page(client, parts),
             Step::Stored(parts) => {
                 let parts = self.still_wanted(parts);
                 self.take_page(parts);
                 // Resets the count if the copies were refused, or fetched already.
-                self.pull = self.session.is_durable();
+                self.work.pull = client.session.is_durable();
             }
-            Step::Failed => (cursors.is_retry, cursors.unfetched) = (true, 0),
+            Step::Failed => {
+                cursors.is_retry = true;
+                cursors.unfetched = 0;
+            }
             Step::Unknown => return Err(End::Unavailable),
         }
         Ok(true)
     }
 
     /// Begins to read a page, if the client has taken the previous one.
-    fn begin_page(&mut self) -> bool {
-        let mut room = self.page_room(true);
-        let is_taken = self.retained.is_empty() && self.out.len() < self.out_max();
-        let Some(cursors) = self.cursors.as_mut() else {
+    fn begin_page(&mut self, client: &Client) -> bool {
+        let mut room = self.page_room(client, true);
+        let is_taken = self.work.retained.is_empty() && client.out.len() < client.out_max();
+        let Some(cursors) = self.work.cursors.as_mut() else {
             return false;
         };
         let Some(reading) = cursors.by_name.values().next().map(|first| first.reading) else {
-            self.cursors = None;
+            self.work.cursors = None;
             return true;
         };
         if !is_taken || cursors.unfetched > 0 {
@@ -185,27 +255,32 @@ impl<S: Stream> Connection<S> {
             // An empty queue takes one message of any size.
             room.messages = 1;
         }
-        let reader = Reader::new(&self.attachment);
+        let handle = client.handle.clone();
         let step = async move {
             if is_retry {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
-            read(&reader, parts, room).await.map_or(Step::Failed, Step::Read)
+            read(&handle, parts, room).await.map_or(Step::Failed, Step::Read)
         };
         cursors.step = Some(step.boxed());
         true
     }
 
-    fn store_page(&mut self, parts: Vec<Part>) {
-        let (mut parts, reader) = (self.still_wanted(parts), Reader::new(&self.attachment));
+    fn store_page(&mut self, client: &Client, parts: Vec<Part>) {
+        let mut parts = self.still_wanted(parts);
+        let handle = client.handle.clone();
         self.note_page(&parts);
-        let has_to_store = parts.iter().any(|part| reader.has_to_store(part, false));
-        let Some(cursors) = self.cursors.as_mut().filter(|_| has_to_store) else {
+        let has_to_store = parts.iter().any(|part| part.has_to_store(&handle, false));
+        if !has_to_store {
             return self.take_page(parts);
+        }
+        // Wanted parts have cursors.
+        let Some(cursors) = &mut self.work.cursors else {
+            return;
         };
         cursors.unfetched = parts.iter().map(|part| part.copies.len()).sum();
         let step = async move {
-            match reader.store(&mut parts, false).await {
+            match retained_page::store(&handle, &mut parts, false).await {
                 Ok(()) => Step::Stored(parts),
                 Err(ProposeError::Busy) => Step::Failed,
                 Err(_) => Step::Unknown,
@@ -216,21 +291,25 @@ impl<S: Stream> Connection<S> {
 
     /// Leaves out the parts of subscriptions that were removed or replaced meanwhile.
     fn still_wanted(&self, mut parts: Vec<Part>) -> Vec<Part> {
-        let current = |name: &ByteString| Some(self.cursors.as_ref()?.by_name.get(name)?.reading);
+        let current = |name: &ByteString| Some(self.work.cursors.as_ref()?.by_name.get(name)?.reading);
         parts.retain(|part| current(&part.cursor.subscription.name) == Some(part.cursor.reading));
         parts
     }
 }
 
 /// Reads a further page of subscriptions from the same SUBSCRIBE, or the same earlier connection.
-async fn read(reader: &Reader, mut parts: Vec<Part>, room: RetainedRoom) -> Result<Vec<Part>, ProposeError> {
+async fn read(
+    handle: &SessionHandle,
+    mut parts: Vec<Part>,
+    room: RetainedRoom,
+) -> Result<Vec<Part>, ProposeError> {
     let reads: Vec<_> = parts.iter().map(|part| part.cursor.read.clone()).collect();
     let are_all_known = parts.iter().all(|part| part.cursor.barrier.is_some());
     let barrier = match parts.last().and_then(|last| last.cursor.barrier.clone()) {
         Some(barrier) if are_all_known => barrier,
-        _ => reader.shards().retained_barrier(&reads).await,
+        _ => handle.shards().retained_barrier(&reads).await,
     };
     reads.iter().try_for_each(|read| barrier.check(read))?;
-    reader.read(&barrier, &mut parts, room).await?;
+    retained_page::read(handle, &barrier, &mut parts, room).await?;
     Ok(parts)
 }

@@ -5,8 +5,9 @@ use memory::{SESSION_READ_BYTES, Use};
 use mqtt_codec::ReasonCode;
 use mqtt_session::ProtocolError;
 
+use super::Socket;
 use super::upload::Upload;
-use super::{Connection, End, OUT_MAX, Stream};
+use crate::connection::{Client, End, OUT_MAX};
 use crate::limits::refusal::Limited;
 
 /// A connection has stalled if it moves fewer bytes than `PROGRESS_BYTES` in this time.
@@ -42,21 +43,21 @@ impl Progress {
     }
 }
 
-impl<S: Stream> Connection<S> {
+impl<S> Socket<S> {
     /// Ends the connection if it has stalled. Otherwise returns the time of the next check.
-    pub(super) fn check_progress(&mut self, is_read: bool) -> Result<Option<u64>, End> {
-        let memory = &self.node.quotas.memory;
+    pub(crate) fn check_progress(&mut self, client: &Client, is_read: bool) -> Result<Option<u64>, End> {
+        let memory = &client.node.quotas.memory;
         // Only a pause that the client causes counts against it.
-        let is_expected = is_read || self.out.len() >= OUT_MAX;
+        let is_expected = is_read || client.out.len() >= OUT_MAX;
         let uploads = is_expected && self.upload.as_deref().is_some_and(Upload::is_reading);
         let is_awaited = |of: &Use| memory.account.pool(*of).waiting() > 0;
-        let detail = if self.received_bytes.has_stalled(uploads, self.steady)
+        let detail = if self.received_bytes.has_stalled(uploads, client.steady)
             && [Use::Reads, Use::Uploads].iter().any(is_awaited)
         {
             "the rest of a large packet has not arrived, and other clients wait for its memory"
         } else if self
             .sent_bytes
-            .has_stalled(self.out.len() > SESSION_READ_BYTES, self.steady)
+            .has_stalled(client.out.len() > SESSION_READ_BYTES, client.steady)
             && memory.is_wanted()
         {
             "the client does not read its messages, and other clients wait for their memory"
@@ -64,7 +65,7 @@ impl<S: Stream> Connection<S> {
             let periods = [self.received_bytes.until_ms, self.sent_bytes.until_ms];
             return Ok(periods.into_iter().filter(|until_ms| *until_ms != 0).min());
         };
-        self.node.metrics.limited(Limited::Overload);
+        client.node.metrics.limited(Limited::Overload);
         Err(End::Protocol(ProtocolError::new(ReasonCode::ServerBusy, detail)))
     }
 }

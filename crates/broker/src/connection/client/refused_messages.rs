@@ -2,14 +2,14 @@
 //! repetitions are counted here and added to the node's list once a second.
 
 use cluster::RefusalKind as Kind;
-use mqtt_codec::{ProtocolVersion, ReasonCode};
+use mqtt_codec::ReasonCode;
 
 use crate::limits::refusal::Limited;
 use crate::observe::cause::Cause;
 use crate::observe::refusals::Refused;
 
+use super::Client;
 use super::refused::unconfirmed;
-use super::{Connection, Stream};
 
 /// How long repetitions are counted before they are reported.
 const INTERVAL_MS: u64 = 1000;
@@ -18,7 +18,7 @@ const TOPICS_MAX: usize = 8;
 
 /// Why a message was refused or dropped.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     ReservedTopic,
     QueuesFull,
     Unconfirmed(ReasonCode),
@@ -28,7 +28,7 @@ pub(super) enum Failure {
 
 impl Failure {
     /// The failure, if any, in the answer of a message's destinations.
-    pub(super) fn of_answer(code: ReasonCode, has_room: bool) -> Option<Self> {
+    pub(crate) fn of_answer(code: ReasonCode, has_room: bool) -> Option<Self> {
         match code {
             ReasonCode::QuotaExceeded => Some(Self::QueuesFull),
             _ if code.is_error() => Some(Self::Unconfirmed(code)),
@@ -96,11 +96,11 @@ impl Repeats {
     }
 }
 
-impl<S: Stream> Connection<S> {
+impl Client {
     /// Records a refused or dropped message. `topic` is in the cluster's view, or empty if it is
     /// not known.
     #[cold]
-    pub(super) fn record_message(&mut self, failure: Failure, topic: &str) {
+    pub(crate) fn record_message(&mut self, failure: Failure, topic: &str) {
         // A trace shows every occurrence.
         if self.traced.is_some() {
             let refused = self.message_refusal(failure, topic);
@@ -115,8 +115,20 @@ impl<S: Stream> Connection<S> {
         }
     }
 
+    /// Reports the repetitions of an interval that is over.
+    #[inline]
+    pub(crate) fn report_due_repeats(&mut self) {
+        if self
+            .repeats
+            .as_ref()
+            .is_some_and(|repeats| repeats.report_at <= self.steady)
+        {
+            self.report_repeats();
+        }
+    }
+
     /// Ends the interval: adds its repetitions to the node's list, and frees their memory.
-    pub(super) fn report_repeats(&mut self) {
+    pub(crate) fn report_repeats(&mut self) {
         let Some(repeats) = self.repeats.take() else {
             return;
         };
@@ -130,7 +142,7 @@ impl<S: Stream> Connection<S> {
         let (action, reason_code) = match failure {
             Failure::ReservedTopic => ("publish", Some(ReasonCode::NotAuthorized)),
             // Older clients get a normal acknowledgement.
-            Failure::QueuesFull if self.session.version() != ProtocolVersion::V5 => ("publish", None),
+            Failure::QueuesFull if !self.is_v5() => ("publish", None),
             Failure::QueuesFull | Failure::NotStored(_) => ("publish", Some(ReasonCode::QuotaExceeded)),
             Failure::Unconfirmed(code) => ("publish", Some(code)),
             Failure::OversizedDelivery => ("deliver", None),

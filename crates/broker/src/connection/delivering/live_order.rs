@@ -13,7 +13,9 @@ use mqtt_session::Delivery;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::{Connection, Stream};
+use super::Delivering;
+use crate::connection::handle::SessionHandle;
+use crate::connection::{Client, OUT_MAX};
 use crate::routing::mailbox::{BUFFER_OVERHEAD, Follows};
 
 /// QoS 0 messages that wait for the session's queue.
@@ -43,44 +45,50 @@ impl LiveOrder {
             .find(|(node, at, _)| *node == follows.node && *at >= follows.at);
         known.map(|(.., end)| *end)
     }
-
-    pub(super) fn len(&self) -> usize {
-        self.held.len()
-    }
 }
 
 fn size(delivery: &Delivery) -> usize {
     delivery.publication.size() + size_of::<Held>() + BUFFER_OVERHEAD
 }
 
-impl<S: Stream> Connection<S> {
+impl Delivering {
+    /// Number of QoS 0 messages that are held back.
+    pub(super) fn held(&self) -> usize {
+        self.work.live_order.as_ref().map_or(0, |order| order.held.len())
+    }
+
     /// Whether a QoS 0 message has to wait.
-    pub(super) fn would_overtake(&self, follows: Follows) -> bool {
-        let order = self.live_order.as_deref();
-        match self.session.is_durable() {
-            _ if order.is_some_and(|order| !order.held.is_empty()) => true,
-            true => order
-                .and_then(|order| order.end_for(follows))
-                .is_none_or(|end| end > self.sent_to),
-            false => self.session.queued().0 > 0,
+    pub(super) fn would_overtake(&self, client: &Client, follows: Follows) -> bool {
+        if self.held() > 0 {
+            return true;
         }
+        if !client.session.is_durable() {
+            return client.session.queued().0 > 0;
+        }
+        let end = self
+            .work
+            .live_order
+            .as_ref()
+            .and_then(|order| order.end_for(follows));
+        end.is_none_or(|end| end > self.sent_to)
     }
 
     /// Holds a QoS 0 message back. It comes from `HeldMemory::keep`.
-    pub(super) fn hold(&mut self, delivery: Delivery, is_value: bool, follows: Follows) {
-        let order = self.live_order.get_or_insert_default();
+    pub(super) fn hold(&mut self, client: &Client, delivery: Delivery, is_value: bool, follows: Follows) {
+        let order = self.work.live_order.get_or_insert_default();
         let bytes = order.bytes + size(&delivery);
-        let is_within = order.held.is_empty() || bytes <= self.node.live().queues.live_bytes_max.as_usize();
+        let is_within = order.held.is_empty() || bytes <= client.node.live().queues.live_bytes_max.as_usize();
         if !is_within
             || !self
-                .queued
-                .has_room(bytes, QoS::AtMostOnce, self.attachment.mailbox.caused_shortage())
+                .memory
+                .has_room(bytes, QoS::AtMostOnce, client.handle.mailbox.caused_shortage())
         {
-            return self.node.metrics.dropped(QoS::AtMostOnce, 1);
+            return client.node.metrics.dropped(QoS::AtMostOnce, 1);
         }
-        let after = match self.session.is_durable() {
-            true => order.end_for(follows),
-            false => Some(self.session.next_sequence() + self.session.queued().0 as u64),
+        let after = if client.session.is_durable() {
+            order.end_for(follows)
+        } else {
+            Some(client.session.next_sequence() + client.session.queued().0 as u64)
         };
         order.bytes = bytes;
         order.held.push_back(Held {
@@ -92,8 +100,8 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Finds out how far the queue has to be sent for the held messages. True: that is known now.
-    pub(super) fn poll_live_order(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(order) = self.live_order.as_deref_mut() else {
+    pub(super) fn poll_live_order(&mut self, handle: &SessionHandle, cx: &mut Context<'_>) -> bool {
+        let Some(order) = self.work.live_order.as_deref_mut() else {
             return false;
         };
         // Asking for the newest one, too, keeps the ends close to the arrivals.
@@ -103,21 +111,19 @@ impl<S: Stream> Connection<S> {
                 node: held.follows.node,
                 at: Instant::now(),
             };
-            let (shards, client) = (
-                Arc::clone(self.node.cluster.shards()),
-                self.attachment.client.clone(),
-            );
+            let shards = Arc::clone(handle.shards());
+            let client = handle.client().clone();
             // The messages go on if there is no answer: out of order is better than lost.
             let end = async move { shards.queue_end(&client, Some(asked.node)).await.unwrap_or(0) };
             order.asking = Some((asked, end.boxed()));
         }
-        let Some((asked, Poll::Ready(end))) = order
-            .asking
-            .as_mut()
-            .map(|(asked, end)| (*asked, end.poll_unpin(cx)))
-        else {
+        let Some((asked, end)) = &mut order.asking else {
             return false;
         };
+        let Poll::Ready(end) = end.poll_unpin(cx) else {
+            return false;
+        };
+        let asked = *asked;
         order.asking = None;
         order.ends.retain(|(node, ..)| *node != asked.node);
         order.ends.push((asked.node, asked.at, end));
@@ -125,34 +131,32 @@ impl<S: Stream> Connection<S> {
         for held in order.held.iter_mut().filter(is_covered) {
             held.after.get_or_insert(end);
         }
-        self.pull |= end > self.sent_to;
+        self.work.pull |= end > self.sent_to;
         true
     }
 
     /// Sends the held messages whose turn has come.
-    pub(super) fn release_held(&mut self, now: u64) {
-        while let Some(order) = self
-            .live_order
-            .as_deref_mut()
-            .filter(|order| !order.held.is_empty())
+    pub(super) fn release_held(&mut self, client: &mut Client) {
+        while let Some(order) = &mut self.work.live_order
+            && !order.held.is_empty()
+            && client.out.len() < OUT_MAX
         {
-            let sent_to = match self.session.is_durable() {
-                true => self.sent_to,
-                false if self.session.queued().0 == 0 => u64::MAX,
-                false => self.session.next_sequence(),
+            let sent_to = if client.session.is_durable() {
+                self.sent_to
+            } else if client.session.queued().0 == 0 {
+                u64::MAX
+            } else {
+                client.session.next_sequence()
             };
             let is_due = |held: &mut Held| held.after.is_some_and(|after| after <= sent_to);
-            let Some(held) = order
-                .held
-                .pop_front_if(|held| is_due(held) && self.out.len() < super::OUT_MAX)
-            else {
+            let Some(held) = order.held.pop_front_if(is_due) else {
                 return;
             };
             order.bytes -= size(&held.delivery);
             if order.held.is_empty() {
                 order.held.shrink_to(16);
             }
-            self.deliver_live(held.delivery, held.is_value, now);
+            self.deliver_live(client, held.delivery, held.is_value);
         }
     }
 }

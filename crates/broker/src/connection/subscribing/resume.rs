@@ -2,23 +2,23 @@
 //! stay in the session, and deliver again once the rules allow them. So wrong rules do no lasting
 //! harm to a client that relies on Session Present.
 
-use std::time::Duration;
-
 use access::rules::Coverage;
+use bytestring::ByteString;
 use cluster::proto::{self, Connected, RetainedPosition, StreamPosition, shard_command::Command};
 use foldhash::HashMap;
 use mqtt_codec::{QoS, RetainHandling, SubscriptionOptions};
 use mqtt_session::{StreamChoice, Subscription};
 use mqtt_topic::SubscriptionFilter;
 
-use super::attachment::{Attachment, RoutedSubscription};
-use super::{Connection, FILTERS_PER_BATCH, Stream};
+use super::{RoutedSubscription, Subscriptions};
 use crate::auth::client_access::{ClientAccess, Denied};
+use crate::connection::FILTERS_PER_BATCH;
+use crate::connection::handle::SessionHandle;
 use crate::limits::tenants::CountedSubscription;
 use crate::routing::message::qos_of;
 
 /// Subscriptions that have not got all their retained messages, and where the rest begins.
-pub(super) type Unfinished = Vec<(Subscription, RetainedPosition)>;
+type Unfinished = Vec<(Subscription, RetainedPosition)>;
 
 /// A subscription with the positions that its session stores.
 pub(super) struct StoredSubscription {
@@ -34,9 +34,14 @@ struct DeniedShares {
     removed: Vec<String>,
 }
 
-impl Attachment {
+impl Subscriptions {
     /// Enters a resumed session's subscriptions into this node's router, or suspends them.
-    pub(super) async fn resume(&mut self, connected: &Connected, access: &ClientAccess) -> Unfinished {
+    pub(crate) async fn resume(
+        &mut self,
+        handle: &SessionHandle,
+        access: &ClientAccess,
+        connected: &Connected,
+    ) -> Unfinished {
         let positions = connected.retained.iter();
         let positions = positions.filter_map(|cursor| Some((cursor.filter.as_str(), cursor.next.clone()?)));
         let mut positions: HashMap<_, _> = positions.collect();
@@ -45,7 +50,8 @@ impl Attachment {
             .map(|position| (position.subscription.as_str(), position))
             .collect();
         self.resumed_queue_end = connected.next_sequence;
-        let (mut unfinished, mut shares) = (Vec::new(), DeniedShares::default());
+        let mut unfinished = Vec::new();
+        let mut shares = DeniedShares::default();
         for (number, stored) in (1..).zip(&connected.subscriptions) {
             if number % FILTERS_PER_BATCH == 0 {
                 tokio::task::yield_now().await;
@@ -63,35 +69,54 @@ impl Attachment {
             let filter = &stored.subscription.filter;
             match access.coverage_of_entered(filter.filter(), stored.subscription.options.qos as u8) {
                 Coverage::Nothing => {
-                    self.node
+                    handle
+                        .node
                         .audit
                         .denied(access, Denied::Resume, &access.seen(filter));
-                    self.suspend(stored, &mut shares);
+                    self.suspend(handle, access, stored, &mut shares);
                 }
                 coverage => {
                     if coverage == Coverage::Part {
-                        access.filter_deliveries(&self.mailbox.receive_filter);
+                        access.filter_deliveries(&handle.mailbox.receive_filter);
                     }
-                    unfinished.extend(self.enter_stored(stored));
+                    unfinished.extend(self.enter_stored(handle, access, stored));
                 }
             }
         }
-        self.hand_over(shares.suspended, Vec::new(), connected.sent_before);
-        self.hand_over(shares.removed.clone(), shares.removed, connected.sent_before);
+        hand_over(handle, shares.suspended, Vec::new(), connected.sent_before);
+        hand_over(
+            handle,
+            shares.removed.clone(),
+            shares.removed,
+            connected.sent_before,
+        );
         unfinished
     }
 
-    fn enter_stored(&mut self, stored: StoredSubscription) -> Option<(Subscription, RetainedPosition)> {
-        self.enter(&stored.subscription);
-        if let Some(position) = stored.reader {
-            self.read_from(position);
+    fn enter_stored(
+        &mut self,
+        handle: &SessionHandle,
+        access: &ClientAccess,
+        stored: StoredSubscription,
+    ) -> Option<(Subscription, RetainedPosition)> {
+        self.enter(handle, access, &stored.subscription);
+        if let Some(position) = stored.reader
+            && let Some(borrowing) = &mut self.borrowing
+        {
+            borrowing.read_from(position);
         }
         Some((stored.subscription, stored.retained?))
     }
 
     /// Keeps a subscription out of the router. Adds a shared one to `shares`, if other members can
     /// take its queued messages.
-    fn suspend(&mut self, stored: StoredSubscription, shares: &mut DeniedShares) {
+    fn suspend(
+        &mut self,
+        handle: &SessionHandle,
+        access: &ClientAccess,
+        stored: StoredSubscription,
+        shares: &mut DeniedShares,
+    ) {
         let Subscription {
             name,
             filter,
@@ -100,56 +125,59 @@ impl Attachment {
             ..
         } = &stored.subscription;
         let is_shared =
-            filter.share().is_some() && options.qos > QoS::AtMostOnce && self.has_other_member(name, false);
+            filter.share().is_some() && options.qos > QoS::AtMostOnce && handle.has_other_member(name, false);
         // Without a backlog, publishers would go on to fill this member's queue, and the group
         // would lose those messages.
-        let cluster = &self.node.cluster;
+        let cluster = &handle.node.cluster;
         if is_shared && cluster.streams().find(name).is_none() || cluster.sessions().deletes_denied() {
             return shares.removed.push(name.to_string());
         }
-        shares.suspended.extend(is_shared.then(|| name.to_string()));
+        if is_shared {
+            shares.suspended.push(name.to_string());
+        }
         let name = name.clone();
         let suspended = RoutedSubscription {
             qos: options.qos as u8,
             filter: filter.clone(),
             from_shard: false,
             reads_stream: stream.is_some(),
-            counted: self.tenant.as_ref().map(CountedSubscription::of),
+            counted: access.tenant.as_ref().map(CountedSubscription::of),
             suspended: Some(Box::new(stored)),
         };
-        self.subscriptions.insert(name, Box::new(suspended));
+        self.by_name.insert(name, Box::new(suspended));
     }
 
-    /// Passes the unsent messages of shared subscriptions on, and removes `filters`.
-    fn hand_over(&self, hand_over: Vec<String>, filters: Vec<String>, sent_before: u64) {
-        if hand_over.is_empty() {
-            return;
+    /// Enters suspended subscriptions into the router.
+    pub(crate) fn reinstate(
+        &mut self,
+        handle: &SessionHandle,
+        access: &ClientAccess,
+        allowed: Vec<ByteString>,
+    ) -> Unfinished {
+        let mut unfinished = Vec::new();
+        for name in allowed {
+            if let Some(stored) = self.by_name.remove(&name).and_then(|known| known.suspended) {
+                unfinished.extend(self.enter_stored(handle, access, *stored));
+            }
         }
-        let command = cluster::command(Command::Unsubscribe(proto::Unsubscribe {
-            client: self.client.to_string(),
-            epoch: self.epoch.0,
-            filters,
-            hand_over,
-            sent_before,
-        }));
-        // If the command is lost, the next resume repeats it.
-        let shards = self.node.cluster.shards();
-        shards.propose_soon(self.shard, command, Duration::ZERO);
+        unfinished
     }
 }
 
-impl<S: Stream> Connection<S> {
-    /// Enters suspended subscriptions into the router.
-    pub(super) fn reinstate(&mut self, allowed: Vec<bytestring::ByteString>) {
-        let mut unfinished = Vec::new();
-        for name in allowed {
-            let suspended = self.attachment.subscriptions.remove(&name);
-            if let Some(stored) = suspended.and_then(|known| known.suspended) {
-                unfinished.extend(self.attachment.enter_stored(*stored));
-            }
-        }
-        self.continue_retained(unfinished);
+/// Passes the unsent messages of shared subscriptions on, and removes `filters`. A command with
+/// filters hands over only those, so suspended subscriptions need one of their own.
+fn hand_over(handle: &SessionHandle, hand_over: Vec<String>, filters: Vec<String>, sent_before: u64) {
+    if hand_over.is_empty() {
+        return;
     }
+    // If the command is lost, the next resume repeats it.
+    handle.propose_soon(Command::Unsubscribe(proto::Unsubscribe {
+        client: handle.client().to_string(),
+        epoch: handle.epoch.0,
+        filters,
+        hand_over,
+        sent_before,
+    }));
 }
 
 fn to_subscription(

@@ -1,0 +1,215 @@
+//! The client as publishing, delivering and subscribing see it: its identity and rights, its MQTT
+//! session, its output, and the records that operators get of it.
+
+mod disconnect;
+mod refused;
+mod refused_messages;
+mod traced;
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use bytestring::ByteString;
+use mqtt_codec::{PacketCounts, ProtocolVersion, WriteQueue};
+use mqtt_session::{Delivery, Session};
+use tokio::time::Instant;
+
+use crate::auth::client_access::{ClientAccess, Denied};
+use crate::net::Origin;
+use crate::node::Node;
+use crate::observe::traffic::{Flow, Sums};
+use crate::routing::registry::ConnectionInfo;
+
+use super::OUT_MAX;
+use super::handle::SessionHandle;
+use super::timer::LONGEST_SLEEP_MS;
+pub(super) use refused::unconfirmed;
+pub(super) use refused_messages::Failure;
+use refused_messages::Repeats;
+use traced::Traced;
+
+/// Bytes of messages that may wait for the socket while memory is short.
+const OUT_SHORT_MAX: usize = 16 * 1024;
+
+pub(super) struct Client {
+    pub(super) node: Arc<Node>,
+    pub(super) handle: SessionHandle,
+    pub(super) access: ClientAccess,
+    pub(super) origin: Origin,
+    pub(super) facts: Arc<ConnectionInfo>,
+    pub(super) session: Session,
+    /// Packets that wait for the socket.
+    pub(super) out: WriteQueue,
+    pub(super) tally: TurnCounts,
+    /// Milliseconds since the node started, as of this turn. Rate limits and keep alive do not
+    /// depend on the wall clock.
+    pub(super) steady: u64,
+    /// The wall clock; 0: this turn has not read it.
+    now: Cell<u64>,
+    /// Version of the list of traces when it was last checked.
+    traces_version: u32,
+    traced: Option<Box<Traced>>,
+    /// `None`: no message was refused or dropped recently.
+    repeats: Option<Box<Repeats>>,
+}
+
+/// Counts of one turn, which are then added to the metrics.
+#[derive(Default)]
+pub(super) struct TurnCounts {
+    pub(super) received: Flow,
+    pub(super) received_packets: PacketCounts,
+    pub(super) sent: Flow,
+}
+
+impl Client {
+    pub(super) fn new(
+        handle: SessionHandle,
+        access: ClientAccess,
+        origin: Origin,
+        facts: Arc<ConnectionInfo>,
+        session: Session,
+        out: WriteQueue,
+    ) -> Self {
+        let mut client = Self {
+            node: Arc::clone(&handle.node),
+            handle,
+            access,
+            origin,
+            facts,
+            session,
+            out,
+            tally: TurnCounts::default(),
+            steady: 0,
+            now: Cell::new(0),
+            traces_version: 0,
+            traced: None,
+            repeats: None,
+        };
+        client.follow_traces(0);
+        client
+    }
+
+    /// The client id, in the cluster's view.
+    pub(super) fn id(&self) -> &ByteString {
+        self.handle.client()
+    }
+
+    pub(super) fn is_v5(&self) -> bool {
+        self.session.version() == ProtocolVersion::V5
+    }
+
+    /// Reads the steady clock for a new turn, and returns its time.
+    pub(super) fn begin_turn(&mut self) -> Instant {
+        let began = Instant::now();
+        self.steady = self.node.steady_ms_at(began);
+        self.now.set(0);
+        began
+    }
+
+    /// Milliseconds since the Unix epoch. A turn reads the clock once, and only if it asks.
+    pub(super) fn now(&self) -> u64 {
+        if self.now.get() == 0 {
+            self.now.set(self.node.clock.now_ms());
+        }
+        self.now.get()
+    }
+
+    /// The time to compare an expiry with. Most messages have none, and need no clock.
+    #[inline]
+    pub(super) fn now_for(&self, expires_at: Option<u64>) -> u64 {
+        expires_at.map_or(0, |_| self.now())
+    }
+
+    /// Whether the client's credentials have expired.
+    pub(super) fn has_expired(&self) -> bool {
+        self.access
+            .is_over(self.now_for(self.access.admission.expires_at_ms))
+    }
+
+    /// The time on the steady clock at which credentials expire, or refusals are to be reported.
+    pub(super) fn deadline(&self) -> Option<u64> {
+        let expiry = self.access.admission.expires_at_ms;
+        let expiry = expiry.map(|at| self.steady + at.saturating_sub(self.now()).min(LONGEST_SLEEP_MS));
+        let report = self.repeats.as_ref().map(|repeats| repeats.report_at);
+        expiry.into_iter().chain(report).min()
+    }
+
+    /// Whether output has to be withheld: a node that may be cut off must not acknowledge anything.
+    pub(super) fn is_fenced(&self) -> bool {
+        !self.out.is_empty() && !self.node.cluster.may_acknowledge()
+    }
+
+    /// Bytes that may wait for the socket. Beyond that, messages wait in the mailbox.
+    pub(super) fn out_max(&self) -> usize {
+        if self.node.quotas.memory.is_short() {
+            OUT_SHORT_MAX
+        } else {
+            OUT_MAX
+        }
+    }
+
+    /// Adds the traffic since the last call to the node's counts.
+    pub(super) fn count_traffic(&mut self) {
+        let sent_packets = self.out.take_packets();
+        let has_bytes = self.tally.received.bytes > 0 || self.tally.sent.bytes > 0;
+        if !has_bytes && self.tally.received_packets.is_empty() && sent_packets.is_empty() {
+            return;
+        }
+        let tally = std::mem::take(&mut self.tally);
+        self.node.metrics.traffic.count(|Sums { received, sent }| {
+            received.add_packets(&tally.received_packets);
+            received.add_flow(&tally.received, self.origin.transport);
+            sent.add_packets(&sent_packets);
+            sent.add_flow(&tally.sent, self.origin.transport);
+        });
+    }
+
+    /// Translates a message from the tenant's topic space. `None`: it is not for this tenant.
+    #[inline]
+    pub(super) fn seen(&self, delivery: Delivery) -> Option<Delivery> {
+        let Some(tenant) = &self.access.tenant else {
+            return Some(delivery);
+        };
+        let publication = tenant.leave(delivery.publication);
+        if publication.is_none() {
+            self.node.metrics.denied(Denied::Deliver);
+        }
+        publication.map(|publication| Delivery {
+            publication,
+            ..delivery
+        })
+    }
+
+    /// Translates messages of the session, which have topics as the client sees them.
+    pub(super) fn in_cluster_view(&self, messages: Vec<Delivery>) -> Vec<Delivery> {
+        let Some(tenant) = &self.access.tenant else {
+            return messages;
+        };
+        let mut last_topic = None;
+        let enter = |delivery: Delivery| {
+            let entered = tenant.enter(delivery.publication, self.node.topic_bounds(), &mut last_topic);
+            Some(Delivery {
+                publication: entered.ok()?,
+                ..delivery
+            })
+        };
+        messages.into_iter().filter_map(enter).collect()
+    }
+
+    /// Checks a stored message against the current rules, and records a denial.
+    pub(super) fn may_receive(&self, delivery: &Delivery) -> bool {
+        let topic = delivery.publication.topic();
+        if self.access.may_receive(topic) {
+            return true;
+        }
+        if self.handle.mailbox.receive_filter.is_set() {
+            // Expected with a wide subscription: count it, but do not log each one.
+            self.node.metrics.denied(Denied::Deliver);
+        } else {
+            self.node
+                .audit
+                .denied(&self.access, Denied::Deliver, topic.as_str());
+        }
+        false
+    }
+}

@@ -1,0 +1,348 @@
+//! Delivery: from the mailbox, the replicated queue and retained messages to the client's output.
+
+mod behind;
+mod live_order;
+mod queue;
+mod retained;
+pub(super) mod retained_page;
+mod superseded_topics;
+#[cfg(test)]
+mod tests;
+mod undelivered;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::Context;
+
+use mqtt_codec::QoS;
+use mqtt_session::{Delivery, DeliveryOutcome, DeliveryRef};
+
+use crate::auth::client_access::Denied;
+use crate::limits::queue_memory::{HeldMemory, LARGE_BYTES};
+use crate::node::Node;
+use crate::routing::mailbox::{BUFFER_OVERHEAD, Batch, DeliveryOptions, LiveMessage};
+
+use super::client::Failure;
+use super::subscribing::Subscriptions;
+use super::throttle::DeliveryLimiter;
+use super::{Client, End, Operation};
+use live_order::LiveOrder;
+use retained::Cursors;
+use superseded_topics::SupersededTopics;
+pub(super) use undelivered::{hand_over, shed};
+
+/// The messages that a client is sent.
+pub(super) struct Delivering {
+    /// `None`: deliveries are not rate limited.
+    limiter: Option<Box<DeliveryLimiter>>,
+    /// The next number to fetch from the replicated queue.
+    fetch_from: u64,
+    /// The replicated queue has no unsent messages before this number.
+    sent_to: u64,
+    /// Memory of messages that wait in the session or for the socket.
+    memory: HeldMemory,
+    work: Work,
+}
+
+/// Messages in progress, and caches. An idle connection needs none of it.
+#[derive(Default)]
+struct Work {
+    /// The session's replicated queue may have messages.
+    pull: bool,
+    /// An UNSUBSCRIBE may remove messages from that queue, or a SUBACK has to come first.
+    is_queue_paused: bool,
+    /// `None`: no QoS 0 message has had to wait for the queue yet.
+    live_order: Option<Box<LiveOrder>>,
+    /// `None`: the client has room for the messages of its groups.
+    behind: Option<behind::Period>,
+    /// The current page of retained messages for new subscriptions.
+    retained: VecDeque<Delivery>,
+    /// `None`: no further pages follow.
+    cursors: Option<Box<Cursors>>,
+    superseded: SupersededTopics,
+    /// Deliveries whose PUBREC is not proposed yet.
+    received: Vec<u64>,
+    /// The time at which finished deliveries are replicated.
+    acknowledge_at: Option<u64>,
+}
+
+/// Messages and bytes that a client is sent in a second; 0: no limit.
+fn deliver_rates(node: &Node) -> (u64, u64) {
+    let limits = &node.live().limits;
+    (
+        limits.deliver_messages_per_second_max.into(),
+        limits.deliver_bytes_per_second_max.get(),
+    )
+}
+
+impl Delivering {
+    /// `debt`: the part of its rate limits that the client's previous connection has used up.
+    pub(super) fn new(client: &Client, debt: [u64; 2]) -> Self {
+        let (messages, bytes) = deliver_rates(&client.node);
+        let mut limiter = DeliveryLimiter::new(messages, bytes);
+        if let Some(limiter) = &mut limiter {
+            limiter.restore_debt(debt);
+        }
+        Self {
+            limiter,
+            fetch_from: client.session.next_sequence(),
+            sent_to: client.session.next_sequence(),
+            memory: client.handle.mailbox.memory(),
+            work: Work {
+                pull: client.session.is_durable(),
+                ..Work::default()
+            },
+        }
+    }
+
+    pub(super) fn debt(&self) -> [u64; 2] {
+        self.limiter
+            .as_ref()
+            .map(|limiter| limiter.debt())
+            .unwrap_or_default()
+    }
+
+    pub(super) fn reload_limits(&mut self, client: &Client) {
+        let (messages, bytes) = deliver_rates(&client.node);
+        DeliveryLimiter::change(&mut self.limiter, messages, bytes, client.steady);
+    }
+
+    /// Sends what waits for the client, and reads the next retained messages. Ok(true): something
+    /// was done.
+    pub(super) fn poll(
+        &mut self,
+        client: &mut Client,
+        subscriptions: &mut Subscriptions,
+        operation: &Operation,
+        cx: &mut Context<'_>,
+    ) -> Result<bool, End> {
+        let mut progress = self.poll_live_order(&client.handle, cx);
+        self.pull(client, operation)?;
+        self.send_waiting(client);
+        self.check_behind(client, subscriptions);
+        if let Some(borrowing) = subscriptions.borrowing_mut() {
+            progress |= borrowing.poll(client, self, operation, cx)?;
+        }
+        Ok(progress | self.poll_retained(client, cx)?)
+    }
+
+    /// The next time at which something is due. `borrows`: streams may have messages for the client.
+    pub(super) fn deadline(&self, client: &Client, borrows: bool) -> Option<u64> {
+        let work = &self.work;
+        let has_waiting = work.pull || borrows || client.session.queued().0 > 0 || !work.retained.is_empty();
+        let paced = if has_waiting {
+            self.paced_until(client)
+        } else {
+            None
+        };
+        let deadlines = [
+            paced,
+            work.acknowledge_at,
+            work.behind.map(|period| period.ends_at),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Counts the messages in flight, and the memory of waiting ones beyond their buffers, which
+    /// count themselves.
+    pub(super) fn count_waiting(&mut self, client: &Client) {
+        let (messages, bytes) = client.session.queued();
+        let slots = (messages + self.held()) * (size_of::<Delivery>() * 3 / 2 + BUFFER_OVERHEAD);
+        self.memory.set(slots + client.out.copied_len());
+        let is_caught_up = messages == 0 && client.out.is_empty();
+        client.handle.mailbox.note_session(bytes, is_caught_up);
+        let in_flight = u32::try_from(client.session.in_flight()).unwrap_or(u32::MAX);
+        client.facts.in_flight.store(in_flight, Relaxed);
+    }
+
+    /// Delivers a message of a shared subscription that chose this client.
+    pub(super) fn deliver_shared(&mut self, client: &mut Client, mut delivery: Delivery) {
+        if self.has_to_wait(client, delivery.qos) || delivery.publication.payload_len() >= LARGE_BYTES {
+            delivery.publication = self.memory.keep(&delivery.publication);
+        }
+        self.deliver(client, delivery);
+    }
+
+    /// Delivers the messages of one publisher.
+    pub(super) fn deliver_batch(&mut self, client: &mut Client, batch: &Arc<Batch>, grant: &DeliveryOptions) {
+        let goes_as_it_is =
+            client.access.tenant.is_none() && self.limiter.is_none() && !client.access.judges_each;
+        for (number, message) in batch.messages.iter().enumerate() {
+            let LiveMessage {
+                publication,
+                qos,
+                retain,
+                expires_at,
+            } = message;
+            let qos = (*qos).min(grant.qos);
+            // A durable session gets messages above QoS 0 from its replicated queue.
+            if client.session.is_durable() && qos > QoS::AtMostOnce {
+                continue;
+            }
+            let is_value = *retain && self.awaits_copies();
+            let retain = *retain && grant.retain_as_published;
+            let follows = match batch.follows {
+                Some(follows) if message.qos == QoS::AtMostOnce && self.would_overtake(client, follows) => {
+                    Some(follows)
+                }
+                _ => None,
+            };
+            // Fast path: most messages are encoded without being copied.
+            if goes_as_it_is && follows.is_none() && client.session.may_send(qos) {
+                let sending = DeliveryRef {
+                    publication,
+                    qos,
+                    retain,
+                    subscription_ids: &grant.subscription_ids,
+                    expires_at: *expires_at,
+                };
+                let outcome = client
+                    .session
+                    .send_now(sending, client.now_for(*expires_at), &mut client.out);
+                let topic = publication.topic().as_str();
+                self.note(
+                    client,
+                    outcome,
+                    topic,
+                    qos,
+                    publication.payload_len(),
+                    publication.size(),
+                );
+                if is_value && outcome == DeliveryOutcome::Sent {
+                    let payload = publication.payload_slice();
+                    self.work.superseded.note(topic, payload);
+                }
+                continue;
+            }
+            let kept = if follows.is_some() || self.has_to_wait(client, qos) {
+                batch.compact(&self.memory)
+            } else {
+                batch
+            };
+            let delivery = Delivery {
+                publication: kept.messages[number].publication.clone(),
+                qos,
+                retain,
+                subscription_ids: grant.subscription_ids.clone(),
+                expires_at: *expires_at,
+                share: None,
+            };
+            match follows {
+                Some(follows) => self.hold(client, delivery, is_value, follows),
+                None => self.deliver_live(client, delivery, is_value),
+            }
+        }
+        if let Some(from) = batch.measured_from {
+            client.node.metrics.delivery_duration.record(from.elapsed());
+        }
+    }
+
+    /// Delivers a message from a publisher. `is_value`: it replaces a retained one on its way here.
+    fn deliver_live(&mut self, client: &mut Client, delivery: Delivery, is_value: bool) {
+        let value = is_value.then(|| delivery.publication.clone());
+        let is_delivered = self.deliver(client, delivery);
+        if is_delivered && let Some(value) = value {
+            self.work
+                .superseded
+                .note(value.topic().as_str(), value.payload_slice());
+        }
+    }
+
+    /// Whether a message of this QoS would be queued in the session.
+    fn has_to_wait(&self, client: &Client, qos: QoS) -> bool {
+        qos > QoS::AtMostOnce && (self.paced_until(client).is_some() || !client.session.may_send(qos))
+    }
+
+    /// Sends or queues a message. One that has to wait comes from `HeldMemory::keep`. False: the
+    /// client does not get it.
+    pub(super) fn deliver(&mut self, client: &mut Client, delivery: Delivery) -> bool {
+        let Some(delivery) = client.seen(delivery) else {
+            return false;
+        };
+        if client.access.judges_each && !client.access.may_receive(delivery.publication.topic()) {
+            client.node.metrics.denied(Denied::Deliver);
+            return false;
+        }
+        let qos = delivery.qos;
+        let payload = delivery.publication.payload_len();
+        let size = delivery.publication.size();
+        if qos == QoS::AtMostOnce && self.paced_until(client).is_some() {
+            client.node.metrics.dropped_rate_limited.increment(1);
+            return false;
+        }
+        let waits = self.has_to_wait(client, qos);
+        let mailbox = &client.handle.mailbox;
+        if waits
+            && !self
+                .memory
+                .has_room(client.session.queued().1 + size, qos, mailbox.caused_shortage())
+        {
+            // The queue memory of the node is used up.
+            client.node.metrics.dropped_queue_full.increment(1);
+            return false;
+        }
+        let outcome = if waits {
+            client.session.deliver_later(delivery)
+        } else {
+            let now = client.now_for(delivery.expires_at);
+            client.session.deliver(delivery, now, &mut client.out)
+        };
+        self.note(client, outcome, "", qos, payload, size);
+        matches!(outcome, DeliveryOutcome::Sent | DeliveryOutcome::Queued)
+    }
+
+    /// When the client may be sent the next message; `None`: now.
+    pub(super) fn paced_until(&self, client: &Client) -> Option<u64> {
+        self.limiter.as_ref()?.waits_until(client.steady)
+    }
+
+    /// Counts the outcome of a delivery. `topic` is empty if the session has taken the message.
+    pub(super) fn note(
+        &mut self,
+        client: &mut Client,
+        outcome: DeliveryOutcome,
+        topic: &str,
+        qos: QoS,
+        payload: usize,
+        size: usize,
+    ) {
+        let metrics = &client.node.metrics;
+        match outcome {
+            DeliveryOutcome::Sent => {
+                client.tally.sent.messages[qos as usize] += 1;
+                client.tally.sent.payload_bytes += payload as u64;
+                if let Some(limiter) = &mut self.limiter
+                    && let Some(limited) = limiter.charge(size, client.steady)
+                {
+                    metrics.limited(limited);
+                }
+            }
+            DeliveryOutcome::Queued => {}
+            DeliveryOutcome::TooLarge => {
+                metrics.dropped_too_large.increment(1);
+                client.record_message(Failure::OversizedDelivery, topic);
+            }
+            DeliveryOutcome::Expired => metrics.dropped_expired.increment(1),
+            DeliveryOutcome::QueueFull(dropped) => metrics.dropped_queue_full.increment(dropped as u64),
+        }
+    }
+
+    /// Sends queued and then retained messages, as far as window, socket and rate limits allow.
+    pub(super) fn send_waiting(&mut self, client: &mut Client) {
+        let out_max = client.out_max();
+        self.release_held(client);
+        while client.out.len() < out_max
+            && client.session.queued().0 > 0
+            && self.paced_until(client).is_none()
+        {
+            let Some((outcome, qos, payload, size)) = client.session.send_next(client.now(), &mut client.out)
+            else {
+                break;
+            };
+            self.note(client, outcome, "", qos, payload, size);
+            self.release_held(client);
+        }
+        self.send_retained(client, out_max);
+    }
+}

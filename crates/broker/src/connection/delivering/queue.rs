@@ -1,0 +1,196 @@
+//! The replicated queue of a durable session: fetches its messages, and stores the client's
+//! acknowledgements.
+
+use cluster::Fetch;
+use cluster::proto::{self, SequenceRange, shard_command::Command};
+use mqtt_session::{Delivery, DeliveryOutcome};
+use smallvec::SmallVec;
+
+use super::Delivering;
+use crate::connection::{Client, End, Operation, next_commit_ms};
+use crate::routing::mailbox::{Close, Event};
+use crate::routing::message::{from_stored, qos_of};
+
+/// Messages and bytes fetched from the replicated queue at once.
+const FETCH_MESSAGES: usize = 256;
+const FETCH_BYTES: usize = 512 * 1024;
+/// Finished deliveries that may wait.
+const ACKNOWLEDGE_COUNT: u64 = 1000;
+
+impl Delivering {
+    pub(crate) fn queue_grew(&mut self) {
+        self.work.pull = true;
+    }
+
+    /// Stops fetching while a SUBSCRIBE or UNSUBSCRIBE changes the queue.
+    pub(crate) fn pause_queue(&mut self) {
+        self.work.is_queue_paused = true;
+    }
+
+    pub(crate) fn resume_queue(&mut self) {
+        self.work.is_queue_paused = false;
+    }
+
+    /// Whether the queue has no unsent messages before this number.
+    pub(crate) fn has_sent_before(&self, sequence: u64) -> bool {
+        self.sent_to >= sequence
+    }
+
+    /// Fetches messages, as far as the client's window has room.
+    pub(super) fn pull(&mut self, client: &mut Client, operation: &Operation) -> Result<(), End> {
+        let out_max = client.out_max();
+        while self.work.pull
+            && !self.work.is_queue_paused
+            && client.out.len() < out_max
+            && client.session.send_quota() > 0
+            && client.session.has_free_packet_id(self.fetch_from)
+            && self.paced_until(client).is_none()
+        {
+            match self.fetch(client) {
+                Fetch::Gone => return Err(End::Closed(Close::TakenOver)),
+                Fetch::Loading => self.work.pull = false,
+                Fetch::Ready {
+                    messages,
+                    next_sequence,
+                } if messages.is_empty() => {
+                    self.work.pull = false;
+                    self.sent_to = self.sent_to.max(next_sequence);
+                    self.copies_fetched(usize::MAX);
+                    // A SUBSCRIBE under way, or a further page, may still add copies.
+                    self.work.superseded.in_queue &= operation.is_running() || self.work.cursors.is_some();
+                }
+                Fetch::Ready {
+                    messages,
+                    next_sequence,
+                } => {
+                    self.fetch_from = next_sequence;
+                    for queued in messages {
+                        if !client.session.has_free_packet_id(queued.sequence) {
+                            self.fetch_from = queued.sequence;
+                            break;
+                        }
+                        self.sent_to = queued.sequence;
+                        self.release_held(client);
+                        self.send_queued(client, queued);
+                    }
+                    self.sent_to = self.fetch_from;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn fetch(&self, client: &Client) -> Fetch {
+        let (messages, bytes) = match &self.limiter {
+            Some(limiter) => limiter.room(client.steady),
+            None => (usize::MAX, usize::MAX),
+        };
+        let messages_max = client.session.send_quota().min(FETCH_MESSAGES).min(messages);
+        let bytes_max = FETCH_BYTES.min(bytes);
+        let handle = &client.handle;
+        handle.shards().fetch(
+            client.id(),
+            handle.epoch,
+            self.fetch_from,
+            messages_max,
+            bytes_max,
+        )
+    }
+
+    fn send_queued(&mut self, client: &mut Client, queued: cluster::Queued) {
+        if queued.received {
+            client.session.send_pubrel(queued.sequence, &mut client.out);
+            return;
+        }
+        let Some(message) = from_stored(&queued.publication) else {
+            return;
+        };
+        let qos = qos_of(u32::from(queued.qos));
+        // Only a copy of a retained message has RETAIN in the queue but not in the message.
+        let is_copy = queued.retain && !message.retain;
+        self.copies_fetched(usize::from(is_copy));
+        let topic = queued.publication.topic.as_str();
+        if is_copy && self.work.superseded.replaces(topic, &queued.publication.payload) {
+            return client.session.skip_durable(queued.sequence);
+        }
+        // A copy stored by another version has no publisher; it is not a new value.
+        let is_published = !(queued.retain && queued.publication.publisher.is_empty());
+        let is_value = message.retain && is_published && self.awaits_copies();
+        let delivery = client.seen(Delivery {
+            publication: message.publication,
+            qos,
+            retain: queued.retain,
+            subscription_ids: SmallVec::from_vec(queued.subscription_ids),
+            expires_at: message.expires_at,
+            share: None,
+        });
+        // Rules may have changed since it was queued.
+        let Some(delivery) = delivery.filter(|delivery| client.may_receive(delivery)) else {
+            client.session.skip_durable(queued.sequence);
+            return;
+        };
+        let now = client.now_for(delivery.expires_at);
+        let outcome = client
+            .session
+            .send_durable(queued.sequence, &delivery, now, &mut client.out);
+        let sent = &delivery.publication;
+        self.note(client, outcome, topic, qos, sent.payload_len(), sent.size());
+        if is_value && outcome == DeliveryOutcome::Sent {
+            self.work.superseded.note(topic, &queued.publication.payload);
+        }
+    }
+
+    /// Handles a PUBREC. A durable session stores it before the PUBREL.
+    pub(crate) fn store_pubrec(&mut self, client: &mut Client, sequence: u64) {
+        if client.session.is_durable() {
+            self.work.received.push(sequence);
+        } else {
+            client.session.pubrec_stored(sequence, &mut client.out);
+        }
+    }
+
+    /// After a read: proposes its PUBRECs, and the finished deliveries if their time has come.
+    pub(crate) fn flush_acknowledgements(&mut self, client: &mut Client) {
+        if !self.work.received.is_empty() {
+            let sequences = std::mem::take(&mut self.work.received);
+            let command = Command::Receive(proto::Receive {
+                client: client.id().to_string(),
+                epoch: client.handle.epoch.0,
+                sequences: sequences.clone(),
+            });
+            client
+                .handle
+                .propose(command, move |_| Event::ReceivedStored(sequences));
+        }
+        if !client.session.has_finished() {
+            return;
+        }
+        let at = *self
+            .work
+            .acknowledge_at
+            .get_or_insert(next_commit_ms(client.steady));
+        if client.steady >= at || client.session.finished_count() >= ACKNOWLEDGE_COUNT {
+            self.acknowledge_finished(client);
+        }
+    }
+
+    /// Removes finished deliveries from the queue.
+    pub(crate) fn acknowledge_finished(&mut self, client: &mut Client) {
+        if !client.session.has_finished() {
+            return;
+        }
+        self.work.acknowledge_at = None;
+        let finished = client.session.take_finished().into_iter();
+        // Lost acknowledgements mean repeated deliveries with DUP, which QoS 1 allows and QoS 2
+        // catches.
+        client
+            .handle
+            .propose_soon(Command::Acknowledge(proto::Acknowledge {
+                client: client.id().to_string(),
+                epoch: client.handle.epoch.0,
+                ranges: finished
+                    .map(|(first, last)| SequenceRange { first, last })
+                    .collect(),
+            }));
+    }
+}

@@ -1,0 +1,215 @@
+//! Reads a page of retained messages for a client. Those above QoS 0 for a durable session go to
+//! its replicated queue, which assigns their packet ids.
+
+use cluster::proto::{self, Publication, RetainedCopy, RetainedCursor, ShardCommand, shard_command::Command};
+use cluster::{NamedBody, ProposeError, RetainedBarrier, RetainedRead, RetainedRoom, command};
+use mqtt_codec::QoS;
+use mqtt_session::{Delivery, Subscription};
+use smallvec::SmallVec;
+
+use crate::connection::handle::SessionHandle;
+use crate::routing::message::{from_stored, to_stored};
+use crate::routing::proposal::is_rejected;
+
+/// How far a subscription has got with its retained messages.
+#[derive(Clone)]
+pub(crate) struct Cursor {
+    pub(super) subscription: Subscription,
+    pub(crate) read: RetainedRead,
+    /// Number of the SUBSCRIBE.
+    pub(super) reading: u64,
+    /// `None`: the subscription is from an earlier connection.
+    pub(super) barrier: Option<RetainedBarrier>,
+    /// The messages about this node, which no shard has, are still to come.
+    pub(super) lacks_sys: bool,
+}
+
+/// The messages of one subscription in a page.
+pub(crate) struct Part {
+    /// The cursor behind these messages.
+    pub(super) cursor: Cursor,
+    /// The cursor's state in front of them.
+    read_before: RetainedRead,
+    lacked_sys: bool,
+    /// To be sent by the connection.
+    pub(super) deliveries: Vec<Delivery>,
+    /// To be added to the replicated queue.
+    pub(super) copies: Vec<(QoS, Publication)>,
+    /// The queue had no room, so the part is empty and has to be read again.
+    pub(super) is_refused: bool,
+}
+
+impl Cursor {
+    pub(super) fn is_done(&self) -> bool {
+        self.read.is_done() && !self.lacks_sys
+    }
+
+    fn stored(&self, read: &RetainedRead) -> RetainedCursor {
+        RetainedCursor {
+            filter: self.subscription.name.to_string(),
+            next: read.position(),
+        }
+    }
+}
+
+impl Part {
+    /// A part without messages.
+    pub(crate) fn empty(cursor: Cursor) -> Self {
+        Self {
+            read_before: cursor.read.clone(),
+            lacked_sys: cursor.lacks_sys,
+            cursor,
+            deliveries: Vec::new(),
+            copies: Vec::new(),
+            is_refused: false,
+        }
+    }
+
+    pub(super) fn topics(&self) -> impl Iterator<Item = &str> {
+        let sent = self
+            .deliveries
+            .iter()
+            .map(|copy| copy.publication.topic().as_str());
+        sent.chain(self.copies.iter().map(|(_, copy)| copy.topic.as_str()))
+    }
+
+    /// Whether the session's shard has to store anything for this part. It knows nothing of a first
+    /// part that is complete.
+    pub(crate) fn has_to_store(&self, handle: &SessionHandle, is_first: bool) -> bool {
+        let is_tracked = handle.durable && self.cursor.subscription.options.qos > QoS::AtMostOnce;
+        let has_changed = if is_first {
+            !self.cursor.read.is_done()
+        } else {
+            self.cursor.read.position() != self.read_before.position()
+        };
+        !self.copies.is_empty() || is_tracked && has_changed
+    }
+
+    fn refuse(&mut self) {
+        self.cursor.read = self.read_before.clone();
+        self.cursor.lacks_sys = self.lacked_sys;
+        self.deliveries.clear();
+        self.copies.clear();
+        self.is_refused = true;
+    }
+}
+
+/// Fills empty parts with the next messages, as far as there is room. After an error they stay
+/// empty.
+pub(crate) async fn read(
+    handle: &SessionHandle,
+    barrier: &RetainedBarrier,
+    parts: &mut [Part],
+    mut room: RetainedRoom,
+) -> Result<(), ProposeError> {
+    let mut reads: Vec<_> = parts.iter().map(|part| part.cursor.read.clone()).collect();
+    let page = handle.shards().next_retained(barrier, &mut reads, room).await?;
+    room.messages -= page.len();
+    for (part, read) in parts.iter_mut().zip(reads) {
+        part.cursor.read = read;
+        part.cursor.barrier = Some(barrier.clone());
+        let filter = part.cursor.subscription.filter.filter();
+        if part.cursor.lacks_sys && room.messages > 0 {
+            part.cursor.lacks_sys = false;
+            for message in handle.node.sys.matching(filter) {
+                room.messages = room.messages.saturating_sub(1);
+                add(handle, part, to_stored(&message, ""));
+            }
+        }
+    }
+    for (number, stored) in page {
+        add(handle, &mut parts[number], stored);
+    }
+    Ok(())
+}
+
+fn add(handle: &SessionHandle, part: &mut Part, stored: Publication) {
+    let Some(message) = from_stored(&stored) else {
+        return;
+    };
+    // A subscription may be wider than the access rules.
+    if !handle.mailbox.receive_filter.admits(message.publication.topic()) {
+        return;
+    }
+    let subscription = &part.cursor.subscription;
+    let qos = message.qos.min(subscription.options.qos);
+    if handle.durable && qos > QoS::AtMostOnce {
+        // RETAIN is set on the delivery only, which tells copies from new values.
+        let copy = Publication {
+            retain: false,
+            publisher: String::new(),
+            owner: String::new(),
+            ..stored
+        };
+        return part.copies.push((qos, copy));
+    }
+    let identifier = (subscription.subscription_id != 0).then_some(subscription.subscription_id);
+    part.deliveries.push(Delivery {
+        publication: message.publication,
+        qos,
+        retain: true,
+        subscription_ids: SmallVec::from_iter(identifier),
+        expires_at: message.expires_at,
+        share: None,
+    });
+}
+
+/// Adds the copies to the session's queue, and records where each subscription continues.
+pub(crate) async fn store(
+    handle: &SessionHandle,
+    parts: &mut [Part],
+    is_first: bool,
+) -> Result<(), ProposeError> {
+    let mut parts: Vec<_> = parts
+        .iter_mut()
+        .filter(|part| part.has_to_store(handle, is_first))
+        .collect();
+    let mut bodies = Vec::new();
+    let mut commands: Vec<_> = is_first.then(|| track(handle, &parts)).into_iter().collect();
+    commands.extend(parts.iter().map(|part| queue(handle, part, &mut bodies)));
+    let responses = handle
+        .shards()
+        .request_with_bodies(handle.shard, commands, bodies)
+        .await?;
+    if is_first && responses.first().is_some_and(is_rejected) {
+        // Another connection has the session.
+        return Err(ProposeError::Gone);
+    }
+    for (part, response) in parts.iter_mut().zip(&responses[usize::from(is_first)..]) {
+        if is_rejected(response) {
+            part.refuse();
+        }
+    }
+    Ok(())
+}
+
+/// The command that records where parts begin, in case that the queue has no room for them.
+fn track(handle: &SessionHandle, parts: &[&mut Part]) -> ShardCommand {
+    command(Command::TrackRetained(proto::TrackRetained {
+        client: handle.client().to_string(),
+        epoch: handle.epoch.0,
+        cursors: parts
+            .iter()
+            .map(|part| part.cursor.stored(&part.read_before))
+            .collect(),
+    }))
+}
+
+/// The command that queues a part. Its messages are added to `bodies`.
+fn queue(handle: &SessionHandle, part: &Part, bodies: &mut Vec<NamedBody>) -> ShardCommand {
+    let copies = part.copies.iter().map(|(qos, publication)| {
+        let body = handle.shards().name_body(publication.clone());
+        let digest = body.digest.clone();
+        bodies.push(body);
+        RetainedCopy {
+            digest,
+            qos: u32::from(*qos as u8),
+        }
+    });
+    command(Command::QueueRetained(proto::QueueRetained {
+        client: handle.client().to_string(),
+        epoch: handle.epoch.0,
+        cursor: Some(part.cursor.stored(&part.cursor.read)),
+        copies: copies.collect(),
+    }))
+}

@@ -1,0 +1,105 @@
+//! Messages that the client will not get, because memory is short or the connection ends. Those of
+//! shared subscriptions go to other members.
+
+use std::sync::Arc;
+
+use mqtt_codec::QoS;
+use mqtt_session::Delivery;
+
+use super::Delivering;
+use crate::connection::Client;
+use crate::node::Node;
+use crate::routing::handover::{self, Handover};
+use crate::routing::mailbox::{Event, Waiting};
+
+/// Drops the oldest messages that wait beyond these bytes.
+pub(crate) fn shed(client: &mut Client, [kept_qos_0, kept_acknowledged]: Waiting) {
+    let mailbox = &client.handle.mailbox;
+    let metrics = &client.node.metrics;
+    mailbox.note_session(client.session.queued().1, false);
+    let ([qos_0, acknowledged], _) = mailbox.waiting();
+    let mut excess = acknowledged.saturating_sub(kept_acknowledged);
+    let mut shared = Vec::new();
+    // The session's messages are older than those of the mailbox.
+    let taken = client.session.retain_queued(|delivery| {
+        if excess == 0 {
+            return true;
+        }
+        excess = excess.saturating_sub(delivery.publication.size() as u64);
+        if delivery.share.is_some() {
+            shared.push(delivery.clone());
+        }
+        false
+    });
+    metrics.dropped(QoS::AtLeastOnce, taken - shared.len());
+    let events = mailbox.take_oldest([qos_0.saturating_sub(kept_qos_0), excess]);
+    let mut shared = client.in_cluster_view(shared);
+    for event in events {
+        match event {
+            Event::DeliverOne(delivery) if delivery.qos > QoS::AtMostOnce => shared.push(*delivery),
+            Event::DeliverOne(_) => metrics.dropped(QoS::AtMostOnce, 1),
+            Event::Deliver { batch, grant } => {
+                let each = batch.messages.iter().map(|message| message.qos.min(grant.qos));
+                // A durable session gets messages above QoS 0 from its replicated queue.
+                let lost = each.filter(|qos| *qos == QoS::AtMostOnce || !client.session.is_durable());
+                lost.for_each(|qos| metrics.dropped(qos, 1));
+            }
+            _ => {}
+        }
+    }
+    hand_over(&client.node, shared);
+}
+
+impl Delivering {
+    /// Takes the messages of shared subscriptions from a connection that ends, and counts the
+    /// others as dropped. [MQTT-4.8.2-5]
+    ///
+    /// `borrowed`: the number of messages in flight that go back to streams. `left_over`: the
+    /// mailbox's messages when the connection began to end.
+    pub(crate) fn take_undelivered(
+        &self,
+        client: &mut Client,
+        borrowed: usize,
+        transferred: Vec<Delivery>,
+        left_over: Vec<Event>,
+    ) -> Vec<Delivery> {
+        client
+            .node
+            .metrics
+            .dropped_session_ended
+            .increment(self.held() as u64);
+        let waiting = client.session.in_flight()
+            + client.session.queued().0
+            + self.work.retained.len()
+            + transferred.len();
+        let waiting = waiting.saturating_sub(borrowed);
+        let mut messages = client.session.take_shared();
+        messages.extend(transferred);
+        let mut messages = client.in_cluster_view(messages);
+        let mut lost = waiting.saturating_sub(messages.len());
+        for event in left_over.into_iter().chain(client.handle.mailbox.drain()) {
+            match event {
+                Event::DeliverOne(delivery) => messages.push(*delivery),
+                Event::Deliver { batch, .. } => lost += batch.messages.len(),
+                _ => {}
+            }
+        }
+        // A durable session's messages stay in its shard.
+        if !client.session.is_durable() {
+            client.node.metrics.dropped_session_ended.increment(lost as u64);
+        }
+        messages
+    }
+}
+
+/// Passes messages of shared subscriptions on to other members.
+pub(crate) fn hand_over(node: &Arc<Node>, messages: Vec<Delivery>) {
+    let messages: Vec<_> = messages.into_iter().filter_map(Handover::left_behind).collect();
+    if !messages.is_empty() {
+        let dispatcher = Arc::clone(&node.dispatcher);
+        // The number of messages is bounded by the client's window and queue.
+        node.finish_later(async move {
+            handover::all(&dispatcher, messages).await;
+        });
+    }
+}

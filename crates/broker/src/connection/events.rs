@@ -1,0 +1,95 @@
+//! Takes events from the mailbox, and passes each to the part of the connection that handles it.
+
+use std::task::Context;
+
+use super::{Connection, End, Stream};
+use crate::routing::mailbox::{Event, Flags};
+
+impl<S: Stream> Connection<S> {
+    /// Handles events from the mailbox, as long as the socket has room for messages.
+    pub(super) fn poll_mailbox(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+        let out_max = self.client.out_max();
+        if self.client.out.len() >= out_max {
+            let flags = self.client.handle.mailbox.peek(cx.waker());
+            self.follow(flags)?;
+            return self.take_answers();
+        }
+        let mut events = std::mem::take(&mut self.events);
+        let flags = self.client.handle.mailbox.take(&mut events, cx.waker());
+        let any = !events.is_empty();
+        let mut failed = false;
+        let mut waiting = events.drain(..);
+        while self.client.out.len() < out_max
+            && let Some(event) = waiting.next()
+        {
+            failed |= self.event(event).is_err();
+        }
+        if waiting.len() > 0 {
+            self.client.handle.mailbox.put_back(waiting);
+        } else {
+            drop(waiting);
+        }
+        self.events = events;
+        if failed && flags.close.is_none() {
+            return Err(End::Unavailable);
+        }
+        self.follow(flags)?;
+        if flags.queue_grew {
+            self.delivering.queue_grew();
+        }
+        Ok(any)
+    }
+
+    fn follow(&mut self, flags: Flags) -> Result<(), End> {
+        if let Some(close) = flags.close {
+            return Err(End::Closed(close));
+        }
+        if let Some(kept) = flags.shed_to {
+            super::delivering::shed(&mut self.client, kept);
+        }
+        if flags.recheck {
+            self.publishing.reload_limits(&self.client);
+            self.delivering.reload_limits(&self.client);
+            self.access_handler().recheck()?;
+        }
+        Ok(())
+    }
+
+    /// Handles the answers to large publishes although the socket is full, because other
+    /// connections may wait for their memory.
+    fn take_answers(&mut self) -> Result<bool, End> {
+        if !self.socket.has_upload() || !self.publishing.awaits_answers() {
+            return Ok(false);
+        }
+        let answers = self.client.handle.mailbox.take_answers();
+        let any = !answers.is_empty();
+        for answer in answers {
+            self.event(answer)?;
+        }
+        Ok(any)
+    }
+
+    pub(super) fn event(&mut self, event: Event) -> Result<(), End> {
+        let client = &mut self.client;
+        match event {
+            Event::Deliver { batch, grant } => self.delivering.deliver_batch(client, &batch, &grant),
+            Event::DeliverOne(delivery) => self.delivering.deliver_shared(client, *delivery),
+            Event::Committed {
+                packet_ids,
+                reason_code,
+                without_room,
+                began,
+            } => self
+                .publishing
+                .batch_answered(client, &packet_ids, reason_code, &without_room, began)?,
+            Event::ReceivedStored(sequences) => {
+                for sequence in sequences {
+                    client.session.pubrec_stored(sequence, &mut client.out);
+                }
+            }
+            Event::Released(packet_id) => self.publishing.released(client, packet_id),
+            Event::Failed => return Err(End::Unavailable),
+        }
+        Ok(())
+    }
+}

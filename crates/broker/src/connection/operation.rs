@@ -1,0 +1,62 @@
+//! The request that a packet has made to the cluster. Later packets wait for its answer.
+
+use std::task::{Context, Poll};
+
+use cluster::SubscribeRoom;
+use futures_util::future::BoxFuture;
+use mqtt_session::Action;
+
+use super::Client;
+use super::publishing::HeldPublish;
+use super::subscribing::Step;
+
+/// Time after the CONNACK in which requests count as a part of the CONNECT.
+const FIRST_MS: u64 = 10_000;
+
+pub(super) enum Answer {
+    /// A SUBSCRIBE or UNSUBSCRIBE is ready for its next step.
+    Subscribing(Step),
+    /// Earlier publishes are complete: handle the action that waited for them.
+    CaughtUp(Box<Action>),
+    /// Other nodes have counted what the quotas of a retained message depend on.
+    Counted(Box<HeldPublish>),
+}
+
+#[derive(Default)]
+pub(super) struct Operation {
+    request: Option<BoxFuture<'static, Answer>>,
+    /// Held while a new connection has a request.
+    subscribe_room: Option<SubscribeRoom>,
+}
+
+impl Operation {
+    pub(super) fn start(&mut self, request: impl Future<Output = Answer> + Send + 'static) {
+        self.request = Some(Box::pin(request));
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.request.is_some()
+    }
+
+    #[inline]
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Option<Answer> {
+        let Poll::Ready(answer) = self.request.as_mut()?.as_mut().poll(cx) else {
+            return None;
+        };
+        self.request = None;
+        Some(answer)
+    }
+
+    /// Takes or returns room in the window of the session's shard: while the first SUBSCRIBEs of a
+    /// connection wait, fewer new clients are admitted. Call it at the end of a turn.
+    #[inline]
+    pub(super) fn count_first_subscribes(&mut self, client: &Client) {
+        if !self.is_running() {
+            self.subscribe_room = None;
+        } else if self.subscribe_room.is_none()
+            && client.now().saturating_sub(client.facts.since_ms) < FIRST_MS
+        {
+            self.subscribe_room = Some(client.node.cluster.sessions().subscribe_room(client.id()));
+        }
+    }
+}

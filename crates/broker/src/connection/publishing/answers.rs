@@ -1,0 +1,244 @@
+//! Sends publishes to shards and other nodes, and acknowledges each when all of them have answered.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use cluster::ProposeError;
+use cluster::proto::{self, ShardResponse, shard_command::Command, shard_response::Response};
+use mqtt_codec::{PacketId, ReasonCode};
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use super::Publishing;
+use crate::connection::client::Failure;
+use crate::connection::handle::SessionHandle;
+use crate::connection::{Client, End};
+use crate::routing::dispatcher::Dispatcher;
+use crate::routing::distribute;
+use crate::routing::mailbox::{Event, Mailbox};
+use crate::routing::proposal::AckTracker;
+use crate::routing::publisher::Outgoing;
+
+/// A publish that waits for several destinations.
+pub(super) struct PartialAck {
+    packet_id: PacketId,
+    missing: usize,
+    worst: ReasonCode,
+    /// At least one destination had room for the message.
+    has_room: bool,
+}
+
+impl PartialAck {
+    pub(super) fn new(packet_id: PacketId, missing: usize) -> Self {
+        Self {
+            packet_id,
+            missing,
+            worst: ReasonCode::Success,
+            has_room: false,
+        }
+    }
+}
+
+impl Publishing {
+    /// Whether the mailbox will get answers to publishes or PUBRELs.
+    pub(crate) fn awaits_answers(&self) -> bool {
+        self.work.batches_under_way + self.work.releases_under_way > 0
+    }
+
+    /// After a read: sends messages to receivers and other nodes, and commands to shards.
+    pub(crate) fn flush(&mut self, handle: &SessionHandle) {
+        let Outgoing { proposals, forwards } = self.work.publisher.flush(&handle.node.dispatcher);
+        if proposals.is_empty() && forwards.is_empty() {
+            return;
+        }
+        self.work.congested = false;
+        let began = Instant::now();
+        for proposal in proposals {
+            self.work.batches_under_way += 1;
+            self.work.congested |= handle.shards().is_congested(proposal.shard);
+            let mailbox = Arc::clone(&handle.mailbox);
+            let dispatcher = Arc::clone(&handle.node.dispatcher);
+            let acks = proposal.acks;
+            let done = move |result: Result<Vec<ShardResponse>, ProposeError>| {
+                answer(&dispatcher, mailbox, acks, result, began);
+            };
+            handle
+                .shards()
+                .propose_batch(proposal.shard, proposal.commands, Box::new(done));
+        }
+        for batch in forwards {
+            self.work.congested |= batch.congested;
+            self.work.batches_under_way += u32::from(!batch.tickets.is_empty());
+            let mailbox = Arc::clone(&handle.mailbox);
+            batch.send(
+                &handle.node.dispatcher,
+                self.work.publisher.lane(),
+                move |packet_ids, reason_code| {
+                    mailbox.answer(Event::Committed {
+                        packet_ids,
+                        reason_code,
+                        without_room: SmallVec::new(),
+                        began,
+                    });
+                },
+            );
+        }
+    }
+
+    /// Takes one destination's answer to a batch. Err: it failed, and the client's version has no
+    /// reason code for that.
+    pub(crate) fn batch_answered(
+        &mut self,
+        client: &mut Client,
+        packet_ids: &[PacketId],
+        reason_code: ReasonCode,
+        without_room: &[PacketId],
+        began: Instant,
+    ) -> Result<(), End> {
+        self.work.batches_under_way -= 1;
+        // The first publish of a batch stands for all of them.
+        let Some(first) = packet_ids.first() else {
+            return Ok(());
+        };
+        let exactly_once = client.session.is_qos_2(*first);
+        client.node.metrics.ack_duration[usize::from(exactly_once)].record(began.elapsed());
+        if reason_code.is_error() && !client.is_v5() {
+            return Err(End::Unavailable);
+        }
+        for packet_id in packet_ids {
+            self.answered(client, *packet_id, reason_code, !without_room.contains(packet_id));
+        }
+        Ok(())
+    }
+
+    /// Records one destination's answer to a publish, and acknowledges the publish after the last
+    /// one.
+    fn answered(
+        &mut self,
+        client: &mut Client,
+        packet_id: PacketId,
+        mut code: ReasonCode,
+        mut has_room: bool,
+    ) {
+        let parts = &mut self.work.parts;
+        if let Some(place) = parts.iter().position(|part| part.packet_id == packet_id) {
+            let part = &mut parts[place];
+            part.missing -= 1;
+            part.has_room |= has_room;
+            if code.is_error() {
+                part.worst = code;
+            }
+            if part.missing > 0 {
+                return;
+            }
+            code = part.worst;
+            has_room = part.has_room;
+            parts.swap_remove(place);
+        }
+        let is_full = !has_room && code == ReasonCode::Success;
+        conclude(client, Some(packet_id), code, is_full, "");
+    }
+
+    /// Keeps a QoS 2 message in the publisher's shard until its PUBREL: the same shard then sends
+    /// it on, once.
+    pub(super) fn keep(
+        &mut self,
+        handle: &SessionHandle,
+        publication: proto::Publication,
+        packet_id: PacketId,
+    ) {
+        let command = Command::Inbound(proto::Inbound {
+            client: handle.client().to_string(),
+            epoch: handle.epoch.0,
+            packet_id: u32::from(packet_id.get()),
+            publication: Some(publication),
+        });
+        self.work.batches_under_way += 1;
+        let began = Instant::now();
+        handle.propose(command, move |_| Event::Committed {
+            packet_ids: SmallVec::from_iter([packet_id]),
+            reason_code: ReasonCode::Success,
+            without_room: SmallVec::new(),
+            began,
+        });
+    }
+
+    /// Handles a PUBREL. A durable session stores it before the PUBCOMP.
+    pub(crate) fn release(&mut self, client: &mut Client, packet_id: PacketId) {
+        if !client.session.is_durable() {
+            return client.session.released(packet_id, &mut client.out);
+        }
+        // Messages that were received before the PUBREL are proposed first.
+        self.flush(&client.handle);
+        let command = Command::Release(proto::Release {
+            client: client.id().to_string(),
+            epoch: client.handle.epoch.0,
+            packet_id: u32::from(packet_id.get()),
+        });
+        self.work.releases_under_way += 1;
+        let released = Arc::clone(&self.released);
+        client.handle.propose(command, move |response| {
+            if let Some(Response::Done(done)) = response.response {
+                released.fetch_max(done.outbox_number, Relaxed);
+            }
+            Event::Released(packet_id)
+        });
+    }
+
+    /// Answers a PUBREL that is stored.
+    pub(crate) fn released(&mut self, client: &mut Client, packet_id: PacketId) {
+        self.work.releases_under_way -= 1;
+        client.session.released(packet_id, &mut client.out);
+    }
+}
+
+/// Answers a publish with the result of all its destinations, and records a failure. `is_full`: no
+/// queue had room for it.
+pub(super) fn conclude(
+    client: &mut Client,
+    packet_id: Option<PacketId>,
+    code: ReasonCode,
+    is_full: bool,
+    topic: &str,
+) {
+    let code = if is_full && client.is_v5() {
+        ReasonCode::QuotaExceeded
+    } else {
+        code
+    };
+    if let Some(failure) = Failure::of_answer(code, !is_full) {
+        client.record_message(failure, topic);
+    }
+    acknowledge(client, packet_id, code);
+}
+
+pub(super) fn acknowledge(client: &mut Client, packet_id: Option<PacketId>, reason_code: ReasonCode) {
+    if let Some(packet_id) = packet_id {
+        client
+            .session
+            .publish_done(packet_id, reason_code, &mut client.out);
+    }
+}
+
+/// Passes a shard's answer on to the connection.
+fn answer(
+    dispatcher: &Arc<Dispatcher>,
+    mailbox: Arc<Mailbox>,
+    mut acks: AckTracker<PacketId>,
+    result: Result<Vec<ShardResponse>, ProposeError>,
+    began: Instant,
+) {
+    let without_room = match &result {
+        Ok(responses) => acks.without_room(responses),
+        Err(_) => SmallVec::new(),
+    };
+    let packet_ids = std::mem::take(&mut acks.tickets);
+    acks.settle(dispatcher, result, move |settled| {
+        mailbox.answer(Event::Committed {
+            packet_ids,
+            reason_code: distribute::reason_code(settled),
+            without_room,
+            began,
+        });
+    });
+}

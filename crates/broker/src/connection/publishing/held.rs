@@ -1,0 +1,249 @@
+//! Publishes that wait, in their order: for a retained message before them, for the outbox, or for a
+//! route that other nodes know.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+
+use futures_util::future::BoxFuture;
+use mqtt_codec::{PacketId, QoS, ReasonCode};
+use mqtt_topic::TopicName;
+use tokio::sync::oneshot;
+use tracing::debug;
+
+use super::answers::conclude;
+use super::{HeldPublish, Publishing};
+use crate::connection::{Client, End};
+use crate::routing::distribute::{PublishedMessage, RoutingResult};
+use crate::routing::lookup::{LookedUp, look_up};
+use crate::routing::mailbox::LiveMessage;
+use crate::routing::retained_order::{self, RetainedPublish};
+
+/// The facts that are needed to answer a publish.
+struct Summary {
+    packet_id: Option<PacketId>,
+    qos: QoS,
+    size: usize,
+    topic: TopicName,
+}
+
+/// Retained messages that are being published. Without messages, it only waits for the outbox.
+pub(super) struct RetainedRun {
+    messages: Vec<Summary>,
+    published: BoxFuture<'static, Vec<RoutingResult>>,
+}
+
+/// A look-up of routes on other nodes, for the first held messages.
+pub(super) struct RouteLookup {
+    messages: usize,
+    routes: BoxFuture<'static, LookedUp>,
+}
+
+impl HeldPublish {
+    fn summary(&self) -> Summary {
+        Summary {
+            packet_id: self.packet_id,
+            qos: self.message.qos,
+            size: self.message.publication.size(),
+            topic: self.message.publication.topic().clone(),
+        }
+    }
+}
+
+impl Publishing {
+    /// Whether a message could overtake released QoS 2 messages that are still in the outbox.
+    pub(super) fn follows_released(&self, message: &LiveMessage) -> bool {
+        message.qos == QoS::AtMostOnce
+            && (self.work.releases_under_way > 0 || self.released.load(Ordering::Acquire) > 0)
+    }
+
+    /// Resolves when no publish waits any more.
+    pub(crate) fn caught_up(&mut self) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.work.caught_up = Some(sender);
+        receiver
+    }
+
+    /// Whether a new message has to wait for earlier ones.
+    pub(super) fn is_publishing(&self) -> bool {
+        self.work.run.is_some() || !self.work.held.is_empty()
+    }
+
+    /// Whether a SUBSCRIBE has to wait for messages before it.
+    pub(crate) fn has_unpublished(&self) -> bool {
+        let run = self.work.run.as_ref();
+        !self.work.held.is_empty() || run.is_some_and(|run| !run.messages.is_empty())
+    }
+
+    /// Holds new messages back until the shard's outbox has sent the client's earlier ones, up to
+    /// this number.
+    pub(crate) fn follow_outbox(&mut self, client: &Client, number: u64) {
+        if number > 0 {
+            self.publish_run(client, Vec::new(), number);
+        }
+    }
+
+    /// Publishes held messages in their order, as far as possible now.
+    pub(crate) fn poll_held(&mut self, client: &mut Client, cx: &mut Context<'_>) -> Result<bool, End> {
+        let mut any = false;
+        loop {
+            if let Some(run) = &mut self.work.run {
+                let Poll::Ready(results) = run.published.as_mut().poll(cx) else {
+                    return Ok(any);
+                };
+                any = true;
+                let run = self.work.run.take().map(|run| run.messages).unwrap_or_default();
+                for (message, result) in run.into_iter().zip(results) {
+                    self.published(client, message, result)?;
+                }
+            }
+            if let Some(lookup) = &mut self.work.lookup {
+                let Poll::Ready(routes) = lookup.routes.as_mut().poll(cx) else {
+                    return Ok(any);
+                };
+                any = true;
+                let messages = self.work.lookup.take().map_or(0, |lookup| lookup.messages);
+                self.route_looked_up(client, messages, &routes)?;
+            }
+            let Some(first) = self.work.held.front() else {
+                // Wakes a SUBSCRIBE that waits.
+                self.work.caught_up = None;
+                return Ok(any);
+            };
+            let is_retained = first.owner.is_some();
+            // Another node may route the retained message, so earlier messages have to arrive
+            // first. Released QoS 2 messages travel through an outbox, so their numbers have to be
+            // known.
+            let follows = self.work.batches_under_way > 0 && !client.node.cluster.is_alone();
+            if is_retained && (follows || self.work.releases_under_way > 0) {
+                return Ok(any);
+            }
+            if !is_retained && self.follows_released(&first.message) {
+                if self.work.releases_under_way > 0 {
+                    return Ok(any);
+                }
+                self.follow_outbox(client, self.released.swap(0, Ordering::AcqRel));
+                continue;
+            }
+            any = true;
+            if is_retained {
+                let next_plain = self.work.held.iter().position(|held| held.owner.is_none());
+                let run = self
+                    .work
+                    .held
+                    .drain(..next_plain.unwrap_or(self.work.held.len()))
+                    .collect();
+                // Send earlier messages first.
+                self.flush(&client.handle);
+                let released = self.released.swap(0, Ordering::AcqRel);
+                self.publish_run(client, run, released);
+            } else {
+                self.route_first(client);
+            }
+        }
+    }
+
+    /// Routes the first held message. If its route is not known here, begins a look-up for all
+    /// messages that wait for nothing else.
+    fn route_first(&mut self, client: &mut Client) {
+        let Some(first) = self.work.held.pop_front() else {
+            return;
+        };
+        if let Some(route) = self.known_route(client, first.message.publication.topic()) {
+            return self.route(client, first.message, route, first.packet_id);
+        }
+        let is_free = |held: &&HeldPublish| held.owner.is_none() && !self.follows_released(&held.message);
+        let run = [&first]
+            .into_iter()
+            .chain(self.work.held.iter().take_while(is_free));
+        let topics: Vec<_> = run.map(|held| held.message.publication.topic().clone()).collect();
+        self.work.held.push_front(first);
+        let dispatcher = Arc::clone(&client.node.dispatcher);
+        self.work.lookup = Some(Box::new(RouteLookup {
+            messages: topics.len(),
+            routes: Box::pin(async move { look_up(&dispatcher, topics).await }),
+        }));
+    }
+
+    /// Routes the first held messages. One without a route is refused.
+    fn route_looked_up(
+        &mut self,
+        client: &mut Client,
+        messages: usize,
+        routes: &LookedUp,
+    ) -> Result<(), End> {
+        for _ in 0..messages {
+            let Some(held) = self.work.held.pop_front() else {
+                break;
+            };
+            match routes.get(held.message.publication.topic()) {
+                Some(route) => self.route(client, held.message, route, held.packet_id),
+                None => self.published(
+                    client,
+                    held.summary(),
+                    RoutingResult::failed(ReasonCode::UnspecifiedError),
+                )?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes retained messages once the outbox has sent the client's messages up to `behind`.
+    fn publish_run(&mut self, client: &Client, run: Vec<HeldPublish>, behind: u64) {
+        let client_id: Arc<str> = (&**client.id()).into();
+        let messages = run.iter().map(HeldPublish::summary).collect();
+        self.has_earlier |= behind > 0 || run.iter().any(|held| held.message.qos > QoS::AtMostOnce);
+        let follows = self.has_earlier || self.work.publisher.follows_earlier();
+        self.note_login(client);
+        let retained = run.into_iter().map(|held| RetainedPublish {
+            stored: held.stored(&client_id),
+            published: PublishedMessage {
+                publisher: Arc::clone(&client_id),
+                login: self.work.publisher.login.clone(),
+                message: held.message,
+                source: None,
+                share: None,
+                follows,
+            },
+        });
+        let retained: Vec<_> = retained.collect();
+        let dispatcher = Arc::clone(&client.node.dispatcher);
+        let shard = client.handle.shard;
+        let published = async move {
+            if behind > 0 && !dispatcher.cluster.shards().outbox_passed(shard, behind).await {
+                debug!(
+                    client_id = &*client_id,
+                    "publishing a retained message although earlier messages of the client are not routed yet"
+                );
+            }
+            retained_order::publish(&dispatcher, retained).await
+        };
+        self.work.run = Some(RetainedRun {
+            messages,
+            published: Box::pin(published),
+        });
+    }
+
+    /// Acknowledges or refuses a message whose result is known.
+    fn published(&mut self, client: &mut Client, message: Summary, result: RoutingResult) -> Result<(), End> {
+        if result.is_failed() {
+            if message.packet_id.is_none() {
+                client.node.metrics.dropped(message.qos, 1);
+            } else if !client.is_v5() {
+                return Err(End::Unavailable);
+            }
+        }
+        if result.destinations > 0 {
+            self.charge_stored(client, message.size * result.destinations);
+        }
+        let topic = message.topic.as_str();
+        conclude(
+            client,
+            message.packet_id,
+            result.reason_code,
+            result.is_full(),
+            topic,
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,325 @@
+//! PUBLISH: every destination has stored or received the message before it is acknowledged.
+
+mod answers;
+mod held;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use cluster::proto;
+use mqtt_codec::{PacketId, Publication, Publish, QoS, ReasonCode};
+use mqtt_session::ProtocolError;
+use mqtt_topic::TopicName;
+use tokio::sync::oneshot;
+
+use crate::auth::client_access::Denied;
+use crate::limits::refusal::{Limited, SHORT_OF_DISK};
+use crate::limits::retained_quota::Owner;
+use crate::node::Node;
+use crate::routing::mailbox::LiveMessage;
+use crate::routing::message::{expires_at, login_of, to_owned, to_stored};
+use crate::routing::publisher::Publisher;
+use crate::routing::router::Route;
+
+use super::client::Failure;
+use super::throttle::Throttle;
+use super::{Answer, Client, End, Operation};
+use answers::{PartialAck, acknowledge};
+use held::{RetainedRun, RouteLookup};
+
+/// The messages that a client publishes.
+pub(super) struct Publishing {
+    throttle: Throttle,
+    /// The next QoS 0 message of the client has to follow its earlier messages, or its will.
+    has_earlier: bool,
+    /// Number of the client's last released QoS 2 message in the shard's outbox; 0: none.
+    released: Arc<AtomicU64>,
+    work: Work,
+}
+
+/// Messages in progress, and caches. Of an idle connection, only the time that the publisher's QoS 0
+/// messages follow cannot be built again.
+struct Work {
+    publisher: Publisher<PacketId>,
+    /// The topic that was translated last into the tenant's topic space.
+    entered: Option<TopicName>,
+    /// Publishes that wait for earlier messages, in order.
+    held: VecDeque<HeldPublish>,
+    run: Option<RetainedRun>,
+    lookup: Option<Box<RouteLookup>>,
+    /// Dropped when no publish waits any more, which wakes a waiting SUBSCRIBE.
+    caught_up: Option<oneshot::Sender<()>>,
+    /// Publishes that more than one destination has to answer for.
+    parts: Vec<PartialAck>,
+    /// Batches of publishes that shards and other nodes have not answered.
+    batches_under_way: u32,
+    /// PUBRELs that are being stored.
+    releases_under_way: u32,
+    /// A destination of the last batches is behind.
+    congested: bool,
+}
+
+/// A PUBLISH that waits for earlier messages of the same client, or for its route.
+pub(super) struct HeldPublish {
+    message: LiveMessage,
+    packet_id: Option<PacketId>,
+    /// Present for a retained message: the account for its quota.
+    owner: Option<Owner>,
+}
+
+/// Messages and bytes that a client may publish in a second; 0: no limit.
+fn publish_rates(node: &Node) -> (u64, u64) {
+    let limits = &node.live().limits;
+    (
+        limits.publish_messages_per_second_max.into(),
+        limits.publish_bytes_per_second_max.get(),
+    )
+}
+
+impl Publishing {
+    /// `debt`: the part of its rate limits that the client's previous connection has used up.
+    pub(super) fn new(client: &Client, debt: [u64; 2], has_earlier: bool) -> Self {
+        let (messages, bytes) = publish_rates(&client.node);
+        let tenant = client
+            .access
+            .tenant
+            .clone()
+            .filter(|tenant| tenant.is_rate_limited());
+        let mut throttle = Throttle::new(messages, bytes, tenant);
+        throttle.restore_debt(debt);
+        Self {
+            throttle,
+            has_earlier,
+            released: Arc::default(),
+            work: Work {
+                publisher: Publisher::new((&**client.id()).into()),
+                entered: None,
+                held: VecDeque::new(),
+                run: None,
+                lookup: None,
+                caught_up: None,
+                parts: Vec::new(),
+                batches_under_way: 0,
+                releases_under_way: 0,
+                congested: false,
+            },
+        }
+    }
+
+    pub(super) fn debt(&self) -> [u64; 2] {
+        self.throttle.debt()
+    }
+
+    pub(super) fn reload_limits(&mut self, client: &Client) {
+        let (messages, bytes) = publish_rates(&client.node);
+        self.throttle.change(messages, bytes, client.steady);
+    }
+
+    /// The time until which rate limits pause reading.
+    pub(super) fn throttled_until(&self, steady: u64) -> Option<u64> {
+        self.throttle.waits_until(steady)
+    }
+
+    /// Whether reading pauses because messages are held, or their destinations are behind.
+    pub(super) fn pauses_reads(&self) -> bool {
+        !self.work.held.is_empty() || self.work.congested && self.work.batches_under_way > 0
+    }
+
+    /// Whether all messages have reached their destinations.
+    pub(super) fn is_routed(&self) -> bool {
+        self.work.batches_under_way == 0 && !self.is_publishing()
+    }
+
+    /// Counts a PUBLISH that was read, and charges the rate limits for it.
+    #[inline]
+    pub(super) fn count(&mut self, client: &mut Client, publish: &Publish) {
+        client.tally.received.messages[publish.qos as usize] += 1;
+        client.tally.received.payload_bytes += publish.publication.payload_len() as u64;
+        let level = client.node.overload.level();
+        if let Some(limited) = self
+            .throttle
+            .charge(publish.publication.size(), client.steady, level)
+        {
+            client.node.metrics.limited(limited);
+        }
+    }
+
+    /// Handles every PUBLISH. QoS 2 messages of a durable session are kept in its shard until
+    /// PUBREL. Retained messages are stored before they are routed. All others are routed at once.
+    pub(super) fn publish(
+        &mut self,
+        client: &mut Client,
+        operation: &mut Operation,
+        publication: Publication,
+        qos: QoS,
+        retain: bool,
+        packet_id: Option<PacketId>,
+    ) -> Result<(), End> {
+        if publication.topic().is_reserved() {
+            client.record_message(Failure::ReservedTopic, publication.topic().as_str());
+            acknowledge(client, packet_id, ReasonCode::NotAuthorized);
+            return Ok(());
+        }
+        if !client.access.may_publish_as(publication.topic(), qos, retain) {
+            let topic = publication.topic().as_str();
+            client.node.audit.denied(&client.access, Denied::Publish, topic);
+            // MQTT 3.1.1 has no reason code for this. [MQTT-3.3.5-2]
+            acknowledge(client, packet_id, ReasonCode::NotAuthorized);
+            return Ok(());
+        }
+        let publication = self.enter(client, publication)?;
+        let has_expiry = publication.message_expiry_interval().is_some();
+        let message = LiveMessage {
+            expires_at: if has_expiry {
+                expires_at(&publication, client.now())
+            } else {
+                None
+            },
+            publication,
+            qos,
+            retain,
+        };
+        let publish = HeldPublish {
+            message,
+            packet_id,
+            owner: retain.then(|| client.access.owner(&client.node.live().limits)),
+        };
+        if let Some(owner) = &publish.owner {
+            let unknown = client
+                .node
+                .unknown_retained(&[&publish.message.publication], owner);
+            if !unknown.is_empty() {
+                let node = Arc::clone(&client.node);
+                operation.start(async move {
+                    node.quotas.retained.count(&node.cluster, &unknown).await;
+                    Answer::Counted(Box::new(publish))
+                });
+                return Ok(());
+            }
+        }
+        self.admit(client, publish)
+    }
+
+    /// Translates a message into the tenant's topic space.
+    fn enter(&mut self, client: &Client, publication: Publication) -> Result<Publication, End> {
+        let Some(tenant) = &client.access.tenant else {
+            return Ok(publication);
+        };
+        let entered = tenant.enter(publication, client.node.topic_bounds(), &mut self.work.entered);
+        entered.map_err(End::Protocol)
+    }
+
+    /// Checks that there is room for a message, and stores or routes it.
+    #[inline]
+    pub(super) fn admit(&mut self, client: &mut Client, publish: HeldPublish) -> Result<(), End> {
+        let message = &publish.message;
+        if let Err(limited) = client.node.may_store(message, publish.owner.as_ref()) {
+            return refuse_to_store(client, &publish, limited);
+        }
+        if let Some(packet_id) = publish.packet_id
+            && message.qos == QoS::ExactlyOnce
+            && client.session.is_durable()
+        {
+            self.keep(&client.handle, publish.stored(client.id()), packet_id);
+            return Ok(());
+        }
+        let waits = message.retain || self.is_publishing() || self.follows_released(message);
+        if !waits && let Some(route) = self.known_route(client, message.publication.topic()) {
+            self.route(client, publish.message, route, publish.packet_id);
+        } else {
+            self.work.held.push_back(publish);
+        }
+        Ok(())
+    }
+
+    /// The route of a topic, unless other nodes have to be asked for it.
+    fn known_route(&mut self, client: &Client, topic: &TopicName) -> Option<Arc<Route>> {
+        let route = self.work.publisher.route(&client.node.dispatcher, topic);
+        (!route.is_partial).then_some(route)
+    }
+
+    /// Gives the publisher the user name, if an integration may want it. Other connections do not
+    /// spend the memory.
+    fn note_login(&mut self, client: &Client) {
+        if self.work.publisher.login.is_none()
+            && let Some(user) = client.access.user()
+            && client.node.cluster.streams().has_integrations()
+        {
+            self.work.publisher.login = Some(login_of(user));
+        }
+    }
+
+    fn route(
+        &mut self,
+        client: &mut Client,
+        message: LiveMessage,
+        route: Arc<Route>,
+        packet_id: Option<PacketId>,
+    ) {
+        let dispatcher = &client.node.dispatcher;
+        let ticket = packet_id.unwrap_or_else(|| PacketId::new(1).expect("one is not zero"));
+        let size = message.publication.size();
+        if self.has_earlier && message.qos == QoS::AtMostOnce {
+            if self.work.publisher.has_proposals() {
+                self.flush(&client.handle);
+            }
+            self.work.publisher.follow_earlier(dispatcher);
+        }
+        self.has_earlier = message.qos > QoS::AtMostOnce;
+        if !route.streams.is_empty() {
+            self.note_login(client);
+        }
+        let routed = self
+            .work
+            .publisher
+            .publish(dispatcher, (message, route), ticket, None);
+        if !routed.matched {
+            client.node.metrics.no_subscribers.increment(1);
+        }
+        if routed.destinations > 0 {
+            self.charge_stored(client, size * routed.destinations);
+        }
+        match (routed.destinations, packet_id) {
+            (1, _) | (_, None) => {}
+            (0, _) if routed.matched => acknowledge(client, packet_id, ReasonCode::Success),
+            (0, _) => acknowledge(client, packet_id, ReasonCode::NoMatchingSubscribers),
+            (missing, Some(packet_id)) => self.work.parts.push(PartialAck::new(packet_id, missing)),
+        }
+    }
+
+    /// Charges the client's rate limit for stored copies; only applied while memory is short.
+    fn charge_stored(&mut self, client: &Client, bytes: usize) {
+        let level = client.node.overload.level();
+        if let Some(limited) = self.throttle.charge_stored(bytes, client.steady, level) {
+            client.node.metrics.limited(limited);
+        }
+    }
+}
+
+impl HeldPublish {
+    fn stored(&self, client_id: &str) -> proto::Publication {
+        match &self.owner {
+            Some(owner) => to_owned(&self.message, client_id, owner),
+            None => to_stored(&self.message, client_id),
+        }
+    }
+}
+
+fn refuse_to_store(client: &mut Client, publish: &HeldPublish, limited: Limited) -> Result<(), End> {
+    let topic = publish.message.publication.topic().as_str();
+    client.record_message(Failure::NotStored(limited), topic);
+    if publish.packet_id.is_some() && !client.is_v5() {
+        // An acknowledgement of this version would mean that it is stored.
+        let detail = match limited {
+            Limited::Disk => SHORT_OF_DISK,
+            _ => "no more retained messages can be stored",
+        };
+        return Err(End::Protocol(ProtocolError::new(
+            ReasonCode::QuotaExceeded,
+            detail,
+        )));
+    }
+    acknowledge(client, publish.packet_id, ReasonCode::QuotaExceeded);
+    Ok(())
+}

@@ -1,0 +1,141 @@
+//! Checks a connection against changed users, rules, bans and limits, and ends it if it is no
+//! longer allowed. Denied subscriptions are suspended when its session is resumed.
+
+mod reauthentication;
+
+use bytestring::ByteString;
+use mqtt_topic::TopicName;
+
+use super::{Attachment, Client, Delivering, End};
+use crate::auth::bans;
+use crate::auth::client_access::{ClientAccess, Denied};
+use crate::node::Node;
+use crate::routing::mailbox::Close;
+use reauthentication::Method;
+
+/// The parts of a CONNECT that later checks of the client need.
+pub(super) struct AccessState {
+    /// Generation of the cluster's users, rules and bans when they were last checked.
+    generation: u64,
+    /// The will's topic as the client wrote it.
+    will_topic: Option<TopicName>,
+    method: Option<Box<Method>>,
+}
+
+impl AccessState {
+    pub(super) fn new(will_topic: Option<TopicName>, method: Option<ByteString>) -> Self {
+        Self {
+            generation: 0,
+            will_topic,
+            method: method.map(|name| Box::new(Method { name, exchange: None })),
+        }
+    }
+
+    /// Whether the cluster's users, rules, bans or tenant settings have changed since the last check.
+    pub(super) fn is_outdated(&self, node: &Node) -> bool {
+        self.generation != node.cluster.access_generation()
+    }
+}
+
+/// Checks a client again, with the parts of the connection that new rights change.
+pub(super) struct AccessHandler<'a> {
+    pub(super) state: &'a mut AccessState,
+    pub(super) client: &'a mut Client,
+    pub(super) attachment: &'a mut Attachment,
+    pub(super) delivering: &'a mut Delivering,
+}
+
+impl AccessHandler<'_> {
+    /// Applies reloaded files.
+    pub(super) fn recheck(&mut self) -> Result<(), End> {
+        if self.client.origin.is_revoked() {
+            return Err(End::Revoked);
+        }
+        check_admission(self.client)?;
+        self.renew_permissions()
+    }
+
+    /// Applies changes of the cluster's users, rules, bans and tenant settings. Each turn begins
+    /// with it, so they count from the client's next packet on.
+    pub(super) fn follow_stored(&mut self) -> Result<(), End> {
+        let Client {
+            node, access, origin, ..
+        } = &*self.client;
+        let client_id = &**self.client.id();
+        self.state.generation = node.cluster.access_generation();
+        if let Some(ban) = bans::find(
+            &node.cluster,
+            Some(origin.peer.ip()),
+            access.user(),
+            Some(client_id),
+        ) {
+            return Err(End::Banned(ban.into()));
+        }
+        check_admission(self.client)?;
+        // A client of another tenant gets that tenant's topics and sessions when it connects again.
+        let principal = &access.admission.principal;
+        if !node
+            .tenants()
+            .still_assigns(principal, access.tenant.as_deref(), client_id)
+        {
+            self.attachment.suppress_will();
+            return Err(End::Closed(Close::Administrative));
+        }
+        if access.is_current(&*node.authenticator) {
+            return Ok(());
+        }
+        self.renew_permissions()
+    }
+
+    /// Takes the current permissions, and checks the will and the subscriptions against them.
+    fn renew_permissions(&mut self) -> Result<(), End> {
+        let client = &mut *self.client;
+        client.access = ClientAccess::new(
+            &*client.node.authenticator,
+            client.node.config.auth.wide_subscriptions,
+            client.access.admission.clone(),
+            client.access.tenant.clone(),
+        );
+        let will_topic = self.state.will_topic.as_ref();
+        if will_topic.is_some_and(|topic| !client.access.may_publish(topic)) {
+            self.attachment.suppress_will();
+            return Err(End::Revoked);
+        }
+        let subscriptions = &mut self.attachment.subscriptions;
+        let review = subscriptions.review(&client.access)?;
+        if review.is_wide || client.handle.mailbox.receive_filter.is_set() {
+            reauthorize_queued(client);
+        }
+        let unfinished = subscriptions.reinstate(&client.handle, &client.access, review.allowed_again);
+        self.delivering.continue_retained(client, unfinished);
+        Ok(())
+    }
+}
+
+fn check_admission(client: &Client) -> Result<(), End> {
+    let admission = &client.access.admission;
+    if client.node.authenticator.still_admits(admission) {
+        Ok(())
+    } else if admission.by == "anonymous" {
+        Err(End::LoginRequired)
+    } else {
+        Err(End::Revoked)
+    }
+}
+
+/// Applies changed rules to a client with a wide subscription: messages that are no longer
+/// allowed are not sent, wherever they wait.
+fn reauthorize_queued(client: &mut Client) {
+    client
+        .access
+        .filter_deliveries(&client.handle.mailbox.receive_filter);
+    client.node.dispatcher.router.renew_routes();
+    client.access.judges_each = true;
+    let access = &client.access;
+    let dropped = client
+        .session
+        .retain_queued(|delivery| access.may_receive(delivery.publication.topic()));
+    for _ in 0..dropped {
+        client.node.metrics.denied(Denied::Deliver);
+    }
+}

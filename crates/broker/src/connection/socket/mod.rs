@@ -1,0 +1,239 @@
+//! The client's byte stream: from reads to packets, and from the output to writes. Idle connections
+//! hold no read buffer: all connections of a thread share one.
+
+mod stall;
+mod upload;
+
+use std::cell::RefCell;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use memory::{Account, SESSION_READ_BYTES};
+use mqtt_codec::{DecodeError, Decoder, Packet, WriteQueue};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::io::poll_read_buf;
+
+use super::{Client, End, OUT_MAX, Stream};
+use stall::Progress;
+use upload::Upload;
+
+/// Most bytes that one read takes.
+const READ_MAX: usize = 64 * 1024;
+/// The shared buffer is replaced when less than this is left. Slices keep the old one alive.
+const READ_MIN: usize = 16 * 1024;
+/// An unfinished packet up to this size moves to the front of the shared buffer; a larger one grows
+/// where it is.
+const CARRY_MAX: usize = 4 * 1024;
+
+thread_local! {
+    static BUFFER: RefCell<BytesMut> = RefCell::new(BytesMut::new());
+}
+
+pub(super) struct Socket<S> {
+    stream: S,
+    decoder: Decoder,
+    /// Read and not decoded yet.
+    input: Bytes,
+    /// `None`: no packet holds memory of the node's account.
+    upload: Option<Box<Upload>>,
+    received_bytes: Progress,
+    sent_bytes: Progress,
+}
+
+impl<S: Stream> Socket<S> {
+    pub(super) fn new(stream: S, decoder: Decoder, input: Bytes) -> Self {
+        Self {
+            stream,
+            decoder,
+            input,
+            upload: None,
+            received_bytes: Progress::default(),
+            sent_bytes: Progress::default(),
+        }
+    }
+
+    pub(super) fn stream(&mut self) -> &mut S {
+        &mut self.stream
+    }
+
+    /// Number of bytes that are read and not decoded.
+    pub(super) fn buffered(&self) -> usize {
+        self.input.len()
+    }
+
+    /// Size of the unfinished packet, as far as it is known.
+    pub(super) fn packet_size(&self) -> usize {
+        self.input.len() + self.decoder.needed()
+    }
+
+    pub(super) fn discard_input(&mut self) {
+        self.input.clear();
+    }
+
+    /// Releases the memory that is reserved for packets.
+    pub(super) fn cancel_upload(&mut self) {
+        self.upload = None;
+    }
+
+    #[inline]
+    pub(super) fn decode(&mut self) -> Result<Option<Packet>, DecodeError> {
+        self.decoder.decode(&mut self.input)
+    }
+
+    /// Number of bytes that the next read may add to a packet of this size. None: it has to wait
+    /// for memory.
+    pub(super) fn room_for(&mut self, account: &Account, size: usize) -> Option<usize> {
+        let read = self.input.len();
+        if read <= CARRY_MAX {
+            return Some(if upload::is_busy(account) {
+                SESSION_READ_BYTES - read
+            } else {
+                READ_MAX
+            });
+        }
+        if size <= SESSION_READ_BYTES {
+            return Some(size - read);
+        }
+        let capacity = self.upload.get_or_insert_default().capacity(account, read, size);
+        if capacity.is_none() && !self.input.is_unique() {
+            self.input = Bytes::copy_from_slice(&self.input);
+        }
+        capacity.map(|capacity| capacity - read)
+    }
+
+    pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, room: usize) -> Poll<std::io::Result<usize>> {
+        poll_read(&mut self.stream, cx, &mut self.input, room)
+    }
+
+    /// Records that `read` bytes of a packet of `size` bytes have arrived.
+    pub(super) fn note_read(&mut self, account: &Account, read: usize, size: usize) {
+        self.received_bytes.add(read);
+        if let Some(upload) = &mut self.upload
+            && self.input.len() >= size
+        {
+            upload.complete(account, size);
+        }
+    }
+
+    /// Takes memory that was granted, and releases that of finished packets. `is_routed`: all
+    /// destinations have answered.
+    pub(super) fn poll_upload(&mut self, cx: &mut Context<'_>, is_routed: bool) -> bool {
+        let Some(upload) = &mut self.upload else {
+            return false;
+        };
+        // A packet that has got its turn is decoded before the next call.
+        if is_routed {
+            upload.routed();
+        }
+        let is_granted = upload.poll_turn(cx);
+        self.upload.take_if(|upload| upload.is_idle());
+        is_granted
+    }
+
+    pub(super) fn waits_for_memory(&self) -> bool {
+        self.upload.as_deref().is_some_and(Upload::waits)
+    }
+
+    pub(super) fn has_upload(&self) -> bool {
+        self.upload.is_some()
+    }
+
+    /// Whether other connections wait for the memory of this one's large packets.
+    pub(super) fn has_to_yield(&self) -> bool {
+        self.upload.as_deref().is_some_and(Upload::has_to_yield)
+    }
+
+    /// Writes packets to the socket.
+    pub(super) fn poll_write(&mut self, client: &mut Client, cx: &mut Context<'_>) -> Result<bool, End> {
+        if client.is_traced() {
+            client.trace_sent();
+        }
+        let mut any = false;
+        while !client.out.is_empty() {
+            match poll_write_queue(Pin::new(&mut self.stream), cx, &mut client.out) {
+                Poll::Ready(Ok(0)) | Poll::Ready(Err(_)) => return Err(End::Lost),
+                Poll::Ready(Ok(written)) => {
+                    client.tally.sent.bytes += written as u64;
+                    self.sent_bytes.add(written);
+                    if client.out.len() + written >= OUT_MAX {
+                        // Reading waits for this download.
+                        self.received_bytes.add(written);
+                    }
+                    any = true;
+                }
+                Poll::Pending => {
+                    client.trace_written();
+                    return Ok(any);
+                }
+            }
+        }
+        client.trace_written();
+        match Pin::new(&mut self.stream).poll_flush(cx) {
+            Poll::Ready(Err(_)) => Err(End::Lost),
+            _ => Ok(any),
+        }
+    }
+}
+
+/// Reads at most `room` bytes behind `input`, an unfinished packet that may be empty.
+fn poll_read<S: AsyncRead + Unpin>(
+    stream: &mut S,
+    cx: &mut Context<'_>,
+    input: &mut Bytes,
+    room: usize,
+) -> Poll<std::io::Result<usize>> {
+    if input.len() > CARRY_MAX {
+        let mut own = with_room(std::mem::take(input), room);
+        let result = poll_read_buf(Pin::new(stream), cx, &mut (&mut own).limit(room));
+        *input = own.freeze();
+        return result;
+    }
+    BUFFER.with_borrow_mut(|buffer| {
+        if buffer.capacity() < READ_MIN + input.len() {
+            buffer.reserve(READ_MAX);
+        }
+        buffer.extend_from_slice(input);
+        match poll_read_buf(Pin::new(stream), cx, &mut buffer.limit(room)) {
+            Poll::Ready(Ok(read)) => {
+                *input = buffer.split().freeze();
+                Poll::Ready(Ok(read))
+            }
+            other => {
+                // No new bytes: leave the unfinished packet here, without pinning the shared
+                // buffer.
+                if !input.is_empty() {
+                    *input = Bytes::copy_from_slice(buffer);
+                }
+                buffer.clear();
+                other
+            }
+        }
+    })
+}
+
+/// The bytes in a buffer of their own. A new one has exactly this much room behind them.
+fn with_room(bytes: Bytes, room: usize) -> BytesMut {
+    let bytes = match bytes.try_into_mut() {
+        Ok(own) if own.capacity() - own.len() >= room => return own,
+        Ok(own) => own.freeze(),
+        Err(shared) => shared,
+    };
+    let mut own = BytesMut::with_capacity(bytes.len() + room);
+    own.extend_from_slice(&bytes);
+    own
+}
+
+/// Writes the front of the queue. A single piece takes `send`, which costs less than `writev`.
+fn poll_write_queue(
+    stream: Pin<&mut impl AsyncWrite>,
+    cx: &mut Context<'_>,
+    out: &mut WriteQueue,
+) -> Poll<std::io::Result<usize>> {
+    if out.chunk().len() < out.len() {
+        return tokio_util::io::poll_write_buf(stream, cx, out);
+    }
+    let written = ready!(stream.poll_write(cx, out.chunk()))?;
+    out.advance(written);
+    Poll::Ready(Ok(written))
+}

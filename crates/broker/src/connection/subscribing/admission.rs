@@ -1,0 +1,97 @@
+//! Checks one filter of a SUBSCRIBE against the access rules and the limits.
+
+use access::rules::Coverage;
+use config::Limits;
+use mqtt_codec::{Limit, ReasonCode};
+use mqtt_session::Subscription;
+
+use super::Subscriptions;
+use crate::auth::client_access::Denied;
+use crate::connection::Client;
+use crate::limits::refusal::Limited;
+use crate::observe::cause::Cause;
+
+/// Checks the access rules, then puts the subscription into the tenant's topic space.
+pub(super) fn authorize(client: &Client, subscription: &mut Subscription) -> Result<(), ReasonCode> {
+    // The filter of a shared subscription is the part behind the share name.
+    let filter = subscription.filter.filter();
+    // Server topics are outside every tenant's space.
+    let is_reserved = client.access.tenant.is_some() && filter.is_reserved();
+    let coverage = if is_reserved {
+        Coverage::Nothing
+    } else {
+        client.access.coverage(filter, subscription.options.qos as u8)
+    };
+    match coverage {
+        Coverage::Whole => {}
+        Coverage::Part => client
+            .access
+            .filter_deliveries(&client.handle.mailbox.receive_filter),
+        Coverage::Nothing => {
+            client
+                .node
+                .audit
+                .denied(&client.access, Denied::Subscribe, &subscription.name);
+            return Err(ReasonCode::NotAuthorized);
+        }
+    }
+    let Some(tenant) = &client.access.tenant else {
+        return Ok(());
+    };
+    let entered = tenant.enter_filter(&subscription.filter, client.node.topic_bounds());
+    let entered = entered.map_err(|limit| {
+        client.refuse_long_filter(&client.access.in_cluster_view(&subscription.name), limit)
+    })?;
+    subscription.name = match subscription.stream {
+        Some(_) => tenant.space.to_global_topic_text(&subscription.name).into(),
+        None => entered.to_string().into(),
+    };
+    subscription.filter = entered;
+    Ok(())
+}
+
+/// Whether changed rules judge an accepted subscription differently.
+pub(super) fn is_judged_otherwise(client: &Client, subscription: &Subscription) -> bool {
+    match client
+        .access
+        .coverage_of_entered(subscription.filter.filter(), subscription.options.qos as u8)
+    {
+        Coverage::Whole => false,
+        Coverage::Part => !client.handle.mailbox.receive_filter.is_set(),
+        Coverage::Nothing => true,
+    }
+}
+
+impl Subscriptions {
+    /// Checks the limits. `new`: subscriptions of the same packet that are new. The result says
+    /// whether this one is, too.
+    pub(super) fn admit(
+        &self,
+        client: &Client,
+        subscription: &Subscription,
+        new: usize,
+        limits: &Limits,
+    ) -> Result<bool, ReasonCode> {
+        if self.by_name.contains_key(&subscription.name) {
+            return Ok(false);
+        }
+        let tenant = client.access.tenant.as_ref();
+        let limited = if self.by_name.len() + new >= limits.subscriptions_per_client_max as usize {
+            Limited::Subscriptions
+        } else if client.session.is_durable()
+            && let Some(short) = client.node.refuses_persistence()
+        {
+            short
+        } else if tenant.is_some_and(|tenant| !tenant.admits_subscription(new)) {
+            Limited::SubscriptionsPerTenant
+        } else if subscription.name.len() > usize::from(limits.topic_bytes_max) {
+            return Err(client.refuse_long_filter(&subscription.name, Limit::TopicBytes));
+        } else {
+            return Ok(true);
+        };
+        client.node.metrics.limited(limited);
+        let cause = Cause::limited(limited);
+        client.record_refused("subscribe", &subscription.name, ReasonCode::QuotaExceeded, cause);
+        Err(ReasonCode::QuotaExceeded)
+    }
+}

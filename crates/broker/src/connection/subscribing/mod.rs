@@ -1,0 +1,168 @@
+//! SUBSCRIBE and UNSUBSCRIBE. `Subscriptions` is all that an idle connection keeps. The state of a
+//! packet in progress is a `Step`, which waits in the connection's `Operation`.
+
+mod admission;
+mod first_page;
+mod resume;
+mod routing;
+mod stored_filters;
+mod subscribe;
+mod unsubscribe;
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use access::rules::Coverage;
+use bytestring::ByteString;
+use cluster::{ProposeError, proto};
+use foldhash::HashMap;
+use futures_util::FutureExt;
+use mqtt_codec::{ReasonCode, Unsubscribe};
+use mqtt_session::SubscribeRequest;
+use mqtt_topic::SubscriptionFilter;
+
+use crate::auth::client_access::ClientAccess;
+use crate::limits::tenants::CountedSubscription;
+
+use super::delivering::retained_page::Part;
+use super::{Answer, Borrowing, Client, Delivering, End, Operation, Publishing};
+use first_page::AnnounceResult;
+use resume::StoredSubscription;
+use subscribe::{PendingSubscribe, Stored, SubscribeCheck};
+
+/// The subscriptions of a connection.
+#[derive(Default)]
+pub(super) struct Subscriptions {
+    /// By the filter as the client wrote it, in the cluster's view.
+    by_name: HashMap<ByteString, Box<RoutedSubscription>>,
+    /// `None`: no subscription is shared or reads a stream.
+    borrowing: Option<Box<Borrowing>>,
+    /// The end of the queue when the session was resumed.
+    resumed_queue_end: u64,
+}
+
+/// A subscription of this connection in the router.
+struct RoutedSubscription {
+    filter: SubscriptionFilter,
+    /// The granted QoS, on which an `acl` may depend.
+    qos: u8,
+    /// Messages above QoS 0 reach the client through the session's shard.
+    from_shard: bool,
+    /// It reads a stream, and so is not in the router after all.
+    reads_stream: bool,
+    /// The subscription's share in the tenant's quota.
+    counted: Option<CountedSubscription>,
+    /// Present while the access rules deny it. Then it is not in the router either.
+    suspended: Option<Box<StoredSubscription>>,
+}
+
+impl RoutedSubscription {
+    fn is_in_router(&self) -> bool {
+        !self.reads_stream && self.suspended.is_none()
+    }
+}
+
+impl Subscriptions {
+    pub(super) fn names(&self) -> impl Iterator<Item = &ByteString> {
+        self.by_name.keys()
+    }
+
+    pub(super) fn reads_stream(&self, name: &str) -> bool {
+        self.by_name.get(name).is_some_and(|known| known.reads_stream)
+    }
+
+    pub(super) fn borrowing(&self) -> Option<&Borrowing> {
+        self.borrowing.as_deref()
+    }
+
+    pub(super) fn borrowing_mut(&mut self) -> Option<&mut Borrowing> {
+        self.borrowing.as_deref_mut()
+    }
+
+    /// Checks all subscriptions against changed rules. Err: one that is not suspended is denied.
+    pub(super) fn review(&self, access: &ClientAccess) -> Result<Review, End> {
+        let mut review = Review::default();
+        for (name, entered) in &self.by_name {
+            let coverage = access.coverage_of_entered(entered.filter.filter(), entered.qos);
+            review.is_wide |= coverage == Coverage::Part;
+            match (coverage, entered.suspended.is_some()) {
+                (Coverage::Nothing, false) => return Err(End::Revoked),
+                (Coverage::Whole | Coverage::Part, true) => review.allowed_again.push(name.clone()),
+                _ => {}
+            }
+        }
+        review.allowed_again.sort_unstable();
+        Ok(review)
+    }
+
+    /// Updates the number that operators see. Shards count the subscriptions of their sessions.
+    fn count(&self, client: &Client) {
+        if !client.session.is_durable() {
+            client
+                .facts
+                .subscriptions
+                .store(self.by_name.len() as u32, Relaxed);
+        }
+    }
+}
+
+/// The effect of changed rules on the subscriptions.
+#[derive(Default)]
+pub(super) struct Review {
+    /// The rules allow only a part of some subscription.
+    pub(super) is_wide: bool,
+    /// Suspended subscriptions that are allowed now.
+    pub(super) allowed_again: Vec<ByteString>,
+}
+
+/// The point that a SUBSCRIBE or UNSUBSCRIBE has reached.
+pub(super) enum Step {
+    /// The first filters of a SUBSCRIBE are checked.
+    Checking(SubscribeCheck),
+    /// The session's shard has stored a SUBSCRIBE; `None`: it has not.
+    Subscribe(SubscribeRequest, Option<proto::Subscribed>),
+    /// The first filters of a SUBSCRIBE are in the router.
+    Stored(Box<Stored>),
+    /// All nodes route by a SUBSCRIBE, and its first retained messages are read.
+    Announced(PendingSubscribe, AnnounceResult),
+    /// The session's shard has stored the first retained messages of a SUBSCRIBE.
+    Queued(PendingSubscribe, Result<Vec<Part>, ProposeError>),
+    /// The session's shard has removed the filters of an UNSUBSCRIBE. The error is the number of
+    /// filters that it removed before it failed.
+    Unsubscribe(Unsubscribe, Result<(), usize>),
+    /// The first filters of an UNSUBSCRIBE, one for each reason code, are no longer in the router.
+    Forgotten(Unsubscribe, Vec<ReasonCode>),
+}
+
+/// Handles a SUBSCRIBE or UNSUBSCRIBE, with the parts of the connection that it changes.
+pub(super) struct SubscribeHandler<'a> {
+    pub(super) subscriptions: &'a mut Subscriptions,
+    pub(super) client: &'a mut Client,
+    pub(super) publishing: &'a mut Publishing,
+    pub(super) delivering: &'a mut Delivering,
+    pub(super) operation: &'a mut Operation,
+}
+
+impl SubscribeHandler<'_> {
+    pub(super) fn continue_with(&mut self, step: Step) -> Result<(), End> {
+        match step {
+            Step::Checking(check) => self.check_filters(check),
+            Step::Subscribe(request, result) => self.subscribe_stored(request, result),
+            Step::Stored(stored) => self.enter_stored(*stored),
+            Step::Announced(entering, told) => self.subscribe_announced(entering, told),
+            Step::Queued(entering, parts) => self.finish_subscribe(entering, parts),
+            Step::Unsubscribe(packet, result) => self.finish_unsubscribe(packet, result)?,
+            Step::Forgotten(packet, codes) => self.forget_next(packet, codes),
+        }
+        Ok(())
+    }
+
+    /// Continues when a step is ready. Later packets wait for it.
+    fn wait_for(&mut self, step: impl Future<Output = Step> + Send + 'static) {
+        self.operation.start(step.map(Answer::Subscribing));
+    }
+
+    /// Continues in another turn, after other tasks.
+    fn yield_turn(&mut self, rest: Step) {
+        self.wait_for(std::future::ready(rest));
+    }
+}

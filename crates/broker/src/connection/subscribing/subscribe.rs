@@ -1,0 +1,341 @@
+//! SUBSCRIBE: a subscription is stored, announced to every node and acknowledged; then its retained
+//! messages follow.
+
+use cluster::{LogIndex, ProposeError, Unannounced, proto};
+use futures_util::FutureExt;
+use mqtt_codec::{Limit, PacketId, ProtocolVersion, QoS, ReasonCode, RetainHandling};
+use mqtt_session::{SubscribeRequest, Subscription};
+use tracing::debug;
+
+use super::admission::{authorize, is_judged_otherwise};
+use super::first_page::{AnnounceResult, announce, store_first};
+use super::{Part, Step, SubscribeHandler, stored_filters};
+use crate::connection::FILTERS_PER_BATCH;
+use crate::connection::borrowing::{Joining, choose_stream, join};
+use crate::connection::client::unconfirmed;
+
+/// A SUBSCRIBE whose filters are in the router, and which other nodes may not know yet.
+pub(crate) struct PendingSubscribe {
+    packet_id: PacketId,
+    entries: Vec<Entry>,
+}
+
+struct Entry {
+    code: ReasonCode,
+    /// `None`: it was refused.
+    subscription: Option<Subscription>,
+    new: bool,
+    wants_retained: bool,
+}
+
+/// A SUBSCRIBE whose filters are being checked, with the number of checked filters and of new ones
+/// among them.
+pub(crate) struct SubscribeCheck {
+    request: SubscribeRequest,
+    count: usize,
+    new: usize,
+}
+
+/// A SUBSCRIBE while its filters are entered into the router.
+pub(crate) struct Stored {
+    requested: std::vec::IntoIter<Result<Subscription, ReasonCode>>,
+    existed: std::vec::IntoIter<bool>,
+    unannounced: Option<Unannounced>,
+    joinings: Vec<Joining>,
+    entering: PendingSubscribe,
+}
+
+impl Entry {
+    fn refused(code: ReasonCode) -> Self {
+        Self {
+            code,
+            subscription: None,
+            new: false,
+            wants_retained: false,
+        }
+    }
+}
+
+impl PendingSubscribe {
+    fn accepted(&self) -> impl Iterator<Item = &Subscription> {
+        self.entries
+            .iter()
+            .filter_map(|entry| entry.subscription.as_ref())
+    }
+
+    /// The subscriptions that want retained messages.
+    fn wanted(&self) -> impl Iterator<Item = (usize, &Subscription)> {
+        let wanting = self
+            .entries
+            .iter()
+            .enumerate()
+            .filter(|(_, entry)| entry.wants_retained);
+        wanting.filter_map(|(place, entry)| Some((place, entry.subscription.as_ref()?)))
+    }
+}
+
+impl SubscribeHandler<'_> {
+    /// Handles every SUBSCRIBE: checks it, stores it in the session's shard, enters it into the
+    /// router, announces it to every node, reads retained messages, and answers. Steps without
+    /// anything to wait for happen at once.
+    pub(crate) fn subscribe(&mut self, request: SubscribeRequest) {
+        self.delivering.begin_subscribe();
+        for _ in 0..request.too_deep {
+            self.client.node.metrics.exceeded(Limit::TopicLevels);
+        }
+        self.client.record_invalid_filters(&request);
+        let check = SubscribeCheck {
+            request,
+            count: 0,
+            new: 0,
+        };
+        self.check_filters(check);
+    }
+
+    /// Checks filters against rules and limits, a slice in each turn. Refused ones are replaced by
+    /// their reason codes.
+    pub(super) fn check_filters(&mut self, mut check: SubscribeCheck) {
+        let live = self.client.node.live();
+        let limits = &live.limits;
+        let entries = check.request.entries.iter_mut().enumerate();
+        for (place, entry) in entries.skip(check.count).take(FILTERS_PER_BATCH) {
+            check.count += 1;
+            let Ok(subscription) = entry else { continue };
+            if place >= limits.filters_per_packet_max as usize {
+                self.client.node.metrics.exceeded(Limit::FiltersPerPacket);
+                *entry = Err(ReasonCode::QuotaExceeded);
+                continue;
+            }
+            let offset = check.request.stream_offset.as_deref();
+            let admitted = choose_stream(self.client, self.subscriptions, subscription, offset)
+                .and_then(|()| authorize(self.client, subscription))
+                .and_then(|()| {
+                    self.subscriptions
+                        .admit(self.client, subscription, check.new, limits)
+                });
+            match admitted {
+                Ok(is_new) => check.new += usize::from(is_new),
+                Err(reason_code) => *entry = Err(reason_code),
+            }
+        }
+        if check.count < check.request.entries.len() {
+            return self.yield_turn(Step::Checking(check));
+        }
+        self.store(check.request);
+    }
+
+    fn store(&mut self, request: SubscribeRequest) {
+        if !self.client.session.is_durable() {
+            return self.subscribe_stored(request, Some(proto::Subscribed::default()));
+        }
+        let valid = request.entries.iter().flatten();
+        let subscriptions = valid.map(to_proto).collect();
+        let stored = stored_filters::subscribe(self.client.handle.clone(), subscriptions);
+        self.wait_for(async move { Step::Subscribe(request, stored.await) });
+    }
+
+    /// Continues with a SUBSCRIBE that the session's shard has stored, if it keeps the session.
+    pub(super) fn subscribe_stored(&mut self, request: SubscribeRequest, stored: Option<proto::Subscribed>) {
+        // Messages that the client published before are not for the new subscriptions.
+        self.publishing.flush(&self.client.handle);
+        let Some(stored) = stored else {
+            let filter = request
+                .entries
+                .iter()
+                .flatten()
+                .next()
+                .map_or("", |first| &first.name);
+            self.client
+                .record_refused("subscribe", filter, ReasonCode::UnspecifiedError, unconfirmed());
+            let codes = vec![ReasonCode::UnspecifiedError; request.entries.len()];
+            self.client
+                .session
+                .subscribed(request.packet_id, codes, &mut self.client.out);
+            return self.delivering.take_first_page(Vec::new());
+        };
+        let unannounced = (!stored.unannounced.is_empty()).then_some(Unannounced {
+            shard: self.client.handle.shard,
+            filters: stored.unannounced,
+            version: LogIndex(stored.index),
+        });
+        let stored = Stored {
+            requested: request.entries.into_iter(),
+            existed: stored.existed.into_iter(),
+            unannounced,
+            joinings: Vec::new(),
+            entering: PendingSubscribe {
+                packet_id: request.packet_id,
+                entries: Vec::new(),
+            },
+        };
+        self.enter_stored(stored);
+    }
+
+    /// Enters subscriptions into the router, a slice in each turn.
+    pub(super) fn enter_stored(&mut self, mut stored: Stored) {
+        for entry in stored.requested.by_ref().take(FILTERS_PER_BATCH) {
+            let entered = match entry {
+                Err(code) => Entry::refused(code),
+                Ok(subscription) => self.enter_filter(subscription, stored.existed.next()),
+            };
+            if let Some(subscription) = &entered.subscription
+                && let Some(borrowing) = &mut self.subscriptions.borrowing
+            {
+                stored
+                    .joinings
+                    .extend(borrowing.joining(&self.client.handle, subscription, entered.new));
+            }
+            stored.entering.entries.push(entered);
+        }
+        if stored.requested.len() > 0 {
+            return self.yield_turn(Step::Stored(Box::new(stored)));
+        }
+        let Stored {
+            entering,
+            unannounced,
+            joinings,
+            ..
+        } = stored;
+        let cursors = entering.wanted();
+        let cursors =
+            cursors.map(|(place, wanted)| (place, self.delivering.cursor(self.client, wanted.clone(), None)));
+        let handle = self.client.handle.clone();
+        let room = self.delivering.page_room(self.client, false);
+        let filters = entering
+            .accepted()
+            .map(|subscription| subscription.name.clone())
+            .collect();
+        let cursors = cursors.collect();
+        let mut announcing = async move {
+            let told = announce(handle, filters, unannounced, cursors, room).await?;
+            join(joinings).await.map(|()| told)
+        }
+        .boxed();
+        // A node that is alone seldom has to wait.
+        match (&mut announcing).now_or_never() {
+            Some(told) => self.subscribe_announced(entering, told),
+            None => self.wait_for(announcing.map(|told| Step::Announced(entering, told))),
+        }
+    }
+
+    /// Enters a subscription into the router. `existed`: whether the session's shard had it before.
+    fn enter_filter(&mut self, subscription: Subscription, existed: Option<bool>) -> Entry {
+        let known = self.subscriptions.by_name.contains_key(&subscription.name);
+        let replaced = existed.unwrap_or(known);
+        self.subscriptions
+            .enter(&self.client.handle, &self.client.access, &subscription);
+        self.subscriptions.count(self.client);
+        let handling = subscription.options.retain_handling;
+        let send = handling == RetainHandling::SendAtSubscribe
+            || (handling == RetainHandling::SendIfNew && !replaced);
+        Entry {
+            code: granted(subscription.options.qos),
+            wants_retained: send && subscription.filter.share().is_none() && subscription.stream.is_none(),
+            new: !replaced && !known,
+            subscription: Some(subscription),
+        }
+    }
+
+    /// Continues with a SUBSCRIBE that was announced. A durable session stores its first retained
+    /// messages before the SUBACK, so that they all arrive even if the connection ends.
+    pub(super) fn subscribe_announced(&mut self, mut entering: PendingSubscribe, told: AnnounceResult) {
+        let (mut parts, unreadable) = match told {
+            Ok(told) => told,
+            Err(error) => {
+                for entry in &mut entering.entries {
+                    self.take_back(entry, &error);
+                }
+                return self.finish_subscribe(entering, Ok(Vec::new()));
+            }
+        };
+        for (place, error) in unreadable {
+            self.take_back(&mut entering.entries[place], &error);
+        }
+        self.delivering.note_page(&parts);
+        let handle = self.client.handle.clone();
+        if !parts.iter().any(|part| part.has_to_store(&handle, true)) {
+            return self.finish_subscribe(entering, Ok(parts));
+        }
+        self.delivering.pause_queue();
+        self.wait_for(async move {
+            let stored = store_first(&handle, &mut parts).await;
+            Step::Queued(entering, stored.map(|()| parts))
+        });
+    }
+
+    /// Answers a SUBSCRIBE, and sends its first retained messages.
+    pub(super) fn finish_subscribe(
+        &mut self,
+        mut entering: PendingSubscribe,
+        page: Result<Vec<Part>, ProposeError>,
+    ) {
+        self.delivering.resume_queue();
+        if let Err(error) = &page {
+            let wanting = entering.entries.iter_mut().filter(|entry| entry.wants_retained);
+            wanting.for_each(|entry| self.take_back(entry, error));
+        }
+        if entering
+            .accepted()
+            .any(|subscription| is_judged_otherwise(self.client, subscription))
+        {
+            // The rules have changed while it was stored and announced.
+            self.client.handle.mailbox.recheck();
+        }
+        if let Some(borrowing) = &mut self.subscriptions.borrowing {
+            borrowing.look_up_streams();
+        }
+        let codes = entering.entries.iter().map(|entry| entry.code).collect();
+        self.client
+            .session
+            .subscribed(entering.packet_id, codes, &mut self.client.out);
+        self.delivering.take_first_page(page.unwrap_or_default());
+        self.delivering.send_waiting(self.client);
+    }
+
+    /// Takes back a subscription that could not be announced to all nodes. The client gets an
+    /// error.
+    fn take_back(&mut self, entry: &mut Entry, error: &ProposeError) {
+        let Some(subscription) = entry.subscription.take() else {
+            return;
+        };
+        debug!(client_id = ?&**self.client.id(), filter = ?&*subscription.name, %error, "subscription removed again: it could not be announced to all nodes");
+        entry.code = match self.client.session.version() {
+            ProtocolVersion::V5 => ReasonCode::ImplementationSpecificError,
+            _ => ReasonCode::UnspecifiedError,
+        };
+        self.client
+            .record_refused("subscribe", &subscription.name, entry.code, unconfirmed());
+        if !entry.new {
+            return;
+        }
+        self.forget(&subscription.name);
+        if self.client.session.is_durable() {
+            stored_filters::unsubscribe_soon(&self.client.handle, &[subscription.name.to_string()]);
+        }
+    }
+}
+
+fn granted(qos: QoS) -> ReasonCode {
+    match qos {
+        QoS::AtMostOnce => ReasonCode::Success,
+        QoS::AtLeastOnce => ReasonCode::GrantedQoS1,
+        QoS::ExactlyOnce => ReasonCode::GrantedQoS2,
+    }
+}
+
+fn to_proto(subscription: &Subscription) -> proto::Subscription {
+    let options = subscription.options;
+    proto::Subscription {
+        filter: subscription.name.to_string(),
+        // The shard queues nothing for a reader of a stream.
+        qos: if subscription.stream.is_some() {
+            0
+        } else {
+            options.qos as u32
+        },
+        no_local: options.no_local,
+        retain_as_published: options.retain_as_published,
+        retain_handling: options.retain_handling as u32,
+        subscription_id: subscription.subscription_id,
+    }
+}
