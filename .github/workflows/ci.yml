@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -15,7 +16,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
-      - uses: taiki-e/install-action@nextest
       - run: rustup update stable
       # The tests install packages, and make namespaces and mounts.
       - run: sudo --preserve-env env "PATH=$PATH" cargo xtask ci

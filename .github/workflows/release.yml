@@ -8,7 +8,12 @@ permissions:
   contents: write
 
 jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+  full:
+    uses: ./.github/workflows/full.yml
   release:
+    needs: [ci, full]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:

@@ -1,36 +1,30 @@
 //! `cargo xtask`: tasks for checking, testing, fuzzing, measuring and trying out the project.
 
-mod budget;
-mod ci;
-mod crash;
-mod fix;
+mod check;
 mod flags;
 mod fuzz;
-mod hostile;
-mod integrations;
-mod judges;
+mod loads;
 mod measure;
 mod release;
 mod simulate;
 mod step;
-mod storm;
-mod test;
 mod tools;
 mod upgrade;
-mod users;
-mod verify;
 
 use std::process::ExitCode;
 
 const HELP: &str = "\
 cargo xtask COMMAND
 
-  ci                     runs `verify` and `test`, and fails if a test cannot run on this machine
-  verify                 checks format, lints, docs and unit tests; changes no file
+  test                   runs the tests that need no root and no further tool
+  test [--show] NAME..   runs the tests of any tier whose names contain a NAME; with --show one by one, with their
+                         output, and including measurements
+  lint                   checks format, dependencies, clippy and documentation; changes no file
   fix                    applies the automatic fixes of clippy and rustfmt
-  test                   installs the tools that the tests need, and runs all tests
-  tools                  only installs these tools
-  five-nodes             runs the conformance, access and operator tests on clusters of five nodes
+  ci                     installs tools, and runs `lint`, `test`, and the tests with real clients, clusters and the chart
+  full [PART..]          installs tools, and runs all other tests: variants, seeds, five-nodes, upgrade, kafka,
+                         packages, browser, hostile, fuzz
+  tools [NAME..]         only installs tools
   crash [--rounds N]     kills a broker under load N times (default 100) and checks that all delivery guarantees hold
   hostile [--within MS]  runs the tests with hostile clients one by one; a well-behaved client must always be
                          served within MS milliseconds (default 250)
@@ -40,9 +34,9 @@ cargo xtask COMMAND
   storm [--clients N]    restarts a broker and reconnects N clients at once (default 20000)
   simulate [--seeds N] [--first N] [--only NAME]
                          runs every simulation of a cluster with N seeds (default 100) and prints a table
-  upgrade --from COMMIT | --program FILE [--write LAYOUT]
-                         upgrades three nodes of an older version under load; with --write, the older version writes
-                         the data directories that tests/upgrade reads
+  upgrade [--from COMMIT | --program FILE] [--write LAYOUT]
+                         upgrades three nodes of an older version (default: the last release) under load; with --write,
+                         it writes the data directories that tests/upgrade reads
   fuzz [--seconds N] [--target NAME]
                          runs all fuzz targets, or one of them, for N seconds of CPU time in total (default 60)
   cluster [--nodes N]    runs N nodes (default 3) and HAProxy on this machine until Ctrl-C
@@ -91,22 +85,22 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
     };
     std::env::set_current_dir(step::root())?;
     match command {
-        "ci" => ci::run(),
-        "verify" => verify::run(),
-        "fix" => fix::run(),
-        "test" => test::run(),
-        "tools" => tools::install_all(),
-        "five-nodes" => test::on_five_nodes(),
-        "crash" => crash::run(rest),
-        "hostile" => hostile::run(rest),
-        "budget" => budget::run(rest),
-        "storm" => storm::run(rest),
+        "test" => check::test(rest),
+        "lint" => check::lint(),
+        "fix" => check::fix(),
+        "ci" => check::ci(),
+        "full" => check::full(rest),
+        "tools" => tools::run(rest),
+        "crash" => loads::crash(rest),
+        "hostile" => loads::hostile(rest),
+        "budget" => loads::budget(rest),
+        "storm" => loads::storm(rest),
         "simulate" => simulate::run(rest),
         "upgrade" => upgrade::run(rest),
         "fuzz" => fuzz::run(rest),
         "cluster" | "compare" | "growth" | "scale" | "streams" => measure::run(command, rest),
-        "integrations" => integrations::run(rest),
-        "users" => users::run(rest),
+        "integrations" => loads::integrations(rest),
+        "users" => loads::users(rest),
         "release" => release::run(rest),
         "help" | "-h" | "--help" => {
             print!("{HELP}");

@@ -16,7 +16,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{flags, judges, step};
+use crate::{flags, step, tools};
 use binary::Binary;
 pub(crate) use build::export;
 use components::Components;
@@ -154,7 +154,7 @@ fn package(binary: &Binary, contents: &Contents, packer: &Packer, formats: &[&st
 
 /// Packages the Helm chart, which has the version of the program.
 fn chart(contents: &Contents, folder: &Path) -> Result<PathBuf> {
-    let mut helm = Command::new(judges::helm()?);
+    let mut helm = Command::new(tools::installed("helm")?);
     helm.arg("package").arg(contents.source.join("helm/flotilla"));
     step::run("chart", helm.arg("--destination").arg(folder))?;
     let file = folder.join(format!("flotilla-{}.tgz", contents.version));

@@ -2,12 +2,16 @@
 //! write the data directories of an older version that later tests read.
 
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::step::{self, cargo};
-use crate::{flags, release, verify};
+use crate::{check, flags, release};
+
+/// The commit of the last release, from which `cargo xtask full` upgrades.
+pub(crate) const LAST_RELEASE: &str = "98f98c91";
+/// Environment variable that gives the tests the program of the older version.
+pub(crate) const OLD_PROGRAM: &str = "FLOTILLA_OLD_PROGRAM";
 
 /// Runs the upgrade, or writes the data.
 pub(crate) fn run(args: &[String]) -> Result<()> {
@@ -16,28 +20,22 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
     let program = flags::value(args, &known, "--program")?;
     let layout = flags::value(args, &known, "--write")?;
     let program = match (from, program) {
-        (Some(commit), None) => build(&step::output(
-            "git",
-            &["rev-parse", "--verify", &format!("{commit}^{{commit}}")],
-        )?)?,
+        (commit, None) => build(commit.unwrap_or(LAST_RELEASE))?,
         (None, Some(program)) => std::fs::canonicalize(program).with_context(|| program.to_owned())?,
         _ => bail!("give the old version by either `--from COMMIT` or `--program FILE`"),
     };
-    verify::build()?;
-    let mut test = match layout {
-        Some(layout) => {
-            let mut test = ignored_test("writes_the_archives");
-            test.env("FLOTILLA_WRITE_LAYOUT", layout);
-            test
-        }
-        None => ignored_test("one_by_one"),
+    let mut env = vec![(OLD_PROGRAM, program.into())];
+    let Some(layout) = layout else {
+        return check::show(&["one_by_one", "tests/upgrade::queries::"], &[], &env);
     };
-    step::run("upgrade", test.env("FLOTILLA_OLD_PROGRAM", program))
+    env.push(("FLOTILLA_WRITE_LAYOUT", layout.into()));
+    check::show(&["writes_the_archives"], &[], &env)
 }
 
 /// Builds the program of an older commit, unless it exists. All commits share the build of their
 /// dependencies.
-fn build(commit: &str) -> Result<PathBuf> {
+pub(crate) fn build(commit: &str) -> Result<PathBuf> {
+    let commit = &step::output("git", &["rev-parse", "--verify", &format!("{commit}^{{commit}}")])?;
     let folder = step::target_dir().join("upgrade");
     let program = folder.join(format!("flotilla-{commit}"));
     if program.exists() {
@@ -57,16 +55,4 @@ fn build(commit: &str) -> Result<PathBuf> {
     ensure!(built.exists(), "{} was not built", built.display());
     std::fs::copy(&built, &program)?;
     Ok(program)
-}
-
-fn ignored_test(name: &str) -> Command {
-    if verify::has_nextest() {
-        let mut command = verify::nextest(&format!("package(upgrade-tests) & test({name})"));
-        command.args(["--no-capture", "--run-ignored", "only"]);
-        return command;
-    }
-    let mut command = cargo();
-    command.args(["test", "--locked", "--package", "upgrade-tests", "--"]);
-    command.args(["--ignored", "--nocapture", name]);
-    command
 }

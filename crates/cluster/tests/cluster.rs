@@ -444,8 +444,7 @@ const START_ONLY: &str = "FLOTILLA_MEASURE_START";
 
 /// Measures the memory of a long backlog and of a start with it: 200,000 messages of 1,000 bytes
 /// for ten sessions.
-/// `cargo nextest run --workspace --run-ignored only --no-capture -E
-/// 'test(what_a_long_backlog_costs)'`
+/// `cargo xtask test --show what_a_long_backlog_costs`
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement"]
 async fn what_a_long_backlog_costs() {

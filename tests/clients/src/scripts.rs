@@ -30,10 +30,7 @@ pub fn mqttjs(version: &str, listener: ListenerKind) -> Result<()> {
 /// Runs typical home automation tasks with Paho 1.6 or 2.
 pub fn paho_everyday(release: &str, version: &str) -> Result<()> {
     let broker = broker()?;
-    let mut command = Command::new(tool("paho"));
-    if release == "1.6" {
-        command.env("PYTHONPATH", tool("paho-1.6"));
-    }
+    let mut command = Command::new(tool(if release == "1.6" { "paho-1.6" } else { "paho" }));
     command
         .args(["-W", "ignore", "-u"])
         .arg(script("paho_everyday.py"))

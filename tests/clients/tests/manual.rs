@@ -148,6 +148,7 @@ fn postgresql_runs() -> Result<()> {
 
 /// The page assumes a server, which the mock cluster of `kcat` stands in for.
 #[test]
+#[cfg(feature = "kafka")]
 #[cfg_attr(
     any(missing = "namespaces", missing = "kcat"),
     ignore = "needs namespaces and kcat"

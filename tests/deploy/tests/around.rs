@@ -26,7 +26,7 @@ fn hadolint_accepts_the_dockerfiles() -> Result<()> {
 #[test]
 #[cfg_attr(missing = "actionlint", ignore = "needs actionlint")]
 fn actionlint_accepts_the_workflows() -> Result<()> {
-    let workflows = [".github/workflows/ci.yml", ".github/workflows/release.yml"];
+    let workflows = ["ci", "full", "release"].map(|name| format!(".github/workflows/{name}.yml"));
     let said = run(&tool("actionlint"), workflows)?;
     ensure!(said.success, "{}{}", said.out, said.err);
     Ok(())

@@ -4,7 +4,9 @@ mod bridge;
 mod bridge_limits;
 mod common;
 mod http;
+#[cfg(feature = "kafka")]
 mod kafka;
+#[cfg(feature = "kafka")]
 mod measure;
 mod operations;
 mod postgres;

@@ -24,7 +24,7 @@ struct Node {
 
 impl Node {
     fn start(config: &str) -> Result<Self> {
-        let program = std::env::var_os("FLOTILLA_MEASURED").context("run `cargo xtask integrations`")?;
+        let program = std::env::var_os("FLOTILLA_PROGRAM").context("run `cargo xtask integrations`")?;
         let mut cluster = Cluster::prepare(ClusterOptions {
             nodes: 1,
             config: config.to_owned(),

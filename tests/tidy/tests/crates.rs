@@ -187,6 +187,32 @@ fn all_packages_use_the_lints_and_versions_of_the_workspace() {
     }
 }
 
+/// Tests in a library with `test = false` would never run, and an empty test executable takes time
+/// to build.
+#[test]
+fn exactly_the_libraries_with_unit_tests_are_built_as_tests() -> Result<()> {
+    for manifest in [manifests("crates")?, manifests("tests")?].concat() {
+        let source = manifest.with_file_name("src");
+        if !source.join("lib.rs").exists() {
+            continue;
+        }
+        let parsed: toml::Table = std::fs::read_to_string(&manifest)?.parse()?;
+        let setting = parsed.get("lib").and_then(|lib| lib.get("test")?.as_bool());
+        let mut has_tests = false;
+        for file in tidy::files(&source, "rs") {
+            let text = std::fs::read_to_string(file)?;
+            has_tests |= text.contains("#[test]") || text.contains("#[tokio::test");
+        }
+        let manifest = manifest.display();
+        assert_eq!(
+            setting.unwrap_or(true),
+            has_tests,
+            "{manifest}: correct `test` in `[lib]`"
+        );
+    }
+    Ok(())
+}
+
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }

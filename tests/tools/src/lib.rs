@@ -3,6 +3,7 @@
 //! The build script of a test crate calls `ignore_missing`, which sets `cfg(missing = "NAME")`.
 //! Each test names what it needs: `#[cfg_attr(missing = "helm", ignore = "needs helm")]`.
 
+pub mod catalog;
 pub mod http;
 
 use std::fs::File;
@@ -11,55 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
-/// The right to mount file systems, which takes root.
-const MOUNT: &str = "mount";
-/// A Docker engine that can run containers: the program, and the right to mount their file systems.
-const DOCKER_ENGINE: &str = "docker-engine";
-/// The right to run a program with its own network, mounts and process ids.
-const NAMESPACES: &str = "namespaces";
-/// A loopback interface with IPv6.
-const IPV6: &str = "ipv6";
-/// The folder with the programs of Debian's PostgreSQL server, which are not in the `PATH`.
-const POSTGRESQL: &str = "postgresql";
-
-/// Programs of the system, by their names in the `PATH`.
-const SYSTEM: [&str; 17] = [
-    "chromium",
-    "docker-compose",
-    "dockerd",
-    "dpkg",
-    "haproxy",
-    "ip",
-    "kcat",
-    "mosquitto",
-    "mosquitto_pub",
-    "nginx",
-    "node",
-    "openssl",
-    "pgbouncer",
-    "prometheus",
-    "promtool",
-    "strace",
-    "systemd-analyze",
-];
-
-/// Programs and libraries that `cargo xtask tools` installs, and their paths below `target/tools`.
-/// An absolute path is used as it is.
-const INSTALLED: [(&str, &str); 13] = [
-    ("actionlint", "actionlint/bin/actionlint"),
-    ("checkov", "checks/bin/checkov"),
-    ("hadolint", "checks/bin/hadolint"),
-    ("helm", "helm/bin/helm"),
-    ("kubernetes-validate", "checks/bin/kubernetes-validate"),
-    ("mbedtls", "/usr/include/mbedtls/ssl.h"),
-    ("mqttjs", "node/node_modules/mqtt"),
-    ("nginx-stream", "/usr/lib/nginx/modules/ngx_stream_module.so"),
-    ("node-red", "node/node_modules/node-red/red.js"),
-    ("openapi-spec-validator", "checks/bin/openapi-spec-validator"),
-    ("paho", "venv/bin/python"),
-    ("paho-1.6", "paho-1.6"),
-    ("readme-generator", "readme/node_modules/.bin/readme-generator"),
-];
+use catalog::{Source, TOOLS};
 
 /// A file below `target/tools` that lists what was found. Build scripts run again when it changes.
 const FOUND: &str = "found";
@@ -73,7 +26,7 @@ pub fn tool(name: &str) -> PathBuf {
     let mut folders = test.ancestors().map(|folder| folder.join("tools"));
     let tools = folders.find(|tools| tools.join(FOUND).exists());
     let found = find(name, &tools.unwrap_or_default());
-    found.unwrap_or_else(|| panic!("{name} is missing: `cargo xtask tools` installs it"))
+    found.unwrap_or_else(|| panic!("{name} is missing: `cargo xtask tools {name}` installs it"))
 }
 
 /// Called by a build script: sets `cfg(missing = "NAME")` for each of these tools that is missing.
@@ -91,7 +44,6 @@ pub fn ignore_missing(names: &[&str]) {
         quoted.join(", ")
     );
     for name in names {
-        assert!(all().any(|known| known == *name), "{name} is not a known tool");
         if find(name, &tools).is_none() {
             println!("cargo::rustc-cfg=missing={name:?}");
         }
@@ -108,18 +60,15 @@ pub fn ignore_missing(names: &[&str]) {
 /// # Errors
 /// The list cannot be written.
 pub fn record_found(tools: &Path) -> std::io::Result<()> {
-    let names: Vec<&str> = all().filter(|name| find(name, tools).is_some()).collect();
-    let (path, text) = (tools.join(FOUND), names.join("\n") + "\n");
+    let names = TOOLS.iter().map(|tool| tool.name);
+    let names: Vec<&str> = names.filter(|name| find(name, tools).is_some()).collect();
+    let path = tools.join(FOUND);
+    let text = names.join("\n") + "\n";
     if std::fs::read_to_string(&path).is_ok_and(|old| old == text) {
         return Ok(());
     }
     std::fs::create_dir_all(tools)?;
     std::fs::write(path, text)
-}
-
-/// The tools and rights that are missing now. Tests that need one of them are ignored.
-pub fn missing(tools: &Path) -> Vec<&'static str> {
-    all().filter(|name| find(name, tools).is_none()).collect()
 }
 
 /// A command that runs a program with its own network, mounts and process ids. `None` if that is
@@ -146,34 +95,49 @@ pub fn isolated() -> Option<Command> {
     variants.into_iter().find(works).map(unshare)
 }
 
-fn all() -> impl Iterator<Item = &'static str> {
-    let installed = INSTALLED.iter().map(|(name, _)| *name);
-    installed
-        .chain(SYSTEM)
-        .chain([MOUNT, DOCKER_ENGINE, NAMESPACES, IPV6, POSTGRESQL])
+/// The path of a tool, if it is installed. For a right, it is only the name.
+pub fn find(name: &str, tools: &Path) -> Option<PathBuf> {
+    let tool = catalog::known(name);
+    let installed = tools.join(name).join(tool.file);
+    match tool.source {
+        Source::Machine => machine_has(name).then(|| name.into()),
+        Source::Debian(_) if name == "postgresql" => postgresql_programs(),
+        Source::Debian(_) => in_path(tool.file),
+        Source::Python(_) | Source::Npm(_) | Source::Conda(_) if installed.exists() => Some(installed),
+        Source::Python(_) | Source::Npm(_) | Source::Conda(_) => {
+            in_path(name).filter(|program| name != "helm" || is_helm_4(program))
+        }
+    }
 }
 
-fn find(name: &str, tools: &Path) -> Option<PathBuf> {
+fn machine_has(name: &str) -> bool {
     match name {
-        MOUNT => return may_mount().then(|| name.into()),
-        DOCKER_ENGINE => return find("dockerd", tools).filter(|_| may_mount()),
-        NAMESPACES => return isolated().map(|_| name.into()),
-        IPV6 => return TcpListener::bind("[::1]:0").ok().map(|_| name.into()),
-        POSTGRESQL => {
-            let versions = std::fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
-            return versions
-                .map(|version| version.path().join("bin"))
-                .find(|bin| bin.join("initdb").exists());
-        }
-        _ => {}
+        "docker-engine" => in_path("dockerd").is_some() && may_mount(),
+        "ipv6" => TcpListener::bind("[::1]:0").is_ok(),
+        "mount" => may_mount(),
+        "namespaces" => isolated().is_some(),
+        _ => panic!("there is no check for {name}"),
     }
-    let installed = INSTALLED.iter().find(|(known, _)| *known == name);
-    let installed = installed.map(|(_, path)| tools.join(path));
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    installed
-        .into_iter()
-        .chain(std::env::split_paths(&path).map(|folder| folder.join(name)))
-        .find(|path| path.exists())
+}
+
+/// Finds a program in the `PATH`. An absolute path is used as it is.
+fn in_path(file: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    let mut candidates = std::env::split_paths(&path).map(|folder| folder.join(file));
+    candidates.find(|path| path.exists())
+}
+
+/// The folder with the programs of Debian's PostgreSQL server, which are not in the `PATH`.
+fn postgresql_programs() -> Option<PathBuf> {
+    let versions = std::fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
+    let mut folders = versions.map(|version| version.path().join("bin"));
+    folders.find(|bin| bin.join("initdb").exists())
+}
+
+/// Whether this is the version of Helm whose output the tests of the chart expect.
+fn is_helm_4(helm: &Path) -> bool {
+    let version = Command::new(helm).args(["version", "--short"]).output();
+    version.is_ok_and(|version| version.stdout.starts_with(b"v4."))
 }
 
 /// Tries a mount in a namespace of its own, which ends with the command.

@@ -28,6 +28,6 @@ pub use load::{Features, Load, patterns_are_found, subscribe_to_many};
 pub use log::RecordedLog;
 pub use machine::Setup;
 pub use operator::{Procedure, Sickness, operate};
-pub use seeds::{for_seeds, is_caught, print_logs};
+pub use seeds::{for_seeds, for_seeds_up_to, is_caught, print_logs};
 pub use simulation::{Options, run, run_and_end_nodes, run_and_tell};
 pub use world::{World, wait_until};

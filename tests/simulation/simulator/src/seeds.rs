@@ -5,16 +5,14 @@ use std::iter::repeat_with;
 use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{available_parallelism, scope};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::Result;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
-/// Approximate duration of the whole suite, with two tests at a time.
-const SECONDS: u64 = 120;
-/// Number of tests that share this time.
-const TESTS: u64 = 22;
+/// Seeds of a test, unless the environment says otherwise.
+const SEEDS: u64 = 2;
 /// Seeds in which a fault injection must be noticed.
 const TO_CATCH: u64 = 30;
 
@@ -56,32 +54,36 @@ pub fn print_logs() {
         .try_init();
 }
 
-/// Runs seeds: only `SIMULATION_SEED`, or `SIMULATION_SEEDS` of them on all cores, or as many as
-/// fit into this test's share of `SIMULATION_SECONDS`.
+/// Runs the usual number of seeds: see `for_seeds_up_to`.
+///
+/// # Panics
+/// A seed has failed.
+pub fn for_seeds(name: &str, run: impl Fn(u64) -> Result<()> + Sync) {
+    for_seeds_up_to(SEEDS, name, run);
+}
+
+/// Runs the seeds from 1 to `last` on all cores. `SIMULATION_FIRST` and `SIMULATION_SEEDS` choose
+/// others, and `SIMULATION_SEED` a single one.
 ///
 /// # Panics
 /// A seed has failed. The message has the command that repeats it.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "how long a test may take is measured outside of the simulation"
-)]
-pub fn for_seeds(name: &str, run: impl Fn(u64) -> Result<()> + Sync) {
+pub fn for_seeds_up_to(last: u64, name: &str, run: impl Fn(u64) -> Result<()> + Sync) {
     print_logs();
     let begun = Instant::now();
-    let alone = number("SIMULATION_SEED");
-    let wanted = alone.map(|_| 1).or_else(|| number("SIMULATION_SEEDS"));
-    let budget = Duration::from_secs(number("SIMULATION_SECONDS").unwrap_or(SECONDS) * 2 / TESTS);
-    let first = alone.or_else(|| number("SIMULATION_FIRST")).unwrap_or(1);
-    let is_due = |seed: &u64| match wanted {
-        Some(wanted) => *seed < first + wanted,
-        None => *seed == first || begun.elapsed() < budget,
+    let (first, count) = match number("SIMULATION_SEED") {
+        Some(seed) => (seed, 1),
+        None => (
+            number("SIMULATION_FIRST").unwrap_or(1),
+            number("SIMULATION_SEEDS").unwrap_or(last),
+        ),
     };
+    let is_due = |seed: &u64| *seed < first + count;
     let next = AtomicU64::new(first);
     let work = || -> Vec<Outcome> {
         let seeds = repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(is_due);
         seeds.map(|seed| Outcome::of(name, seed, &run)).collect()
     };
-    let cores = wanted.and(available_parallelism().ok()).map_or(1, usize::from);
+    let cores = available_parallelism().map_or(1, usize::from);
     let outcomes: Vec<Outcome> = scope(|scope| {
         let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
         let joined = threads.into_iter().map(|thread| thread.join());
@@ -96,7 +98,7 @@ pub fn for_seeds(name: &str, run: impl Fn(u64) -> Result<()> + Sync) {
     let failed: Vec<u64> = failed.map(|outcome| outcome.seed).collect();
     assert!(
         failed.is_empty(),
-        "seeds {failed:?} failed\nRepeat with: SIMULATION_SEED={} cargo test -p simulation {name}",
+        "seeds {failed:?} failed\nRepeat with: SIMULATION_SEED={} cargo xtask test {name}",
         failed[0]
     );
 }

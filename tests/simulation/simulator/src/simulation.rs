@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use broker::config::AckLevel;
 use cluster::FaultInjection;
+use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use turmoil::Sim;
 
@@ -111,12 +112,12 @@ where
 pub fn run_and_end_nodes<F>(
     options: &Options,
     story: impl FnOnce(Arc<World>) -> F,
-    around: impl FnMut(&mut dyn FnMut()),
+    mut around: impl FnMut(&mut dyn FnMut()),
 ) -> Result<()>
 where
     F: Future<Output = Result<()>> + 'static,
 {
-    let (judged, log) = simulate(options, story, around);
+    let (judged, log) = simulate(options, boxed(story), &mut around);
     judged.map_err(|error| error.context(format!("log of the run:\n{}", log.join("\n"))))
 }
 
@@ -125,17 +126,24 @@ pub fn run_and_tell<F>(options: &Options, story: impl FnOnce(Arc<World>) -> F) -
 where
     F: Future<Output = Result<()>> + 'static,
 {
-    simulate(options, story, |end_node| end_node())
+    simulate(options, boxed(story), &mut |end_node| end_node())
 }
 
-fn simulate<F>(
-    options: &Options,
-    story: impl FnOnce(Arc<World>) -> F,
-    mut around: impl FnMut(&mut dyn FnMut()),
-) -> (Result<()>, Vec<String>)
+/// A test without its type. With it, the whole simulation would be compiled again for each test.
+type Story<'a> = Box<dyn FnOnce(Arc<World>) -> LocalBoxFuture<'static, Result<()>> + 'a>;
+
+fn boxed<'a, F>(story: impl FnOnce(Arc<World>) -> F + 'a) -> Story<'a>
 where
     F: Future<Output = Result<()>> + 'static,
 {
+    Box::new(|world| Box::pin(story(world)))
+}
+
+fn simulate(
+    options: &Options,
+    story: Story,
+    around: &mut dyn FnMut(&mut dyn FnMut()),
+) -> (Result<()>, Vec<String>) {
     cluster::simulate(Some(options.seed));
     let world = Arc::new(World::new(options));
     let outcome = Arc::new(Mutex::new(None));

@@ -1,0 +1,28 @@
+name: Full suite
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  full:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [variants, seeds, five-nodes, upgrade, kafka, packages, browser, hostile, fuzz]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The part `upgrade` builds the last release.
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+      - run: rustup update stable
+      # The tests install packages, and make namespaces and mounts.
+      - run: sudo --preserve-env env "PATH=$PATH" cargo xtask full ${{ matrix.part }}

@@ -1,1 +1,0 @@
-//! Conformance tests for the MQTT standards. They are in `tests/`; this library has no code.

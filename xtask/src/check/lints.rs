@@ -1,0 +1,60 @@
+//! The checks of the source code: format, dependencies, clippy and documentation.
+
+use anyhow::Result;
+
+use super::job::Job;
+use super::plan::{KAFKA, Load};
+use crate::step::{self, cargo};
+use crate::tools;
+
+/// The C libraries of the feature `kafka`. Clippy links nothing, so it need not build them.
+const KAFKA_LIBRARIES: [&str; 3] = ["rdkafka", "z", "zstd"];
+
+/// One job for each lint. A lint that lacks its tool says so, and is left out.
+pub(crate) fn jobs() -> Result<Vec<Job>> {
+    let mut clippy = cargo_job("clippy", "clippy --workspace --all-targets --locked");
+    if tools::find("libssl").and(tools::find("pkg-config")).is_some() {
+        clippy.command.args(["--features", KAFKA]);
+        let host = step::host()?;
+        for library in KAFKA_LIBRARIES {
+            clippy
+                .command
+                .arg(format!("--config=target.{host}.{library}.rustc-link-lib=[]"));
+        }
+    } else {
+        println!("skipped clippy for Kafka: `cargo xtask tools libssl pkg-config` installs what it needs");
+    }
+    clippy.command.args(["--", "-D", "warnings"]);
+    let mut docs = cargo_job("rustdoc", "doc --workspace --no-deps --locked");
+    docs.command.env("RUSTDOCFLAGS", "-D warnings");
+    let mut jobs = vec![cargo_job("rustfmt", "fmt --all --check"), clippy, docs];
+    match tools::find("cargo-deny") {
+        // The database of advisories comes from the network: `cargo deny check advisories`.
+        Some(program) => jobs.push(job("cargo-deny", program, "--locked check bans licenses sources")),
+        None => println!("skipped cargo-deny: `cargo xtask tools cargo-deny` installs it"),
+    }
+    Ok(jobs)
+}
+
+/// `cargo xtask fix`. Clippy runs first, because its fixes need formatting.
+pub(crate) fn fix() -> Result<()> {
+    let clippy = "clippy --workspace --all-targets --fix --allow-dirty --allow-staged";
+    step::run("clippy --fix", cargo().args(clippy.split(' ')))?;
+    step::run("format", cargo().args(["fmt", "--all"]))
+}
+
+fn cargo_job(name: &str, arguments: &str) -> Job {
+    job(name, cargo().get_program(), arguments)
+}
+
+fn job(name: &str, program: impl AsRef<std::ffi::OsStr>, arguments: &str) -> Job {
+    let mut command = Load::Background.command(program);
+    step::hide_own_package(&mut command);
+    command.args(arguments.split(' '));
+    Job {
+        suite: name.to_owned(),
+        tests: Vec::new(),
+        load: Load::Background,
+        command,
+    }
+}

@@ -1,0 +1,265 @@
+//! Which tests run in which part of the checks, and how they share the machine.
+//!
+//! A pattern matches the beginning of a test's full name, and `*` stands for any text.
+
+use std::ffi::OsStr;
+use std::process::Command;
+
+/// A part of the checks. A test belongs to the last part with a pattern for it, so that a new test
+/// always runs somewhere.
+pub(crate) struct Part {
+    pub(crate) name: &'static str,
+    /// Names in `test_tools::catalog`, separated by spaces.
+    tools: &'static str,
+    /// Features of the build.
+    pub(crate) features: &'static [&'static str],
+    pub(crate) tests: &'static [&'static str],
+    pub(crate) repeats: &'static [Repeat],
+}
+
+/// Tests that run once more, with other settings.
+pub(crate) struct Repeat {
+    /// Added to the name of the suite.
+    pub(crate) title: &'static str,
+    pub(crate) tests: &'static [&'static str],
+    pub(crate) except: &'static [&'static str],
+    pub(crate) env: &'static [(&'static str, &'static str)],
+    /// Replaces the usual load of the tests.
+    pub(crate) load: Option<Load>,
+}
+
+const EMPTY: Part = Part {
+    name: "",
+    tools: "",
+    features: &[],
+    tests: &[],
+    repeats: &[],
+};
+
+const BROKEN_VARIANTS: &str = "tests/simulation::*_caught";
+
+/// The first part is `cargo xtask test`. `cargo xtask ci` adds the second one. The others are the
+/// parts of `cargo xtask full`.
+pub(crate) static PARTS: [Part; 11] = [
+    Part {
+        name: "test",
+        tests: &[""],
+        ..EMPTY
+    },
+    Part {
+        name: "ci",
+        tools: "cargo-deny pkg-config libssl ip ps openssl strace mbedtls haproxy nginx nginx-stream \
+                mosquitto mosquitto_pub paho paho-1.6 node mqttjs node-red postgresql pgbouncer \
+                helm kubernetes-validate readme-generator prometheus promtool actionlint",
+        tests: &[
+            "tests/clients::",
+            "tests/cluster::",
+            "tests/deploy::",
+            "tests/integrations::",
+            "tests/simulation::everything::elections_",
+            "tests/simulation::everything::power_failures_",
+            "tests/simulation::everything::the_others_serve_",
+            "tests/simulation::procedures::",
+            "tests/simulation::storm::",
+            "tests/simulation::streams::",
+        ],
+        repeats: &[Repeat {
+            title: "on five nodes",
+            tests: &["tests/conformance::"],
+            // These start their own broker. In a cluster they would test nothing new.
+            except: &["tests/conformance::restart::"],
+            env: &[("FLOTILLA_CONFORMANCE_NODES", "5")],
+            load: None,
+        }],
+        ..EMPTY
+    },
+    Part {
+        name: "variants",
+        tests: &[BROKEN_VARIANTS],
+        ..EMPTY
+    },
+    Part {
+        name: "seeds",
+        repeats: &[Repeat {
+            title: "with further seeds",
+            tests: &["tests/simulation::"],
+            except: &[BROKEN_VARIANTS],
+            env: &[("SIMULATION_FIRST", "4"), ("SIMULATION_SEEDS", "4")],
+            load: None,
+        }],
+        ..EMPTY
+    },
+    Part {
+        name: "five-nodes",
+        tools: "chromium",
+        repeats: &[Repeat {
+            title: "on five nodes",
+            tests: &["tests/access::", "tests/operator::"],
+            except: &[],
+            env: &[("FLOTILLA_BROKER_NODES", "5")],
+            load: Some(Load::Cluster),
+        }],
+        ..EMPTY
+    },
+    Part {
+        name: "upgrade",
+        tests: &["tests/upgrade::*one_by_one", "tests/upgrade::queries::"],
+        ..EMPTY
+    },
+    Part {
+        name: "kafka",
+        tools: "c++ pkg-config libssl kcat ip",
+        features: &[KAFKA],
+        tests: &[
+            "tests/integrations::kafka::",
+            "tests/clients::manual::kafka_",
+            "crates/integrations::kafka::",
+        ],
+        ..EMPTY
+    },
+    Part {
+        name: "packages",
+        tools: "dpkg ip ps mosquitto_pub systemd-analyze dockerd docker-compose hadolint helm checkov \
+                openapi-spec-validator",
+        tests: &[
+            "tests/deploy::packages::",
+            "tests/deploy::image::",
+            "tests/deploy::around::hadolint_",
+            "tests/deploy::around::compose_accepts_",
+            "tests/deploy::around::systemd_accepts_",
+            "tests/deploy::around::*valid_openapi",
+            "tests/deploy::chart::checkov_",
+        ],
+        ..EMPTY
+    },
+    Part {
+        name: "browser",
+        tools: "chromium",
+        tests: &["tests/operator::dashboard::"],
+        ..EMPTY
+    },
+    Part {
+        name: "hostile",
+        tests: &["tests/hostile::"],
+        ..EMPTY
+    },
+    Part {
+        name: "fuzz",
+        tools: "c++",
+        ..EMPTY
+    },
+];
+
+/// The feature that gives the broker and its tests the target `kafka`.
+pub(crate) const KAFKA: &str = "integration-tests/kafka";
+
+/// How a test uses the machine. There are two slots for each core.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Load {
+    /// All tests of the executable share a process and its broker. It takes all slots.
+    SharedBroker,
+    /// It runs several nodes. If too many run at once, they declare each other down.
+    Cluster,
+    /// It mostly waits for one broker, or is short.
+    Light,
+    /// It does not depend on real time, and so can run with the lowest priority.
+    Background,
+}
+
+/// The load of all tests that are not light. The first pattern counts.
+const LOADS: [(&str, Load); 10] = [
+    ("tests/simulation::", Load::Background),
+    ("tests/conformance::", Load::SharedBroker),
+    ("tests/cluster::", Load::Cluster),
+    ("tests/crash::", Load::Cluster),
+    ("tests/hostile::", Load::Cluster),
+    ("tests/integrations::", Load::Cluster),
+    ("tests/upgrade::", Load::Cluster),
+    ("tests/operator::dashboard::", Load::Cluster),
+    ("tests/operator::*_nodes::", Load::Cluster),
+    ("tests/operator::drain::", Load::Cluster),
+];
+
+impl Load {
+    /// The load of the test with this full name.
+    pub(crate) fn of(test: &str) -> Self {
+        let found = LOADS.iter().find(|(pattern, _)| matches(pattern, test));
+        found.map_or(Self::Light, |(_, load)| *load)
+    }
+
+    /// The number of slots that it takes.
+    pub(crate) fn slots(self, all: usize) -> usize {
+        match self {
+            Self::SharedBroker => all,
+            Self::Cluster | Self::Background => 2,
+            Self::Light => 1,
+        }
+    }
+
+    /// The command that runs a program with the priority of this load.
+    pub(crate) fn command(self, program: impl AsRef<OsStr>) -> Command {
+        if self != Self::Background {
+            return Command::new(program);
+        }
+        let mut command = Command::new("nice");
+        command.args(["-n", "19"]).arg(program);
+        command
+    }
+}
+
+impl Part {
+    /// The tools that its tests need.
+    pub(crate) fn tool_names(&self) -> Vec<&'static str> {
+        self.tools.split_whitespace().collect()
+    }
+}
+
+impl Repeat {
+    /// Whether it repeats the test with this full name.
+    pub(crate) fn has(&self, test: &str) -> bool {
+        matches_any(self.tests, test) && !matches_any(self.except, test)
+    }
+}
+
+/// The name of the part of the test with this full name.
+pub(crate) fn part_of(test: &str) -> &'static str {
+    let found = PARTS.iter().rfind(|part| matches_any(part.tests, test));
+    found.unwrap_or(&PARTS[0]).name
+}
+
+fn matches_any(patterns: &[&str], test: &str) -> bool {
+    patterns.iter().any(|pattern| matches(pattern, test))
+}
+
+/// Whether a pattern matches the test with this full name.
+pub(crate) fn matches(pattern: &str, test: &str) -> bool {
+    let (start, later) = pattern.split_once('*').unwrap_or((pattern, ""));
+    test.strip_prefix(start).is_some_and(|rest| rest.contains(later))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_test_belongs_to_the_last_part_that_names_it() {
+        assert_eq!(part_of("crates/new::a"), "test");
+        assert_eq!(part_of("tests/deploy::chart::a"), "ci");
+        assert_eq!(part_of("tests/deploy::packages::a"), "packages");
+        assert_eq!(part_of("tests/simulation::new::a_is_caught"), "variants");
+    }
+
+    #[test]
+    fn all_tools_are_in_the_catalog() {
+        for name in PARTS.iter().flat_map(Part::tool_names) {
+            assert_eq!(test_tools::catalog::known(name).name, name);
+        }
+    }
+
+    #[test]
+    fn the_workflow_runs_every_part_of_the_full_suite() {
+        let workflow = include_str!("../../../.github/workflows/full.yml");
+        let names: Vec<&str> = PARTS[2..].iter().map(|part| part.name).collect();
+        assert!(workflow.contains(&format!("part: [{}]", names.join(", "))));
+    }
+}

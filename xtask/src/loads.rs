@@ -1,0 +1,94 @@
+//! Tasks that run tests of the suite at a larger size, one by one, and show their figures.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+
+use crate::step::{self, cargo};
+use crate::{check, flags, tools};
+
+/// `cargo xtask crash`: many rounds of `kill -9` under load.
+pub(crate) fn crash(args: &[String]) -> Result<()> {
+    let env = numbers(args, &[("--rounds", "FLOTILLA_CRASH_ROUNDS", 100)])?;
+    check::show(&["tests/crash::acknowledged_"], &[], &env)
+}
+
+/// `cargo xtask hostile`: the attacks, with a short time limit for the bystander.
+pub(crate) fn hostile(args: &[String]) -> Result<()> {
+    let env = numbers(args, &[("--within", "FLOTILLA_SERVED_WITHIN_MS", 250)])?;
+    check::show(&["tests/hostile::"], &[], &env)
+}
+
+/// `cargo xtask budget`: random rollouts, and the copy of a backlog to a new node.
+pub(crate) fn budget(args: &[String]) -> Result<()> {
+    let flags = [
+        ("--scale", "FLOTILLA_SCALE", 10),
+        ("--seed", "FLOTILLA_SEED", 1),
+        ("--backlog", "FLOTILLA_BACKLOG_MIB", 5 << 10),
+    ];
+    check::show(
+        &["random_rollouts", "copies_a_backlog"],
+        &[],
+        &numbers(args, &flags)?,
+    )
+}
+
+/// `cargo xtask storm`: a fleet that reconnects at once. The clients are optimized, too.
+pub(crate) fn storm(args: &[String]) -> Result<()> {
+    let env = numbers(args, &[("--clients", "FLOTILLA_STORM_CLIENTS", 20_000)])?;
+    let targets = "--workspace --locked --release --test hostile-stories".split(' ');
+    step::run(
+        "build",
+        cargo().args(["build", "--bin", "flotilla"]).args(targets.clone()),
+    )?;
+    let mut test = cargo();
+    test.arg("test").args(targets).envs(env);
+    step::run(
+        "storm",
+        test.args(["--", "--nocapture", "storm::a_fleet_reconnects_after_a_restart"]),
+    )
+}
+
+/// `cargo xtask users`: three nodes with a million stored users.
+pub(crate) fn users(args: &[String]) -> Result<()> {
+    let env = [("FLOTILLA_PROGRAM", measured_program(args, &[])?.into())];
+    check::show(&["tests/cluster::many_users::"], &[], &env)
+}
+
+/// `cargo xtask integrations`: the rate of each kind of target.
+pub(crate) fn integrations(args: &[String]) -> Result<()> {
+    tools::install(&["c++", "pkg-config", "libssl", "mosquitto", "postgresql"])?;
+    let env = [(
+        "FLOTILLA_PROGRAM",
+        measured_program(args, &["--features", "kafka"])?.into(),
+    )];
+    check::show(&["what_each_target_carries"], &[check::KAFKA], &env)
+}
+
+/// Environment variables from flags. Each entry has the flag, the variable and the default.
+fn numbers(args: &[String], flags: &[(&str, &'static str, u64)]) -> Result<Vec<(&'static str, OsString)>> {
+    let known: Vec<&str> = flags.iter().map(|(flag, ..)| *flag).collect();
+    let mut env = Vec::new();
+    for &(flag, variable, default) in flags {
+        env.push((
+            variable,
+            flags::number(args, &known, flag, default)?.to_string().into(),
+        ));
+    }
+    Ok(env)
+}
+
+/// The program after `--flotilla`, or else a new release build with these arguments.
+fn measured_program(args: &[String], build_args: &[&str]) -> Result<PathBuf> {
+    if let Some(path) = flags::value(args, &["--flotilla"], "--flotilla")? {
+        return std::fs::canonicalize(path).with_context(|| format!("the program {path}"));
+    }
+    step::run(
+        "release build",
+        cargo()
+            .args(["build", "--release", "-p", "flotilla"])
+            .args(build_args),
+    )?;
+    Ok(step::target_dir().join("release/flotilla"))
+}
