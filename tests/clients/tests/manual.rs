@@ -12,6 +12,8 @@ use harness::{passwd, program, revocation_list, write_peer_certificate};
 use tempfile::TempDir;
 
 const LIMIT: Duration = Duration::from_secs(120);
+/// Marks a configuration that only a build with the feature `kafka` accepts.
+const KAFKA: &str = "kind = \"kafka\"";
 
 #[test]
 #[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
@@ -227,12 +229,23 @@ fn run_commands(page: &str, commands: &str) -> Result<()> {
 #[test]
 #[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
 fn every_configuration_in_the_manual_is_valid() -> Result<()> {
+    check_configurations(|text| !text.contains(KAFKA))
+}
+
+#[test]
+#[cfg(feature = "kafka")]
+#[cfg_attr(missing = "namespaces", ignore = "needs the right to make namespaces")]
+fn kafka_configurations_in_the_manual_are_valid() -> Result<()> {
+    check_configurations(|text| text.contains(KAFKA))
+}
+
+fn check_configurations(is_wanted: fn(&str) -> bool) -> Result<()> {
     let files = TempDir::with_prefix("manual-")?;
     write_files(files.path())?;
     let mut wrong = Vec::new();
     for page in pages()? {
         for block in code_blocks(&std::fs::read_to_string(&page)?) {
-            if block.language != "toml" {
+            if block.language != "toml" || !is_wanted(&block.text) {
                 continue;
             }
             let text: String = block.text.lines().map(with_own_file).collect();
