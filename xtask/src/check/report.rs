@@ -33,7 +33,7 @@ impl Report {
         }
     }
 
-    /// Records a job. It is printed if it has failed, or was slow.
+    /// Records a job. It is printed if it was slow, and with its output if it has failed.
     pub(crate) fn add(&mut self, job: EndedJob) {
         let number = self.ended.len() + 1;
         let elapsed = self.started.elapsed().as_secs();
@@ -45,6 +45,7 @@ impl Report {
         );
         if has_failed(&job) {
             println!("{progress} FAILED {}", name(&job));
+            print_output(&job);
         } else if job.took.as_secs() >= SLOW_SECONDS || number.is_multiple_of(PROGRESS_EVERY) {
             println!("{progress} {:>5.1} s {}", job.took.as_secs_f64(), name(&job));
         }
@@ -54,14 +55,6 @@ impl Report {
     /// Prints the summary, and fails if a job has. With `has_tools`, a test that lacks a tool or a
     /// right fails the run, too.
     pub(crate) fn finish(self, has_tools: bool) -> Result<()> {
-        for job in self.ended.iter().filter(|job| has_failed(job)) {
-            let lines = job.output.lines().filter(|line| !line.ends_with(" ... ok"));
-            println!(
-                "\n==> output of {}\n{}",
-                name(job),
-                lines.collect::<Vec<_>>().join("\n")
-            );
-        }
         self.print_times()?;
         let mut passed = 0;
         let mut failed = 0;
@@ -115,6 +108,12 @@ impl Report {
             file.display()
         );
         Ok(())
+    }
+}
+
+fn print_output(job: &EndedJob) {
+    for line in job.output.lines().filter(|line| !line.ends_with(" ... ok")) {
+        println!("    {line}");
     }
 }
 
