@@ -68,6 +68,8 @@ impl Transport for Connection {
         let amount = loop {
             match self.stream.read(self.buffers.input_append_buf()) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                // TLS has ended unannounced. ureq would take this error for the end of the body.
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Err(Error::BodyStalled),
                 read => break read?,
             }
         };

@@ -113,9 +113,9 @@ pub(crate) fn follow(
         return read_body(response);
     }
     for line in BufReader::new(response.into_body().into_reader()).lines() {
-        match line {
+        match line.map_err(ureq::Error::from) {
             // The node has stopped, or a proxy has closed the connection.
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => break,
+            Err(error) if is_cut_off(&error) => break,
             line => show(&line?)?,
         }
     }
@@ -150,12 +150,18 @@ fn check_sender(response: &Response<Body>, path: &str) -> anyhow::Result<()> {
     }
 }
 
+/// Whether the connection has ended in the middle of a response.
+fn is_cut_off(error: &ureq::Error) -> bool {
+    match error {
+        ureq::Error::Io(error) => error.kind() == ErrorKind::UnexpectedEof,
+        error => matches!(error, ureq::Error::BodyStalled),
+    }
+}
+
 fn read_body(mut response: Response<Body>) -> anyhow::Result<Answer> {
     let limited = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX);
     let body = limited.read_to_vec().map_err(|error| match error {
-        ureq::Error::Io(error) if error.kind() == ErrorKind::UnexpectedEof => {
-            anyhow!("the response is incomplete: the connection was closed early")
-        }
+        error if is_cut_off(&error) => anyhow!("the response is incomplete: the connection was closed early"),
         error => error.into(),
     })?;
     Ok(Answer {
