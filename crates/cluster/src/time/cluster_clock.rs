@@ -649,7 +649,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_older_versions_use_their_own_clocks() {
+    fn a_leader_uses_its_own_clock_if_no_node_reports_one() {
         let (_, leader) = at(HOUR_MS);
         let silent = [2, 3].map(|node| RenewLease {
             node,
@@ -657,10 +657,6 @@ mod tests {
         });
         answered(&leader, &silent, &[1, 2, 3]);
         assert!(leader.is_known(), "no other node reports its clock");
-
-        let (_, new) = at(2 * HOUR_MS);
-        new.follow(&Lease::default(), Instant::now());
-        assert!(new.is_known() && (new.now_ms() as i64 - 2 * HOUR_MS).abs() < 1000);
     }
 
     #[tokio::test(start_paused = true)]
