@@ -26,7 +26,7 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
     };
     let mut env = vec![(OLD_PROGRAM, program.into())];
     let Some(layout) = layout else {
-        return check::show(&["one_by_one", "tests/upgrade::queries::"], &[], &env);
+        return check::show(check::UPGRADES, &[], &env);
     };
     env.push(("FLOTILLA_WRITE_LAYOUT", layout.into()));
     check::show(&["writes_the_archives"], &[], &env)

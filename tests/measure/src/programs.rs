@@ -41,31 +41,30 @@ pub(crate) fn given_or_built(
             .canonicalize()
             .with_context(|| format!("the program {}", path.display()));
     }
-    let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args([
-            "build",
-            "--locked",
-            "--profile",
-            profile,
-            "--package",
-            package,
-            "--bin",
-            binary,
-        ])
-        .current_dir(root())
+    let status = cargo()
+        .args(["build", "--locked", "--profile", profile])
+        .args(["--package", package, "--bin", binary])
         .status()?;
     ensure!(status.success(), "the build of {binary} failed ({status})");
     Ok(target_dir().join(profile).join(binary))
 }
 
-/// The server in the Debian package of this name. Its folder is not in the PATH of ordinary users.
+/// The path of a server in `test_tools::catalog`, which is installed first if it is missing.
 pub(crate) fn installed_server(name: &str) -> Result<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path)
-        .chain([PathBuf::from("/usr/sbin")])
-        .map(|folder| folder.join(name))
-        .find(|program| program.exists())
-        .with_context(|| format!("{name} is missing; run as root: apt-get install {name}"))
+    // Debian's servers are not in the PATH of ordinary users.
+    let in_sbin = Path::new("/usr/sbin").join(name);
+    let find = || test_tools::find(name, &target_dir().join("tools"));
+    if find().is_none() && !in_sbin.exists() {
+        let status = cargo().args(["xtask", "tools", name]).status()?;
+        ensure!(status.success(), "{name} is missing, and could not be installed");
+    }
+    Ok(find().unwrap_or(in_sbin))
+}
+
+fn cargo() -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.current_dir(root());
+    command
 }
 
 /// The standard output of a command that must succeed, without the last newline.

@@ -1,8 +1,10 @@
 //! The checks of the source code: format, dependencies, clippy and documentation.
 
+use std::time::Duration;
+
 use anyhow::Result;
 
-use super::job::Job;
+use super::job::{EndedJob, Job, Verdict};
 use super::plan::{KAFKA, Load};
 use crate::step::{self, cargo};
 use crate::tools;
@@ -10,8 +12,9 @@ use crate::tools;
 /// The C libraries of the feature `kafka`. Clippy links nothing, so it need not build them.
 const KAFKA_LIBRARIES: [&str; 3] = ["rdkafka", "z", "zstd"];
 
-/// One job for each lint. A lint that lacks its tool says so, and is left out.
-pub(crate) fn jobs() -> Result<Vec<Job>> {
+/// One job for each lint that can run, and the results of those that lack a tool.
+pub(crate) fn jobs() -> Result<(Vec<Job>, Vec<EndedJob>)> {
+    let mut skipped = Vec::new();
     let mut clippy = cargo_job("clippy", "clippy --workspace --all-targets --locked");
     if tools::find("libssl").and(tools::find("pkg-config")).is_some() {
         clippy.command.args(["--features", KAFKA]);
@@ -22,7 +25,7 @@ pub(crate) fn jobs() -> Result<Vec<Job>> {
                 .arg(format!("--config=target.{host}.{library}.rustc-link-lib=[]"));
         }
     } else {
-        println!("skipped clippy for Kafka: `cargo xtask tools libssl pkg-config` installs what it needs");
+        skipped.push(lacking("clippy for Kafka", "libssl pkg-config"));
     }
     clippy.command.args(["--", "-D", "warnings"]);
     let mut docs = cargo_job("rustdoc", "doc --workspace --no-deps --locked");
@@ -31,9 +34,19 @@ pub(crate) fn jobs() -> Result<Vec<Job>> {
     match tools::find("cargo-deny") {
         // The database of advisories comes from the network: `cargo deny check advisories`.
         Some(program) => jobs.push(job("cargo-deny", program, "--locked check bans licenses sources")),
-        None => println!("skipped cargo-deny: `cargo xtask tools cargo-deny` installs it"),
+        None => skipped.push(lacking("cargo-deny", "cargo-deny")),
     }
-    Ok(jobs)
+    Ok((jobs, skipped))
+}
+
+fn lacking(lint: &str, tools: &str) -> EndedJob {
+    let reason = format!("needs `cargo xtask tools {tools}`");
+    EndedJob {
+        suite: lint.to_owned(),
+        verdicts: vec![(lint.to_owned(), Verdict::Skipped(reason))],
+        output: String::new(),
+        took: Duration::ZERO,
+    }
 }
 
 /// `cargo xtask fix`. Clippy runs first, because its fixes need formatting.

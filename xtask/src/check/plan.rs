@@ -15,6 +15,17 @@ pub(crate) struct Part {
     pub(crate) features: &'static [&'static str],
     pub(crate) tests: &'static [&'static str],
     pub(crate) repeats: &'static [Repeat],
+    pub(crate) kind: PartKind,
+}
+
+/// The way in which a part runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PartKind {
+    Tests,
+    /// Its tests get the program of the last release, and are ignored without it.
+    Upgrade,
+    /// It runs the fuzzer instead of tests.
+    Fuzz,
 }
 
 /// Tests that run once more, with other settings.
@@ -34,45 +45,52 @@ const EMPTY: Part = Part {
     features: &[],
     tests: &[],
     repeats: &[],
+    kind: PartKind::Tests,
 };
 
 const BROKEN_VARIANTS: &str = "tests/simulation::*_caught";
 
-/// The first part is `cargo xtask test`. `cargo xtask ci` adds the second one. The others are the
-/// parts of `cargo xtask full`.
-pub(crate) static PARTS: [Part; 11] = [
-    Part {
-        name: "test",
-        tests: &[""],
-        ..EMPTY
-    },
-    Part {
-        name: "ci",
-        tools: "cargo-deny pkg-config libssl ip ps openssl strace mbedtls haproxy nginx nginx-stream \
-                mosquitto mosquitto_pub paho paho-1.6 node mqttjs node-red postgresql pgbouncer \
-                helm kubernetes-validate readme-generator prometheus promtool actionlint",
-        tests: &[
-            "tests/clients::",
-            "tests/cluster::",
-            "tests/deploy::",
-            "tests/integrations::",
-            "tests/simulation::everything::elections_",
-            "tests/simulation::everything::power_failures_",
-            "tests/simulation::everything::the_others_serve_",
-            "tests/simulation::procedures::",
-            "tests/simulation::storm::",
-            "tests/simulation::streams::",
-        ],
-        repeats: &[Repeat {
-            title: "on five nodes",
-            tests: &["tests/conformance::"],
-            // These start their own broker. In a cluster they would test nothing new.
-            except: &["tests/conformance::restart::"],
-            env: &[("FLOTILLA_CONFORMANCE_NODES", "5")],
-            load: None,
-        }],
-        ..EMPTY
-    },
+/// The tests that run an older program beside this one.
+pub(crate) const UPGRADES: &[&str] = &["tests/upgrade::*one_by_one", "tests/upgrade::queries::"];
+
+/// The tests of `cargo xtask test`.
+pub(crate) static TEST: Part = Part {
+    name: "test",
+    tests: &[""],
+    ..EMPTY
+};
+
+/// The tests that `cargo xtask ci` adds.
+pub(crate) static CI: Part = Part {
+    name: "ci",
+    tools: "cargo-deny pkg-config libssl ip ps openssl strace mbedtls haproxy nginx nginx-stream \
+            mosquitto mosquitto_pub paho paho-1.6 node mqttjs node-red postgresql pgbouncer \
+            helm kubernetes-validate readme-generator prometheus promtool actionlint",
+    tests: &[
+        "tests/clients::",
+        "tests/cluster::",
+        "tests/deploy::",
+        "tests/integrations::",
+        "tests/simulation::everything::elections_",
+        "tests/simulation::everything::power_failures_",
+        "tests/simulation::everything::the_others_serve_",
+        "tests/simulation::procedures::",
+        "tests/simulation::storm::",
+        "tests/simulation::streams::",
+    ],
+    repeats: &[Repeat {
+        title: "on five nodes",
+        tests: &["tests/conformance::"],
+        // These start their own broker. In a cluster they would test nothing new.
+        except: &["tests/conformance::restart::"],
+        env: &[("FLOTILLA_CONFORMANCE_NODES", "5")],
+        load: None,
+    }],
+    ..EMPTY
+};
+
+/// The parts of `cargo xtask full`.
+pub(crate) static FULL: [Part; 9] = [
     Part {
         name: "variants",
         tests: &[BROKEN_VARIANTS],
@@ -80,13 +98,23 @@ pub(crate) static PARTS: [Part; 11] = [
     },
     Part {
         name: "seeds",
-        repeats: &[Repeat {
-            title: "with further seeds",
-            tests: &["tests/simulation::"],
-            except: &[BROKEN_VARIANTS],
-            env: &[("SIMULATION_FIRST", "4"), ("SIMULATION_SEEDS", "4")],
-            load: None,
-        }],
+        repeats: &[
+            Repeat {
+                title: "with further seeds",
+                tests: &["tests/simulation::"],
+                except: &[BROKEN_VARIANTS],
+                env: &[("SIMULATION_FIRST", "4"), ("SIMULATION_SEEDS", "4")],
+                load: None,
+            },
+            Repeat {
+                title: "with another seed",
+                // The name of a test does not show whether it is a property test.
+                tests: &["crates/"],
+                except: &[],
+                env: &[("PROPTEST_RNG_SEED", "2")],
+                load: None,
+            },
+        ],
         ..EMPTY
     },
     Part {
@@ -103,7 +131,8 @@ pub(crate) static PARTS: [Part; 11] = [
     },
     Part {
         name: "upgrade",
-        tests: &["tests/upgrade::*one_by_one", "tests/upgrade::queries::"],
+        tests: UPGRADES,
+        kind: PartKind::Upgrade,
         ..EMPTY
     },
     Part {
@@ -146,6 +175,7 @@ pub(crate) static PARTS: [Part; 11] = [
     Part {
         name: "fuzz",
         tools: "c++",
+        kind: PartKind::Fuzz,
         ..EMPTY
     },
 ];
@@ -221,10 +251,14 @@ impl Repeat {
     }
 }
 
+fn parts() -> impl DoubleEndedIterator<Item = &'static Part> {
+    [&TEST, &CI].into_iter().chain(&FULL)
+}
+
 /// The name of the part of the test with this full name.
 pub(crate) fn part_of(test: &str) -> &'static str {
-    let found = PARTS.iter().rfind(|part| matches_any(part.tests, test));
-    found.unwrap_or(&PARTS[0]).name
+    let found = parts().rfind(|part| matches_any(part.tests, test));
+    found.unwrap_or(&TEST).name
 }
 
 fn matches_any(patterns: &[&str], test: &str) -> bool {
@@ -233,8 +267,13 @@ fn matches_any(patterns: &[&str], test: &str) -> bool {
 
 /// Whether a pattern matches the test with this full name.
 pub(crate) fn matches(pattern: &str, test: &str) -> bool {
-    let (start, later) = pattern.split_once('*').unwrap_or((pattern, ""));
-    test.strip_prefix(start).is_some_and(|rest| rest.contains(later))
+    let mut pieces = pattern.split('*');
+    let Some(rest) = test.strip_prefix(pieces.next().unwrap_or_default()) else {
+        return false;
+    };
+    pieces
+        .try_fold(rest, |rest, piece| Some(rest.split_once(piece)?.1))
+        .is_some()
 }
 
 #[cfg(test)]
@@ -250,8 +289,15 @@ mod tests {
     }
 
     #[test]
+    fn the_pieces_of_a_pattern_match_in_their_order() {
+        assert!(matches("*b*d", "abcde"));
+        assert!(!matches("*d*b", "abcde"));
+        assert!(!matches("b*d", "abcde"));
+    }
+
+    #[test]
     fn all_tools_are_in_the_catalog() {
-        for name in PARTS.iter().flat_map(Part::tool_names) {
+        for name in parts().flat_map(Part::tool_names) {
             assert_eq!(test_tools::catalog::known(name).name, name);
         }
     }
@@ -259,7 +305,7 @@ mod tests {
     #[test]
     fn the_workflow_runs_every_part_of_the_full_suite() {
         let workflow = include_str!("../../../.github/workflows/full.yml");
-        let names: Vec<&str> = PARTS[2..].iter().map(|part| part.name).collect();
+        let names: Vec<&str> = FULL.iter().map(|part| part.name).collect();
         assert!(workflow.contains(&format!("part: [{}]", names.join(", "))));
     }
 }

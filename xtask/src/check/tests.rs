@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::plan;
 use crate::step::{self, cargo};
 
 /// A test executable.
@@ -21,16 +22,51 @@ impl Executable {
     pub(crate) fn full_name(&self, test: &str) -> String {
         format!("{}::{test}", self.package)
     }
+
+    /// Whether a pattern of the plan matches one of its tests.
+    pub(crate) fn has(&self, pattern: &str) -> bool {
+        self.tests
+            .iter()
+            .any(|test| plan::matches(pattern, &self.full_name(test)))
+    }
 }
 
-/// Builds the broker and all tests, and lists the tests. It always builds the whole workspace, so
-/// that each dependency is built with one set of features.
-pub(crate) fn build(features: &[&str]) -> Result<Vec<Executable>> {
+/// Builds the broker and all tests, without listing them.
+pub(crate) fn compile(features: &[&str]) -> Result<()> {
+    step::run("build", &mut build_command(features))
+}
+
+/// It always builds the whole workspace, so that each dependency is built with one set of features.
+fn build_command(features: &[&str]) -> Command {
     let mut command = cargo();
     command.args("build --workspace --locked --bin flotilla --tests --timings".split(' '));
     command.args(features.iter().flat_map(|feature| ["--features", feature]));
-    step::run("build", &mut command)?;
+    command
+}
+
+/// Like `build`, but lists only the tests whose full names contain one of `names`.
+pub(crate) fn build_named(names: &[&str], features: &[&str]) -> Result<Vec<Executable>> {
+    let is_named = |test: String| names.iter().any(|name| plan::matches(&format!("*{name}"), &test));
+    let mut executables = build(features)?;
+    for executable in &mut executables {
+        let mut tests = std::mem::take(&mut executable.tests);
+        tests.retain(|test| is_named(executable.full_name(test)));
+        executable.tests = tests;
+    }
+    executables.retain(|executable| !executable.tests.is_empty());
+    ensure!(
+        !executables.is_empty(),
+        "no test has `{}` in its name",
+        names.join("` or `")
+    );
+    Ok(executables)
+}
+
+/// Builds the broker and all tests, and lists the tests.
+pub(crate) fn build(features: &[&str]) -> Result<Vec<Executable>> {
+    compile(features)?;
     // Nothing is compiled now. Cargo only says where the executables are.
+    let mut command = build_command(features);
     command.arg("--message-format=json").stderr(Stdio::null());
     let mut executables = Vec::new();
     for line in step::output_of(&mut command)?.lines() {
