@@ -68,8 +68,8 @@ impl Transport for Connection {
         let amount = loop {
             match self.stream.read(self.buffers.input_append_buf()) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                // TLS has ended unannounced. ureq would take this error for the end of the body.
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Err(Error::BodyStalled),
+                // ureq would take this error for the end of a body without a length.
+                Err(error) if is_abrupt_end(error.kind()) => return Err(Error::BodyStalled),
                 read => break read?,
             }
         };
@@ -80,4 +80,12 @@ impl Transport for Connection {
     fn is_open(&mut self) -> bool {
         false
     }
+}
+
+/// Whether the connection was reset, or its TLS has ended unannounced.
+fn is_abrupt_end(kind: ErrorKind) -> bool {
+    matches!(
+        kind,
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::ConnectionAborted
+    )
 }

@@ -224,24 +224,24 @@ mod tests {
         }
     }
 
-    /// A TLS connection that receives these bytes. rustls reports an end without `close_notify` as
-    /// an error.
+    /// A connection that receives these bytes, and then ends with this error or with none. rustls
+    /// reports an end without `close_notify` as `UnexpectedEof`.
     #[derive(Debug)]
-    struct Tls {
+    struct Ending {
         received: &'static [u8],
-        has_close_notify: bool,
+        error: Option<ErrorKind>,
     }
 
-    impl Read for Tls {
+    impl Read for Ending {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-            if self.received.is_empty() && !self.has_close_notify {
-                return Err(ErrorKind::UnexpectedEof.into());
+            match self.error {
+                Some(error) if self.received.is_empty() => Err(error.into()),
+                _ => self.received.read(buffer),
             }
-            self.received.read(buffer)
         }
     }
 
-    impl Write for Tls {
+    impl Write for Ending {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             Ok(bytes.len())
         }
@@ -252,17 +252,23 @@ mod tests {
     }
 
     #[test]
-    fn a_response_without_a_length_is_complete_only_after_close_notify() {
-        let read = |has_close_notify| {
-            let agent = connection::agent(Box::new(Tls {
+    fn a_response_without_a_length_is_complete_only_after_an_orderly_end() {
+        let read = |error| {
+            let agent = connection::agent(Box::new(Ending {
                 received: b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\nsome lines",
-                has_close_notify,
+                error,
             }));
             read_body(agent.get("http://node/").call()?)
         };
-        assert_eq!(read(true).unwrap().body, "some lines");
-        let error = read(false).unwrap_err().to_string();
-        assert!(error.contains("incomplete"), "{error}");
+        assert_eq!(read(None).unwrap().body, "some lines");
+        for kind in [
+            ErrorKind::UnexpectedEof,
+            ErrorKind::ConnectionReset,
+            ErrorKind::ConnectionAborted,
+        ] {
+            let error = read(Some(kind)).unwrap_err().to_string();
+            assert!(error.contains("incomplete"), "{kind}: {error}");
+        }
     }
 
     #[test]
