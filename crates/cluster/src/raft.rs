@@ -22,7 +22,7 @@ pub(crate) use kept_log::KeptLog;
 pub(crate) use log_store::LogStore;
 pub(crate) use machine::{Applied, Machine, OwnBodies, SnapshotBodies, SnapshotData};
 pub use proposer::BatchDone;
-pub(crate) use proposer::{EntryNumber, Proposer, Target, stamped};
+pub(crate) use proposer::{ProposedEntry, Proposer, Target, stamped};
 pub(crate) use types::{Callback, Payload, Responses, TypeConfig};
 pub(crate) use vote_pause::VotePause;
 

@@ -1,15 +1,19 @@
 //! openraft's conformance suite for storage, run with this crate's log and state machine.
 
+use std::io;
 use std::sync::Arc;
 
 use cluster_proto::{Epoch, ForwardMessage, NodeId, ShardId, ShareMember};
-use openraft::StorageError;
+use futures_util::Stream;
+use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
+use openraft::{OptionalSend, StorageError};
 use storage::{LogOptions, RaftLog, SledKv};
 
 use super::machine::StateMachine;
-use super::{LogStore, TypeConfig};
+use super::types::{LogId, Snapshot, SnapshotMeta, StoredMembership};
+use super::{LogStore, SnapshotData, TypeConfig};
 use crate::base::Observer;
 use crate::meta::Meta;
 
@@ -35,10 +39,48 @@ pub(crate) fn open_meta(kv: Arc<SledKv>) -> Meta {
     Meta::open(kv, 0, NodeId(1), Arc::new(Nobody), Arc::default()).unwrap()
 }
 
-impl StoreBuilder<TypeConfig, LogStore, StateMachine, (tempfile::TempDir, RaftLog)> for Builder {
+/// A state machine that installs another one's checkpoint. The suite passes it on without the
+/// transport, which would read its records.
+struct WithoutTransport(StateMachine);
+
+impl RaftStateMachine<TypeConfig> for WithoutTransport {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = StateMachine;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        self.0.applied_state().await
+    }
+
+    async fn apply<Strm>(&mut self, entries: Strm) -> io::Result<()>
+    where
+        Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
+    {
+        self.0.apply(entries).await
+    }
+
+    async fn get_snapshot_builder(&mut self) -> StateMachine {
+        self.0.get_snapshot_builder().await
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
+        let SnapshotData::Stored(stored) = snapshot else {
+            panic!("the suite has only stored checkpoints");
+        };
+        let (records, _) = stored.machine.open_chunks()?;
+        self.0
+            .install_snapshot(meta, SnapshotData::Received(records, None))
+            .await
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        self.0.get_current_snapshot().await
+    }
+}
+
+impl StoreBuilder<TypeConfig, LogStore, WithoutTransport, (tempfile::TempDir, RaftLog)> for Builder {
     async fn build(
         &self,
-    ) -> Result<((tempfile::TempDir, RaftLog), LogStore, StateMachine), StorageError<TypeConfig>> {
+    ) -> Result<((tempfile::TempDir, RaftLog), LogStore, WithoutTransport), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let log = RaftLog::open(&dir.path().join("log"), LogOptions::default()).unwrap();
         let kv = Arc::new(SledKv::open(&dir.path().join("state"), 1 << 20).unwrap());
@@ -47,7 +89,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, (tempfile::TempDir, RaftLo
             log: log.group(0).unwrap(),
         };
         let store = LogStore::new(log.group(0).unwrap());
-        Ok(((dir, log), store, machine))
+        Ok(((dir, log), store, WithoutTransport(machine)))
     }
 }
 

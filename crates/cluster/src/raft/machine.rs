@@ -214,13 +214,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         let began = Instant::now();
-        let (records, bodies) = match snapshot {
-            SnapshotData::Received(records, bodies) => (records, bodies),
-            // openraft's conformance suite passes a checkpoint on without the transport.
-            SnapshotData::Stored(stored) => match stored.blocking(|machine| machine.open_chunks()).await? {
-                (records, None) => (records, None),
-                (_, Some(_)) => return Err(io::Error::other("bodies must be copied in chunks")),
-            },
+        let SnapshotData::Received(records, bodies) = snapshot else {
+            return Err(io::Error::other("a replica cannot install its own checkpoint"));
         };
         self.blocking(move |machine| machine.install(records, bodies))
             .await?;

@@ -48,9 +48,18 @@ pub(crate) trait Target: Send + Sync + 'static {
     fn send(
         self: Arc<Self>,
         proposer: Arc<Proposer>,
-        number: EntryNumber,
-        entry: Bytes,
+        entry: ProposedEntry,
     ) -> impl Future<Output = ()> + Send;
+}
+
+/// An entry for the leader of a shard.
+#[derive(Clone)]
+pub(crate) struct ProposedEntry {
+    pub(crate) number: EntryNumber,
+    pub(crate) encoded: Bytes,
+    /// The entry's clients, if it and those in flight before it only begin and end connections that
+    /// ask the shard to keep nothing.
+    pub(crate) clean_clients: Option<Arc<[String]>>,
 }
 
 /// The number of an entry, unique for this node.
@@ -64,9 +73,6 @@ pub(crate) struct EntryNumber {
     /// A connection reads the effect of this entry from the local replica right after the answer,
     /// so the replica has to apply the entry first.
     pub(crate) is_read_back: bool,
-    /// This entry and those in flight before it only begin and end connections that ask the shard
-    /// to keep nothing.
-    pub(crate) is_about_connections: bool,
 }
 
 struct Proposal {
@@ -104,8 +110,7 @@ impl Batch {
 
 /// An entry that is proposed, but not known to be applied yet.
 struct InFlightEntry {
-    number: EntryNumber,
-    entry: Bytes,
+    entry: ProposedEntry,
     bytes: usize,
     waiting: Vec<(usize, BatchDone)>,
     made: Instant,
@@ -336,7 +341,7 @@ impl Proposer {
             // Only a further wait for memory keeps its place in the pool's queue.
             let waiting = turn.take();
             match next {
-                Next::Entry(number, entry) => target.clone().send(self.clone(), number, entry).await,
+                Next::Entry(entry) => target.clone().send(self.clone(), entry).await,
                 Next::Wait => self.changed.notified().await,
                 Next::WaitUntil(due) => {
                     // The queue is checked again in both cases.
@@ -391,9 +396,9 @@ impl Proposer {
         if bytes > BYTES_MAX && queue.reserved.is_none() && !queue.stopping {
             return Next::Reserve(bytes * ENTRY_COPIES);
         }
-        let (number, entry) = self.make_entry(&mut queue, now);
+        let entry = self.make_entry(&mut queue, now);
         queue.under_way += 1;
-        Next::Entry(number, entry)
+        Next::Entry(entry)
     }
 
     fn next_after_failure(&self, mut queue: MutexGuard<'_, Queue>, now: Instant) -> Next {
@@ -409,12 +414,12 @@ impl Proposer {
             drop(queue);
             return self.next();
         };
-        let next = Next::Entry(front.number, front.entry.clone());
+        let next = Next::Entry(front.entry.clone());
         queue.under_way += 1;
         next
     }
 
-    fn make_entry(&self, queue: &mut Queue, now: Instant) -> (EntryNumber, Bytes) {
+    fn make_entry(&self, queue: &mut Queue, now: Instant) -> ProposedEntry {
         if self.faults.newest_first() {
             queue.waiting.make_contiguous().reverse();
         }
@@ -428,11 +433,6 @@ impl Proposer {
             series: queue.series,
             sequence: queue.sequence,
             is_read_back: commands.iter().any(is_read_back),
-            is_about_connections: commands.iter().all(is_about_connection)
-                && queue
-                    .flights
-                    .iter()
-                    .all(|flight| flight.number.is_about_connections),
         };
         let origin = Origin {
             node: self.node.0,
@@ -445,14 +445,26 @@ impl Proposer {
             commands,
             origin: Some(origin),
         };
-        let entry = Bytes::from(entry.encode_to_vec());
+        let encoded = Bytes::from(entry.encode_to_vec());
+        let mut clean_clients = None;
+        if queue
+            .flights
+            .iter()
+            .all(|flight| flight.entry.clean_clients.is_some())
+        {
+            clean_clients = entry.commands.into_iter().map(clean_client).collect();
+        }
+        let entry = ProposedEntry {
+            number,
+            encoded,
+            clean_clients,
+        };
         let give_up_after = if queue.stopping {
             STOP_TIMEOUT
         } else {
             self.give_up_after
         };
         queue.flights.push_back(InFlightEntry {
-            number,
             entry: entry.clone(),
             bytes,
             waiting,
@@ -460,7 +472,7 @@ impl Proposer {
             give_up: now + give_up_after,
             _reserved: queue.reserved.take(),
         });
-        (number, entry)
+        entry
     }
 
     /// Records the outcome of an entry. It is sent again unless it succeeded.
@@ -471,7 +483,10 @@ impl Proposer {
             return;
         }
         queue.under_way -= 1;
-        let position = queue.flights.iter().position(|flight| flight.number == number);
+        let position = queue
+            .flights
+            .iter()
+            .position(|flight| flight.entry.number == number);
         let Ok(responses) = result else {
             queue.failed = true;
             queue.retry_at = Some(Instant::now() + RETRY_AFTER);
@@ -510,12 +525,14 @@ fn is_end(command: &ShardCommand) -> bool {
     matches!(command.command, Some(Command::Disconnect(_)))
 }
 
-/// Whether a command begins a clean session without a will, or ends a connection.
-fn is_about_connection(command: &ShardCommand) -> bool {
-    match &command.command {
-        Some(Command::Connect(connect)) => connect.session_expiry_s == 0 && connect.will.is_none(),
-        Some(Command::Disconnect(disconnect)) => disconnect.session_expiry_s.unwrap_or(0) == 0,
-        _ => false,
+/// The client of a CONNECT or DISCONNECT that asks the shard to keep nothing.
+fn clean_client(command: ShardCommand) -> Option<String> {
+    match command.command? {
+        Command::Connect(connect) if connect.session_expiry_s == 0 && connect.will.is_none() => {
+            Some(connect.client)
+        }
+        Command::Disconnect(end) if end.session_expiry_s.unwrap_or(0) == 0 => Some(end.client),
+        _ => None,
     }
 }
 
@@ -530,7 +547,7 @@ fn is_read_back(command: &ShardCommand) -> bool {
 }
 
 enum Next {
-    Entry(EntryNumber, Bytes),
+    Entry(ProposedEntry),
     Wait,
     WaitUntil(Instant),
     /// The next entry needs this much memory first.

@@ -180,28 +180,16 @@ impl Shard {
         })
     }
 
-    /// Whether an entry of CONNECTs and DISCONNECTs needs no sync: the node is alone, and the entry
-    /// replaces nothing that a restart would keep. A restart ends all connections anyway.
-    pub(crate) fn is_transient(&self, entry: &Bytes) -> bool {
+    /// Whether CONNECTs and DISCONNECTs of these clients need no sync: the node is alone, and they
+    /// replace nothing that a restart would keep. A restart ends all connections anyway.
+    pub(crate) fn is_transient(&self, clients: &[String]) -> bool {
         if !self.node.far.is_alone() {
             return false;
         }
         if self.node.faults.syncs_no_clean_start() {
             return true;
         }
-        let replaces_nothing = |command: &ShardCommand, state: &ShardState| match &command.command {
-            Some(shard_command::Command::Connect(connect)) => state.keeps_nothing_for(&connect.client),
-            Some(shard_command::Command::Disconnect(end)) => state.keeps_nothing_for(&end.client),
-            _ => false,
-        };
-        ShardEntry::decode(entry.clone()).is_ok_and(|entry| {
-            self.read(|state| {
-                entry
-                    .commands
-                    .iter()
-                    .all(|command| replaces_nothing(command, state))
-            })
-        })
+        self.read(|state| clients.iter().all(|client| state.keeps_nothing_for(client)))
     }
 
     /// Reads the state. Keep it short: entries cannot be applied meanwhile.

@@ -20,7 +20,7 @@ use super::machine::Shard;
 use crate::base::FaultInjection;
 use crate::local::{KnowsLeader, failed};
 use crate::raft::{
-    Callback, EntryNumber, Payload, Proposer, RaftGroup, Responses, Target, TypeConfig, group_of, stamped,
+    Callback, Payload, ProposedEntry, Proposer, RaftGroup, Responses, Target, TypeConfig, group_of, stamped,
 };
 use crate::time::{Clock, ClusterClock};
 
@@ -285,15 +285,18 @@ pub(crate) struct ShardTarget {
 }
 
 impl Target for ShardTarget {
-    async fn send(self: Arc<Self>, proposer: Arc<Proposer>, number: EntryNumber, entry: Bytes) {
+    async fn send(self: Arc<Self>, proposer: Arc<Proposer>, entry: ProposedEntry) {
+        let number = entry.number;
         if let Some(group) = self.slot.led_here() {
             // Do not propose while the disk is full: entries would pile up in the log's memory.
             if !self.clock.is_known() || self.reserve.is_waited_for() {
                 return proposer.finished(number, Err(()));
             }
             let payload = Payload {
-                is_transient: number.is_about_connections && group.machine.is_transient(&entry),
-                bytes: stamped(&entry, self.clock.now_ms()),
+                is_transient: entry
+                    .clean_clients
+                    .is_some_and(|clients| group.machine.is_transient(&clients)),
+                bytes: stamped(&entry.encoded, self.clock.now_ms()),
             };
             return propose_here(&group, payload, move |result| {
                 let applied = result.ok().filter(|responses| !responses.is_gap);
@@ -311,7 +314,7 @@ impl Target for ShardTarget {
         };
         let propose = Propose {
             group: group_of(self.slot.id),
-            entry,
+            entry: entry.encoded,
         };
         let body = call_request::Body::Propose(propose);
         // `call` has queued the request when it returns, so entries arrive in order.
