@@ -1,13 +1,12 @@
 //! Tests of nodes without a replica of a shard. Nodes with a replica serve them, even if one of
 //! these dies or the replicas move.
 
-mod common;
-
 use std::sync::Arc;
 
 use cluster::proto::{Append, Retain, ShardCommand, shard_command::Command, shard_response::Response};
 use cluster::{Cluster, Epoch, Fetch, LeaveTerms, RecoverError, SurvivingDisk, shard_of};
-use common::{Fleet, Node, Waker, connect, publication, ready, request, subscribe, wait_for};
+
+use crate::common::{Fleet, Node, Waker, connect, publication, ready, request, subscribe, wait_for};
 
 /// A client id whose session is kept in this shard.
 fn client_of(shard: u16, shards: u16) -> String {

@@ -1,7 +1,5 @@
 //! Tests of a cluster of several nodes: formation, leadership, partitions, growing and shrinking.
 
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,12 +11,13 @@ use cluster::proto::{
 use cluster::{
     Cluster, Epoch, Fetch, LeaveTerms, LogIndex, PeerConfig, ProposeError, ShardId, StartError, Unannounced,
 };
-use common::{
-    Fleet, WITHIN, address, connect, destinations,
+use transport::{Channel, PeerError, Peers};
+
+use crate::common::{
+    self, Fleet, WITHIN, address, connect, destinations,
     names::{StaleNames, first_address},
     publication, ready, request, subscribe, wait_for,
 };
-use transport::{Channel, PeerError, Peers};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_form_one_cluster_in_any_start_order() {

@@ -1,15 +1,14 @@
 //! Compares this codec with `mqtt-protocol-core`, an independent implementation.
 
-mod common;
-
 use std::sync::Arc;
 
 use bytes::Bytes;
-use common::{Sender, decoder, encode_to_bytes, packet};
 use mqtt_codec::{Packet, PacketType, ProtocolVersion};
 use mqtt_protocol_core::mqtt::packet::{v3_1_1, v5_0};
 use proptest::collection::vec;
 use proptest::prelude::*;
+
+use crate::common::{Sender, decoder, encode_to_bytes, packet};
 
 /// Decodes and encodes a body with the other implementation. Returns `None` if it refuses the
 /// packet.

@@ -1,12 +1,12 @@
 //! Checks every property of MQTT 5.0 against known bytes. A round trip would not detect two swapped
 //! identifiers.
 
-mod common;
-
 use std::num::NonZeroU16;
 
 use bytes::Bytes;
 use mqtt_codec::*;
+
+use crate::common;
 
 fn check(packet: Packet, sender: common::Sender, expected: &[u8]) {
     let encoded = common::encode_to_bytes(&packet, ProtocolVersion::V5);

@@ -1,12 +1,11 @@
 //! Every encoded packet is decoded to the same packet, in each version and direction.
 
-mod common;
-
 use bytes::{Buf, Bytes};
-use common::{Sender, any_packet, decoder, encode_to_bytes, packet};
 use mqtt_codec::{DecodeLimits, Decoder, Packet, PacketType, ProtocolVersion, WriteQueue, encode, fuzz};
 use proptest::collection::vec;
 use proptest::prelude::*;
+
+use crate::common::{self, Sender, any_packet, decoder, encode_to_bytes, packet};
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]

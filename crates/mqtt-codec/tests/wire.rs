@@ -1,7 +1,5 @@
 //! The rules of the specification as tables of encoded packets with the expected results.
 
-mod common;
-
 use bytes::{Buf, Bytes};
 use mqtt_codec::*;
 
@@ -21,6 +19,8 @@ enum Receiver {
 }
 
 use Receiver::{Client, New, Server};
+
+use crate::common;
 
 const LIMITS: DecodeLimits = DecodeLimits {
     packet_size_max: 200,

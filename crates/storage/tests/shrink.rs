@@ -181,7 +181,7 @@ impl Drop for Victim {
 
 fn start_victim(path: &Path, is_broken: bool) -> Victim {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "victim"]).env(VICTIM, path);
+    command.args(["--exact", "shrink::victim"]).env(VICTIM, path);
     if is_broken {
         command.env(BROKEN, "");
     }

@@ -3,6 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
+/// Top of the source tree.
+pub fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
 /// All files below a folder with this extension, sorted. An empty extension means any. Build output
 /// is skipped.
 pub fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {

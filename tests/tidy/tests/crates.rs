@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use tidy::root;
 
 /// Crates without tokio, clocks, randomness and files. Their dev-dependencies are not restricted.
 const PURE: [&str; 6] = [
@@ -139,7 +140,7 @@ fn pure_crates_do_not_use_clocks_files_or_sockets() {
         "std::env",
     ];
     for folder in PURE {
-        for file in tidy_files(&root().join("crates").join(folder).join("src")) {
+        for file in tidy::files(&root().join("crates").join(folder).join("src"), "rs") {
             let text = std::fs::read_to_string(&file).unwrap();
             for word in impure {
                 assert!(
@@ -213,10 +214,6 @@ fn exactly_the_libraries_with_unit_tests_are_built_as_tests() -> Result<()> {
     Ok(())
 }
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
-}
-
 fn manifests(folder: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(root().join(folder))? {
@@ -281,8 +278,4 @@ fn row(line: &str) -> Row {
             .map(|name| name.trim_matches('`').to_owned())
             .collect(),
     }
-}
-
-fn tidy_files(folder: &Path) -> Vec<PathBuf> {
-    tidy::files(folder, "rs")
 }

@@ -3,6 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
+use tidy::root;
+
 /// Folders with Rust source code of this project.
 const SOURCES: [&str; 4] = ["crates", "tests", "xtask", "fuzz"];
 
@@ -125,10 +127,6 @@ fn exceptions_to_lints_have_a_reason() {
         }
     }
     assert!(wrong.is_empty(), "add `reason = \"..\"` to: {}", wrong.join(", "));
-}
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 fn shown(file: &Path) -> String {

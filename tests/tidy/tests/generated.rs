@@ -40,7 +40,7 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         }
         ensure!(
             std::fs::read(fresh)? == std::fs::read(committed)?,
-            "proto/generated/{name} is out of date: FLOTILLA_UPDATE=1 cargo test -p tidy --test generated"
+            "proto/generated/{name} is out of date: FLOTILLA_UPDATE=1 cargo xtask test generated_code"
         );
     }
     Ok(())

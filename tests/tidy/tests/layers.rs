@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use tidy::root;
+
 /// Modules outside the layers, which may use all of them: the crate's interface, and helpers of
 /// fuzzers and tests.
 const OUTSIDE: [&str; 3] = ["lib", "fuzz", "testing"];
@@ -116,8 +118,4 @@ fn modules(name: &str) -> Vec<(Vec<String>, PathBuf)> {
         .into_iter()
         .filter_map(module)
         .collect()
-}
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }

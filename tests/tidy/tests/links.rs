@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Component, Path, PathBuf};
 
+use tidy::root;
+
 /// Folders whose files refer to pages of the manual by path, in errors, templates and comments.
 const SOURCES: [&str; 6] = ["crates", "deploy", "helm", "proto", "tests", "xtask"];
 
@@ -134,8 +136,4 @@ fn normal(path: &Path) -> PathBuf {
         }
     }
     normal
-}
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }

@@ -16,7 +16,7 @@ const MEMBERS_AND_SHARDS_MAX: usize = 32;
 
 /// A meta group with its effects and checkpoint records.
 #[derive(Default)]
-pub struct Meta {
+pub(crate) struct Meta {
     pub state: MetaState,
     pub index: u64,
     /// Effects of the last command.
@@ -28,7 +28,7 @@ pub struct Meta {
 
 impl Meta {
     /// A cluster of nodes 1 to 3 with 16 shards.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut meta = Self::default();
         assert!(meta.apply(found("one")));
         for node in 1..=3 {
@@ -38,7 +38,7 @@ impl Meta {
     }
 
     /// Whether the command was accepted.
-    pub fn apply(&mut self, command: Command) -> bool {
+    pub(crate) fn apply(&mut self, command: Command) -> bool {
         self.index += 1;
         let context = ApplyContext {
             index: self.index,
@@ -65,12 +65,12 @@ impl Meta {
         response.accepted
     }
 
-    pub fn place(&mut self, shard: u32, nodes: &[u64]) -> bool {
+    pub(crate) fn place(&mut self, shard: u32, nodes: &[u64]) -> bool {
         let nodes = nodes.to_vec();
         self.apply(Command::Place(Place { shard, nodes }))
     }
 
-    pub fn destinations(&self, topic: &str) -> Vec<Destination> {
+    pub(crate) fn destinations(&self, topic: &str) -> Vec<Destination> {
         let mut found = Vec::new();
         self.state
             .for_each_destination(topic, |destination| found.push(destination));
@@ -79,7 +79,7 @@ impl Meta {
     }
 
     /// Members of shared subscriptions: filter, client, node.
-    pub fn members(&self) -> Vec<(String, String, u64)> {
+    pub(crate) fn members(&self) -> Vec<(String, String, u64)> {
         let members = self.state.share_members();
         members
             .map(|(filter, member)| (filter.to_owned(), member.client.clone(), member.node))
@@ -87,7 +87,7 @@ impl Meta {
     }
 
     /// Writes a part of a checkpoint. Returns whether the checkpoint is complete.
-    pub fn save_part(&mut self, max: usize) -> bool {
+    pub(crate) fn save_part(&mut self, max: usize) -> bool {
         self.state.remove_gone(max, &mut Vec::new());
         let part = self.state.take_dirty_part(max);
         assert!(part.changes.len() <= max.saturating_add(MEMBERS_AND_SHARDS_MAX));
@@ -101,7 +101,7 @@ impl Meta {
     }
 
     /// Takes a checkpoint and restores the state from it, as after a restart.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         while !self.save_part(usize::MAX) {}
         let all: BTreeMap<_, _> = self.state.records().into_iter().collect();
         self.state = MetaState::restore(&self.records).expect("a checkpoint can be restored");
@@ -114,7 +114,7 @@ impl Meta {
     }
 }
 
-pub fn found(cluster_id: &str) -> Command {
+pub(crate) fn found(cluster_id: &str) -> Command {
     let cluster_id = cluster_id.into();
     Command::Found(Found {
         cluster_id,
@@ -122,7 +122,7 @@ pub fn found(cluster_id: &str) -> Command {
     })
 }
 
-pub fn member(node: u64, incarnation: u64, name: &str) -> Member {
+pub(crate) fn member(node: u64, incarnation: u64, name: &str) -> Member {
     Member {
         node,
         incarnation,
@@ -132,15 +132,15 @@ pub fn member(node: u64, incarnation: u64, name: &str) -> Member {
     }
 }
 
-pub fn join_as(member: Member) -> Command {
+pub(crate) fn join_as(member: Member) -> Command {
     Command::Join(Join { member: Some(member) })
 }
 
-pub fn join(node: u64, incarnation: u64) -> Command {
+pub(crate) fn join(node: u64, incarnation: u64) -> Command {
     join_as(member(node, incarnation, &format!("node-{node}")))
 }
 
-pub fn down(node: u64, incarnation: u64) -> Command {
+pub(crate) fn down(node: u64, incarnation: u64) -> Command {
     Command::NodeDown(NodeDown {
         node,
         incarnation,
@@ -148,24 +148,24 @@ pub fn down(node: u64, incarnation: u64) -> Command {
     })
 }
 
-pub fn leave(node: u64) -> Command {
+pub(crate) fn leave(node: u64) -> Command {
     Command::Leave(Leave { node })
 }
 
-pub fn retire(node: u64) -> Command {
+pub(crate) fn retire(node: u64) -> Command {
     Command::Retire(Retire { node })
 }
 
-pub fn recover(node: u64, cluster_id: &str) -> Command {
+pub(crate) fn recover(node: u64, cluster_id: &str) -> Command {
     let cluster_id = cluster_id.into();
     Command::Recover(Recover { node, cluster_id })
 }
 
-pub fn raise_protocol(version: u32) -> Command {
+pub(crate) fn raise_protocol(version: u32) -> Command {
     Command::RaiseProtocol(RaiseProtocol { version })
 }
 
-pub fn change(filter: &str, destination: To, added: bool) -> RouteChange {
+pub(crate) fn change(filter: &str, destination: To, added: bool) -> RouteChange {
     RouteChange {
         filter: filter.into(),
         destination: Some(destination),
@@ -175,11 +175,11 @@ pub fn change(filter: &str, destination: To, added: bool) -> RouteChange {
 }
 
 /// Route changes without a proposing node.
-pub fn routes(changes: Vec<RouteChange>) -> Command {
+pub(crate) fn routes(changes: Vec<RouteChange>) -> Command {
     routes_by(0, 0, changes)
 }
 
-pub fn routes_by(node: u64, incarnation: u64, changes: Vec<RouteChange>) -> Command {
+pub(crate) fn routes_by(node: u64, incarnation: u64, changes: Vec<RouteChange>) -> Command {
     Command::ChangeRoutes(ChangeRoutes {
         changes,
         node,
@@ -187,17 +187,17 @@ pub fn routes_by(node: u64, incarnation: u64, changes: Vec<RouteChange>) -> Comm
     })
 }
 
-pub fn node_route(filter: &str, node: u64, added: bool) -> Command {
+pub(crate) fn node_route(filter: &str, node: u64, added: bool) -> Command {
     routes(vec![change(filter, To::Node(node), added)])
 }
 
-pub fn shard_route(filter: &str, shard: u32, added: bool, version: u64) -> Command {
+pub(crate) fn shard_route(filter: &str, shard: u32, added: bool, version: u64) -> Command {
     let change = change(filter, To::Shard(shard), added);
     routes(vec![RouteChange { version, ..change }])
 }
 
 /// A member without a persistent session.
-pub fn connected(client: &str, node: u64, epoch: u64) -> ShareMember {
+pub(crate) fn connected(client: &str, node: u64, epoch: u64) -> ShareMember {
     ShareMember {
         client: client.into(),
         qos: 1,
@@ -208,7 +208,7 @@ pub fn connected(client: &str, node: u64, epoch: u64) -> ShareMember {
 }
 
 /// A member with a persistent session in shard 5.
-pub fn persistent_member(client: &str, node: u64, epoch: u64) -> ShareMember {
+pub(crate) fn persistent_member(client: &str, node: u64, epoch: u64) -> ShareMember {
     ShareMember {
         shard: Some(5),
         ..connected(client, node, epoch)
@@ -216,7 +216,7 @@ pub fn persistent_member(client: &str, node: u64, epoch: u64) -> ShareMember {
 }
 
 /// A change of a member of `$share/g/t`, proposed by a node with incarnation 1.
-pub fn share(proposer: u64, member: ShareMember, added: bool, version: u64) -> Command {
+pub(crate) fn share(proposer: u64, member: ShareMember, added: bool, version: u64) -> Command {
     let change = change("$share/g/t", To::Member(member), added);
     routes_by(proposer, 1, vec![RouteChange { version, ..change }])
 }

@@ -1,12 +1,7 @@
 //! A shard for tests, with short functions for commands. It records effects, message bodies and
 //! checkpoints.
-#![allow(
-    dead_code,
-    unreachable_pub,
-    reason = "each test file includes this and uses a part"
-)]
 
-pub mod meta;
+pub(crate) mod meta;
 
 use std::collections::BTreeMap;
 
@@ -20,12 +15,12 @@ use cluster_proto::{
 };
 use cluster_state::{ApplyContext, Effect, EntryKind, MessageId, OutboxBody, QueueItem, ShardState};
 
-pub const NODE: u64 = 1;
-pub const NEVER_S: u32 = u32::MAX;
+pub(crate) const NODE: u64 = 1;
+pub(crate) const NEVER_S: u32 = u32::MAX;
 
 /// A shard with its clock, effects, message bodies and checkpoint records.
 #[derive(Default)]
-pub struct Shard {
+pub(crate) struct Shard {
     pub state: ShardState,
     pub now_ms: u64,
     pub index: u64,
@@ -37,20 +32,20 @@ pub struct Shard {
 }
 
 impl Shard {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             now_ms: 1_000_000,
             ..Self::default()
         }
     }
 
-    pub fn apply(&mut self, command: Command) -> Response {
+    pub(crate) fn apply(&mut self, command: Command) -> Response {
         let mut responses = self.entry(None, vec![command]);
         responses.pop().expect("every command has a response")
     }
 
     /// Applies a whole entry of the log.
-    pub fn entry(&mut self, origin: Option<Origin>, commands: Vec<Command>) -> Vec<Response> {
+    pub(crate) fn entry(&mut self, origin: Option<Origin>, commands: Vec<Command>) -> Vec<Response> {
         self.index += 1;
         self.effects.clear();
         if self.state.begin_entry(origin.as_ref()) == EntryKind::Gap {
@@ -120,7 +115,7 @@ impl Shard {
             .unwrap_or_else(|rule| panic!("after command {}: {rule}", self.index));
     }
 
-    pub fn connect_with(&mut self, connect: Connect) -> Connected {
+    pub(crate) fn connect_with(&mut self, connect: Connect) -> Connected {
         match self.apply(Command::Connect(connect)) {
             Response::Connected(connected) => connected,
             other => panic!("{other:?}"),
@@ -128,22 +123,22 @@ impl Shard {
     }
 
     /// Connects with a session that never expires.
-    pub fn connect(&mut self, client: &str) -> Connected {
+    pub(crate) fn connect(&mut self, client: &str) -> Connected {
         self.connect_with(persistent(client))
     }
 
-    pub fn disconnect(&mut self, client: &str, epoch: u64) -> Response {
+    pub(crate) fn disconnect(&mut self, client: &str, epoch: u64) -> Response {
         self.apply(Command::Disconnect(disconnect(client, epoch)))
     }
 
-    pub fn lose_connection(&mut self, client: &str, epoch: u64) -> Response {
+    pub(crate) fn lose_connection(&mut self, client: &str, epoch: u64) -> Response {
         self.apply(Command::Disconnect(Disconnect {
             publish_will: true,
             ..disconnect(client, epoch)
         }))
     }
 
-    pub fn subscribe(&mut self, client: &str, epoch: u64, subscription: Subscription) -> bool {
+    pub(crate) fn subscribe(&mut self, client: &str, epoch: u64, subscription: Subscription) -> bool {
         let subscriptions = vec![subscription];
         match self.apply(Command::Subscribe(Subscribe {
             client: client.into(),
@@ -155,7 +150,7 @@ impl Shard {
         }
     }
 
-    pub fn unsubscribe(&mut self, client: &str, epoch: u64, filter: &str) -> bool {
+    pub(crate) fn unsubscribe(&mut self, client: &str, epoch: u64, filter: &str) -> bool {
         let filters = vec![filter.into()];
         match self.apply(Command::Unsubscribe(Unsubscribe {
             client: client.into(),
@@ -169,21 +164,21 @@ impl Shard {
     }
 
     /// Returns the number of sessions that received the message, and of dropped deliveries.
-    pub fn append(&mut self, publication: Publication) -> (u32, u32) {
+    pub(crate) fn append(&mut self, publication: Publication) -> (u32, u32) {
         self.append_with(Append {
             publication: Some(publication),
             ..Append::default()
         })
     }
 
-    pub fn append_with(&mut self, append: Append) -> (u32, u32) {
+    pub(crate) fn append_with(&mut self, append: Append) -> (u32, u32) {
         match self.apply(Command::Append(append)) {
             Response::Appended(appended) => (appended.sessions, appended.dropped),
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn acknowledge(&mut self, client: &str, epoch: u64, first: u64, last: u64) -> Response {
+    pub(crate) fn acknowledge(&mut self, client: &str, epoch: u64, first: u64, last: u64) -> Response {
         let ranges = vec![SequenceRange { first, last }];
         self.apply(Command::Acknowledge(Acknowledge {
             client: client.into(),
@@ -192,24 +187,24 @@ impl Shard {
         }))
     }
 
-    pub fn tick_after_s(&mut self, seconds: u64) {
+    pub(crate) fn tick_after_s(&mut self, seconds: u64) {
         self.now_ms += seconds * 1000;
         self.apply(Command::Tick(Tick::default()));
     }
 
     /// Connects a client with a persistent session, and subscribes. Returns its epoch.
-    pub fn subscriber(&mut self, client: &str, filter: &str, qos: u32) -> u64 {
+    pub(crate) fn subscriber(&mut self, client: &str, filter: &str, qos: u32) -> u64 {
         let epoch = self.connect(client).epoch;
         self.subscribe(client, epoch, subscription(filter, qos));
         epoch
     }
 
-    pub fn queue(&self, client: &str) -> Vec<QueueItem> {
+    pub(crate) fn queue(&self, client: &str) -> Vec<QueueItem> {
         self.state.queue_from(client, 0, usize::MAX, usize::MAX).0
     }
 
     /// The payloads in a client's queue.
-    pub fn payloads(&self, client: &str) -> Vec<String> {
+    pub(crate) fn payloads(&self, client: &str) -> Vec<String> {
         self.queue(client)
             .iter()
             .map(|item| text(&self.bodies[&item.message]))
@@ -217,7 +212,7 @@ impl Shard {
     }
 
     /// The payloads in the outbox.
-    pub fn outbox(&self) -> Vec<String> {
+    pub(crate) fn outbox(&self) -> Vec<String> {
         let body = |body| match body {
             OutboxBody::Message(id) | OutboxBody::Shared(id, _) => text(&self.bodies[&id]),
             OutboxBody::Will(publication, _) => text(&publication),
@@ -231,7 +226,7 @@ impl Shard {
     }
 
     /// Takes a checkpoint and restores the shard from it, as after a restart.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.checkpoint();
         let before = self.state.digest();
         self.state = ShardState::restore(&self.records).expect("a checkpoint can be restored");
@@ -240,7 +235,7 @@ impl Shard {
     }
 
     /// Writes a part of a checkpoint. Returns whether the checkpoint is complete.
-    pub fn save_part(&mut self, max: usize) -> bool {
+    pub(crate) fn save_part(&mut self, max: usize) -> bool {
         let part = self.state.take_dirty_part(max);
         for (key, value) in part.changes {
             match value {
@@ -251,7 +246,7 @@ impl Shard {
         part.is_last
     }
 
-    pub fn checkpoint(&mut self) {
+    pub(crate) fn checkpoint(&mut self) {
         assert!(self.save_part(usize::MAX));
         let all: BTreeMap<_, _> = self.state.records().into_iter().collect();
         assert!(
@@ -260,12 +255,12 @@ impl Shard {
         );
     }
 
-    pub fn has(&self, wanted: impl Fn(&Effect) -> bool) -> bool {
+    pub(crate) fn has(&self, wanted: impl Fn(&Effect) -> bool) -> bool {
         self.effects.iter().any(wanted)
     }
 }
 
-pub fn persistent(client: &str) -> Connect {
+pub(crate) fn persistent(client: &str) -> Connect {
     Connect {
         client: client.into(),
         node: NODE,
@@ -277,7 +272,7 @@ pub fn persistent(client: &str) -> Connect {
     }
 }
 
-pub fn clean(client: &str) -> Connect {
+pub(crate) fn clean(client: &str) -> Connect {
     Connect {
         clean_start: true,
         session_expiry_s: 0,
@@ -285,7 +280,7 @@ pub fn clean(client: &str) -> Connect {
     }
 }
 
-pub fn will(payload: &str, delay_s: u32) -> Will {
+pub(crate) fn will(payload: &str, delay_s: u32) -> Will {
     Will {
         publication: Some(message("wills", payload, 1)),
         delay_s,
@@ -295,7 +290,7 @@ pub fn will(payload: &str, delay_s: u32) -> Will {
 }
 
 /// A will with all attributes of its client that access rules can use.
-pub fn will_with_author(payload: &str, delay_s: u32) -> Will {
+pub(crate) fn will_with_author(payload: &str, delay_s: u32) -> Will {
     Will {
         author: Some(Box::new(Author {
             user: Some("anna".into()),
@@ -317,7 +312,7 @@ pub fn will_with_author(payload: &str, delay_s: u32) -> Will {
     }
 }
 
-pub fn disconnect(client: &str, epoch: u64) -> Disconnect {
+pub(crate) fn disconnect(client: &str, epoch: u64) -> Disconnect {
     Disconnect {
         client: client.into(),
         epoch,
@@ -326,7 +321,7 @@ pub fn disconnect(client: &str, epoch: u64) -> Disconnect {
     }
 }
 
-pub fn subscription(filter: &str, qos: u32) -> Subscription {
+pub(crate) fn subscription(filter: &str, qos: u32) -> Subscription {
     Subscription {
         filter: filter.into(),
         qos,
@@ -334,7 +329,7 @@ pub fn subscription(filter: &str, qos: u32) -> Subscription {
     }
 }
 
-pub fn message(topic: &str, payload: &str, qos: u32) -> Publication {
+pub(crate) fn message(topic: &str, payload: &str, qos: u32) -> Publication {
     Publication {
         topic: topic.into(),
         payload: Bytes::copy_from_slice(payload.as_bytes()),
@@ -344,17 +339,17 @@ pub fn message(topic: &str, payload: &str, qos: u32) -> Publication {
     }
 }
 
-pub fn text(publication: &Publication) -> String {
+pub(crate) fn text(publication: &Publication) -> String {
     String::from_utf8_lossy(&publication.payload).into_owned()
 }
 
-pub fn reason(response: &Response) -> Option<Reason> {
+pub(crate) fn reason(response: &Response) -> Option<Reason> {
     match response {
         Response::Rejected(rejected) => Some(rejected.reason()),
         _ => None,
     }
 }
 
-pub fn digest(number: u8) -> Bytes {
+pub(crate) fn digest(number: u8) -> Bytes {
     vec![number; 32].into()
 }

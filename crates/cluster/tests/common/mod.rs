@@ -1,5 +1,4 @@
 //! Several nodes in one process, connected by an in-memory network.
-#![allow(dead_code, reason = "each test file uses a part of it")]
 
 pub(crate) mod names;
 

@@ -1,10 +1,4 @@
 //! Generators for packets that can be encoded, and helpers for encoding and decoding.
-#![allow(
-    dead_code,
-    missing_docs,
-    unreachable_pub,
-    reason = "each test file uses its part"
-)]
 
 use std::num::NonZeroU16;
 
@@ -16,7 +10,7 @@ use proptest::collection::vec;
 use proptest::option::of;
 use proptest::prelude::*;
 
-pub const VERSIONS: [ProtocolVersion; 3] = [
+pub(crate) const VERSIONS: [ProtocolVersion; 3] = [
     ProtocolVersion::V3_1,
     ProtocolVersion::V3_1_1,
     ProtocolVersion::V5,
@@ -24,12 +18,12 @@ pub const VERSIONS: [ProtocolVersion; 3] = [
 
 /// The sender of a packet. The other side decodes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Sender {
+pub(crate) enum Sender {
     Client,
     Server,
 }
 
-pub fn decoder(sender: Sender, version: ProtocolVersion, packet: &Packet) -> Decoder {
+pub(crate) fn decoder(sender: Sender, version: ProtocolVersion, packet: &Packet) -> Decoder {
     match sender {
         Sender::Server => Decoder::client(version, DecodeLimits::default()),
         Sender::Client => {
@@ -42,14 +36,14 @@ pub fn decoder(sender: Sender, version: ProtocolVersion, packet: &Packet) -> Dec
     }
 }
 
-pub fn encode_to_bytes(packet: &Packet, version: ProtocolVersion) -> Bytes {
+pub(crate) fn encode_to_bytes(packet: &Packet, version: ProtocolVersion) -> Bytes {
     let mut queue = WriteQueue::new();
     encode(packet, version, &mut queue).unwrap();
     assert_eq!(queue.len(), encoded_len(packet, version).unwrap());
     queue.copy_to_bytes(queue.remaining())
 }
 
-pub fn topic(name: &str) -> TopicName {
+pub(crate) fn topic(name: &str) -> TopicName {
     TopicName::parse(ByteString::from(name)).unwrap()
 }
 
@@ -474,7 +468,7 @@ fn auth(sender: Sender) -> impl Strategy<Value = Packet> {
 }
 
 /// Any packet that `sender` may send in `version`.
-pub fn packet(sender: Sender, version: ProtocolVersion) -> BoxedStrategy<Packet> {
+pub(crate) fn packet(sender: Sender, version: ProtocolVersion) -> BoxedStrategy<Packet> {
     const PUBACK: &[u8] = &[0, 0x10, 0x80, 0x87, 0x97];
     const PUBREL: &[u8] = &[0, 0x92];
     let mut any_packet = vec![
@@ -510,7 +504,7 @@ pub fn packet(sender: Sender, version: ProtocolVersion) -> BoxedStrategy<Packet>
 }
 
 /// Any packet with its sender and version.
-pub fn any_packet() -> impl Strategy<Value = (Sender, ProtocolVersion, Packet)> {
+pub(crate) fn any_packet() -> impl Strategy<Value = (Sender, ProtocolVersion, Packet)> {
     let senders = prop::sample::select(&[Sender::Client, Sender::Server]);
     (senders, prop::sample::select(&VERSIONS))
         .prop_flat_map(|(sender, version)| (Just(sender), Just(version), packet(sender, version)))

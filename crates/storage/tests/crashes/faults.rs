@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
-use crate::node::{GROUPS, Node, Step, entry};
-use crate::segments::segment_dir;
+use super::node::{GROUPS, Node, Step, entry};
+use super::segments::segment_dir;
 use parking_lot::Mutex;
 use storage::{
     DiskReserve, Files, Kv, LogOptions, OnFatal, RaftLog, SegmentDir, SimulatedDisk, StorageError, Writing,

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use crate::node::{GROUPS, Node, Step};
+use super::node::{GROUPS, Node, Step};
 use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

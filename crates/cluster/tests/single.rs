@@ -1,8 +1,6 @@
 //! Tests of a single node: what survives a kill, a checkpoint and a purge, and which requests are
 //! refused.
 
-mod common;
-
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +14,8 @@ use cluster::{
     Cluster, Config, Epoch, Fetch, Incarnation, NodeId, Observer, ProposeError, Queued, SessionWaker,
     ShardId, StartError, SystemClock,
 };
-use common::{connect, request, subscribe, wait_for};
+
+use crate::common::{connect, request, subscribe, wait_for};
 
 #[derive(Default)]
 struct Notes {
@@ -488,7 +487,7 @@ async fn what_a_long_backlog_costs() {
     drop(cluster);
     for _ in 0..2 {
         let start = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["--ignored", "--exact", "--nocapture", "what_a_long_backlog_costs"])
+            .args(["--ignored", "--nocapture", "what_a_long_backlog_costs"])
             .env(START_ONLY, dir.path())
             .status();
         assert!(start.unwrap().success());

@@ -1,0 +1,6 @@
+//! Tests of whole nodes in one process, alone and in clusters.
+
+mod common;
+mod far;
+mod many;
+mod single;

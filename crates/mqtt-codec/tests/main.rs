@@ -1,0 +1,7 @@
+//! Tests of the encoding and decoding of all packets.
+
+mod common;
+mod differential;
+mod golden;
+mod round_trip;
+mod wire;

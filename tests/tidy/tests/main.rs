@@ -1,0 +1,8 @@
+//! The rules for the source tree. One module for each kind.
+
+mod crates;
+mod dependencies;
+mod files;
+mod generated;
+mod layers;
+mod links;
