@@ -87,7 +87,7 @@ fn debian_packages(names: &[&str]) -> Result<()> {
         step::run("apt-get", apt_get.args(["-y", "-qq"]).args(arguments)).with_context(|| advice.clone())?;
     }
     for service in SERVICES.into_iter().filter(|service| missing.contains(service)) {
-        // Without a service manager, these commands fail and there is nothing to stop.
+        // These commands fail without a service manager. Then there is nothing to stop.
         Command::new("service").args([service, "stop"]).output().ok();
         Command::new("systemctl").args(["disable", service]).output().ok();
     }

@@ -10,7 +10,8 @@ use crate::programs::{self, output};
 
 const PAGE: &str = "docs/benchmarks.md";
 
-/// Prints the tables of a task. Those of a complete run also replace the task's section of the page.
+/// Prints the tables of a task. Those of a complete run also replace the task's section of the
+/// page.
 pub(crate) fn publish(task: &str, flotilla: Option<&Path>, tables: &str, is_complete: bool) -> Result<()> {
     let text = introduction(flotilla)? + tables;
     println!("\n{text}");

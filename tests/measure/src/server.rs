@@ -80,7 +80,8 @@ pub(crate) fn cpu_seconds(pids: &[u32]) -> Result<f64> {
     let mut ticks = 0.0;
     for pid in pids {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        // The name of the program may contain spaces. The times are the 12th and 13th field after it.
+        // The name of the program may contain spaces. The times are the 12th and 13th field after
+        // it.
         let (_, fields) = stat.rsplit_once(") ").context("a process without a name")?;
         for field in fields.split(' ').skip(11).take(2) {
             ticks += field.parse::<f64>()?;

@@ -12,7 +12,8 @@ use crate::page;
 use crate::programs::Flotilla;
 use tables::Tables;
 
-/// The load, for both brokers: publishers, their unacknowledged messages, workers, and payload bytes.
+/// The load, for both brokers: publishers, their unacknowledged messages, workers, and payload
+/// bytes.
 const DEVICES: u64 = 64;
 const WINDOW: u64 = 16;
 const WORKERS: u64 = 4;

@@ -6,7 +6,7 @@ pub struct Tool {
     pub name: &'static str,
     /// A file that shows that it is installed. The source says how the path is resolved.
     pub file: &'static str,
-    /// Where it is installed from.
+    /// The origin of its package.
     pub source: Source,
 }
 

@@ -18,7 +18,7 @@ const BACKGROUND_TIME_MAX: Duration = Duration::from_secs(45 * 60);
 
 /// A process that has not started yet.
 pub(crate) struct Job {
-    /// Its row in the summary: a package, or the name of a lint.
+    /// The row in the summary: a package, or the name of a lint.
     pub(crate) suite: String,
     /// The tests that it has to report. A lint has none.
     pub(crate) tests: Vec<String>,
@@ -30,7 +30,7 @@ impl Job {
     /// A job that runs these tests in one process.
     pub(crate) fn of_tests(executable: &Executable, tests: Vec<String>, load: Load) -> Self {
         let mut command = load.command(&executable.path);
-        // With a single thread, a test's own output could split the line with its result.
+        // A single thread would let a test's own output split the line with its result.
         let threads = 2 * step::cores();
         command.args(["--color=never", &format!("--test-threads={threads}"), "--exact"]);
         let folder = step::root().join(&executable.package);

@@ -106,7 +106,7 @@ fn keys(rules: &Rules) -> Vec<String> {
 
 /// Whether a rule denies all that `denial` does.
 fn replaces(rule: &Rule, denial: &Rule) -> bool {
-    // With an unfit name, a placeholder denies more than a wildcard in its place.
+    // A placeholder denies more than a wildcard in its place if the name is unfit.
     let is_comparable = matches!(denial.topics, Template::Fixed(_)) || rule.topics == denial.topics;
     rule.effect == Effect::Deny && is_comparable && covers(rule, denial, denial.action)
 }

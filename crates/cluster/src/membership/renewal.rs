@@ -37,8 +37,8 @@ struct Grant {
 }
 
 impl Membership {
-    /// Renews the lease for as long as the node runs. The catch-up runs beside the renewals, because
-    /// it can take longer than a lease over slow links.
+    /// Renews the lease for as long as the node runs. The catch-up runs beside the renewals,
+    /// because it can take longer than a lease over slow links.
     pub(crate) async fn run_lease(&self) {
         let (grants, granted) = watch::channel(None);
         tokio::select! {

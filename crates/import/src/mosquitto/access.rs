@@ -62,7 +62,7 @@ impl Import {
                     self.findings.error(&first.place, line.key, text);
                     self.findings.error(&line.place, line.key, text);
                 }
-                // Of the options for users and rules, only this one opens the default listener.
+                // This is the only option for users and rules that opens the default listener.
                 if self.per_listener && line.key == "password_file" {
                     let place = &mut self.listeners[listener].place;
                     place.get_or_insert_with(|| line.place.clone());

@@ -121,7 +121,7 @@ async fn a_lane_that_opens_and_breaks_leaves_the_calls_connected() {
             .forward(NodeId(2), LANE, vec![message(0, 64 << 10)], done.next())
             .is_ok()
     );
-    // With their back-off, these attempts take longer than a lane may fail to open.
+    // These attempts and their back-off take longer than a lane may fail to open.
     wait_for("many attempts", || breaking.1.load(Ordering::Relaxed) > 20).await;
     assert_eq!(done.count(), 0);
     assert!(peers.stats()[0].raft.connected);

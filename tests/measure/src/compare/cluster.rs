@@ -193,7 +193,7 @@ impl Row {
             Limit::LogBytes(most) => at_most(own.median(|run| run.log_bytes), most, 0, ""),
             Limit::Cpu(most) => at_most(own.median(|run| run.core_percent), most, 1, " %"),
             Limit::Gap(most) => {
-                // In a run without a gap, the subscriber was not disconnected.
+                // A run has no gap if the subscriber was not disconnected.
                 let gaps: Option<Vec<f64>> = own.runs.iter().map(|run| run.latency_max_seconds).collect();
                 let longest = gaps.into_iter().flatten().reduce(f64::max);
                 at_most(longest, most, 1, &format!(" s at worst of {}", own.runs.len()))
