@@ -3,42 +3,19 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster::proto::{
-    Acknowledge, Append, Connect, Disconnect, ForwardMessage, Publication, SequenceRange, ShardCommand,
-    ShardResponse, ShareMember, Subscribe, Subscription, shard_command::Command, shard_response::Response,
+    Acknowledge, Append, Connect, Disconnect, Publication, SequenceRange, ShardCommand, ShardResponse,
+    Subscribe, Subscription, shard_command::Command, shard_response::Response,
 };
 use cluster::{
-    Cluster, Config, Epoch, Fetch, Incarnation, NodeId, Observer, ProposeError, Queued, SessionWaker,
-    ShardId, StartError, SystemClock,
+    Cluster, Config, Epoch, Fetch, Incarnation, ProposeError, Queued, SessionWaker, ShardId, StartError,
+    SystemClock,
 };
 
-use crate::common::{connect, request, subscribe, wait_for};
-
-#[derive(Default)]
-struct Notes {
-    owners_lost: AtomicU64,
-    shared_members: AtomicU64,
-}
-
-impl Observer for Notes {
-    fn outbox_ready(&self, _: ShardId) {}
-    fn share_member(&self, _: &str, _: &ShareMember, _: bool) {
-        self.shared_members.fetch_add(1, Ordering::Relaxed);
-    }
-    fn forwarded(&self, _: NodeId, _: Vec<ForwardMessage>) {}
-    fn kick(&self, _: &str, _: Epoch, _: cluster::KickedBy) -> Option<cluster::Kicked> {
-        None
-    }
-    fn fenced(&self) {}
-    fn owner_lost(&self, _: &str, _: Epoch) {
-        self.owners_lost.fetch_add(1, Ordering::Relaxed);
-    }
-    fn session_ended(&self, _: &str, _: &'static str) {}
-    fn dropped(&self, _: &'static str, _: u64) {}
-}
+use crate::common::{Notes, connect, request, subscribe, wait_for};
 
 #[derive(Default)]
 struct Waker(tokio::sync::Notify);
@@ -280,7 +257,7 @@ async fn checkpoints_and_purges_keep_queues_and_bodies_over_a_restart() {
         loads > 0,
         "the log of the oldest messages is purged, so they come from segments"
     );
-    assert_eq!(notes.shared_members.load(Ordering::Relaxed), 1);
+    assert_eq!(notes.members.lock().len(), 1);
 }
 
 /// The segment files with message bodies.

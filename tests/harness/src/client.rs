@@ -173,38 +173,22 @@ impl Client {
 
     /// Sends PUBACK.
     pub async fn send_puback(&mut self, packet_id: PacketId) -> Result<()> {
-        self.send(&Packet::PubAck(Acknowledgement::new(
-            packet_id,
-            ReasonCode::Success,
-        )))
-        .await
+        self.send(&Packet::PubAck(success(packet_id))).await
     }
 
     /// Sends PUBREC.
     pub async fn send_pubrec(&mut self, packet_id: PacketId) -> Result<()> {
-        self.send(&Packet::PubRec(Acknowledgement::new(
-            packet_id,
-            ReasonCode::Success,
-        )))
-        .await
+        self.send(&Packet::PubRec(success(packet_id))).await
     }
 
     /// Sends PUBREL.
     pub async fn send_pubrel(&mut self, packet_id: PacketId) -> Result<()> {
-        self.send(&Packet::PubRel(Acknowledgement::new(
-            packet_id,
-            ReasonCode::Success,
-        )))
-        .await
+        self.send(&Packet::PubRel(success(packet_id))).await
     }
 
     /// Sends PUBCOMP.
     pub async fn send_pubcomp(&mut self, packet_id: PacketId) -> Result<()> {
-        self.send(&Packet::PubComp(Acknowledgement::new(
-            packet_id,
-            ReasonCode::Success,
-        )))
-        .await
+        self.send(&Packet::PubComp(success(packet_id))).await
     }
 
     /// Subscribes to one filter with default options. Returns its reason code.
@@ -599,6 +583,10 @@ fn frame_length(buffer: &[u8]) -> Result<Option<usize>> {
         "the broker sent a remaining length of more than four bytes: {buffer:?}"
     );
     Ok(None)
+}
+
+fn success(packet_id: PacketId) -> Acknowledgement {
+    Acknowledgement::new(packet_id, ReasonCode::Success)
 }
 
 fn unexpected(wanted: &str, packet: &Packet) -> anyhow::Error {
