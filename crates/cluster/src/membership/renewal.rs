@@ -127,6 +127,10 @@ impl Membership {
         let length = peers.map_or(Duration::from_secs(3), |peers| peers.lease);
         self.local.lease.renew(asked, length);
         let has_caught_up = self.local.lease.is_ready() && !self.local.volume.is_older_copy();
+        // A node that started alone was ready without catching up.
+        if has_caught_up && !self.local.is_alone() {
+            self.local.volume.end_comparison();
+        }
         if has_caught_up || self.cannot_catch_up() {
             grants.send_replace(None);
         } else {

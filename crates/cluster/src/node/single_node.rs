@@ -76,8 +76,6 @@ impl Node {
         self.rewind_sources().await?;
         self.end_earlier_connections().await;
         if members == 1 && !self.membership.cannot_catch_up() {
-            // No other member has marks to compare. The mark does not grow while the node is alone.
-            self.local.volume.end_comparison();
             self.local.lease.set_ready(true);
         }
         Ok(())
