@@ -1,7 +1,7 @@
 //! Checks that each file starts with a description, and contains no local paths, open tasks without
 //! an issue, or unexplained exceptions to lints.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use tidy::root;
 

@@ -1,7 +1,7 @@
 //! Checks that modules import only from layers below their own, in the order of the tables "Layers
 //! of …" in ARCHITECTURE.md.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 

@@ -174,7 +174,8 @@ impl Queue {
         let mut commands = Vec::new();
         let mut callbacks = Vec::new();
         for flight in std::mem::take(&mut self.flights) {
-            let entry = ShardEntry::decode(flight.entry).expect("this proposer has encoded the entry");
+            let entry =
+                ShardEntry::decode(flight.entry.encoded).expect("this proposer has encoded the entry");
             commands.extend(entry.commands.into_iter().filter(is_end));
             callbacks.extend(flight.waiting.into_iter().map(|(_, done)| done));
         }
