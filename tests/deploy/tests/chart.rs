@@ -8,6 +8,9 @@ use harness::program;
 use crate::integrations::INTEGRATION;
 use crate::mounted::write_files_of;
 
+/// The objects of the default values. The golden files of the other cases are patches to it.
+const DEFAULT_GOLDEN: &str = "tests/deploy/golden/default.yaml";
+
 /// Findings of checkov that are accepted, and the reason.
 const NOT_DONE: [(&str, &str); 6] = [
     (
@@ -47,24 +50,43 @@ fn helm_lint_accepts_the_chart() -> Result<()> {
 #[cfg_attr(missing = "helm", ignore = "needs helm")]
 fn the_chart_renders_the_expected_objects() -> Result<()> {
     let helm = tool("helm");
+    let render = |case: &str| render_case(&helm, case).map(|rendered| without_secrets(&rendered));
+    expect_golden(DEFAULT_GOLDEN, &render("default")?)?;
     // Alert rules and dashboard are compared with their own files in another test.
-    for case in cases()?.iter().filter(|case| *case != "watched") {
-        let rendered = without_secrets(&render_case(&helm, case)?);
-        let golden = format!("tests/deploy/golden/{case}.yaml");
-        if std::env::var_os("FLOTILLA_UPDATE").is_some() {
-            std::fs::write(root().join(&golden), &rendered)?;
-        }
-        let written = read(&golden).unwrap_or_default();
-        let differs = written
-            .lines()
-            .zip(rendered.lines())
-            .find(|(old, new)| old != new);
-        ensure!(
-            written == rendered,
-            "{golden} is out of date, first at {differs:?}: FLOTILLA_UPDATE=1 cargo test -p deploy chart"
-        );
+    for case in cases()?
+        .iter()
+        .filter(|case| !["default", "watched"].contains(&case.as_str()))
+    {
+        let golden = format!("tests/deploy/golden/{case}.diff");
+        expect_golden(&golden, &changes_from_default(case, &render(case)?)?)?;
     }
     Ok(())
+}
+
+fn expect_golden(golden: &str, text: &str) -> Result<()> {
+    if std::env::var_os("FLOTILLA_UPDATE").is_some() {
+        std::fs::write(root().join(golden), text)?;
+    }
+    let written = read(golden).unwrap_or_default();
+    let differs = written.lines().zip(text.lines()).find(|(old, new)| old != new);
+    ensure!(
+        written == text,
+        "{golden} is out of date, first at {differs:?}: FLOTILLA_UPDATE=1 cargo xtask test tests/deploy::chart"
+    );
+    Ok(())
+}
+
+/// The patch that turns the default objects into these. Each hunk names the kind of its object.
+fn changes_from_default(case: &str, rendered: &str) -> Result<String> {
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, rendered)?;
+    let path = file.path().display().to_string();
+    let format = ["--unified=1", "--minimal", "--show-function-line=^kind:"];
+    let files = ["--label", "default", "--label", case, DEFAULT_GOLDEN, &path];
+    // The exit code also reports that the files differ.
+    let said = run("diff".as_ref(), format.iter().chain(&files))?;
+    ensure!(said.err.is_empty(), "diff: {}", said.err);
+    Ok(said.out)
 }
 
 /// Replaces certificates, which are new in each rendering. Drops empty lines, which depend on the
@@ -650,7 +672,7 @@ fn the_table_in_the_readme_matches_the_values() -> Result<()> {
     }
     ensure!(
         made == written,
-        "helm/flotilla/README.md is out of date: FLOTILLA_UPDATE=1 cargo test -p deploy chart"
+        "helm/flotilla/README.md is out of date: FLOTILLA_UPDATE=1 cargo xtask test tests/deploy::chart"
     );
     Ok(())
 }
