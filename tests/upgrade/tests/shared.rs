@@ -1,11 +1,10 @@
 //! Messages that wait for absent members of a shared subscription survive a rolling upgrade.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{RECOVERY, client, persistent, publish, subscribe};
+use cluster_tests::{RECOVERY, client, expect_text, persistent, publish, subscribe};
 use harness::{Cluster, ClusterOptions};
 use tokio::task::block_in_place;
 use upgrade_tests::OLD_PROGRAM;
@@ -41,13 +40,11 @@ async fn shared_messages_wait_while_nodes_are_upgraded_one_by_one() -> Result<()
     }
     send_jobs(&cluster, 1, FIRST_NEW..FIRST_NEW + BATCH).await?;
 
-    for (name, jobs) in WORKERS.into_iter().zip(receive_jobs(&cluster).await?) {
-        ensure!(
-            jobs.is_sorted_by_key(|job| *job >= FIRST_NEW),
-            "{name} has got a new job before an old one: {jobs:?}"
-        );
-    }
-    Ok(())
+    // A group keeps the order only for a single member, so the workers take turns.
+    let end = FIRST_NEW + BATCH;
+    receive_jobs(&cluster, 1, WORKERS[0], 0..end).await?;
+    send_jobs(&cluster, 1, end..end + BATCH).await?;
+    receive_jobs(&cluster, 2, WORKERS[1], end..end + BATCH).await
 }
 
 /// Every fourth job has QoS 2.
@@ -59,31 +56,18 @@ async fn send_jobs(cluster: &Cluster, node: usize, jobs: Range<usize>) -> Result
     device.disconnect().await
 }
 
-/// The jobs of each worker in the order of arrival. Every job must arrive once.
-async fn receive_jobs(cluster: &Cluster) -> Result<Vec<Vec<usize>>> {
-    let mut workers = Vec::new();
-    for (node, name) in WORKERS.into_iter().enumerate() {
-        let worker = persistent(cluster, node + 1, name).await?;
-        ensure!(
-            worker.connack().session_present,
-            "the session of {name} is missing"
-        );
-        workers.push((worker, Vec::new()));
+/// Resumes a worker, which must get exactly these jobs, in their order.
+async fn receive_jobs(cluster: &Cluster, node: usize, name: &str, jobs: Range<usize>) -> Result<()> {
+    let mut worker = persistent(cluster, node, name).await?;
+    ensure!(
+        worker.connack().session_present,
+        "the session of {name} is missing"
+    );
+    for job in jobs {
+        let received = expect_text(&mut worker, &job.to_string()).await;
+        received.with_context(|| format!("job {job} for {name}"))?;
     }
-    let mut missing: BTreeSet<usize> = (0..FIRST_NEW + BATCH).collect();
-    let all = async {
-        while !missing.is_empty() {
-            for (worker, jobs) in &mut workers {
-                for message in worker.receive_all().await? {
-                    let job = std::str::from_utf8(&message.publication.payload())?.parse()?;
-                    ensure!(missing.remove(&job), "job {job} has arrived twice");
-                    jobs.push(job);
-                }
-            }
-        }
-        Ok(())
-    };
-    let ended = tokio::time::timeout(RECOVERY, all).await;
-    ended.with_context(|| format!("these jobs are lost: {missing:?}"))??;
-    Ok(workers.into_iter().map(|(_, jobs)| jobs).collect())
+    let again = worker.receive_all().await?;
+    ensure!(again.is_empty(), "{name} has got jobs twice: {again:?}");
+    worker.disconnect().await
 }
