@@ -117,11 +117,5 @@ impl World {
 }
 
 fn counter_of(broker: &Broker, name: &str) -> Result<u64> {
-    let metrics = broker.admin_get("/metrics")?;
-    let value = metrics
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    Ok(value
-        .with_context(|| format!("the metric {name} is missing:\n{metrics}"))?
-        .parse()?)
+    Ok(broker.metric(name)? as u64)
 }

@@ -72,10 +72,8 @@ fn address_of(broker: &Broker, client_id: &str) -> Result<String> {
 }
 
 fn rejected(broker: &Broker, reason: &str) -> Result<u64> {
-    let metrics = broker.admin_get("/metrics")?;
-    let name = format!("flotilla_proxy_headers_rejected_total{{reason=\"{reason}\"}} ");
-    let value = metrics.lines().find_map(|line| line.strip_prefix(&name));
-    Ok(value.with_context(|| name.clone())?.parse()?)
+    let name = format!("flotilla_proxy_headers_rejected_total{{reason=\"{reason}\"}}");
+    Ok(broker.metric(&name)? as u64)
 }
 
 #[tokio::test]

@@ -10,10 +10,7 @@ use tempfile::TempDir;
 
 /// A broker and the flag with its address.
 fn started(config: &str) -> Result<(Broker, String)> {
-    let broker = Broker::start(BrokerOptions {
-        config: Some(config.to_owned()),
-        ..BrokerOptions::default()
-    })?;
+    let broker = Broker::with_config(config)?;
     let host = format!("-h {}", broker.mqtt_addr());
     Ok((broker, host))
 }

@@ -3,21 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use harness::{Broker, BrokerOptions, Client, ConnectOptions, LIMIT, Message, wait_for};
+use harness::{Broker, Client, ConnectOptions, LIMIT, Message, wait_for};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-fn with_config(config: &str) -> Result<Broker> {
-    Broker::start(BrokerOptions {
-        config: Some(config.to_owned()),
-        ..BrokerOptions::default()
-    })
-}
-
 #[tokio::test]
 async fn a_websocket_may_use_any_path_unless_the_listener_sets_one() -> Result<()> {
-    let broker = with_config(
+    let broker = Broker::with_config(
         "[[listeners]]\nname = 'named'\nprotocol = 'ws'\nbind = '127.0.0.1:0'\npath = '/mqtt'\n",
     )?;
     for (listener, path, expected) in [
@@ -50,7 +43,7 @@ async fn a_websocket_may_use_any_path_unless_the_listener_sets_one() -> Result<(
 async fn a_sleeping_device_stays_connected_within_its_keep_alive() -> Result<()> {
     let listener =
         "[[listeners]]\nname = 'radio'\nprotocol = 'tcp'\nbind = '127.0.0.1:0'\ntcp_user_timeout = '1s'\n";
-    let broker = with_config(listener)?;
+    let broker = Broker::with_config(listener)?;
     let mut asleep = Vec::new();
     for (name, keep_alive) in [("with-keep-alive", 600), ("without", 0)] {
         let options = ConnectOptions::v5(name).keep_alive(keep_alive);

@@ -29,11 +29,7 @@ pub fn three() -> Result<Cluster> {
 
 /// Prepares a cluster of this size and starts its first three nodes. The others can join later.
 pub fn three_of(nodes: usize, config: &str) -> Result<Cluster> {
-    first_three(ClusterOptions {
-        nodes,
-        config: config.to_owned(),
-        ..ClusterOptions::default()
-    })
+    first_three(ClusterOptions::of(nodes, config))
 }
 
 /// Starts the first three nodes. The others can join later.
@@ -42,12 +38,7 @@ pub fn first_three(options: ClusterOptions) -> Result<Cluster> {
         seeds: vec![vec![0, 1, 2]; options.nodes],
         ..options
     })?;
-    block_in_place(|| -> Result<()> {
-        for node in 0..3 {
-            cluster.launch(node)?;
-        }
-        cluster.wait_ready(&[0, 1, 2], RECOVERY)
-    })?;
+    block_in_place(|| cluster.launch_ready(&[0, 1, 2], RECOVERY))?;
     Ok(cluster)
 }
 
@@ -132,7 +123,5 @@ pub fn ctl(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<Output>
 /// # Errors
 /// The node does not answer, or lacks the metric.
 pub fn metric(cluster: &Cluster, node: usize, name: &str) -> Result<f64> {
-    let page = block_in_place(|| cluster.admin_get(node, "/metrics"))?;
-    let value = page.lines().find_map(|line| line.strip_prefix(name));
-    Ok(value.context(name.to_owned())?.trim().parse()?)
+    block_in_place(|| cluster.metric(node, name))
 }

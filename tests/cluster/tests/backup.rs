@@ -123,11 +123,7 @@ fn backup_file(cluster: &Cluster) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_for_many_sessions_is_saved_and_restored_once() -> Result<()> {
-    let single = || ClusterOptions {
-        nodes: 1,
-        config: "[storage]\nshards = 2\n".to_owned(),
-        ..ClusterOptions::default()
-    };
+    let single = || ClusterOptions::of(1, "[storage]\nshards = 2\n");
     let (lost, found) =
         block_in_place(|| anyhow::Ok((Cluster::start(single())?, Cluster::start(single())?)))?;
     let (names, image) = (

@@ -13,10 +13,7 @@ async fn acknowledged_messages_survive_the_kill_of_all_nodes() -> Result<()> {
         for node in cluster.all() {
             cluster.kill9(node);
         }
-        for node in cluster.all() {
-            cluster.launch(node)?;
-        }
-        cluster.wait_ready(&cluster.all(), RECOVERY)
+        cluster.launch_all(RECOVERY)
     })?;
     load.progress(300, RECOVERY).await?;
     load.judge(&cluster).await
@@ -32,10 +29,7 @@ async fn acknowledged_messages_survive_the_stop_of_all_nodes() -> Result<()> {
             let status = cluster.stop(node)?;
             ensure!(status.success(), "node {node}: {status}");
         }
-        for node in cluster.all() {
-            cluster.launch(node)?;
-        }
-        cluster.wait_ready(&cluster.all(), RECOVERY)
+        cluster.launch_all(RECOVERY)
     })?;
     load.progress(300, RECOVERY).await?;
     load.judge(&cluster).await

@@ -86,10 +86,7 @@ async fn a_rolling_update_changes_the_authority_if_nodes_trust_both_meanwhile() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_expect_needs_a_restart_only_before_the_cluster_has_formed() -> Result<()> {
-    let mut cluster = Cluster::prepare(ClusterOptions {
-        config: "[node]\nwatch_files = \"0s\"\n".to_owned(),
-        ..ClusterOptions::default()
-    })?;
+    let mut cluster = Cluster::prepare(ClusterOptions::of(3, "[node]\nwatch_files = \"0s\"\n"))?;
     let unwatched = |expect: &str| format!("[node]\nwatch_files = \"0s\"\n[cluster]\n{expect}\n");
     let reload = |cluster: &Cluster| -> Result<String> {
         let output = ctl(cluster, 0, &["config", "reload"])?;

@@ -60,12 +60,7 @@ async fn a_node_with_a_full_disk_loses_nothing_and_affects_no_other_node() -> Re
     let disk;
     let mut cluster = Cluster::prepare(ClusterOptions::default())?;
     disk = SmallDisk::mount(&cluster.data_dir(0))?;
-    block_in_place(|| -> Result<()> {
-        for node in cluster.all() {
-            cluster.launch(node)?;
-        }
-        cluster.wait_ready(&cluster.all(), RECOVERY)
-    })?;
+    block_in_place(|| cluster.launch_all(RECOVERY))?;
     let load = Load::start(&cluster, &[0, 1, 2]).await?;
     load.progress(300, RECOVERY).await?;
     block_in_place(|| disk.fill())?;
@@ -110,11 +105,7 @@ async fn expect_reads_only(broker: &Broker) -> Result<()> {
     let mut reader = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("reader").persistent()).await?;
     let waiting = reader.expect_publish().await?;
     ensure!(waiting.publication.payload() == "before", "{waiting:?}");
-    let metrics = broker.admin_get("/metrics")?;
-    ensure!(
-        metrics.lines().any(|line| line == "flotilla_storage_is_short 1"),
-        "{metrics}"
-    );
+    ensure!(broker.metric("flotilla_storage_is_short")? == 1.0);
     Ok(())
 }
 
@@ -140,10 +131,7 @@ async fn a_single_node_serves_reads_on_a_full_disk_and_recovers_with_free_space(
     expect_reads_only(&broker).await?;
     for restart in 1..=3 {
         block_in_place(|| broker.restart()).with_context(|| format!("restart {restart} on a full disk"))?;
-        let is_short = async || {
-            let metrics = broker.admin_get("/metrics").unwrap_or_default();
-            metrics.lines().any(|line| line == "flotilla_storage_is_short 1")
-        };
+        let is_short = async || broker.metric("flotilla_storage_is_short").ok() == Some(1.0);
         wait_for(is_short, LIMIT).await?;
         expect_reads_only(&broker)
             .await

@@ -42,11 +42,7 @@ async fn new_nodes_share_the_replicas_of_their_zone() -> Result<()> {
         config: "[storage]\nshards = 6\n".to_owned(),
         ..ClusterOptions::default()
     })?;
-    block_in_place(|| -> Result<()> {
-        cluster.launch(3)?;
-        cluster.launch(4)?;
-        cluster.wait_ready(&[3, 4], RECOVERY)
-    })?;
+    block_in_place(|| cluster.launch_ready(&[3, 4], RECOVERY))?;
     // Zone c has a single node, which keeps a replica of each shard. The others share theirs with
     // the new node.
     for (node, shards) in [3, 3, 6, 3, 3].into_iter().enumerate() {

@@ -16,10 +16,7 @@ const MOVED: Duration = Duration::from_secs(90);
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_can_leave_only_while_no_data_is_at_risk() -> Result<()> {
     let mut cluster = three_of(4, "[storage]\nshards = 5\n")?;
-    block_in_place(|| -> Result<()> {
-        cluster.launch(3)?;
-        cluster.wait_ready(&[3], RECOVERY)
-    })?;
+    block_in_place(|| cluster.launch_ready(&[3], RECOVERY))?;
     wait_member(&cluster, 0, 3, MOVED, |member| member.shards_held > 0).await?;
     let mut kept = persistent(&cluster, 3, "kept").await?;
     subscribe(&mut kept, "kept/#", 1).await?;
@@ -30,10 +27,7 @@ async fn a_node_can_leave_only_while_no_data_is_at_risk() -> Result<()> {
     let refused = leave(&cluster, 3, &["--fewer-copies"])?;
     ensure!(refused.status.code() == Some(1), "{refused:?}");
     ensure!(said(&refused).contains("--beside-down"), "{refused:?}");
-    block_in_place(|| -> Result<()> {
-        cluster.launch(1)?;
-        cluster.wait_ready(&[1], RECOVERY)
-    })?;
+    block_in_place(|| cluster.launch_ready(&[1], RECOVERY))?;
     wait_member(&cluster, 3, 1, RECOVERY, |member| member.state == "up").await?;
 
     // The command ends before the node has left.

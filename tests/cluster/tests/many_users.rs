@@ -48,11 +48,7 @@ async fn step(
     for node in cluster.all() {
         login(cluster.mqtt_addr(node), USERS - 1).await?;
     }
-    let metrics = cluster.admin_get(2, "/metrics")?;
-    let memory = metrics
-        .lines()
-        .find_map(|line| line.strip_prefix("process_resident_memory_bytes "));
-    let megabytes = memory.context("the node's memory")?.parse::<f64>()? / 1e6;
+    let megabytes = cluster.metric(2, "process_resident_memory_bytes")? / 1e6;
     println!("| {name} | {seconds:.1} s | {longest} ms | {megabytes:.0} MB |");
     Ok(())
 }
@@ -102,8 +98,7 @@ async fn a_million_users_log_in_at_every_node() -> Result<()> {
             if is_wiped {
                 cluster.wipe(2)?;
             }
-            cluster.launch(2)?;
-            cluster.wait_ready(&[2], WITHIN)
+            cluster.launch_ready(&[2], WITHIN)
         };
         step(&mut cluster, name, restart).await?;
     }

@@ -104,7 +104,7 @@ fn three_with_a_certificate(files: &Path) -> Result<Cluster> {
 async fn metrics_follow_what_clients_do() -> Result<()> {
     let cluster = three()?;
     let shown = async |node: usize, metric: &str, is: fn(f64) -> bool| {
-        let value = || block_in_place(|| value_of(&cluster.admin_get(node, "/metrics").ok()?, metric));
+        let value = || block_in_place(|| cluster.metric(node, metric).ok());
         wait_for(async || value().is_some_and(is), RECOVERY)
             .await
             .with_context(|| format!("{metric} of node {node}: {:?}", value()))
@@ -133,12 +133,6 @@ async fn metrics_follow_what_clients_do() -> Result<()> {
         .await?;
     }
     Ok(())
-}
-
-/// Value of a metric with these labels.
-fn value_of(page: &str, metric: &str) -> Option<f64> {
-    let mut lines = page.lines();
-    lines.find_map(|line| line.strip_prefix(metric)?.strip_prefix(' ')?.parse().ok())
 }
 
 /// A metric, as the admin listener shows it.

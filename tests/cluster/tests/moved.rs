@@ -81,10 +81,7 @@ async fn moves_and_is_found(
     // After all nodes have stopped, only their stored data has the new address.
     block_in_place(|| -> Result<()> {
         cluster.all().into_iter().for_each(|node| cluster.kill9(node));
-        for node in cluster.all() {
-            cluster.launch(node)?;
-        }
-        cluster.wait_ready(&cluster.all(), RECOVERY)
+        cluster.launch_all(RECOVERY)
     })
 }
 

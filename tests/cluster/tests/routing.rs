@@ -7,10 +7,8 @@ use tokio::task::block_in_place;
 
 /// Number of messages forwarded from other nodes (`in`) or to them (`out`), as a node counts them.
 fn forwarded(cluster: &Cluster, node: usize, direction: &str) -> Result<u64> {
-    let metrics = block_in_place(|| cluster.admin_get(node, "/metrics"))?;
-    let name = format!("flotilla_forwarded_messages_total{{direction=\"{direction}\"}} ");
-    let count = metrics.lines().find_map(|line| line.strip_prefix(&name));
-    Ok(count.with_context(|| name.clone())?.parse()?)
+    let name = format!("flotilla_forwarded_messages_total{{direction=\"{direction}\"}}");
+    Ok(block_in_place(|| cluster.metric(node, &name))? as u64)
 }
 
 #[tokio::test(flavor = "multi_thread")]

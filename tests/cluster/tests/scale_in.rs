@@ -62,11 +62,7 @@ async fn a_cluster_grows_and_shrinks_under_load() -> Result<()> {
     let mut cluster = three_of(5, &format!("[storage]\nshards = {SHARDS}\n"))?;
     let load = Load::start(&cluster, &[0, 1, 2]).await?;
     load.progress(300, RECOVERY).await?;
-    block_in_place(|| -> Result<()> {
-        cluster.launch(3)?;
-        cluster.launch(4)?;
-        cluster.wait_ready(&[3, 4], RECOVERY)
-    })?;
+    block_in_place(|| cluster.launch_ready(&[3, 4], RECOVERY))?;
     for node in [3, 4] {
         wait_member(&cluster, 0, node, MOVED, |member| member.shards_held > 0).await?;
     }

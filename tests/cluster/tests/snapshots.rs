@@ -18,7 +18,7 @@ fn payload(number: usize) -> Vec<u8> {
 
 /// The bytes of snapshots that the first two nodes have sent.
 fn sent(cluster: &Cluster) -> usize {
-    let of_node = |node| metric(cluster, node, "flotilla_replication_snapshot_sent_bytes_total ").ok();
+    let of_node = |node| metric(cluster, node, "flotilla_replication_snapshot_sent_bytes_total").ok();
     (0..2).filter_map(of_node).sum::<f64>() as usize
 }
 

@@ -85,17 +85,11 @@ async fn a_node_with_a_certificate_for_other_hosts_is_refused() -> Result<()> {
     let hosts = [0, 1].map(|node| cluster.peer_addr(node).ip().to_string());
     write_peer_certificate(files.path(), &hosts)?;
     block_in_place(|| -> Result<()> {
-        cluster.launch(0)?;
-        cluster.launch(1)?;
-        cluster.wait_ready(&[0, 1], RECOVERY)?;
+        cluster.launch_ready(&[0, 1], RECOVERY)?;
         cluster.launch(2)
     })?;
     let refused = |node: usize| {
-        let metrics = block_in_place(|| cluster.admin_get(node, "/metrics")).unwrap_or_default();
-        let count = metrics
-            .lines()
-            .find_map(|line| line.strip_prefix("flotilla_cluster_peers_refused_total "));
-        count.is_some_and(|count| count != "0")
+        metric(&cluster, node, "flotilla_cluster_peers_refused_total").is_ok_and(|count| count > 0.0)
     };
     wait_for(async || refused(0) || refused(1), RECOVERY)
         .await

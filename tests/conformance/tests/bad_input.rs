@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message, subscription_options};
 use mqtt_codec::{Packet, ReasonCode};
 
@@ -323,15 +323,7 @@ async fn a_burst_of_subscriptions_does_not_load_all_retained_messages() -> Resul
 
 /// Resident memory of the broker, from its metrics.
 fn resident_bytes(broker: &Broker) -> Result<u64> {
-    let metrics = broker.admin_get("/metrics")?;
-    let line = metrics
-        .lines()
-        .find_map(|line| line.strip_prefix("process_resident_memory_bytes "));
-    let value: f64 = line
-        .context("no resident memory in the metrics")?
-        .trim()
-        .parse()?;
-    Ok(value as u64)
+    Ok(broker.metric("process_resident_memory_bytes")? as u64)
 }
 
 #[tokio::test]
@@ -396,8 +388,5 @@ async fn plain_bytes_and_silence_on_a_tls_listener_do_not_affect_others() -> Res
 
 /// Starts a broker with these limits.
 fn with_limits(limits: &str) -> Result<Broker> {
-    Broker::start(BrokerOptions {
-        config: Some(format!("[limits]\n{limits}\n")),
-        ..BrokerOptions::default()
-    })
+    Broker::with_config(format!("[limits]\n{limits}\n"))
 }

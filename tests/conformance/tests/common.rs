@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Message};
+use harness::{Broker, Client, Cluster, ClusterOptions, ConnectOptions, Message};
 use mqtt_codec::{ConnAck, Packet, Publish, ReasonCode};
 use serde_json::Value;
 
@@ -35,20 +35,10 @@ fn shared() -> &'static Shared {
 }
 
 fn start(nodes: usize) -> Result<Shared> {
-    let config = SHARED_CONFIG.to_owned();
     if nodes == 1 {
-        let options = BrokerOptions {
-            config: Some(config),
-            ..BrokerOptions::default()
-        };
-        return Broker::start(options).map(Shared::One);
+        return Broker::with_config(SHARED_CONFIG).map(Shared::One);
     }
-    let options = ClusterOptions {
-        nodes,
-        config,
-        ..ClusterOptions::default()
-    };
-    Cluster::start(options).map(Shared::Many)
+    Cluster::start(ClusterOptions::of(nodes, SHARED_CONFIG)).map(Shared::Many)
 }
 
 /// Chooses the nodes in turn.
@@ -84,10 +74,7 @@ fn node_without_shard(cluster: &Cluster, client: &str) -> Result<usize> {
 
 /// Starts a separate broker with this configuration.
 pub(crate) fn with_config(config: &str) -> Result<Broker> {
-    Broker::start(BrokerOptions {
-        config: Some(format!("{config}\n")),
-        ..BrokerOptions::default()
-    })
+    Broker::with_config(config)
 }
 
 /// Address of the shared broker's MQTT listener; in a cluster, that of the next node.

@@ -2,16 +2,13 @@
 //! large packet.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
-use tokio_rustls::TlsConnector;
 
 use crate::common::*;
 
@@ -68,15 +65,8 @@ async fn a_tls_record_may_take_longer_than_the_keep_alive() -> Result<()> {
         ..BrokerOptions::default()
     })?;
     let certificate = broker.certificate().context("the broker has one")?;
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(&certificate.chain_path)?)?;
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
     let stream = TcpStream::connect(slow_way_to(broker.mqtts_addr()).await?).await?;
-    let connector = TlsConnector::from(Arc::new(config));
+    let connector = certificate.connector()?;
     let stream = connector
         .connect(ServerName::try_from("localhost")?, stream)
         .await?;

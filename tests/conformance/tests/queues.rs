@@ -11,10 +11,8 @@ use crate::common::*;
 
 /// Number of messages that the broker has dropped for this reason.
 fn dropped(broker: &Broker, reason: &str) -> u64 {
-    let name = format!("flotilla_messages_dropped_total{{reason=\"{reason}\"}} ");
-    let metrics = broker.admin_get("/metrics").unwrap_or_default();
-    let line = metrics.lines().find_map(|line| line.strip_prefix(&name));
-    line.and_then(|count| count.trim().parse().ok()).unwrap_or(0)
+    let name = format!("flotilla_messages_dropped_total{{reason=\"{reason}\"}}");
+    broker.metric(&name).unwrap_or(0.0) as u64
 }
 
 pub(crate) async fn expect_dropped(broker: &Broker, reason: &str, count: u64) -> Result<()> {

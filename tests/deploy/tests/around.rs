@@ -295,10 +295,7 @@ async fn the_broker_sees_the_clients_address_behind_nginx() -> Result<()> {
     ignore = "needs mosquitto_pub and nginx-stream"
 )]
 async fn nginx_terminates_tls_and_forwards_messages() -> Result<()> {
-    let broker = Broker::start(BrokerOptions {
-        config: Some(LISTENER.to_owned()),
-        ..BrokerOptions::default()
-    })?;
+    let broker = Broker::with_config(LISTENER)?;
     let files = tempfile::tempdir()?;
     let pair = Certificate::create(files.path())?;
     let front = free_address()?;

@@ -83,15 +83,12 @@ fn the_smoke_test_checks_users_with_a_secret_and_accepts_a_refusal_without() -> 
     std::fs::write(&tokens, TOKEN)?;
     let rules = files.path().join("rules");
     std::fs::write(&rules, "allow all permitted\n")?;
-    let broker = Broker::start(BrokerOptions {
-        config: Some(format!(
-            "[auth]\npassword_file = \"{}\"\n[access]\nrules = \"{}\"\n[admin]\nwrite_token_file = \"{}\"\n",
-            users.display(),
-            rules.display(),
-            tokens.display()
-        )),
-        ..BrokerOptions::default()
-    })?;
+    let broker = Broker::with_config(format!(
+        "[auth]\npassword_file = \"{}\"\n[access]\nrules = \"{}\"\n[admin]\nwrite_token_file = \"{}\"\n",
+        users.display(),
+        rules.display(),
+        tokens.display()
+    ))?;
     let anonymous = smoke_test(&broker, &[], Some(&tokens))?;
     let parts = [
         "members: all are up",

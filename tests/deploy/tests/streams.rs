@@ -51,10 +51,7 @@ async fn the_query_for_keda_returns_the_backlog_of_the_group_in_its_values() -> 
     object(&rendered, "ServiceMonitor", "flotilla")?;
     let config = broker_config(&rendered, "flotilla")?;
     let streams = config.find("[[streams]]").map_or("", |start| &config[start..]);
-    let mut cluster = Cluster::start(ClusterOptions {
-        config: streams.to_owned(),
-        ..ClusterOptions::default()
-    })?;
+    let mut cluster = Cluster::start(ClusterOptions::of(3, streams))?;
     let prometheus = Prometheus::watch(&cluster)?;
     let example = read("deploy/keda/workers.yaml")?;
     let queries = Vec::from_iter(

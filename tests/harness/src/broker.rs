@@ -96,6 +96,14 @@ impl Broker {
         Ok(broker)
     }
 
+    /// Starts a broker with the text of a configuration file, and the default options.
+    pub fn with_config(config: impl Into<String>) -> Result<Broker> {
+        Broker::start(BrokerOptions {
+            config: Some(config.into()),
+            ..BrokerOptions::default()
+        })
+    }
+
     /// Starts the broker again on the same data and, where they are still free, the same addresses.
     /// A broker that still runs is killed first.
     pub fn restart(&mut self) -> Result<()> {
@@ -213,6 +221,11 @@ impl Broker {
     /// Body of an HTTP GET on the admin listener; an error unless the status is 200.
     pub fn admin_get(&self, path: &str) -> Result<String> {
         Ok(test_tools::http::get(self.admin_addr(), path)?)
+    }
+
+    /// Value of the series with exactly this name and these labels.
+    pub fn metric(&self, series: &str) -> Result<f64> {
+        series_value(&self.admin_get("/metrics")?, series)
     }
 
     fn launch(&mut self) -> Result<()> {
@@ -342,6 +355,16 @@ pub fn is_audited(log: &str, event: &str, words: &[&str]) -> bool {
         let audited = line.contains(" audit: ") && line.contains(&event);
         audited && words.iter().all(|word| line.contains(word))
     })
+}
+
+/// Value of a series in a page of metrics.
+pub(crate) fn series_value(page: &str, series: &str) -> Result<f64> {
+    let value = page
+        .lines()
+        .find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+    Ok(value
+        .with_context(|| format!("the metric {series} is missing"))?
+        .parse()?)
 }
 
 /// Parses `listening <name> <protocol> <address>`.

@@ -90,6 +90,13 @@ impl Client {
         Ok(client)
     }
 
+    /// Connects over TCP, and returns the reason code of the CONNACK. The connection is dropped.
+    pub async fn probe(address: SocketAddr, options: ConnectOptions) -> Result<ReasonCode> {
+        let mut client = Client::open(address).await?;
+        client.send_connect(options).await?;
+        Ok(client.expect_connack().await?.reason_code)
+    }
+
     /// Sends CONNECT and waits for a CONNACK that accepts it.
     pub async fn handshake(&mut self, options: ConnectOptions) -> Result<ConnAck> {
         self.send_connect(options).await?;

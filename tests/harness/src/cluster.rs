@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use tempfile::TempDir;
 
-use crate::broker::UNFINISHED;
+use crate::broker::{UNFINISHED, series_value};
 use crate::certificate::write_peer_certificate;
 use crate::link::{Cut, Link};
 use crate::process::{PAUSE, Process, program, tail};
@@ -58,6 +58,17 @@ pub struct ClusterOptions {
     /// Makes nodes advertise names that only their configuration resolves. Their data can then be
     /// opened at other addresses.
     pub movable: bool,
+}
+
+impl ClusterOptions {
+    /// The default options for this number of nodes, with these sections in their configuration.
+    pub fn of(nodes: usize, config: impl Into<String>) -> Self {
+        Self {
+            nodes,
+            config: config.into(),
+            ..Self::default()
+        }
+    }
 }
 
 impl Default for ClusterOptions {
@@ -163,9 +174,13 @@ impl Cluster {
 
     /// Starts all nodes and waits until each is ready.
     pub fn launch_all(&mut self, within: Duration) -> Result<()> {
-        let nodes = self.all();
+        self.launch_ready(&self.all(), within)
+    }
+
+    /// Starts these nodes and waits until each is ready.
+    pub fn launch_ready(&mut self, nodes: &[usize], within: Duration) -> Result<()> {
         nodes.iter().try_for_each(|node| self.launch(*node))?;
-        self.wait_ready(&nodes, within)
+        self.wait_ready(nodes, within)
     }
 
     /// Starts a node on its data and address, and does not wait until it is ready.
@@ -188,8 +203,7 @@ impl Cluster {
 
     /// Restarts a node and waits until it is ready.
     pub fn restart(&mut self, node: usize) -> Result<()> {
-        self.launch(node)?;
-        self.wait_ready(&[node], START_LIMIT)
+        self.launch_ready(&[node], START_LIMIT)
     }
 
     /// Waits until these nodes are ready at the same time.
@@ -391,6 +405,11 @@ impl Cluster {
     /// Body of an HTTP GET on the admin listener; an error unless the status is 200.
     pub fn admin_get(&self, node: usize, path: &str) -> Result<String> {
         Ok(test_tools::http::get(self.admin_addr(node), path)?)
+    }
+
+    /// Value of a node's series with exactly this name and these labels.
+    pub fn metric(&self, node: usize, series: &str) -> Result<f64> {
+        series_value(&self.admin_get(node, "/metrics")?, series)
     }
 
     /// Everything the node wrote to stderr since its first start.

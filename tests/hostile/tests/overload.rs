@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message, subscription_options, wait_for};
+use harness::{Broker, Client, ConnectOptions, Message, subscription_options, wait_for};
 use hostile::{CLOSED_TIMEOUT, Scene};
 use mqtt_codec::ReasonCode;
 
@@ -20,12 +20,6 @@ const MOMENT: Duration = Duration::from_millis(500);
 /// Resident memory of an idle broker with one bystander.
 async fn resident_at_rest() -> Result<u64> {
     Scene::begin("").await?.resident()
-}
-
-async fn refusal(broker: &Broker, options: ConnectOptions) -> Result<ReasonCode> {
-    let mut client = Client::open(broker.mqtt_addr()).await?;
-    client.send_connect(options).await?;
-    Ok(client.expect_connack().await?.reason_code)
 }
 
 /// Changes the node's memory budget in its configuration file, as an operator would.
@@ -64,7 +58,7 @@ async fn press(scene: &Scene, budget: &mut u64, wanted: f64) -> Result<()> {
 async fn free_memory(scene: &Scene) -> Result<()> {
     set_budget(scene, scene.resident()? * 4)?;
     let again = async || {
-        let code = refusal(&scene.broker, ConnectOptions::v5("newcomer")).await;
+        let code = Client::probe(scene.broker.mqtt_addr(), ConnectOptions::v5("newcomer")).await;
         code.is_ok_and(|code| code == ReasonCode::Success)
     };
     wait_for(again, WITHIN)
@@ -114,9 +108,11 @@ async fn a_node_short_of_memory_refuses_clients_drops_qos_0_and_keeps_acknowledg
         "{node}"
     );
     press(&scene, &mut budget, 2.0).await?;
-    ensure!(refusal(&scene.broker, ConnectOptions::v5("newcomer")).await? == ReasonCode::ServerBusy);
+    let code = Client::probe(scene.broker.mqtt_addr(), ConnectOptions::v5("newcomer")).await?;
+    ensure!(code == ReasonCode::ServerBusy, "{code:?}");
     press(&scene, &mut budget, 2.0).await?;
-    ensure!(refusal(&scene.broker, ConnectOptions::v311("newcomer")).await? == ReasonCode::ServerUnavailable);
+    let code = Client::probe(scene.broker.mqtt_addr(), ConnectOptions::v311("newcomer")).await?;
+    ensure!(code == ReasonCode::ServerUnavailable, "{code:?}");
     ensure!(scene.metric("flotilla_connects_rejected_total{reason=\"overload\"}")? == 2.0);
     press(&scene, &mut budget, 2.0).await?;
     let medium = |topic: &str| Message::new(topic, &payload[..ALWAYS_FINISHED]).qos(1);
@@ -149,15 +145,10 @@ async fn a_node_short_of_memory_refuses_clients_drops_qos_0_and_keeps_acknowledg
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_too_little_memory_refuses_all_clients_and_logs_the_reason() -> Result<()> {
-    let config = "[overload]\nmemory_max = \"1MiB\"\n".to_owned();
-    let broker = tokio::task::block_in_place(|| {
-        Broker::start(BrokerOptions {
-            config: Some(config),
-            ..BrokerOptions::default()
-        })
-    })?;
+    let config = "[overload]\nmemory_max = \"1MiB\"\n";
+    let broker = tokio::task::block_in_place(|| Broker::with_config(config))?;
     let refused = async || {
-        let code = refusal(&broker, ConnectOptions::v5("anybody")).await;
+        let code = Client::probe(broker.mqtt_addr(), ConnectOptions::v5("anybody")).await;
         code.is_ok_and(|code| code == ReasonCode::ServerBusy)
     };
     wait_for(refused, CLOSED_TIMEOUT).await?;

@@ -25,11 +25,7 @@ pub(crate) fn node(config: &str) -> Result<Broker> {
 }
 
 pub(crate) fn cluster(nodes: usize, config: &str) -> Result<Cluster> {
-    let options = ClusterOptions {
-        nodes,
-        config: config.to_owned(),
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions::of(nodes, config);
     block_in_place(|| Cluster::start(options))
 }
 

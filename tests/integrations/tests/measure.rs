@@ -25,11 +25,7 @@ struct Node {
 impl Node {
     fn start(config: &str) -> Result<Self> {
         let program = std::env::var_os("FLOTILLA_PROGRAM").context("run `cargo xtask integrations`")?;
-        let mut cluster = Cluster::prepare(ClusterOptions {
-            nodes: 1,
-            config: config.to_owned(),
-            ..ClusterOptions::default()
-        })?;
+        let mut cluster = Cluster::prepare(ClusterOptions::of(1, config))?;
         cluster.set_program(0, program.as_ref());
         block_in_place(|| cluster.restart(0))?;
         Ok(Self {

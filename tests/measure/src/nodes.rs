@@ -5,7 +5,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Result, anyhow, ensure};
 use harness::{Cluster, ClusterOptions};
 
 use crate::bench::{Bench, Report};
@@ -28,11 +28,7 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Starts the nodes with these sections in their configuration.
     pub(crate) fn start(flotilla: &Path, count: usize, config: &str) -> Result<Self> {
-        let options = ClusterOptions {
-            nodes: count,
-            config: config.to_owned(),
-            ..ClusterOptions::default()
-        };
+        let options = ClusterOptions::of(count, config);
         let mut cluster = Cluster::prepare_for(flotilla, options)?;
         let formed_in = launch(&mut cluster)?;
         thread::sleep(SETTLE);
@@ -82,9 +78,7 @@ impl Nodes {
     pub(crate) fn log_bytes(&self) -> Result<f64> {
         let mut sum = 0.0;
         for node in self.cluster.all() {
-            let page = self.cluster.admin_get(node, "/metrics")?;
-            let value = page.lines().find_map(|line| line.strip_prefix(LOG_BYTES));
-            sum += value.context(LOG_BYTES)?.trim().parse::<f64>()?;
+            sum += self.cluster.metric(node, LOG_BYTES)?;
         }
         Ok(sum)
     }

@@ -19,11 +19,7 @@ fn broker() -> (Broker, Api) {
 
 fn with_tokens() -> Broker {
     let config = format!("[admin]\nread_tokens = [\"{READ}\"]\nwrite_tokens = [\"{WRITE}\"]\n");
-    Broker::start(BrokerOptions {
-        config: Some(config),
-        ..BrokerOptions::default()
-    })
-    .unwrap()
+    Broker::with_config(config).unwrap()
 }
 
 async fn client(broker: &Broker, options: ConnectOptions) -> Client {

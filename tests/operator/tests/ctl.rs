@@ -75,11 +75,7 @@ async fn every_command_answers_in_tables_and_json() {
 #[tokio::test(flavor = "multi_thread")]
 async fn exit_codes_tell_scripts_what_happened() {
     let config = format!("[admin]\nwrite_tokens = [\"{WRITE}\"]\n");
-    let broker = Broker::start(BrokerOptions {
-        config: Some(config),
-        ..BrokerOptions::default()
-    })
-    .unwrap();
+    let broker = Broker::with_config(config).unwrap();
     assert_eq!(code(&broker, &["overview"]), 5);
     let with = |arguments: &[&str]| {
         let mut command = broker.flotilla().unwrap();
@@ -126,12 +122,7 @@ fn every_noun_lists_with_and_without_list() {
 
 #[test]
 fn a_wrong_token_is_not_reported_as_missing() {
-    let config = Some(format!("admin.write_tokens = ['{WRITE}']"));
-    let broker = Broker::start(BrokerOptions {
-        config,
-        ..BrokerOptions::default()
-    })
-    .unwrap();
+    let broker = Broker::with_config(format!("admin.write_tokens = ['{WRITE}']")).unwrap();
     for command in [&["clients"][..], &["watch", "#"], &["publish", "a", "b"]] {
         assert!(complained(&broker.ctl(command).unwrap()).contains("none was sent"));
         let wrong = broker.ctl(&[command, &["--token", "planted"]].concat()).unwrap();
@@ -358,11 +349,7 @@ fn banning_an_unlikely_name_warns() {
 
 #[test]
 fn token_flags_override_variables() {
-    let broker = Broker::start(BrokerOptions {
-        config: Some(format!("[admin]\nwrite_tokens = [\"{WRITE}\"]\n")),
-        ..BrokerOptions::default()
-    })
-    .unwrap();
+    let broker = Broker::with_config(format!("[admin]\nwrite_tokens = [\"{WRITE}\"]\n")).unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), WRITE).unwrap();
     let (path, wrong) = (file.path().to_str().unwrap(), "wrong-0123456789abcdef0123456789a");

@@ -194,10 +194,7 @@ async fn the_mqtt_console_works_with_every_qos() -> Result<()> {
 async fn the_dashboard_asks_for_a_token_and_keeps_it_in_the_tab_only() -> Result<()> {
     let browser = browser().await?;
     let config = format!("[admin]\nwrite_tokens = [\"{WRITE}\"]\n");
-    let broker = Broker::start(BrokerOptions {
-        config: Some(config),
-        ..BrokerOptions::default()
-    })?;
+    let broker = Broker::with_config(config)?;
     let mut page = browser.page(390, 844, false).await?;
     page.open(&format!("http://{}/", broker.admin_addr())).await?;
     page.expect("requires an API token").await?;

@@ -1,7 +1,6 @@
 //! Draining a node and taking it back, alone and in a cluster, and the DISCONNECT that its clients
 //! get.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -23,12 +22,6 @@ async fn in_state(api: &Api, state: &str) -> Result<Value> {
     )
     .await?;
     api.get("/api/v1/node")
-}
-
-async fn refusal(address: SocketAddr, options: ConnectOptions) -> Result<ReasonCode> {
-    let mut client = Client::open(address).await?;
-    client.send_connect(options).await?;
-    Ok(client.expect_connack().await?.reason_code)
 }
 
 fn broker(config: &str) -> Result<(Broker, Api)> {
@@ -67,7 +60,7 @@ async fn a_drained_node_disconnects_clients_refuses_new_ones_and_can_be_undraine
         "{metrics}"
     );
     for version in [ProtocolVersion::V5, ProtocolVersion::V3_1_1] {
-        let reason_code = refusal(address, ConnectOptions::new(version, "late")).await?;
+        let reason_code = Client::probe(address, ConnectOptions::new(version, "late")).await?;
         assert_eq!(reason_code, ReasonCode::ServerUnavailable);
     }
 
@@ -78,15 +71,8 @@ async fn a_drained_node_disconnects_clients_refuses_new_ones_and_can_be_undraine
         .await?
         .ping()
         .await?;
-    wait_for(
-        async || {
-            broker
-                .admin_get("/metrics")
-                .is_ok_and(|text| text.contains("flotilla_draining 0\n"))
-        },
-        LIMIT,
-    )
-    .await
+    let has_ended = async || broker.metric("flotilla_draining").ok() == Some(0.0);
+    wait_for(has_ended, LIMIT).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -208,7 +194,7 @@ async fn clients_of_a_drained_node_continue_on_other_nodes() -> Result<()> {
     sender
         .publish(Message::new("fleet/1", "meanwhile").qos(1))
         .await?;
-    let late = refusal(cluster.mqtt_addr(0), device().resume()).await?;
+    let late = Client::probe(cluster.mqtt_addr(0), device().resume()).await?;
     assert_eq!(late, ReasonCode::UseAnotherServer);
     let mut client = Client::connect(cluster.mqtt_addr(1), device().resume()).await?;
     assert!(client.connack().session_present);

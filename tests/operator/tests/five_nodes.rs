@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
-use mqtt_codec::ReasonCode::{self, QuotaExceeded};
+use mqtt_codec::ReasonCode::QuotaExceeded;
 use operator::Api;
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
@@ -29,12 +29,6 @@ fn get(cluster: &Cluster, node: usize, path: &str) -> Result<Value> {
 
 fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
-}
-
-async fn connack(cluster: &Cluster, node: usize, options: ConnectOptions) -> Result<ReasonCode> {
-    let mut client = Client::open(cluster.mqtt_addr(node)).await?;
-    client.send_connect(options).await?;
-    Ok(client.expect_connack().await?.reason_code)
 }
 
 fn retained(topic: &str, payload: &str) -> Message {
@@ -91,7 +85,7 @@ async fn quotas_and_traces_cover_the_shards_that_a_node_lacks() -> Result<()> {
     }
     for node in cluster.all() {
         ensure!(
-            connack(&cluster, node, device(7)).await? == QuotaExceeded,
+            Client::probe(cluster.mqtt_addr(node), device(7)).await? == QuotaExceeded,
             "node {node}"
         );
         Client::connect(cluster.mqtt_addr(node), device(0)).await?;

@@ -3,16 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use harness::{Broker, BrokerOptions, Client, ConnectOptions, wait_for};
+use harness::{Broker, Client, ConnectOptions, wait_for};
 use operator::Api;
 use serde_json::{Value, json};
-
-fn broker(config: &str) -> Result<Broker> {
-    Broker::start(BrokerOptions {
-        config: Some(config.to_owned()),
-        ..BrokerOptions::default()
-    })
-}
 
 /// The status of a request with one message, and the reason if it is not done.
 fn send(broker: &Broker, path: &str, message: &Value) -> Result<(u16, String)> {
@@ -28,7 +21,7 @@ fn send(broker: &Broker, path: &str, message: &Value) -> Result<(u16, String)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn message_that_no_queue_has_room_for_is_not_done() -> Result<()> {
-    let broker = broker("[queues]\nmessages_max = 1\nwhen_full = 'drop-new'\n")?;
+    let broker = Broker::with_config("[queues]\nmessages_max = 1\nwhen_full = 'drop-new'\n")?;
     let mut phone = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("phone").persistent()).await?;
     phone.subscribe("t", 1).await?;
     phone.disconnect().await?;
@@ -47,7 +40,7 @@ async fn message_that_no_queue_has_room_for_is_not_done() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retained_limits_apply() -> Result<()> {
-    let broker = broker("[limits]\nretained_messages_max = 1\n")?;
+    let broker = Broker::with_config("[limits]\nretained_messages_max = 1\n")?;
     let message = |topic: &str| json!({"topic": topic, "payload": "x", "retain": true});
     ensure!(send(&broker, "publish", &message("first"))?.0 == 200);
     let mut new_topics = (0..).map(|number| format!("new/{number}"));
@@ -70,8 +63,9 @@ async fn retained_limits_apply() -> Result<()> {
 
 #[test]
 fn message_that_a_client_could_not_send_is_refused() -> Result<()> {
-    let broker =
-        broker("[limits]\nuser_properties_max = 1\ntopic_levels_max = 2\n[mqtt]\nmaximum_qos = 1\n")?;
+    let broker = Broker::with_config(
+        "[limits]\nuser_properties_max = 1\ntopic_levels_max = 2\n[mqtt]\nmaximum_qos = 1\n",
+    )?;
     for (message, cause) in [
         (json!({"topic": "t", "content_type": "a\0b"}), "not legal"),
         (

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Broker, BrokerOptions, Client, ConnectOptions, is_audited, wait_for};
+use harness::{Broker, Client, ConnectOptions, is_audited, wait_for};
 use mqtt_codec::ReasonCode;
 use operator::{Api, Node, printed};
 use serde_json::json;
@@ -14,10 +14,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 
 /// Starts a broker with a configuration file.
 fn broker(config: &str) -> Result<(Broker, Api, PathBuf)> {
-    let broker = Broker::start(BrokerOptions {
-        config: Some(config.to_owned()),
-        ..BrokerOptions::default()
-    })?;
+    let broker = Broker::with_config(config)?;
     let file = broker
         .data_dir()
         .parent()
@@ -34,14 +31,6 @@ fn setting(api: &Api, section: &str, key: &str) -> Result<String> {
     let found = settings.find(|one| one["section"] == section && one["key"] == key);
     let value = found.and_then(|found| found["value"].as_str());
     Ok(value.with_context(|| format!("{section}.{key}"))?.to_owned())
-}
-
-fn metric(broker: &Broker, line: &str) -> Result<f64> {
-    let metrics = broker.admin_get("/metrics")?;
-    let value = metrics
-        .lines()
-        .find_map(|known| known.strip_prefix(line)?.strip_prefix(' '));
-    Ok(value.with_context(|| line.to_owned())?.parse()?)
 }
 
 #[test]
@@ -160,7 +149,7 @@ async fn changed_limits_apply_to_new_clients_and_changed_rates_to_all() -> Resul
     // More than one second's quota in a single write, so that it arrives at once.
     first.send_raw(&[0x30, 5, 0, 1, b'c', 0, b'x'].repeat(60)).await?;
     first.ping().await?;
-    ensure!(metric(&broker, "flotilla_rate_limited_total{kind=\"messages\"}")? >= 1.0);
+    ensure!(broker.metric("flotilla_rate_limited_total{kind=\"messages\"}")? >= 1.0);
 
     // A file with one mistake changes nothing.
     let refused = reload("[limits]\nconnections_max = 3\nreceive_maximum = 0\n")?;
@@ -170,16 +159,16 @@ async fn changed_limits_apply_to_new_clients_and_changed_rates_to_all() -> Resul
     );
     ensure!(setting(&api, "limits", "connections_max")? == "2");
     ensure!(arrives(&broker, "third").await.err() == Some(ReasonCode::QuotaExceeded));
-    ensure!(metric(&broker, "flotilla_config_last_reload_successful")? == 0.0);
+    ensure!(broker.metric("flotilla_config_last_reload_successful")? == 0.0);
 
     // The memory limit is so low that new clients are refused. Connected ones stay.
     reload("[overload]\nmemory_max = \"1MiB\"\n")?.good()?;
-    let short = async || metric(&broker, "flotilla_overload_level").is_ok_and(|level| level == 3.0);
+    let short = async || broker.metric("flotilla_overload_level").ok() == Some(3.0);
     wait_for(short, LIMIT).await?;
     ensure!(arrives(&broker, "third").await.err() == Some(ReasonCode::ServerBusy));
     first.ping().await?;
     reload("")?.good()?;
-    let enough = async || metric(&broker, "flotilla_overload_level").is_ok_and(|level| level == 0.0);
+    let enough = async || broker.metric("flotilla_overload_level").ok() == Some(0.0);
     wait_for(enough, LIMIT).await?;
     ensure!(arrives(&broker, "third").await.is_ok());
     let metrics = broker.admin_get("/metrics")?;

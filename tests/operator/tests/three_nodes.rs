@@ -145,10 +145,7 @@ fn check_clients(api: &Api, cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_answers_for_shards_without_a_local_replica() {
-    let five = ClusterOptions {
-        nodes: 5,
-        ..ClusterOptions::default()
-    };
+    let five = ClusterOptions::of(5, "");
     let cluster = tokio::task::spawn_blocking(|| Cluster::start(five).unwrap());
     let cluster = cluster.await.unwrap();
     let mut clients = Vec::new();

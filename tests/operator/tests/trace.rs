@@ -38,10 +38,7 @@ fn verbose_broker() -> Result<(tempfile::TempDir, Broker)> {
     let place = files.path().to_str().context("a path in UTF-8")?;
     let config =
         "[auth]\npassword_file = 'FILES/users'\n[access]\nrules = 'FILES/rules'\n[log]\nlevel = 'trace'\n";
-    let broker = Broker::start(BrokerOptions {
-        config: Some(config.replace("FILES", place)),
-        ..BrokerOptions::default()
-    })?;
+    let broker = Broker::with_config(config.replace("FILES", place))?;
     Ok((files, broker))
 }
 

@@ -9,15 +9,14 @@ use cluster_proto::{
 };
 use transport::{CALLS_MAX, Channel, MESSAGE_BYTES_MAX, MemoryNet, PeerError, Received};
 
-use crate::fake::{AMPLE, Fake, Running, answer, introduction, networks, peers, question, wait_for};
+use crate::fake::{
+    AMPLE, Fake, Running, answer, in_memory, introduction, networks, pair, peers, question, wait_for,
+};
 
 #[tokio::test]
 async fn calls_arrive_in_order_and_are_answered_in_any_order() {
-    for (one, two, address) in networks() {
-        let fake = Fake::new(NodeId(2));
-        let server = Running::start(&*two, address, &fake, &Received::new()).await;
-        let peers = peers(one);
-        peers.set_address(NodeId(2), &server.address);
+    for network in networks() {
+        let (fake, server, peers) = pair(network).await;
         fake.hold(true);
         // Calls are sent even before their futures are polled.
         let calls: Vec<_> = (0..100)
@@ -41,10 +40,7 @@ async fn calls_arrive_in_order_and_are_answered_in_any_order() {
 #[tokio::test]
 async fn a_lost_connection_fails_waiting_calls_and_the_next_call_reconnects() {
     let net = MemoryNet::default();
-    let fake = Fake::new(NodeId(2));
-    let _server = Running::start(&net.at("two:1"), "two:1", &fake, &Received::new()).await;
-    let peers = peers(Arc::new(net.at("one:1")));
-    peers.set_address(NodeId(2), "two:1");
+    let (fake, _server, peers) = pair(in_memory(&net)).await;
     fake.hold(true);
     let call = peers.call(NodeId(2), Channel::Raft, question(1), AMPLE);
     wait_for("the call to arrive", || fake.held() == 1).await;
@@ -79,11 +75,8 @@ async fn callers_reconnect_after_a_server_restart() {
 
 #[tokio::test]
 async fn a_call_to_a_silent_peer_ends_at_its_deadline() {
-    for (one, two, address) in networks() {
-        let fake = Fake::new(NodeId(2));
-        let server = Running::start(&*two, address, &fake, &Received::new()).await;
-        let peers = peers(one);
-        peers.set_address(NodeId(2), &server.address);
+    for network in networks() {
+        let (fake, _server, peers) = pair(network).await;
         fake.hold(true);
         let call = peers.call(NodeId(2), Channel::Raft, question(1), Duration::from_millis(50));
         assert_eq!(call.await, Err(PeerError::Late));
@@ -133,11 +126,7 @@ async fn a_call_for_another_node_is_refused() {
 
 #[tokio::test]
 async fn calls_to_a_removed_node_fail_with_gone() {
-    let (one, two, address) = networks()[0].clone();
-    let fake = Fake::new(NodeId(2));
-    let _server = Running::start(&*two, address, &fake, &Received::new()).await;
-    let peers = peers(one);
-    peers.set_address(NodeId(2), address);
+    let (fake, _server, peers) = pair(in_memory(&MemoryNet::default())).await;
     fake.hold(true);
     let call = peers.call(NodeId(2), Channel::Data, question(1), AMPLE);
     wait_for("the call to arrive", || fake.held() == 1).await;
@@ -149,11 +138,8 @@ async fn calls_to_a_removed_node_fail_with_gone() {
 
 #[tokio::test]
 async fn oversized_messages_are_refused_without_ending_the_stream() {
-    for (one, two, address) in networks() {
-        let fake = Fake::new(NodeId(2));
-        let server = Running::start(&*two, address, &fake, &Received::new()).await;
-        let peers = peers(one);
-        peers.set_address(NodeId(2), &server.address);
+    for network in networks() {
+        let (fake, _server, peers) = pair(network).await;
         fake.hold(true);
         let other = peers.call(NodeId(2), Channel::Data, question(1), AMPLE);
         let (large, too_large) = (6 << 20, MESSAGE_BYTES_MAX + 1);
@@ -174,11 +160,7 @@ async fn oversized_messages_are_refused_without_ending_the_stream() {
 
 #[tokio::test]
 async fn a_dropped_reply_fails_the_call_as_stopping() {
-    let (one, two, address) = networks()[0].clone();
-    let fake = Fake::new(NodeId(2));
-    let _server = Running::start(&*two, address, &fake, &Received::new()).await;
-    let peers = peers(one);
-    peers.set_address(NodeId(2), address);
+    let (_, _server, peers) = pair(in_memory(&MemoryNet::default())).await;
     let dropped = call_request::Body::Barrier(Barrier::default());
     let stopping = peers.call(NodeId(2), Channel::Data, dropped, AMPLE).await;
     let Err(PeerError::Failed(stopping)) = stopping else {
@@ -189,11 +171,7 @@ async fn a_dropped_reply_fails_the_call_as_stopping() {
 
 #[tokio::test]
 async fn calls_beyond_the_limit_fail_with_busy() {
-    let (one, two, address) = networks()[0].clone();
-    let fake = Fake::new(NodeId(2));
-    let _server = Running::start(&*two, address, &fake, &Received::new()).await;
-    let peers = peers(one);
-    peers.set_address(NodeId(2), address);
+    let (fake, _server, peers) = pair(in_memory(&MemoryNet::default())).await;
     fake.hold(true);
     let calls: Vec<_> = (0..CALLS_MAX as u64)
         .map(|number| peers.call(NodeId(2), Channel::Data, question(number), AMPLE))

@@ -247,19 +247,28 @@ impl Running {
 type Network = (Arc<dyn Net>, Arc<dyn Net>, &'static str);
 
 pub(crate) fn networks() -> [Network; 2] {
-    let memory = MemoryNet::default();
     [
-        (
-            Arc::new(memory.at("one:1")),
-            Arc::new(memory.at("two:1")),
-            "two:1",
-        ),
+        in_memory(&MemoryNet::default()),
         (
             Arc::new(TcpNet::plain()),
             Arc::new(TcpNet::plain()),
             "127.0.0.1:0",
         ),
     ]
+}
+
+/// Node 1 and node 2 on a network in memory, in which a test can cut their link.
+pub(crate) fn in_memory(net: &MemoryNet) -> Network {
+    (Arc::new(net.at("one:1")), Arc::new(net.at("two:1")), "two:1")
+}
+
+/// Starts node 2. Returns it with its server, and the peers of node 1, which know its address.
+pub(crate) async fn pair((one, two, address): Network) -> (Arc<Fake>, Running, Peers) {
+    let fake = Fake::new(NodeId(2));
+    let server = Running::start(&*two, address, &fake, &Received::new()).await;
+    let peers = peers(one);
+    peers.set_address(NodeId(2), &server.address);
+    (fake, server, peers)
 }
 
 /// Waits until a condition holds.

@@ -14,17 +14,14 @@ use transport::{
     MemoryNode, Net, PeerError, Peers, Received,
 };
 
-use crate::fake::{AMPLE, Fake, Running, message, networks, peers, question, wait_for};
+use crate::fake::{AMPLE, Fake, Running, in_memory, message, networks, pair, peers, question, wait_for};
 
 const LANE: u32 = 3;
 
 #[tokio::test]
 async fn messages_arrive_in_order_and_are_acknowledged() {
-    for (one, two, address) in networks() {
-        let fake = Fake::new(NodeId(2));
-        let server = Running::start(&*two, address, &fake, &Received::new()).await;
-        let peers = peers(one);
-        peers.set_address(NodeId(2), &server.address);
+    for network in networks() {
+        let (fake, _server, peers) = pair(network).await;
         let done = Done::default();
         for number in 0..2000 {
             done.forward(&peers, number..number + 1);
@@ -44,10 +41,7 @@ async fn cutting_the_link_under_load_loses_and_repeats_nothing() {
     println!("seed {seed}");
     let mut random = SmallRng::seed_from_u64(seed);
     let net = MemoryNet::default();
-    let fake = Fake::new(NodeId(2));
-    let _server = Running::start(&net.at("two:1"), "two:1", &fake, &Received::new()).await;
-    let peers = peers(Arc::new(net.at("one:1")));
-    peers.set_address(NodeId(2), "two:1");
+    let (fake, _server, peers) = pair(in_memory(&net)).await;
     let done = Done::default();
     let (mut sent, mut batches) = (0, 0);
     for _ in 0..40 {
@@ -130,10 +124,7 @@ async fn a_lane_that_opens_and_breaks_leaves_the_calls_connected() {
 #[tokio::test]
 async fn a_restarted_receiver_gets_all_unacknowledged_messages() {
     let net = MemoryNet::default();
-    let before = Fake::new(NodeId(2));
-    let server = Running::start(&net.at("two:1"), "two:1", &before, &Received::new()).await;
-    let peers = peers(Arc::new(net.at("one:1")));
-    peers.set_address(NodeId(2), "two:1");
+    let (before, server, peers) = pair(in_memory(&net)).await;
     let done = Done::default();
     done.forward(&peers, 0..50);
     wait_for("the first acknowledgement", || done.count() == 1).await;
@@ -249,11 +240,7 @@ async fn a_refused_lane_is_retried_until_it_is_accepted() {
 
 #[tokio::test]
 async fn an_oversized_message_fails_without_blocking_the_lane() {
-    let (one, two, address) = networks()[0].clone();
-    let fake = Fake::new(NodeId(2));
-    let _server = Running::start(&*two, address, &fake, &Received::new()).await;
-    let peers = peers(one);
-    peers.set_address(NodeId(2), address);
+    let (fake, _server, peers) = pair(in_memory(&MemoryNet::default())).await;
     let done = Done::default();
     let sent = peers.forward(
         NodeId(2),

@@ -159,7 +159,7 @@ mod tests {
             let written = std::fs::read_to_string(&path).unwrap_or_default();
             assert!(
                 written == text,
-                "deploy/local/{name} is out of date: FLOTILLA_UPDATE=1 cargo test -p measure"
+                "deploy/local/{name} is out of date: FLOTILLA_UPDATE=1 cargo xtask test tests/measure"
             );
         }
     }

@@ -182,10 +182,7 @@ async fn client_is_banned_from_its_page_and_found_without_a_session() -> Result<
 async fn a_read_token_on_a_phone_sees_long_names_as_text_and_cannot_change_them() -> Result<()> {
     let browser = browser().await?;
     let config = format!("[admin]\nwrite_tokens = [\"{WRITE}\"]\nread_tokens = [\"{READ}\"]\n");
-    let broker = Broker::start(BrokerOptions {
-        config: Some(config),
-        ..BrokerOptions::default()
-    })?;
+    let broker = Broker::with_config(config)?;
     let api = Api::at(broker.admin_addr()).token(WRITE);
     let name = format!("<b>{}", "w".repeat(60));
     api.post("/api/v1/users", &json!({"name": name, "groups": [name]}))?;
@@ -313,10 +310,7 @@ async fn deleting_a_user_of_the_password_file_and_shortening_a_ban_are_never_sil
     let (browser, folder) = (browser().await?, tempfile::tempdir()?);
     let file = folder.path().join("users");
     std::fs::write(&file, format!("anna:$sha256$${}\n", "0".repeat(64)))?;
-    let broker = Broker::start(BrokerOptions {
-        config: Some(format!("[auth]\npassword_file = {file:?}\n")),
-        ..BrokerOptions::default()
-    })?;
+    let broker = Broker::with_config(format!("[auth]\npassword_file = {file:?}\n"))?;
     let api = Api::at(broker.admin_addr());
     api.post("/api/v1/users", &json!({"name": "anna", "password": "new"}))?;
     api.post("/api/v1/bans", &json!({"kind": "client", "value": "phone"}))?;

@@ -131,10 +131,7 @@ async fn device_that_is_behind_is_found_explained_and_retired() -> Result<()> {
 
 #[test]
 fn runbooks_need_no_token_but_the_history_does() -> Result<()> {
-    let broker = Broker::start(BrokerOptions {
-        config: Some(format!("[admin]\nwrite_tokens = [\"{WRITE}\"]\n")),
-        ..BrokerOptions::default()
-    })?;
+    let broker = Broker::with_config(format!("[admin]\nwrite_tokens = [\"{WRITE}\"]\n"))?;
     let api = Api::at(broker.admin_addr()).with("Host: mqtt.example");
     for (path, status, text) in [
         (
