@@ -223,6 +223,9 @@ pub struct Stream {
     /// The filters that a bridge's session at the remote broker has.
     #[prost(string, repeated, tag = "15")]
     pub remote_filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A declared group gives its stored QoS 0 messages to members with QoS 1. Since protocol 5.
+    #[prost(bool, tag = "16")]
+    pub raises_qos_0: bool,
 }
 /// A command of the meta group.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
