@@ -22,7 +22,7 @@ use std::thread::JoinHandle;
 use parking_lot::Mutex;
 use raft_engine::{Config, Engine, ReadableSize, RecoveryMode};
 
-use files::LogFiles;
+use files::{LogFiles, RewritePostponed};
 use group::OpenLog;
 pub use group::{GroupLog, LogState, Note};
 pub use options::{LogOptions, OnFatal, Writing};
@@ -229,9 +229,12 @@ impl RaftLog {
 
     /// Removes files without live entries. Returns the groups that keep old files in use: after a
     /// checkpoint and a purge of these, the files can go. Also records how much of the log is
-    /// durable. May block for long.
+    /// durable. Files stay while the disk has no room to move their entries. May block for long.
     pub fn collect_garbage(&self) -> Result<Vec<GroupId>, StorageError> {
-        let in_the_way = self.writer.guard(|| Ok(self.engine.purge_expired_files()?));
+        let in_the_way = self.writer.guard(|| match self.engine.purge_expired_files() {
+            Err(raft_engine::Error::Io(error)) if is_caused_by::<RewritePostponed>(&error) => Ok(Vec::new()),
+            purged => Ok(purged?),
+        });
         let in_the_way = in_the_way.inspect_err(|error| self.note_damage(error))?;
         self.synced.record(self.writer.synced());
         Ok(in_the_way)
@@ -296,17 +299,15 @@ fn is_locked(error: &raft_engine::Error) -> bool {
     matches!(error, raft_engine::Error::Other(error) if error.to_string().contains("Failed to lock file"))
 }
 
+fn is_caused_by<E: std::error::Error + 'static>(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<E>())
+}
+
 fn damaged_or_failed(path: &Path, error: raft_engine::Error) -> StorageError {
     let detail = match error {
         raft_engine::Error::Corruption(detail) => detail,
         raft_engine::Error::Io(error) if is_full(&error) => return failed(path)(error),
-        raft_engine::Error::Io(error)
-            if error
-                .get_ref()
-                .is_some_and(|inner| inner.is::<TruncationRefused>()) =>
-        {
-            error.to_string()
-        }
+        raft_engine::Error::Io(error) if is_caused_by::<TruncationRefused>(&error) => error.to_string(),
         error => return StorageError::Log(error),
     };
     StorageError::DataDamaged {

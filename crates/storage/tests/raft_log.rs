@@ -401,3 +401,37 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_full_disk_postpones_the_rewrite_of_large_entries() {
+    let disk = storage::SimulatedDisk::new(1);
+    let files = storage::Files::Simulated(disk.clone());
+    let options = LogOptions {
+        file_bytes: 256 << 10,
+        collect_bytes: 512 << 10,
+        reserve: Some(storage::DiskReserve::new(&files, Path::new("data"))),
+        ..LogOptions::default()
+    };
+    let log = RaftLog::open_on(&files, Path::new("data/log"), options).unwrap();
+    let group = log.group(1).unwrap();
+    let large = |index| Entry {
+        payload: Some(Payload::Normal(vec![index as u8; 100 << 10].into())),
+        ..entry(1, index)
+    };
+    let written = Vec::from_iter((0..20).map(large));
+    durably(|flushed| group.append(written.clone(), flushed));
+    let append_files = || {
+        let all = disk.files(Path::new("data/log")).into_iter();
+        all.filter(|file| file.extension().is_some_and(|kind| kind == "raftlog"))
+            .count()
+    };
+    let before = append_files();
+
+    disk.set_full(true);
+    log.collect_garbage().unwrap();
+    assert_eq!(append_files(), before);
+    disk.set_full(false);
+    log.collect_garbage().unwrap();
+    assert!(append_files() < before);
+    assert_eq!(group.entries(0..u64::MAX).unwrap(), written);
+}

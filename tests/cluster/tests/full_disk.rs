@@ -155,6 +155,32 @@ async fn a_single_node_serves_reads_on_a_full_disk_and_recovers_with_free_space(
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "mount", ignore = "needs the right to mount a file system")]
+async fn a_stream_that_gets_more_than_the_volume_holds_rotates_and_leaves_room() -> Result<()> {
+    let files = TempDir::with_prefix("flotilla-test-")?;
+    let disk = SmallDisk::mount(&files.path().join("data"))?;
+    let options = BrokerOptions {
+        data_dir: Some(disk.0.clone()),
+        config: Some("[[streams]]\nname = 'all'\nfilters = ['kept']".to_owned()),
+        ..BrokerOptions::alone()
+    };
+    let broker = block_in_place(|| Broker::start(options))?;
+    wait_for(async || broker.log().contains("declared=1"), LIMIT).await?;
+    let mut device = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("device")).await?;
+    // 300 MB in all, at 10 MB a second at most.
+    let mut pace = tokio::time::interval(std::time::Duration::from_millis(20));
+    pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    for number in 0..1500 {
+        pace.tick().await;
+        let code = device
+            .publish(Message::new("kept", vec![0; 200_000]).qos(1))
+            .await?;
+        ensure!(code == ReasonCode::Success, "message {number}: {code:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mount", ignore = "needs the right to mount a file system")]
 async fn a_bridge_sends_its_backlog_from_a_full_disk_and_loses_no_incoming_message() -> Result<()> {
     let files = TempDir::with_prefix("flotilla-test-")?;
     let disk = SmallDisk::mount(&files.path().join("data"))?;

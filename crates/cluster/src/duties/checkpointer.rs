@@ -14,6 +14,10 @@ use crate::raft::RaftGroup;
 use crate::shard::{Shard, Shards};
 use crate::time::Ticks;
 
+/// All groups are checkpointed when the entries that wait for it take this part of the disk. A
+/// checkpoint copies messages out of the log, so it needs as much space again.
+const UNWRITTEN_PART_OF_DISK: u64 = 16;
+
 /// The task that writes checkpoints.
 pub(crate) struct Checkpointer<'a> {
     pub(crate) local: &'a LocalNode,
@@ -45,8 +49,7 @@ impl Checkpointer<'_> {
             }
             self.enable_segments().await;
             self.meta.group.drop_stale_snapshot();
-            // Only checkpoints give back the space of finished messages.
-            let all = taken.elapsed() >= config.checkpoint_interval || self.local.disk.is_short();
+            let all = taken.elapsed() >= config.checkpoint_interval || self.is_space_due();
             let mut purged = false;
             for replica in self.shards.replicas() {
                 replica.drop_stale_snapshot();
@@ -68,6 +71,16 @@ impl Checkpointer<'_> {
                 in_the_way = collect_garbage(self.shards.log.clone()).await;
             }
         }
+    }
+
+    /// Whether the disk needs checkpoints: only they give back the space of the log and of
+    /// finished messages.
+    fn is_space_due(&self) -> bool {
+        let space = *self.local.disk.space.lock();
+        let replicas = self.shards.replicas();
+        let unwritten_bytes: u64 = replicas.map(|replica| replica.machine.unwritten_bytes()).sum();
+        self.local.disk.is_short()
+            || space.is_some_and(|space| unwritten_bytes > space.total_bytes / UNWRITTEN_PART_OF_DISK)
     }
 
     /// Checkpoints every group once, before the node stops.

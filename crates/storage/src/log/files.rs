@@ -7,13 +7,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
-use super::truncation::{LogFileName, TruncationGuard};
+use super::truncation::{LogFileName, Queue, TruncationGuard};
 use crate::files::{Mount, failed};
 use crate::simulated::{LogListing, Mounted, SimulatedFile};
 use crate::{DiskReserve, StorageError};
 
 type RealHandle = <DefaultFileSystem as FileSystem>::Handle;
 type RealFile = <DefaultFileSystem as FileSystem>::Reader;
+
+/// The engine rewrites entries in batches of at least this size. Only the last one is smaller, and
+/// old files are removed right after it.
+const REWRITE_BATCH_BYTES: usize = 128 << 10;
+/// Space that a rewrite leaves free, for the checkpoints that make room.
+const REWRITE_FREE_BYTES_MIN: u64 = 8 << 20;
+
+/// The error that ends a rewrite before it fills the disk. The next one continues it.
+#[derive(Debug, thiserror::Error)]
+#[error("the disk has no room for rewriting the Raft log")]
+pub(super) struct RewritePostponed;
 
 /// The file system that the log engine uses. It gives access to the log's directory only.
 pub(super) struct LogFiles {
@@ -162,6 +173,20 @@ impl LogHandle {
     pub(super) fn up_to(self, length_max: usize) -> Self {
         Self { length_max, ..self }
     }
+
+    /// Refuses a batch of a rewrite on a nearly full disk. Waiting for space would stop the
+    /// checkpoints, and taking the last of it would make the state store fail.
+    fn check_room(&self, bytes: usize) -> io::Result<()> {
+        let is_rewrite = self.name.is_some_and(|name| name.queue == Queue::Rewrite);
+        if is_rewrite
+            && bytes >= REWRITE_BATCH_BYTES
+            && let Some(reserve) = &self.reserve
+            && reserve.space()?.free_bytes < REWRITE_FREE_BYTES_MIN + bytes as u64
+        {
+            return Err(io::Error::other(RewritePostponed));
+        }
+        Ok(())
+    }
 }
 
 enum Stream {
@@ -290,6 +315,7 @@ impl Read for LogFile {
 
 impl Write for LogFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.handle.check_room(bytes.len())?;
         let stream = &mut self.stream;
         let count = with_room(self.handle.reserve.as_ref(), || match stream {
             Stream::Real(file) => file.write(bytes),

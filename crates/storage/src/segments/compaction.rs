@@ -18,6 +18,10 @@ const THIN_RECORDS_MIN: usize = 1024;
 const GAIN_PART: u64 = 16;
 /// This many small segments in a row are joined, whatever that frees.
 const SMALL_SEGMENTS_MAX: usize = 8;
+/// Under a limit, a segment is copied when one in this many of its bytes is dead.
+const DEAD_PART: u64 = 8;
+/// Bytes that one call copies to meet a limit.
+const SHRINK_BYTES_MAX: u64 = 64 << 20;
 /// Space that a compaction leaves free on the disk.
 const FREE_BYTES_MIN: u64 = 8 << 20;
 
@@ -28,6 +32,17 @@ struct Live {
     bytes: u64,
 }
 
+impl Live {
+    fn of(segment: &Segment, needed: &[SegmentKey]) -> Self {
+        let mut live = Self::default();
+        for place in needed_places(segment, needed) {
+            live.records += 1;
+            live.bytes += place.file_bytes();
+        }
+        live
+    }
+}
+
 impl Segments {
     /// Returns the set without the segments that have none of the `needed` keys, which are sorted.
     /// That takes no free space. If the disk has room, the needed records of mostly dead segments
@@ -36,11 +51,7 @@ impl Segments {
         let mut kept = self.emptied();
         let mut live = Vec::new();
         for segment in &self.list {
-            let mut counted = Live::default();
-            for place in needed_places(segment, needed) {
-                counted.records += 1;
-                counted.bytes += place.file_bytes();
-            }
+            let counted = Live::of(segment, needed);
             if counted.records > 0 {
                 kept.list.push(segment.clone());
                 live.push(counted);
@@ -50,21 +61,58 @@ impl Segments {
         // The last run goes first, so that the positions of the others stay valid.
         for run in kept.sparse_runs(&live).into_iter().rev() {
             let bytes: u64 = live[run.clone()].iter().map(|live| live.bytes).sum();
-            if copied >= self.directory.file_bytes()
-                || self.directory.space()?.free_bytes < bytes + FREE_BYTES_MIN
-            {
+            if copied >= self.directory.file_bytes() || !self.has_room_for(bytes)? {
                 break;
             }
-            let copy = match kept.copy(run.clone(), needed) {
-                // The damage stays where reads and the verification report it. The checkpoint does
-                // not depend on the copy, so the group keeps running until it is repaired.
-                Err(error) if error.is_damage() => continue,
-                copy => copy?,
-            };
-            kept.list.splice(run, copy.list);
-            copied += bytes;
+            if kept.replace(run, needed)? {
+                copied += bytes;
+            }
         }
         Ok(kept)
+    }
+
+    /// Copies the segments with the most dead bytes, until at most `dead_bytes_max` are left.
+    /// Nearly full segments do not count. Returns the dead bytes that are left. Blocks.
+    pub fn shrink(&mut self, needed: &[SegmentKey], dead_bytes_max: u64) -> Result<u64, StorageError> {
+        let mut wasteful = Vec::new();
+        for segment in &self.list {
+            let live = Live::of(segment, needed).bytes;
+            let dead = segment.places.iter().map(Place::file_bytes).sum::<u64>() - live;
+            if dead * DEAD_PART >= dead + live {
+                wasteful.push((dead, live, *segment.first()));
+            }
+        }
+        wasteful.sort_unstable();
+        let mut dead_bytes: u64 = wasteful.iter().map(|(dead, ..)| dead).sum();
+        let mut copied = 0;
+        while dead_bytes > dead_bytes_max
+            && copied < SHRINK_BYTES_MAX
+            && let Some((dead, live, first)) = wasteful.pop()
+            && self.has_room_for(live)?
+        {
+            let end = self.count_up_to(&first);
+            if self.replace(end - 1..end, needed)? {
+                dead_bytes -= dead;
+                copied += live;
+            }
+        }
+        Ok(dead_bytes)
+    }
+
+    fn has_room_for(&self, bytes: u64) -> Result<bool, StorageError> {
+        Ok(self.directory.space()?.free_bytes >= bytes + FREE_BYTES_MIN)
+    }
+
+    /// Replaces segments with a copy of their needed records. False: one of these is damaged.
+    fn replace(&mut self, run: Range<usize>, needed: &[SegmentKey]) -> Result<bool, StorageError> {
+        let copy = match self.copy(run.clone(), needed) {
+            // The damage stays where reads and the verification report it. The checkpoint does
+            // not depend on the copy, so the group keeps running until it is repaired.
+            Err(error) if error.is_damage() => return Ok(false),
+            copy => copy?,
+        };
+        self.list.splice(run, copy.list);
+        Ok(true)
     }
 
     /// Neighbouring segments that are worth copying to one. `live` has an item for each.

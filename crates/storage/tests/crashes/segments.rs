@@ -226,3 +226,28 @@ fn many_dead_small_records_are_given_up_beside_few_large_ones() {
     );
     assert_eq!(segments.compacted(&blocks).unwrap().keep(), segments.keep());
 }
+
+#[test]
+fn half_dead_segments_are_copied_only_as_far_as_a_limit_demands() {
+    let disk = SimulatedDisk::new(1);
+    let kv = Files::Simulated(disk.clone())
+        .open_kv(Path::new("state"), 0)
+        .unwrap();
+    let mut writer = segment_dir(&disk)
+        .restore(&*kv, 1, "bodies", &[])
+        .unwrap()
+        .writer();
+    let keys = Vec::from_iter((0..200).map(|number| [number; 12]));
+    for key in &keys {
+        writer.put(*key, &[key[0]; 5000]).unwrap();
+    }
+    let needed = Vec::from_iter(keys.into_iter().step_by(2));
+    let mut segments = writer.finish().unwrap().compacted(&needed).unwrap();
+    assert!(segments.shrink(&needed, u64::MAX).unwrap() > 500_000);
+    assert!((50_000..=100_000).contains(&segments.shrink(&needed, 100_000).unwrap()));
+    let length: u32 = segments.keep().iter().map(|file| file.length).sum();
+    assert!(length < 610_000, "{length}");
+    for key in &needed {
+        assert_eq!(segments.read(key).unwrap().unwrap(), [key[0]; 5000][..]);
+    }
+}
