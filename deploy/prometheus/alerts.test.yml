@@ -862,6 +862,29 @@ tests:
       - expr: count by (alertname, instance, stream) (ALERTS{alertstate="firing"})
         eval_time: 120m
 
+  - name: groups without a backlog count once, although every node reports them
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x30
+      - series: flotilla_stream_groups_without_backlog{job="flotilla",instance="a"}
+        values: 0x4 3x10 0x10
+      - series: flotilla_stream_groups_without_backlog{job="flotilla",instance="b"}
+        values: 0x4 3x10 0x10
+    alert_rule_test:
+      - alertname: FlotillaGroupWithoutBacklog
+        eval_time: 8m
+      - alertname: FlotillaGroupWithoutBacklog
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: 3 groups have no backlog
+              description: The cluster or their tenant has too many streams and groups. Their messages wait in the members' sessions, and end with them.
+              runbook_url: http://127.0.0.1:9100/runbooks/FlotillaGroupWithoutBacklog.md
+      - alertname: FlotillaGroupWithoutBacklog
+        eval_time: 18m
+
   - name: dead letters count once while a leader moves, and until they are requeued
     interval: 1m
     input_series:

@@ -415,6 +415,15 @@ groups:
           summary: "{{ $labels.stream }} reaches its size limit in {{ $value | humanizeDuration }}"
           description: At its bytes_max, it loses messages. The forecast uses the last 15 minutes.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaStreamNearLimit.md'
+      - alert: FlotillaGroupWithoutBacklog
+        expr: max by (namespace, release) (flotilla_stream_groups_without_backlog{job="flotilla"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $value | printf "%.0f" }} groups have no backlog'
+          description: The cluster or their tenant has too many streams and groups. Their messages wait in the members' sessions, and end with them.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaGroupWithoutBacklog.md'
       - alert: FlotillaDeadLetters
         expr: |
           sum by (namespace, release, stream) (

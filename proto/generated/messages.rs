@@ -284,6 +284,9 @@ pub struct OpenGroup {
     /// An undeclared stream with this version was seen without members. A new one replaces it.
     #[prost(uint64, tag = "3")]
     pub abandoned_version: u64,
+    /// Refused if the group's tenant has its share of the cluster's groups. Since protocol 5.
+    #[prost(bool, tag = "4")]
+    pub obeys_tenant_share: bool,
 }
 /// Creates a stream or a group, or changes it. The fields are those of `Stream`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -414,7 +417,7 @@ pub struct AppendRecord {
     pub source_number: u64,
     #[prost(uint64, tag = "4")]
     pub source_floor: u64,
-    /// Limits for a group's unfinished messages, from the proposer's configuration. 0: none.
+    /// Limits for a group's unfinished messages. Only version 0.2.0 sets them. 0: none.
     #[prost(uint64, tag = "5")]
     pub messages_max: u64,
     #[prost(uint64, tag = "6")]
@@ -503,6 +506,9 @@ pub struct Trim {
     /// 0: it drops the oldest.
     #[prost(uint64, tag = "3")]
     pub refuses_until_ms: u64,
+    /// Since protocol 5. With it, the messages that a stream loses count in its `dropped_total`.
+    #[prost(enumeration = "SizeLimit", tag = "4")]
+    pub limit: i32,
 }
 /// Appends a message from a backup, unless this backup has restored it before.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -555,6 +561,42 @@ pub struct StreamPosition {
     pub stream: u64,
     #[prost(uint64, repeated, tag = "7")]
     pub offsets: ::prost::alloc::vec::Vec<u64>,
+}
+/// The limit that a `Trim` enforces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SizeLimit {
+    Unknown = 0,
+    /// `Stream.bytes_max`.
+    Stream = 1,
+    /// The stream's share of a node's disk budget.
+    Disk = 2,
+    /// A node is far above its disk budget. The group refuses messages, and deletes none.
+    Ceiling = 3,
+}
+impl SizeLimit {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "SIZE_LIMIT_UNKNOWN",
+            Self::Stream => "SIZE_LIMIT_STREAM",
+            Self::Disk => "SIZE_LIMIT_DISK",
+            Self::Ceiling => "SIZE_LIMIT_CEILING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SIZE_LIMIT_UNKNOWN" => Some(Self::Unknown),
+            "SIZE_LIMIT_STREAM" => Some(Self::Stream),
+            "SIZE_LIMIT_DISK" => Some(Self::Disk),
+            "SIZE_LIMIT_CEILING" => Some(Self::Ceiling),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MetaCommand {
@@ -4098,6 +4140,9 @@ pub struct PartitionRecord {
     pub backup: u64,
     #[prost(message, repeated, tag = "11")]
     pub restored: ::prost::alloc::vec::Vec<RestoredSeries>,
+    /// The reason for `refuses_until_ms`. Since protocol 5.
+    #[prost(enumeration = "SizeLimit", tag = "12")]
+    pub refusing_limit: i32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoredSeries {

@@ -4,7 +4,7 @@
 use api::{Alarm, DrainCause, DrainView, NodeNumbers, NodeView, Severity, ShardView};
 use api::{ClusterStatus, LeaveState, MemberState, MemberStatus};
 use cluster::proto::CertificateNotice;
-use cluster::{Hold, SettingDifference};
+use cluster::{GroupLimit, Hold, SettingDifference};
 
 /// Returns the current alarms, the most severe first. They include those in `found`.
 pub(crate) fn of(
@@ -82,6 +82,21 @@ pub(crate) fn of_certificates(member: &str, notices: &[CertificateNotice]) -> Ve
         alarm(severity, name, runbook, title, format!("{}.", notice.text))
     });
     alarms.collect()
+}
+
+/// The alarm about groups that get no backlog because of a limit. It names the first one.
+pub(crate) fn of_groups_without_backlog(groups: &[(String, GroupLimit)]) -> Option<Alarm> {
+    let (group, limit) = groups.first()?;
+    let title = match groups.len() {
+        1 => "A group has no backlog".to_owned(),
+        count => format!("{count} groups have no backlog"),
+    };
+    let text = format!(
+        "{group} gets none, because {}. Its messages wait in the sessions of its members, and end with them.",
+        limit.as_str()
+    );
+    let (name, runbook) = ("group_without_backlog", "FlotillaGroupWithoutBacklog");
+    Some(alarm(Severity::Warning, name, runbook, title, text))
 }
 
 fn settings_alarm(differences: &[SettingDifference]) -> Option<Alarm> {

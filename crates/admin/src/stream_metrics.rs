@@ -41,7 +41,7 @@ const FAMILIES: [Family; 10] = [
         name: "flotilla_stream_backlog_bytes",
         kind: "gauge",
         help: "Size of the unfinished messages in a partition of a group, estimated from the average.",
-        value: |partition| partition.of_group(partition.backlog_bytes()),
+        value: |partition| partition.of_group(partition.facts.backlog_bytes()),
     },
     Family {
         name: "flotilla_stream_oldest_message_age_seconds",
@@ -88,8 +88,8 @@ const FAMILIES: [Family; 10] = [
     Family {
         name: "flotilla_stream_messages_dropped_total",
         kind: "counter",
-        help: "Messages that a group has lost from a partition: at a limit, by expiry, or because no member accepts them.",
-        value: |partition| partition.of_group(partition.facts.dropped_total),
+        help: "Messages that a partition has lost or refused at a limit, or that have expired. Not those that `keep_for` ends, or that a group has finished.",
+        value: |partition| Some(partition.facts.dropped_total),
     },
 ];
 
@@ -102,6 +102,13 @@ pub(crate) fn write(text: &mut String, operator: &Operator) {
         false => Vec::new(),
     };
     render(text, &known, &streams.local_facts(), operator.now_ms());
+    let help = "Groups with persistent members that get no backlog, because the cluster or their tenant has too many.";
+    let lacking = operator.groups_without_backlog().len() as u64;
+    sample(
+        text,
+        ("flotilla_stream_groups_without_backlog", "gauge", help),
+        Some(lacking),
+    );
 }
 
 fn render(text: &mut String, streams: &[Arc<Stream>], local: &NodeStreams, now_ms: u64) {
@@ -262,12 +269,6 @@ impl Partition<'_> {
 
     fn of_group(&self, value: u64) -> Option<u64> {
         self.stream.is_group().then_some(value)
-    }
-
-    fn backlog_bytes(&self) -> u64 {
-        let facts = self.facts;
-        let stored = (facts.messages + facts.dead_letters).max(facts.backlog).max(1);
-        (u128::from(facts.bytes) * u128::from(facts.backlog) / u128::from(stored)) as u64
     }
 
     fn oldest_age_s(&self) -> u64 {

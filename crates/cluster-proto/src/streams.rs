@@ -1,8 +1,8 @@
 //! Conveniences for the messages of streams.
 
 use crate::{
-    PartitionCommand, PartitionPlan, Publication, ShardCommand, ShardId, Stream, partition_command::Action,
-    shard_command::Command,
+    PartitionCommand, PartitionFacts, PartitionPlan, Publication, ShardCommand, ShardId, Stream,
+    partition_command::Action, shard_command::Command,
 };
 
 impl Stream {
@@ -38,6 +38,14 @@ impl Stream {
             rewinds: self.rewinds,
             rewound_to_ms: self.rewound_to_ms,
         }
+    }
+}
+
+impl PartitionFacts {
+    /// The size of a group's unfinished messages, estimated from the average.
+    pub fn backlog_bytes(&self) -> u64 {
+        let stored = (self.messages + self.dead_letters).max(self.backlog).max(1);
+        (u128::from(self.bytes) * u128::from(self.backlog) / u128::from(stored)) as u64
     }
 }
 

@@ -17,6 +17,6 @@ pub use placement::shard_of;
 pub use shard::{
     ApplyContext, Block, DropReason, Effect, EndReason, EntryKind, MessageCopy, MessageId, OutboxBody,
     OutboxItem, OwnedSession, Partition, QueueItem, REFERENCE_BYTES, SessionCopy, SessionView, ShardState,
-    Slice, Surplus, is_other_user, source_number,
+    Slice, StreamDrop, Surplus, is_other_user, source_number,
 };
 pub use spread::{copies, spread, spread_around};

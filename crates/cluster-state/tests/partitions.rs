@@ -7,9 +7,10 @@ use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{
     AppendRecord, DeadLetter, PartitionFacts, PartitionPlan, Publication, Requeue, RestoreRecord,
-    SequenceRange, Settle, StreamBlock, StreamRecord, SyncPartitions, Transfer, Trim, rejected::Reason,
+    SequenceRange, Settle, SizeLimit, StreamBlock, StreamRecord, SyncPartitions, Transfer, Trim,
+    rejected::Reason,
 };
-use cluster_state::{OutboxBody, ShardState};
+use cluster_state::{Effect, OutboxBody, ShardState, StreamDrop};
 use prost::Message;
 
 use crate::common::Shard;
@@ -75,6 +76,7 @@ fn trim(before_ms: u64, bytes_max: Option<u64>, refuses_until_ms: u64) -> Comman
             before_ms,
             bytes_max,
             refuses_until_ms,
+            ..Trim::default()
         }),
         None,
     )
@@ -214,7 +216,7 @@ fn a_repeated_message_of_an_outbox_is_stored_once() {
 }
 
 #[test]
-fn limits_of_queues_drop_the_oldest_or_the_new_message() {
+fn limits_in_commands_of_version_0_2_drop_the_oldest_or_the_new_message() {
     for (drop_oldest, kept) in [(true, [3, 4]), (false, [0, 1])] {
         let mut shard = filled(GROUP, 0);
         for number in 0..5 {
@@ -259,6 +261,72 @@ fn a_full_group_may_refuse_messages_for_a_while() {
         (numbers(&shard), facts(&shard).dropped_total),
         (vec![0, 1, 2, 4], 1)
     );
+}
+
+fn enforce(limit: SizeLimit, bytes_max: Option<u64>, refuses_until_ms: u64) -> Command {
+    let trim = Trim {
+        before_ms: 0,
+        bytes_max,
+        refuses_until_ms,
+        limit: limit.into(),
+    };
+    command(Action::Trim(trim), None)
+}
+
+fn has_dropped(shard: &Shard, reason: StreamDrop, count: u64) -> bool {
+    shard.has(|effect| {
+        *effect
+            == Effect::StreamDropped {
+                stream: STREAM,
+                reason,
+                count,
+            }
+    })
+}
+
+#[test]
+fn a_stream_counts_its_drops_if_the_command_names_the_limit() {
+    for (limit, counted) in [(SizeLimit::Unknown, 0), (SizeLimit::Disk, 13)] {
+        let mut shard = filled(
+            PartitionPlan {
+                is_group: false,
+                ..KEEPING
+            },
+            39,
+        );
+        shard.apply(trim(13, None, 0));
+        assert_eq!((facts(&shard).messages, facts(&shard).dropped_total), (26, 0));
+        shard.apply(enforce(limit, Some(200 << 10), 0));
+        assert!(has_dropped(&shard, StreamDrop::History(limit), 13));
+        assert_eq!(
+            (facts(&shard).messages, facts(&shard).dropped_total),
+            (13, counted)
+        );
+    }
+}
+
+#[test]
+fn at_the_ceiling_a_group_refuses_and_keeps_its_finished_messages() {
+    let mut shard = filled(KEEPING, 26);
+    shard.apply(finish(0, 12));
+    shard.apply(enforce(SizeLimit::Ceiling, None, shard.now_ms + 10));
+    restart(&mut shard);
+    shard.apply(append(26, 10, AppendRecord::default()));
+    assert!(has_dropped(&shard, StreamDrop::Refused(SizeLimit::Ceiling), 1));
+    assert_eq!(facts(&shard).messages, 26);
+}
+
+#[test]
+fn an_open_message_does_not_hold_up_deletion_by_age() {
+    let mut shard = filled(KEEPING, 39);
+    let has_expired =
+        |shard: &Shard, before_ms| shard.state.partition(STREAM).unwrap().has_expired(before_ms);
+    assert!(!has_expired(&shard, 30));
+    shard.apply(finish(1, 38));
+    assert!(!has_expired(&shard, 20) && has_expired(&shard, 30));
+    shard.apply(trim(30, None, 0));
+    assert_eq!((numbers(&shard), facts(&shard).messages), (vec![0], 26));
+    assert!(!has_expired(&shard, 30));
 }
 
 #[test]

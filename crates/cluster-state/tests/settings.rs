@@ -6,7 +6,7 @@ use cluster_state::MetaEffect;
 
 use crate::common::meta::{Meta, down, join, retire};
 
-fn declare(node: u64, settings: NodeSettings) -> Command {
+pub(crate) fn declare(node: u64, settings: NodeSettings) -> Command {
     Command::DeclareSettings(DeclareSettings {
         node,
         incarnation: 1,
@@ -15,7 +15,7 @@ fn declare(node: u64, settings: NodeSettings) -> Command {
 }
 
 /// Settings with tenants from this source. Empty: no tenants.
-fn tenants_from(source: &str) -> NodeSettings {
+pub(crate) fn tenants_from(source: &str) -> NodeSettings {
     let tenants = TenantSettings {
         from: source.split_terminator(',').map(str::to_owned).collect(),
         ..TenantSettings::default()

@@ -7,6 +7,9 @@ use cluster_proto::{
 use cluster_state::meta::{STREAMS_MAX, check_declaration};
 use cluster_state::{ApplyContext, MetaState};
 
+use crate::common::meta::Meta;
+use crate::settings::{declare, tenants_from};
+
 const GROUP: &str = "$share/g/a/#";
 
 fn apply(state: &mut MetaState, command: Command) -> bool {
@@ -100,6 +103,27 @@ fn the_number_of_streams_is_limited() {
     let opened =
         (0..=STREAMS_MAX).filter_map(|number| change(&mut state, &format!("$share/{number}/t"), open(0)));
     assert_eq!(opened.count(), STREAMS_MAX);
+}
+
+#[test]
+fn a_tenant_leaves_as_many_groups_as_it_takes() {
+    let mut meta = Meta::new();
+    assert!(meta.apply(declare(1, tenants_from("claim"))));
+    let mut open_many = |filter: &str, obeys_tenant_share| {
+        let open = OpenGroup {
+            obeys_tenant_share,
+            ..OpenGroup::default()
+        };
+        let names = (0..STREAMS_MAX).map(|number| format!("$share/{number}/{filter}"));
+        names
+            .filter_map(|name| change(&mut meta.state, &name, Change::Open(open)))
+            .count()
+    };
+    assert_eq!(open_many("acme/a", true), 500);
+    assert_eq!(open_many("$tenant/acme/$b", true), 0);
+    assert_eq!(open_many("acme/a", true), 500, "members still join");
+    assert_eq!(open_many("globex/a", true), 250);
+    assert_eq!(open_many("acme/restored", false), 250);
 }
 
 #[test]

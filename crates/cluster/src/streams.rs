@@ -4,11 +4,13 @@
 mod borrower;
 mod budget;
 mod changes;
+mod drops;
 mod election;
 mod facts;
 mod kept;
 mod ledger;
 mod lender;
+mod limits;
 mod reads;
 mod records;
 mod requests;
@@ -18,6 +20,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cluster_proto::Stream;
+use cluster_state::MetaState;
+use cluster_state::meta::GroupRoom;
 
 pub use borrower::{BorrowedPartition, Lent};
 pub use election::CANDIDATE_TIMEOUT;
@@ -29,6 +33,9 @@ use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::routes::Routes;
 use crate::shard::Shards;
+
+/// The protocol that has `Trim.limit` and `OpenGroup.obeys_tenant_share`.
+const LIMITS_PROTOCOL: u32 = 5;
 
 /// The reason why a request for a stream has failed.
 #[derive(Debug, thiserror::Error)]
@@ -89,6 +96,11 @@ impl Streams {
     /// All streams and groups, ordered by name.
     pub fn all(&self) -> Vec<Arc<Stream>> {
         self.meta.read(|state| state.streams().iter().cloned().collect())
+    }
+
+    /// The room for further groups, in this node's copy.
+    pub fn group_room(&self) -> GroupRoom {
+        self.meta.read(MetaState::group_room)
     }
 
     /// Whether the cluster has an integration.

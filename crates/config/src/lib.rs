@@ -246,7 +246,7 @@ section! {
         /// its receivers. Queues get less while memory is short, see `[overload]`.
         node_bytes_max: ByteSize = ByteSize::from_mib(256), ByteSize::from_mib(1) => ByteSize::from_gib(1024);
         /// Disk space for all streams and backlogs of shared subscriptions on this node. 0: half of
-        /// the volume. Beyond it, the largest ones lose messages as `when_full` says.
+        /// the volume. Beyond it, those above their fair share lose messages as `when_full` says.
         disk_bytes_max: ByteSize = ByteSize::from_kib(0), ByteSize::from_kib(0) => ByteSize::from_gib(1 << 20);
         /// Message that is dropped when a session's queue is full: the oldest or the new one. Both
         /// are counted. With `drop-new`, an MQTT 5.0 publisher gets 0x97 (quota exceeded) if no

@@ -606,3 +606,31 @@ async fn groups_and_streams_of_the_same_name_belong_to_their_tenants() -> Result
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn one_tenant_cannot_use_up_the_groups_and_its_lack_is_an_alarm() -> Result<()> {
+    let world = tenants("")?;
+    let mut workers = world
+        .of_each(|| ConnectOptions::v5("worker").persistent())
+        .await?;
+    let names = Vec::from_iter((0..510).map(|number| format!("$share/g{number}/jobs")));
+    for names in names.chunks(30) {
+        let filters = Vec::from_iter(names.iter().map(|name| (name.as_str(), subscription_options(1))));
+        workers[0].subscribe_many(&filters, None).await?;
+    }
+    workers[1].subscribe("$share/g/jobs", 1).await?;
+    let has_backlog = async || {
+        let metrics = world
+            .broker
+            .nodes()
+            .filter_map(|node| node.admin_get("/metrics").ok());
+        metrics
+            .collect::<String>()
+            .contains("stream=\"$share/g/globex/jobs\"")
+    };
+    wait_for(has_backlog, A_WHILE).await?;
+    ensure!(world.counter("flotilla_stream_groups_without_backlog")? == 10);
+    let overview = world.broker.admin_get("/api/v1/overview")?;
+    ensure!(overview.contains("10 groups have no backlog"), "{overview}");
+    Ok(())
+}

@@ -254,31 +254,14 @@ async fn owners_of(members: &mut [Client], topics: usize) -> Result<BTreeMap<Str
 }
 
 #[tokio::test]
-async fn limits_of_queues_apply_for_each_persistent_member() -> Result<()> {
-    for (when_full, kept) in [("drop-oldest", 2..6), ("drop-new", 0..4)] {
-        let broker = with_config(&format!(
-            "[queues]\nmessages_max = 2\nwhen_full = \"{when_full}\""
-        ))?;
+async fn limits_of_queues_do_not_apply_to_a_backlog() -> Result<()> {
+    for limits in ["messages_max = 2", "bytes_max = '1KiB'\nwhen_full = 'drop-new'"] {
+        let broker = with_config(&format!("[queues]\n{limits}"))?;
         let connect = async |id| Client::connect(broker.mqtt_addr(), worker(id)).await;
-        for id in ["a", "b"] {
-            joined(connect(id).await?, "$share/g/t", 1)
-                .await?
-                .disconnect()
-                .await?;
-        }
-        for number in 0..6 {
-            let mut device =
-                Client::connect(broker.mqtt_addr(), ConnectOptions::v5(unique("device"))).await?;
-            let code = device
-                .publish(Message::new("t", number.to_string()).qos(1))
-                .await?;
-            ensure!(
-                (code == ReasonCode::QuotaExceeded) == (number >= kept.end),
-                "{number}: {code:?}"
-            );
-        }
-        ensure!(take(&mut connect("a").await?, 4).await? == texts(kept));
-        expect_dropped(&broker, "queue_full", 2).await?;
+        let absent = joined(connect("worker").await?, "$share/g/t", 1).await?;
+        absent.disconnect().await?;
+        publish_all(&mut connect("device").await?, "t", 0..100, 1).await?;
+        ensure!(take(&mut connect("worker").await?, 100).await? == texts(0..100));
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 mod backup;
 mod dead_letters;
 mod declared;
+mod limits;
 mod rewind;
 
 use std::net::SocketAddr;

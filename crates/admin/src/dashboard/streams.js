@@ -261,7 +261,7 @@ export function storageFacts(one) {
     Stored: `${counted(one.messages, 'message')} (${bytes(one.bytes)})`,
     'Size limit': one.bytes_max ? bytes(one.bytes_max) : 'only the disk',
     'Kept for': isGroup ? `until finished${keptFor ? `, at least ${keptFor}` : ''}` : (keptFor ?? 'no limit'),
-    Dropped: isGroup && whole(one.dropped_total),
+    Dropped: whole(one.dropped_total),
     'Dead letters': isGroup && `${whole(one.dead_letters)} (after ${one.deliveries_max} failed deliveries)`,
   };
 }

@@ -79,6 +79,9 @@ pub(crate) fn of_census(this: &Node, census: &Census) -> Result<Overview, AdminE
         status.hold,
         &operator.cluster().setting_differences(),
     ));
+    found.extend(alarms::of_groups_without_backlog(
+        &operator.groups_without_backlog(),
+    ));
     Ok(Overview {
         alarms: alarms::of(&node, &cluster, &shards, &nodes, found),
         node,

@@ -27,7 +27,6 @@ use crate::node::drain::Drain;
 use crate::node::sys_topics::SysTopics;
 use crate::observe::audit::Audit;
 use crate::observe::metrics::Metrics;
-use crate::routing::backlog::BacklogLimits;
 use crate::routing::dispatcher::{Dispatcher, SharePolicy};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::registry::Registry;
@@ -95,9 +94,6 @@ impl Node {
             Arc::clone(&overload),
             SharePolicy::new(&config.mqtt),
         );
-        dispatcher
-            .backlog_limits
-            .store(Arc::new(BacklogLimits::of(&config.queues)));
         Self {
             live: ArcSwap::from_pointee(ReloadableSettings::of(&config)),
             presence_name: config.mqtt.presence_events.then(|| config.node.shown_name()),
@@ -141,9 +137,6 @@ impl Node {
             .accepts
             .lock()
             .change(per_second, self.steady_ms() * 1000);
-        self.dispatcher
-            .backlog_limits
-            .store(Arc::new(BacklogLimits::of(&config.queues)));
         self.live.store(Arc::new(ReloadableSettings::of(&config)));
     }
 

@@ -118,7 +118,7 @@ impl Cause {
     /// A message that no subscriber had room for.
     pub(crate) fn queues_full() -> Self {
         let advice = "find them with `flotilla ctl clients behind`, or raise queues.messages_max and \
-                      queues.bytes_max";
+                      queues.bytes_max; for a group, see `flotilla ctl shares`";
         Self::new(Kind::Limit, "the queues of the subscribers are full", advice)
     }
 

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{STREAMS_MAX, ShareStrategy, StreamError, StreamPolicy};
+use cluster::{GroupLimit, ShareStrategy, StreamError, StreamPolicy};
 use config::{SharedStrategy, WhenFull};
 use tokio::time::{Instant, sleep_until};
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use crate::node::Node;
 use crate::routing::backlog::opening;
@@ -18,6 +18,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// A backlog is deleted after this time without members. Members that a restore has added take a
 /// few seconds to become known. Meanwhile the backlog gets no messages.
 const ABANDONED_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time between two warnings about groups without a backlog.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The time since which each group has been without members, by the version of its stream.
 type Abandoned = BTreeMap<u64, Instant>;
@@ -41,12 +43,20 @@ pub(crate) fn policy(node: &Node) -> StreamPolicy {
 pub(crate) async fn run(node: Arc<Node>) {
     let rounds = async {
         let mut abandoned = Abandoned::new();
+        let mut next_warning = Instant::now();
         loop {
             sleep_until(cluster::next_tick(INTERVAL)).await;
             let streams = node.cluster.streams();
             if !streams.are_managed_here() {
                 abandoned.clear();
-            } else if let Err(error) = open(&node).await.and(close(&node, &mut abandoned).await) {
+                continue;
+            }
+            let lacking = without_backlog(&node);
+            if Instant::now() >= next_warning && warn_of_limits(&lacking) {
+                next_warning = Instant::now() + WARNING_INTERVAL;
+            }
+            let opened = open(&node, &lacking).await;
+            if let Err(error) = opened.and(close(&node, &mut abandoned).await) {
                 debug!(%error, "changing the backlog of a group failed: trying again");
             }
         }
@@ -54,17 +64,47 @@ pub(crate) async fn run(node: Arc<Node>) {
     node.stopping.run_until_cancelled(rounds).await;
 }
 
-async fn open(node: &Node) -> Result<(), StreamError> {
+/// The groups that should have a backlog and have none, each with the limit that prevents it.
+pub(crate) fn without_backlog(node: &Node) -> Vec<(Arc<str>, Option<GroupLimit>)> {
     let streams = node.cluster.streams();
-    let dispatcher = &node.dispatcher;
-    if !dispatcher.share_policy.prefer_connected {
-        return Ok(());
+    if !node.dispatcher.share_policy.prefer_connected {
+        return Vec::new();
     }
-    let room = STREAMS_MAX.saturating_sub(streams.all().len());
-    let groups = dispatcher.router.all_groups().into_iter();
-    let lacking = groups.filter(|group| group.persistent() > 0 && streams.find(&group.name).is_none());
-    for group in lacking.take(room) {
-        streams.open_group(&group.name, opening(dispatcher, 0)).await?;
+    let mut groups = node.dispatcher.router.all_groups();
+    groups.retain(|group| streams.find(&group.name).is_none() && group.persistent() > 0);
+    if groups.is_empty() {
+        return Vec::new();
+    }
+    groups.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    let room = streams.group_room();
+    groups
+        .iter()
+        .map(|group| (group.name.clone(), room.limit_for(&group.name)))
+        .collect()
+}
+
+/// Logs the first group that a limit keeps from its backlog. False: there is none.
+fn warn_of_limits(lacking: &[(Arc<str>, Option<GroupLimit>)]) -> bool {
+    let mut limited = lacking
+        .iter()
+        .filter_map(|(group, limit)| Some((group, (*limit)?)));
+    let Some((group, limit)) = limited.next() else {
+        return false;
+    };
+    let others = limited.count();
+    warn!(
+        ?group,
+        others,
+        limit = limit.as_str(),
+        "a group gets no backlog: its messages wait in its members' sessions"
+    );
+    true
+}
+
+async fn open(node: &Node, lacking: &[(Arc<str>, Option<GroupLimit>)]) -> Result<(), StreamError> {
+    let streams = node.cluster.streams();
+    for (group, _) in lacking.iter().filter(|(_, limit)| limit.is_none()) {
+        streams.open_group(group, opening(&node.dispatcher, 0)).await?;
     }
     Ok(())
 }

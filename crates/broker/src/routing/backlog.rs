@@ -7,7 +7,7 @@ use cluster::proto::{
     shard_command::Command,
 };
 use cluster::{Clock, ShardId};
-use config::{Queues, SharedStrategy, WhenFull};
+use config::SharedStrategy;
 use mqtt_codec::QoS;
 
 use crate::routing::dispatcher::Dispatcher;
@@ -36,38 +36,13 @@ impl GroupRoute {
     }
 }
 
-/// The limits in `[queues]` that differ from their defaults. They apply to a group's backlog once
-/// for each persistent member. 0: no limit.
-#[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct BacklogLimits {
-    messages_max: u64,
-    bytes_max: u64,
-    drop_oldest: bool,
-}
-
-impl BacklogLimits {
-    pub(crate) fn of(queues: &Queues) -> Self {
-        let unless_default = |value: u64, default: u64| if value == default { 0 } else { value };
-        let defaults = Queues::default();
-        Self {
-            messages_max: unless_default(queues.messages_max.into(), defaults.messages_max.into()),
-            bytes_max: unless_default(queues.bytes_max.get(), defaults.bytes_max.get()),
-            drop_oldest: queues.when_full == WhenFull::DropOldest,
-        }
-    }
-
-    fn are_set(&self) -> bool {
-        self.messages_max > 0 || self.bytes_max > 0
-    }
-}
-
-/// The request for a new group's stream. Limits apply to each partition, so a group with limits
-/// gets only one.
+/// The request for a new group's stream.
 pub(crate) fn opening(dispatcher: &Dispatcher, abandoned_version: u64) -> OpenGroup {
     OpenGroup {
-        partitions: dispatcher.backlog_limits.load().are_set().into(),
+        partitions: 0,
         is_keyed_by_topic: dispatcher.share_policy.strategy == SharedStrategy::HashTopic,
         abandoned_version,
+        obeys_tenant_share: true,
     }
 }
 
@@ -80,16 +55,10 @@ pub(crate) struct Appending {
     append: AppendRecord,
 }
 
-/// Whether the shard has to decide about this message alone.
-fn is_single(append: &AppendRecord) -> bool {
-    append.source_shard.is_some() || append.messages_max > 0 || append.bytes_max > 0
-}
-
 impl Appending {
     pub(crate) fn new(
         dispatcher: &Dispatcher,
         stream: &Stream,
-        members: Option<&ShareGroup>,
         message: &LiveMessage,
         publisher: &str,
         source: Option<OutboxId>,
@@ -100,19 +69,11 @@ impl Appending {
         } else {
             record.publisher_key
         };
-        let limits = dispatcher.backlog_limits.load();
-        let times = match members {
-            Some(members) if limits.are_set() => members.persistent().max(1) as u64,
-            _ => 0,
-        };
         let floor = source.and_then(|source| dispatcher.cluster.shards().source_floor(source.number));
         let append = AppendRecord {
             source_shard: source.map(|source| source.shard.into()),
             source_number: source.map_or(0, |source| cluster::source_number(source.number)),
             source_floor: floor.unwrap_or(0),
-            messages_max: limits.messages_max * times,
-            bytes_max: limits.bytes_max * times,
-            drop_oldest: limits.drop_oldest && times > 0,
             ..AppendRecord::default()
         };
         Self {
@@ -137,7 +98,9 @@ impl Appending {
             return false;
         };
         let fits = body.payload.len() + self.record.publication.len() <= SHARED_COMMAND_BYTES;
-        if earlier.stream != self.stream || !fits || is_single(append) || is_single(&self.append) {
+        // The shard recognizes a repeated message of an outbox by its command.
+        let has_source = append.source_shard.is_some() || self.append.source_shard.is_some();
+        if earlier.stream != self.stream || !fits || has_source {
             return false;
         }
         self.record.stored_at_ms = append.stored_at_ms;

@@ -2,13 +2,11 @@
 
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
 use cluster::{Cluster, ClusterClock};
 use config::{Mqtt, SharedStrategy};
 
 use crate::limits::overload::Overload;
 use crate::observe::metrics::Metrics;
-use crate::routing::backlog::BacklogLimits;
 use crate::routing::incoming::Incoming;
 use crate::routing::outbox_dedup::OutboxDedup;
 use crate::routing::retained_order::RetainedOrder;
@@ -38,7 +36,6 @@ pub(crate) struct Dispatcher {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) overload: Arc<Overload>,
     pub(crate) share_policy: SharePolicy,
-    pub(crate) backlog_limits: ArcSwap<BacklogLimits>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) outbox_dedup: OutboxDedup,
     pub(crate) incoming: Incoming,
@@ -56,7 +53,6 @@ impl Dispatcher {
         Self {
             router,
             outbox_dedup: OutboxDedup::new(cluster.shards().count()),
-            backlog_limits: ArcSwap::default(),
             clock: cluster.clock(),
             cluster,
             metrics,

@@ -278,14 +278,8 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         if is_qos_0 && (dispatcher.overload.sheds() || dispatcher.cluster.is_short_of_disk()) {
             return dispatcher.metrics.dropped_overload.increment(1);
         }
-        let mut appending = Appending::new(
-            dispatcher,
-            stream,
-            group,
-            &pending.message,
-            &self.client,
-            pending.source,
-        );
+        let mut appending =
+            Appending::new(dispatcher, stream, &pending.message, &self.client, pending.source);
         if let Some(login) = login {
             appending.set_user(&login.user);
         }

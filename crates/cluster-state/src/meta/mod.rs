@@ -5,6 +5,7 @@ mod change;
 mod check;
 mod checkpoint;
 mod discovery;
+mod group_room;
 mod members;
 mod patterns;
 mod routes;
@@ -21,6 +22,7 @@ use cluster_proto::{
 };
 
 pub use discovery::{FILTERS_MIN, SAMPLE_MAX};
+pub use group_room::{GroupLimit, GroupRoom, tenant_of};
 pub use patterns::{Pattern, Patterns};
 pub use routes::{Destination, Destinations, RouteTarget};
 pub use settings::SettingDifference;

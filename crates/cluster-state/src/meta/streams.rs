@@ -106,7 +106,7 @@ fn check_stream(name: &str, declare: &DeclareStream, filters_min: usize) -> Resu
     Ok(())
 }
 
-fn group_filter(name: &str) -> Option<String> {
+pub(super) fn group_filter(name: &str) -> Option<String> {
     let parsed = SubscriptionFilter::parse(name.into()).ok()?;
     parsed.share().map(|_| parsed.filter().as_str().to_owned())
 }
@@ -234,6 +234,12 @@ impl MetaState {
 
     fn opened(&self, name: &str, known: Option<Stream>, open: &OpenGroup) -> Result<Stream, &'static str> {
         group_filter(name).ok_or("the name is not that of a shared subscription")?;
+        if open.obeys_tenant_share
+            && known.is_none()
+            && let Some(limit) = self.group_room().limit_for(name)
+        {
+            return Err(limit.as_str());
+        }
         match known.filter(|known| known.is_declared || known.version != open.abandoned_version) {
             Some(known) => Ok(known),
             None => self.new_stream(name, open.partitions, open.is_keyed_by_topic),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster_proto::{Publication, ShareMember};
+use cluster_proto::{Publication, ShareMember, SizeLimit};
 
 use super::MessageId;
 
@@ -90,6 +90,47 @@ pub enum Effect {
         /// Number of dropped deliveries.
         count: u64,
     },
+    /// A partition has lost or refused messages.
+    StreamDropped {
+        /// The stream's id.
+        stream: u64,
+        /// The reason.
+        reason: StreamDrop,
+        /// Number of messages.
+        count: u64,
+    },
+}
+
+/// The reason why a stream or a group has lost messages.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum StreamDrop {
+    /// A limit of size has deleted a stream's messages, or finished ones of a group.
+    History(SizeLimit),
+    /// A limit of size has deleted a group's unfinished messages or dead letters.
+    Backlog(SizeLimit),
+    /// A group has refused new messages at a limit of size.
+    Refused(SizeLimit),
+    /// The partition has too many dead letters.
+    DeadLetters,
+    /// The messages have expired.
+    Expired,
+    /// No member could take the messages.
+    Declined,
+    /// The group has ended, or was deleted.
+    Ended,
+}
+
+impl StreamDrop {
+    /// The reason among those of all deliveries. `None`: the messages were owed to no receiver.
+    pub(super) fn of_delivery(self) -> Option<DropReason> {
+        match self {
+            Self::History(_) => None,
+            Self::Backlog(_) | Self::Refused(_) | Self::DeadLetters => Some(DropReason::QueueFull),
+            Self::Expired => Some(DropReason::Expired),
+            Self::Declined => Some(DropReason::Declined),
+            Self::Ended => Some(DropReason::SessionEnded),
+        }
+    }
 }
 
 /// The reason why a session ended.

@@ -46,7 +46,7 @@ use mqtt_topic::FilterTree;
 
 pub use backup::{MessageCopy, SessionCopy};
 pub use connect::is_other_user;
-pub use effect::{DropReason, Effect, EndReason};
+pub use effect::{DropReason, Effect, EndReason, StreamDrop};
 pub use messages::MessageId;
 pub use origins::EntryKind;
 pub use outbox::{OutboxBody, OutboxItem};

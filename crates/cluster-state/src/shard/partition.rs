@@ -12,12 +12,12 @@ mod trim;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use cluster_proto::{Attempt, DeadLetter, PartitionFacts, PartitionPlan};
+use cluster_proto::{Attempt, DeadLetter, PartitionFacts, PartitionPlan, SizeLimit};
 
 pub use blocks::Block;
 
 use super::messages::{MessageId, Messages};
-use super::{DropReason, Effect, ShardState};
+use super::{Effect, ShardState, StreamDrop};
 use crate::Offsets;
 use crate::encoding::Changes;
 
@@ -45,6 +45,7 @@ pub struct Partition {
     dead_letters: dead_letters::DeadLetters,
     skips_before: u64,
     refuses_until_ms: u64,
+    refusing_limit: SizeLimit,
     finished_total: u64,
     dropped_total: u64,
     /// The backup that was restored last, and the next number of each of its series.
@@ -170,9 +171,22 @@ impl Partition {
         }
     }
 
-    fn count_dropped(&mut self, reason: DropReason, count: u64, store: &mut Store<'_>) {
-        if count > 0 {
-            self.dropped_total += count;
+    fn count_dropped(&mut self, reason: StreamDrop, count: u64, store: &mut Store<'_>) {
+        if count == 0 {
+            return;
+        }
+        // A group counts no finished messages. Before protocol 5, a stream counted nothing.
+        self.dropped_total += match reason {
+            StreamDrop::History(limit) if self.plan.is_group || limit == SizeLimit::Unknown => 0,
+            _ => count,
+        };
+        let stream = self.plan.stream;
+        store.effects.push(Effect::StreamDropped {
+            stream,
+            reason,
+            count,
+        });
+        if let Some(reason) = reason.of_delivery() {
             store.effects.push(Effect::Dropped { reason, count });
         }
     }

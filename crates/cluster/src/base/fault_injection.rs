@@ -152,6 +152,8 @@ flags! {
     forgets_loans,
     /// A QoS 2 message of a group that is finished already is given to a member again.
     transfers_twice,
+    /// The disk budget takes from all streams, whatever their share.
+    ignores_shares,
     /// A read of a stream skips its first message.
     skips_blocks,
     /// A QoS 0 message does not wait for its publisher's messages in the subscriber's queue.

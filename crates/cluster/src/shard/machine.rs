@@ -15,7 +15,7 @@ mod spilled;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use cluster_proto::{
     Epoch, Incarnation, LogIndex, NodeId, Owner, Publication, ShardCommand, ShardEntry, ShardId,
     shard_command,
 };
-use cluster_state::{ApplyContext, Effect, EntryKind, ShardState};
+use cluster_state::{ApplyContext, Effect, EntryKind, ShardState, StreamDrop};
 use foldhash::HashMap;
 use memory::SESSION_READ_BYTES;
 use mqtt_topic::FilterChanges;
@@ -95,6 +95,10 @@ pub(crate) struct Shard {
     loads: Loads,
     /// Notified when a partition changes, by stream.
     partition_signals: Mutex<HashMap<u64, Arc<tokio::sync::Notify>>>,
+    /// Messages that partitions have dropped while this node led, by stream. Taken every second.
+    stream_drops: Mutex<BTreeMap<(u64, StreamDrop), u64>>,
+    /// The space that released bodies may take in segments before they are compacted early.
+    dead_bytes_max: AtomicU64,
     /// Bytes of entries applied since the last checkpoint.
     log_bytes: AtomicU64,
     /// The part of `log_bytes` that is message bodies.
@@ -170,6 +174,8 @@ impl Shard {
             wakers: Mutex::default(),
             loads: Loads::default(),
             partition_signals: Mutex::default(),
+            stream_drops: Mutex::default(),
+            dead_bytes_max: AtomicU64::new(u64::MAX),
             log_bytes: AtomicU64::new(0),
             body_bytes: AtomicU64::new(0),
             live: AtomicBool::new(false),
@@ -504,6 +510,13 @@ impl Shard {
             // Every replica applies the drop, and one counts it.
             Effect::Dropped { reason, count } if self.node.far.leads(self.id) => {
                 observer.dropped(reason.as_str(), count)
+            }
+            Effect::StreamDropped {
+                stream,
+                reason,
+                count,
+            } if self.node.far.leads(self.id) => {
+                *self.stream_drops.lock().entry((stream, reason)).or_default() += count;
             }
             _ => {}
         }

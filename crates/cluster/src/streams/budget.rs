@@ -15,21 +15,20 @@ pub(super) struct Usage<'a> {
 /// The size to which partitions have to shrink, by stream and shard.
 pub(super) type Limits = BTreeMap<(u64, u32), u64>;
 
-/// Adds the limits that bring these partitions within a budget.
-pub(super) fn divide(usage: &mut [Usage<'_>], budget: u64, limits: &mut Limits) {
+/// The limits that bring these partitions within a budget.
+pub(super) fn divide(usage: &mut [Usage<'_>], budget: u64) -> Limits {
+    let mut limits = Limits::new();
     usage.sort_unstable_by_key(|usage| (usage.tenant, usage.stream, usage.shard));
     let tenants = usage.chunk_by(|one, other| one.tenant == other.tenant);
     for (tenant, budget) in above_their_share(tenants, budget) {
         let streams = tenant.chunk_by(|one, other| one.stream == other.stream);
         for (stream, budget) in above_their_share(streams, budget) {
             for (partition, budget) in above_their_share(stream.chunks(1), budget) {
-                let limit = limits.entry((partition[0].stream, partition[0].shard));
-                limit
-                    .and_modify(|known| *known = budget.min(*known))
-                    .or_insert(budget);
+                limits.insert((partition[0].stream, partition[0].shard), budget);
             }
         }
     }
+    limits
 }
 
 /// The holders that exceed an equal share, and that share. Smaller ones leave their rest to them.
@@ -61,9 +60,9 @@ mod tests {
             shard,
             bytes,
         });
-        let mut limits = Limits::new();
-        divide(&mut usage.collect::<Vec<_>>(), budget, &mut limits);
-        limits.into_iter().collect()
+        divide(&mut usage.collect::<Vec<_>>(), budget)
+            .into_iter()
+            .collect()
     }
 
     #[test]

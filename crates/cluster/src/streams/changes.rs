@@ -8,10 +8,10 @@ use cluster_proto::{
     RestoreRecord, RewindGroup, ShardCommand, Stream, StreamRecord, change_integration,
     change_stream::Change, meta_command::Command, partition_command::Action, shard_response::Response,
 };
-use cluster_state::meta::{NO_SUCH_STREAM, STREAMS_MAX, check_declaration};
+use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, check_declaration};
 
 use super::requests::shard_of;
-use super::{StreamError, Streams, record_body};
+use super::{LIMITS_PROTOCOL, StreamError, Streams, record_body};
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -26,18 +26,25 @@ impl Streams {
         self.sync_shards_of(name).await
     }
 
-    /// Gives a shared subscription a stream, unless it has one. `None`: the cluster has no room for
-    /// it.
+    /// Gives a shared subscription a stream, unless it has one. `None`: the cluster or the tenant
+    /// has no room for it.
     ///
     /// # Errors
     /// The change was not confirmed.
-    pub async fn open_group(&self, name: &str, open: OpenGroup) -> Result<Option<Arc<Stream>>, StreamError> {
-        let is_full = self
-            .meta
-            .read(|state| state.streams().iter().len() >= STREAMS_MAX);
-        if is_full && self.find(name).is_none() {
-            return Ok(None);
+    pub async fn open_group(
+        &self,
+        name: &str,
+        mut open: OpenGroup,
+    ) -> Result<Option<Arc<Stream>>, StreamError> {
+        if self.find(name).is_none() {
+            match self.group_room().limit_for(name) {
+                Some(GroupLimit::Cluster) => return Ok(None),
+                Some(GroupLimit::Tenant) if open.obeys_tenant_share => return Ok(None),
+                _ => {}
+            }
         }
+        // Concurrent requests all pass the check above, so the meta group repeats it.
+        open.obeys_tenant_share &= self.meta.uses_protocol(LIMITS_PROTOCOL);
         match self.change(name, Change::Open(open)).await {
             Ok(()) | Err(StreamError::Conflict(_)) => Ok(self.find(name)),
             Err(error) => Err(error),

@@ -18,6 +18,8 @@ use crate::base::simulation_env;
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Rates are averaged over the time between the oldest and the newest of so many samples.
 const SAMPLES: usize = 6;
+/// Deleted messages may always keep this part of the disk budget in the files.
+const DEAD_PART: u64 = 16;
 
 /// A stream and the figures of its partitions.
 #[derive(Clone, Debug)]
@@ -152,8 +154,27 @@ impl Streams {
         facts.chain([self.local_facts()]).collect()
     }
 
+    /// Lets deleted messages stay in the files only as far as the disk budget has room for them.
+    fn limit_files(&self, facts: &NodeStreams) {
+        // The node has not measured its volume yet.
+        if facts.bytes_max == 0 {
+            return;
+        }
+        let used: u64 = facts.partitions.iter().map(|facts| facts.bytes).sum();
+        let room = facts
+            .bytes_max
+            .saturating_sub(used)
+            .max(facts.bytes_max / DEAD_PART);
+        let replicas: Vec<_> = self.shards.replicas().collect();
+        for replica in &replicas {
+            replica.machine.limit_dead_bytes(room / replicas.len() as u64);
+        }
+    }
+
     pub(super) async fn sample(&self) {
-        let partitions = self.local_facts().partitions;
+        let facts = self.local_facts();
+        self.limit_files(&facts);
+        let partitions = facts.partitions;
         // A volume can be enlarged while the node runs.
         if !partitions.is_empty() || self.samples.volume_bytes.load(Relaxed) == 0 {
             let segments = self.shards.context.segments.clone();

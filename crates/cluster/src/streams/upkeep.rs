@@ -1,37 +1,36 @@
 //! The background task for streams. A shard's leader keeps its partitions in line with their
 //! definitions and age limits. The meta group's leader enforces the limits of size.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    NodeStreams, PartitionFacts, PartitionPlan, ShardCommand, ShardId, Stream, SyncPartitions, Trim,
-    partition_command::Action, shard_command::Command,
+    PartitionPlan, ShardCommand, ShardId, Stream, SyncPartitions, Trim, partition_command::Action,
+    shard_command::Command,
 };
+use cluster_state::MetaState;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::Streams;
-use super::budget::{Limits, Usage, divide};
+use super::drops::Drops;
+use super::limits::{Ceiling, Sizes};
+use super::{LIMITS_PROTOCOL, Streams};
 use crate::shard::{Slot, command};
 use crate::time::{Clock, Ticks};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A full group refuses messages for this long after it was last found full.
-const REFUSAL_MS: u64 = 2500;
-/// While full groups keep their messages, small ones grow to their share. All stop growing when the
-/// budget is exceeded by this part.
-const OVERDRAFT_PART: u64 = 4;
 
 impl Streams {
     /// Runs until the node stops.
     pub(crate) async fn run_upkeep(&self) {
         let mut ticks = Ticks::new(INTERVAL);
+        let mut ceiling = Ceiling::default();
+        let mut drops = Drops::new();
         let upkeep = async {
             loop {
                 let generation = self.generation();
                 let streams = self.all();
+                drops.report(&streams, &self.shards);
                 let commands = self
                     .shards
                     .slots
@@ -42,7 +41,7 @@ impl Streams {
                     biased;
                     () = ticks.tick() => {
                         self.sample().await;
-                        self.limit_sizes().await;
+                        self.limit_sizes(&mut ceiling).await;
                     }
                     () = self.changed(generation) => {}
                 }
@@ -111,92 +110,30 @@ impl Streams {
         (!commands.is_empty()).then_some(commands)
     }
 
-    async fn limit_sizes(&self) {
+    /// Enforces the limits of size, if this node manages the streams.
+    async fn limit_sizes(&self, ceiling: &mut Ceiling) {
         let streams = self.all();
         if streams.is_empty() || !self.are_managed_here() {
+            *ceiling = Ceiling::default();
             return;
         }
-        let refuses = self.local.observer.stream_policy().refuses;
-        let has_tenants = self
-            .meta
-            .read(|state| state.tenants().is_some_and(|tenants| !tenants.from.is_empty()));
-        let streams = streams.iter().map(|stream| (stream.id, &**stream)).collect();
-        let limits = limits(&streams, &self.ask_nodes().await, has_tenants, refuses);
-        let refuses_until_ms = if refuses {
-            self.local.clock.now_ms() + REFUSAL_MS
-        } else {
-            0
+        let nodes = self.ask_nodes().await;
+        let sizes = Sizes {
+            streams: streams.iter().map(|stream| (stream.id, &**stream)).collect(),
+            nodes: &nodes,
+            has_tenants: self.meta.read(MetaState::has_tenants),
+            refuses: self.local.observer.stream_policy().refuses,
+            names_limits: self.meta.uses_protocol(LIMITS_PROTOCOL),
+            now_ms: self.local.clock.now_ms(),
+            faults: self.faults(),
         };
-        let trim = |((stream, shard), bytes_max)| {
-            let trim = Trim {
-                before_ms: 0,
-                bytes_max: Some(bytes_max),
-                refuses_until_ms,
-            };
-            Some((
-                ShardId::decode(shard)?,
-                vec![Action::Trim(trim).command(stream, 0, None)],
-            ))
-        };
-        self.propose_all(limits.into_iter().filter_map(trim)).await;
+        let commands = sizes
+            .trims(ceiling)
+            .into_iter()
+            .filter_map(|((stream, shard), trim)| {
+                let command = Action::Trim(trim).command(stream, 0, None);
+                Some((ShardId::decode(shard)?, vec![command]))
+            });
+        self.propose_all(commands).await;
     }
-}
-
-/// The limits that bring each node and each stream within its budget.
-fn limits(
-    streams: &BTreeMap<u64, &Stream>,
-    nodes: &[NodeStreams],
-    has_tenants: bool,
-    refuses: bool,
-) -> Limits {
-    let usage = |facts: &PartitionFacts| {
-        let stream = streams.get(&facts.stream)?;
-        Some(Usage {
-            tenant: if has_tenants { tenant_of(stream) } else { "" },
-            stream: facts.stream,
-            shard: facts.shard,
-            bytes: facts.bytes,
-        })
-    };
-    let (mut limits, mut led) = (Limits::new(), BTreeMap::<u64, BTreeMap<u32, Usage<'_>>>::new());
-    for node in nodes {
-        for usage in node
-            .partitions
-            .iter()
-            .filter(|facts| facts.leads)
-            .filter_map(usage)
-        {
-            led.entry(usage.stream).or_default().insert(usage.shard, usage);
-        }
-        let mut replicas: Vec<_> = node.partitions.iter().filter_map(usage).collect();
-        // The node has not measured its volume yet.
-        if node.bytes_max == 0 {
-            continue;
-        }
-        let bytes: u64 = replicas.iter().map(|usage| usage.bytes).sum();
-        if refuses && bytes > node.bytes_max + node.bytes_max / OVERDRAFT_PART {
-            for usage in &replicas {
-                divide(&mut [*usage], usage.bytes.saturating_sub(1), &mut limits);
-            }
-        }
-        divide(&mut replicas, node.bytes_max, &mut limits);
-    }
-    for (stream, partitions) in led
-        .into_iter()
-        .filter(|(stream, _)| streams[stream].bytes_max > 0)
-    {
-        divide(
-            &mut Vec::from_iter(partitions.into_values()),
-            streams[&stream].bytes_max,
-            &mut limits,
-        );
-    }
-    limits
-}
-
-/// The first level of a stream's filter, in a cluster with tenants.
-fn tenant_of(stream: &Stream) -> &str {
-    let filter = stream.filters.first().map_or("", String::as_str);
-    let filter = filter.strip_prefix("$tenant/").unwrap_or(filter);
-    filter.split('/').next().unwrap_or_default()
 }

@@ -335,7 +335,7 @@ async fn target_of(
             let open = OpenGroup {
                 partitions,
                 is_keyed_by_topic,
-                abandoned_version: 0,
+                ..OpenGroup::default()
             };
             operator.reopen_group(&saved.name, open).await.map_err(failed)
         }

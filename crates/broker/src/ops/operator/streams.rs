@@ -1,13 +1,14 @@
-//! Restores streams and groups from a backup.
+//! Restores streams and groups from a backup, and finds the groups that get no backlog.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::proto::{OpenGroup, RestoreRecord, Stream, StreamRecord};
-use cluster::{STREAMS_MAX, StreamError};
+use cluster::{GroupLimit, STREAMS_MAX, StreamError};
 use tokio::time::{sleep, timeout};
 
 use super::Operator;
+use crate::ops::groups;
 
 /// Size from which a log entry gets no further messages.
 const ENTRY_BYTES: usize = 512 << 10;
@@ -16,6 +17,14 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Operator {
+    /// The groups with persistent members that get no backlog because of a limit, ordered by name.
+    pub fn groups_without_backlog(&self) -> Vec<(String, GroupLimit)> {
+        let lacking = groups::without_backlog(&self.node).into_iter();
+        lacking
+            .filter_map(|(group, limit)| Some((group.to_string(), limit?)))
+            .collect()
+    }
+
     /// Appends messages to the partitions of a stream, in order. Returns the number of those that
     /// were not restored before.
     ///

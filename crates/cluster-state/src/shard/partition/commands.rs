@@ -11,7 +11,7 @@ use super::{Partition, Partitions, Store};
 use crate::Offsets;
 use crate::shard::messages::size_of;
 use crate::shard::sources::SourceCommand;
-use crate::shard::{ApplyContext, DropReason, Effect, OutboxBody, ShardState, answer, record};
+use crate::shard::{ApplyContext, Effect, OutboxBody, ShardState, StreamDrop, answer, record};
 
 /// New blocks of a backlog up to this size are kept in memory for its members.
 const CACHED_BACKLOG_BYTES: u64 = 8 << 20;
@@ -61,7 +61,7 @@ impl ShardState {
         let is_deleted =
             |stream: &u64, _: &mut Partition| !command.plans.iter().any(|plan| plan.stream == *stream);
         for (stream, mut partition) in partitions.by_stream.extract_if(..=command.version, is_deleted) {
-            partition.count_dropped(DropReason::SessionEnded, partition.backlog(), store);
+            partition.count_dropped(StreamDrop::Ended, partition.backlog(), store);
             partition.release_all(&mut partitions.gone, store);
             partitions.touched.insert(stream);
         }
@@ -192,7 +192,7 @@ impl Partition {
     ) -> ShardResponse {
         let (count, bytes) = (append.more.saturating_add(1), size_of(&body));
         if !self.make_room(append, bytes, context.now_ms, store) {
-            self.count_dropped(DropReason::QueueFull, count.into(), store);
+            self.count_dropped(StreamDrop::Refused(self.refusing_limit), count.into(), store);
             return appended(0, count);
         }
         store.messages.insert(context.message(), body, 1, store.effects);
@@ -208,8 +208,8 @@ impl Partition {
                 offsets.ranges().map(|range| self.finish(range, store)).sum()
             });
         self.finished_total += finished;
-        self.count_dropped(DropReason::Expired, expired, store);
-        self.count_dropped(DropReason::Declined, declined, store);
+        self.count_dropped(StreamDrop::Expired, expired, store);
+        self.count_dropped(StreamDrop::Declined, declined, store);
         for mut attempt in settle.attempts {
             if attempt.offset < self.end() && !self.finished.contains(attempt.offset) {
                 let known = self.attempts.entry(attempt.offset).or_default();

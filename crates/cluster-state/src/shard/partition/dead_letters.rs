@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_proto::{DeadLetter, Requeue};
 
 use super::{Partition, Store};
-use crate::shard::{DropReason, MessageId};
+use crate::shard::{MessageId, StreamDrop};
 
 /// Most dead letters of a partition. Beyond that, the oldest is dropped.
 const DEAD_LETTERS_MAX: usize = 10_000;
@@ -66,18 +66,18 @@ impl Partition {
         self.dead_letters.changed.insert(stored.letter.offset);
         self.dead_letters.restore(stored);
         if self.dead_letters.len() > DEAD_LETTERS_MAX {
-            self.drop_dead_letter(store);
+            self.drop_dead_letter(StreamDrop::DeadLetters, store);
         }
     }
 
     /// Drops the oldest dead letter. False: there is none.
-    pub(super) fn drop_dead_letter(&mut self, store: &mut Store<'_>) -> bool {
+    pub(super) fn drop_dead_letter(&mut self, reason: StreamDrop, store: &mut Store<'_>) -> bool {
         let oldest = self.dead_letters.by_offset.keys().next().copied();
         let Some(stored) = oldest.and_then(|offset| self.dead_letters.take(offset)) else {
             return false;
         };
         store.release(stored.message);
-        self.count_dropped(DropReason::QueueFull, 1, store);
+        self.count_dropped(reason, 1, store);
         true
     }
 

@@ -1,16 +1,17 @@
 //! Limits of a partition's age and size, and changes of its stream's settings.
 
-use cluster_proto::{AppendRecord, PartitionPlan, Trim};
+use cluster_proto::{AppendRecord, PartitionPlan, SizeLimit, Trim};
 
 use super::{Block, Partition, Store};
 use crate::Offsets;
-use crate::shard::DropReason;
+use crate::shard::StreamDrop;
 
 /// Most blocks that one `Trim` deletes, so that it takes a few milliseconds.
 const TRIMMED_MAX: usize = 10_000;
 
 impl Partition {
-    /// Makes room for a message, if the limits allow dropping older ones. Returns whether it fits.
+    /// Returns whether a message fits. Commands of version 0.2.0 may have limits of their own, for
+    /// which older messages are dropped.
     pub(super) fn make_room(
         &mut self,
         limits: &AppendRecord,
@@ -34,27 +35,35 @@ impl Partition {
             }
             let oldest = self.finished.next_missing(0);
             let count = self.finish(oldest..oldest + 1, store);
-            self.count_dropped(DropReason::QueueFull, count, store);
+            self.count_dropped(StreamDrop::Backlog(SizeLimit::Unknown), count, store);
         }
         true
     }
 
     /// Deletes what is cheapest to lose first: finished messages, dead letters, the backlog.
     pub(super) fn trim(&mut self, trim: &Trim, store: &mut Store<'_>) {
-        let (bytes_max, mut left) = (trim.bytes_max.unwrap_or(u64::MAX), TRIMMED_MAX);
-        let mut from = 0;
-        while let Some(block) = self.blocks.at(from)
+        let limit = trim.limit();
+        if limit == SizeLimit::Ceiling {
+            return self.refuse(trim);
+        }
+        let bytes_max = trim.bytes_max.unwrap_or(u64::MAX);
+        let (mut next, mut left) = (self.blocks.at(0), TRIMMED_MAX);
+        while let Some(block) = next
             && (block.last_ms < trim.before_ms || self.bytes() > bytes_max)
             && left > 0
         {
-            from = block.end();
             if self.is_needed(&block) {
-                // Continue behind the unfinished messages.
-                let later = self.finished.ranges().find(|range| range.end > from);
-                let Some(later) = later else { break };
-                from = from.max(later.start);
+                let Some(later) = self.next_finished(&block) else {
+                    break;
+                };
+                next = self.blocks.at(later);
             } else {
-                self.delete(block, store);
+                if block.last_ms < trim.before_ms {
+                    self.delete(block, store);
+                } else {
+                    self.drop_block(block, limit, store);
+                }
+                next = self.blocks.at(block.end());
             }
             left -= 1;
         }
@@ -62,16 +71,25 @@ impl Partition {
             return;
         }
         if trim.refuses_until_ms > 0 {
-            self.refuses_until_ms = trim.refuses_until_ms;
-            return;
+            return self.refuse(trim);
         }
-        while self.bytes() > bytes_max && self.drop_dead_letter(store) {}
+        while self.bytes() > bytes_max && self.drop_dead_letter(StreamDrop::Backlog(limit), store) {}
         for _ in 0..TRIMMED_MAX {
             match self.blocks.at(0) {
-                Some(block) if self.bytes() > bytes_max => self.delete(block, store),
+                Some(block) if self.bytes() > bytes_max => self.drop_block(block, limit, store),
                 _ => break,
             }
         }
+    }
+
+    fn refuse(&mut self, trim: &Trim) {
+        self.refuses_until_ms = trim.refuses_until_ms;
+        self.refusing_limit = trim.limit();
+    }
+
+    /// The first finished offset behind a block.
+    fn next_finished(&self, block: &Block) -> Option<u64> {
+        self.finished.range_from(block.end()).map(|range| range.start)
     }
 
     /// Whether a block has messages that a group has not finished.
@@ -79,10 +97,13 @@ impl Partition {
         self.plan.is_group && self.finished.next_missing(block.first) < block.end()
     }
 
-    /// Whether a `Trim` with this time would delete the oldest block.
+    /// Whether a `Trim` with this time would delete a block. It looks behind unfinished messages.
     pub fn has_expired(&self, before_ms: u64) -> bool {
-        let oldest = self.blocks.from(0).next();
-        oldest.is_some_and(|block| block.last_ms < before_ms && !self.is_needed(block))
+        let later = |block: &Block| self.blocks.at(self.next_finished(block)?);
+        std::iter::successors(self.blocks.at(0), later)
+            .take(TRIMMED_MAX)
+            .take_while(|block| block.last_ms < before_ms)
+            .any(|block| !self.is_needed(&block))
     }
 
     fn is_oldest_needed(&self) -> bool {
@@ -92,11 +113,20 @@ impl Partition {
             .is_some_and(|block| self.is_needed(block))
     }
 
-    fn delete(&mut self, block: Block, store: &mut Store<'_>) {
+    /// Deletes a block. Returns the number of its messages that a group had not finished.
+    fn delete(&mut self, block: Block, store: &mut Store<'_>) -> u64 {
         let unfinished = self.finish(block.first..block.end(), store);
         self.blocks.remove(block.first, store);
-        if self.plan.is_group {
-            self.count_dropped(DropReason::QueueFull, unfinished, store);
+        if self.plan.is_group { unfinished } else { 0 }
+    }
+
+    /// Deletes a block because of a limit of size, and counts its messages.
+    fn drop_block(&mut self, block: Block, limit: SizeLimit, store: &mut Store<'_>) {
+        let unfinished = self.delete(block, store);
+        self.count_dropped(StreamDrop::Backlog(limit), unfinished, store);
+        if self.plan.keeps_finished {
+            let history = u64::from(block.count) - unfinished;
+            self.count_dropped(StreamDrop::History(limit), history, store);
         }
     }
 

@@ -116,6 +116,11 @@ impl Shard {
         self.purgeable.load(Ordering::Relaxed)
     }
 
+    /// Limits the space that released bodies keep in segments, from the next checkpoint on.
+    pub(crate) fn limit_dead_bytes(&self, bytes: u64) {
+        self.dead_bytes_max.store(bytes, Ordering::Relaxed);
+    }
+
     /// Growth of retained messages, wills and filters since the last checkpoint, in bytes.
     pub(crate) fn unsaved_growth(&self) -> u64 {
         let saved = self.saved_pinned_bytes.load(Ordering::Relaxed);
@@ -209,7 +214,9 @@ impl Shard {
             return Ok(());
         };
         let index = self.checkpoint_index();
-        if disk.is_closed || disk.prepared.is_some() || disk.spilled.up_to >= index && !disk.may_move()? {
+        let is_compact = disk.spilled.dead_bytes <= self.dead_bytes_max.load(Ordering::Relaxed);
+        let is_settled = disk.spilled.up_to >= index && is_compact;
+        if disk.is_closed || disk.prepared.is_some() || is_settled && !disk.may_move()? {
             return Ok(());
         }
         // After a later entry, the checkpoint may refer to bodies that the state has released.
@@ -244,7 +251,8 @@ impl Shard {
             disk.store.move_to_segments(MOVED_BYTES_MAX)?;
         }
         disk.spilled.blocks = self.bodies.joined.records(needed, up_to);
-        disk.spilled.retain(needed, up_to)?;
+        let dead_bytes_max = self.dead_bytes_max.load(Ordering::Relaxed);
+        disk.spilled.retain(needed, up_to, dead_bytes_max)?;
         disk.store
             .apply(changes.into_iter().chain([disk.spilled.change()]))?;
         disk.store.sync()?;

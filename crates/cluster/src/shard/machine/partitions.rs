@@ -1,10 +1,11 @@
 //! Reads of the messages of partitions, and notice of their changes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cluster_proto::{StreamBlock, StreamRecord};
-use cluster_state::{Effect, MessageId};
+use cluster_state::{Effect, MessageId, StreamDrop};
 use prost::Message;
 use storage::StorageError;
 use tokio::sync::Notify;
@@ -41,6 +42,11 @@ impl Shard {
             signals.retain(|_, signal| Arc::strong_count(signal) > 1);
         }
         Arc::clone(signals.entry(stream).or_default())
+    }
+
+    /// Takes the numbers of messages that were dropped since the last call, by stream and reason.
+    pub(crate) fn take_stream_drops(&self) -> BTreeMap<(u64, StreamDrop), u64> {
+        std::mem::take(&mut *self.stream_drops.lock())
     }
 
     fn has_lender(&self, stream: u64) -> bool {

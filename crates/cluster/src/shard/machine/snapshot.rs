@@ -99,7 +99,8 @@ impl Shard {
             disk.spilled.segments = segments;
         }
         disk.spilled.blocks.clear();
-        disk.spilled.retain(&message_ids(&snapshot), index_of(&applied))?;
+        disk.spilled
+            .retain(&message_ids(&snapshot), index_of(&applied), u64::MAX)?;
         let key = Spilled::KEY.into();
         let value = disk.spilled.record().into();
         snapshot.records.push(proto::Record { key, value });

@@ -31,6 +31,8 @@ pub(super) struct Spilled {
     pub(super) segments: Segments,
     /// The segments of the last durable checkpoint, until the next one has replaced them.
     durable: Segments,
+    /// The space that further compaction could free, as of the last checkpoint.
+    pub(super) dead_bytes: u64,
     pub(super) tree: StateStore,
     /// Bodies that are needed, and only in the tree.
     pub(super) in_tree: BTreeSet<MessageId>,
@@ -70,6 +72,7 @@ impl Spilled {
                 .map(|(index, command)| MessageId { index, command })
                 .collect(),
             blocks: record.blocks,
+            dead_bytes: 0,
             durable: segments.clone(),
             segments,
         })
@@ -148,7 +151,12 @@ impl Spilled {
 
     /// Prepares the record of a checkpoint whose state refers to these messages, and whose bodies
     /// are spilled up to a log index. All other bodies are given up.
-    pub(super) fn retain(&mut self, needed: &[MessageId], up_to: u64) -> Result<(), StorageError> {
+    pub(super) fn retain(
+        &mut self,
+        needed: &[MessageId],
+        up_to: u64,
+        dead_bytes_max: u64,
+    ) -> Result<(), StorageError> {
         self.up_to = up_to;
         let mut needed = Cow::Borrowed(needed);
         if !self.blocks.is_empty() {
@@ -157,6 +165,7 @@ impl Spilled {
         }
         let keys: Vec<SegmentKey> = needed.iter().copied().map(segment_key).collect();
         self.segments = self.segments.compacted(&keys)?;
+        self.dead_bytes = self.segments.shrink(&keys, dead_bytes_max)?;
         let segments = &self.segments;
         let is_loose = |id: &MessageId| {
             id.index > up_to || needed.binary_search(id).is_err() || segments.contains(&segment_key(*id))

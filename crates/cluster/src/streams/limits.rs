@@ -1,0 +1,182 @@
+//! Decides which partitions have to shrink or to refuse messages: by their stream's own limit, by
+//! their share of each node's disk budget, and at the ceiling above that budget.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_proto::{NodeStreams, PartitionFacts, SizeLimit, Stream, Trim};
+use cluster_state::meta::tenant_of;
+
+use super::budget::{Limits, Usage, divide};
+use crate::base::FaultInjection;
+
+/// A full group refuses messages for this long after it was last found full.
+const REFUSAL_MS: u64 = 2500;
+/// While full groups keep their messages, others grow to their share. The ceiling is this part
+/// above the budget.
+const OVERDRAFT_PART: u64 = 4;
+/// A group keeps up if its unfinished messages are younger than this.
+const KEEPING_UP_MS: u64 = 3000;
+/// At the ceiling, small backlogs may take this part of the budget together. So a few long jobs do
+/// not make a group refuse.
+const SMALL_BACKLOGS_PART: u64 = 16;
+
+/// A partition's stream and shard.
+type PartitionId = (u64, u32);
+
+/// The backlogs that partitions had when one of their nodes reached its ceiling.
+#[derive(Default)]
+pub(super) struct Ceiling {
+    backlogs: BTreeMap<PartitionId, u64>,
+}
+
+/// The sizes of all partitions at one moment, and the settings that limit them.
+pub(super) struct Sizes<'a> {
+    pub(super) streams: BTreeMap<u64, &'a Stream>,
+    pub(super) nodes: &'a [NodeStreams],
+    pub(super) has_tenants: bool,
+    /// A full group refuses new messages. Otherwise it drops the oldest.
+    pub(super) refuses: bool,
+    /// All nodes know `Trim.limit`.
+    pub(super) names_limits: bool,
+    pub(super) now_ms: u64,
+    pub(super) faults: FaultInjection,
+}
+
+fn id_of(facts: &PartitionFacts) -> PartitionId {
+    (facts.stream, facts.shard)
+}
+
+impl Sizes<'_> {
+    /// The commands that bring each stream and each node within its limit.
+    pub(super) fn trims(&self, ceiling: &mut Ceiling) -> Vec<(PartitionId, Trim)> {
+        let replicas = self.nodes.iter().flat_map(|node| &node.partitions);
+        let led = replicas.filter(|facts| facts.leads && self.streams.contains_key(&facts.stream));
+        let led: BTreeMap<_, _> = led.map(|facts| (id_of(facts), facts)).collect();
+        let mut limits = vec![(SizeLimit::Stream, self.own_limits(&led))];
+        let mut at_ceiling = BTreeMap::new();
+        // 0: the node has not measured its volume yet.
+        for node in self.nodes.iter().filter(|node| node.bytes_max > 0) {
+            let shares = self.shares(node);
+            if self.refuses
+                && self.kept_bytes(node, &shares) > node.bytes_max + node.bytes_max / OVERDRAFT_PART
+            {
+                let groups = self.groups_on(node);
+                let small_bytes = node.bytes_max / SMALL_BACKLOGS_PART / groups.len().max(1) as u64;
+                at_ceiling.extend(groups.into_iter().map(|id| (id, small_bytes)));
+            }
+            limits.push((SizeLimit::Disk, shares));
+        }
+        let mut trims = Vec::new();
+        ceiling.backlogs.retain(|id, _| at_ceiling.contains_key(id));
+        for (id, small_bytes) in at_ceiling {
+            let Some(facts) = led.get(&id) else { continue };
+            let backlog_max = *ceiling.backlogs.entry(id).or_insert(facts.backlog);
+            let keeps_up =
+                facts.oldest_ms + KEEPING_UP_MS > self.now_ms || facts.backlog_bytes() <= small_bytes;
+            if !keeps_up && facts.backlog >= backlog_max {
+                trims.extend(self.refusal(self.streams[&facts.stream]).map(|trim| (id, trim)));
+            }
+        }
+        let lowest = lowest(limits).into_iter();
+        trims.extend(lowest.map(|(id, (bytes_max, limit))| (id, self.trim(Some(bytes_max), limit))));
+        trims
+    }
+
+    fn usage(&self, facts: &PartitionFacts) -> Option<Usage<'_>> {
+        let filter = self.streams.get(&facts.stream)?.filters.first();
+        Some(Usage {
+            tenant: match filter {
+                Some(filter) if self.has_tenants => tenant_of(filter),
+                _ => "",
+            },
+            stream: facts.stream,
+            shard: facts.shard,
+            bytes: facts.bytes,
+        })
+    }
+
+    /// The limits for the partitions of streams that exceed their `bytes_max`.
+    fn own_limits(&self, led: &BTreeMap<PartitionId, &PartitionFacts>) -> Limits {
+        let mut limits = Limits::new();
+        for stream in self.streams.values().filter(|stream| stream.bytes_max > 0) {
+            let partitions = led.range((stream.id, 0)..=(stream.id, u32::MAX));
+            let mut usage: Vec<_> = partitions.filter_map(|(_, facts)| self.usage(facts)).collect();
+            limits.extend(divide(&mut usage, stream.bytes_max));
+        }
+        limits
+    }
+
+    /// The limits for the partitions of streams that exceed their share of a node's budget.
+    fn shares(&self, node: &NodeStreams) -> Limits {
+        let mut usage: Vec<_> = node
+            .partitions
+            .iter()
+            .filter_map(|facts| self.usage(facts))
+            .collect();
+        let shares = divide(&mut usage, node.bytes_max);
+        if self.faults.ignores_shares() && !shares.is_empty() {
+            return node
+                .partitions
+                .iter()
+                .map(|facts| (id_of(facts), facts.bytes / 2))
+                .collect();
+        }
+        shares
+    }
+
+    /// The size of a node's partitions after the limits, if groups keep their unfinished messages.
+    fn kept_bytes(&self, node: &NodeStreams, shares: &Limits) -> u64 {
+        let kept = |facts: &PartitionFacts| {
+            let keeps_finished = self.streams.get(&facts.stream)?.plan().keeps_finished;
+            Some(match shares.get(&id_of(facts)) {
+                Some(share) if keeps_finished => facts.backlog_bytes().max(*share),
+                _ => facts.bytes,
+            })
+        };
+        node.partitions.iter().filter_map(kept).sum()
+    }
+
+    fn groups_on(&self, node: &NodeStreams) -> BTreeSet<PartitionId> {
+        let is_group = |facts: &&PartitionFacts| {
+            self.streams
+                .get(&facts.stream)
+                .is_some_and(|stream| stream.is_group())
+        };
+        node.partitions.iter().filter(is_group).map(id_of).collect()
+    }
+
+    /// The command that makes a group refuse messages, and deletes nothing. Before protocol 5, there
+    /// is none for a group that keeps finished messages.
+    fn refusal(&self, group: &Stream) -> Option<Trim> {
+        if self.names_limits {
+            return Some(self.trim(None, SizeLimit::Ceiling));
+        }
+        (group.keep_for_ms == 0).then(|| self.trim(Some(0), SizeLimit::Unknown))
+    }
+
+    fn trim(&self, bytes_max: Option<u64>, limit: SizeLimit) -> Trim {
+        let mut trim = Trim {
+            bytes_max,
+            ..Trim::default()
+        };
+        if self.refuses {
+            trim.refuses_until_ms = self.now_ms + REFUSAL_MS;
+        }
+        if self.names_limits {
+            trim.set_limit(limit);
+        }
+        trim
+    }
+}
+
+/// The lowest size for each partition, and the limit that it comes from.
+fn lowest(limits: Vec<(SizeLimit, Limits)>) -> BTreeMap<PartitionId, (u64, SizeLimit)> {
+    let mut lowest = BTreeMap::new();
+    for (limit, sizes) in limits {
+        for (id, bytes_max) in sizes {
+            let known = lowest.entry(id).or_insert((bytes_max, limit));
+            *known = (bytes_max, limit).min(*known);
+        }
+    }
+    lowest
+}
