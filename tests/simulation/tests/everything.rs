@@ -10,7 +10,9 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use simulator::Procedure::{self, ChangeFactor, Grow, PowerLoss, Suffer, Trouble};
 use simulator::Sickness::{self, *};
-use simulator::{Damage, Features, Options, for_seeds, for_seeds_up_to, is_caught, operate, run};
+use simulator::{
+    Damage, Features, Options, QueueLimits, for_seeds, for_seeds_up_to, is_caught, operate, run,
+};
 
 use crate::common::sound;
 
@@ -25,6 +27,7 @@ fn three(seed: u64) -> Options {
             rollout: false,
             group: false,
             streams: false,
+            limits: false,
             export: false,
             mistake: false,
             // Patterns would let visits bypass a sick node even if a safeguard is missing.
@@ -57,6 +60,7 @@ fn everything(seed: u64) -> Result<()> {
             rollout: !seed.is_multiple_of(3),
             group: !seed.is_multiple_of(4),
             streams: !seed.is_multiple_of(4) && seed % 5 != 3,
+            limits: seed % 6 != 2,
             export: !seed.is_multiple_of(4) && seed % 7 != 5,
             order: !seed.is_multiple_of(7),
             mistake: seed % 3 != 2,
@@ -68,7 +72,22 @@ fn everything(seed: u64) -> Result<()> {
     };
     options.prefers_connected = !seed.is_multiple_of(8);
     let (procedures, crashes) = (Procedure::draw_with_sickness(seed, 2, machines), random.random());
+    options.queues = draw_limits(options.features, &mut random);
     run(&options, |world| operate(world, procedures, crashes))
+}
+
+/// Limits that only the groups of `Features::limits` exceed. The other loads must lose nothing.
+fn draw_limits(with: Features, random: &mut SmallRng) -> QueueLimits {
+    let has_other_groups = with.workers || with.group || with.streams || with.export;
+    QueueLimits {
+        messages_max: random
+            .random_bool(0.5)
+            .then(|| random.random_range(20_000..50_000)),
+        // The load of streams keeps all its messages, and needs more than a share of this.
+        disk_bytes_max: (!with.streams).then(|| random.random_range(2 << 20..3 << 20)),
+        // At the ceiling, a group refuses messages while its workers are cut off.
+        drops_new: !has_other_groups && random.random_bool(0.7),
+    }
 }
 
 /// The three seeds found clusters of three, five and one node.

@@ -9,7 +9,9 @@ use anyhow::{Result, ensure};
 use harness::{Client, ConnectOptions, Message};
 use mqtt_codec::ProtocolVersion::V5;
 use simulator::Procedure::{PowerLoss, ReplaceDisks};
-use simulator::{Fault, Features, Load, Options, World, connect_at_last, for_seeds, is_caught, operate, run};
+use simulator::{
+    Fault, Features, Load, Options, QueueLimits, World, connect_at_last, for_seeds, is_caught, operate, run,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{START, sound};
@@ -62,6 +64,33 @@ fn a_target_that_confirms_what_it_loses_is_caught() {
     is_caught("broken promises to the integration's target", |seed| {
         let mut options = three(seed, |with| with.export = true);
         options.lying_target = true;
+        run(&options, calm)
+    });
+}
+
+/// A small disk budget, and queues that hold fewer messages than the smallest group gets.
+fn limited(seed: u64, drops_new: bool) -> Options {
+    let mut options = three(seed, |with| with.limits = true);
+    options.queues = QueueLimits {
+        messages_max: Some(200),
+        disk_bytes_max: Some(1 << 20),
+        drops_new,
+    };
+    options
+}
+
+#[test]
+fn every_drop_of_a_group_has_a_reason() {
+    for_seeds("every_drop_of_a_group_has_a_reason", |seed| {
+        run(&limited(seed, seed.is_multiple_of(2)), calm)
+    });
+}
+
+#[test]
+fn a_budget_that_takes_from_a_small_group_is_caught() {
+    is_caught("without a reason", |seed| {
+        let mut options = limited(seed, false);
+        options.faults.ignores_shares = true;
         run(&options, calm)
     });
 }

@@ -24,7 +24,7 @@ mod world;
 
 pub use dial::{connect, connect_at_last, dial_any, look, open};
 pub use faults::{Damage, Fault, trouble};
-pub use load::{Features, Load, patterns_are_found, subscribe_to_many};
+pub use load::{Features, Load, QueueLimits, patterns_are_found, subscribe_to_many};
 pub use log::RecordedLog;
 pub use machine::Setup;
 pub use operator::{Procedure, Sickness, operate};

@@ -4,6 +4,7 @@ mod backlog;
 mod expiry;
 mod export;
 mod group;
+mod limits;
 mod mistake;
 mod order;
 mod patterns;
@@ -28,6 +29,8 @@ use expiry::Expiry;
 use export::Export;
 pub(crate) use export::Warehouse;
 use group::GroupLoad;
+use limits::Limits;
+pub use limits::QueueLimits;
 use mistake::Mistake;
 use order::Order;
 use patterns::Patterns;
@@ -63,6 +66,8 @@ pub struct Features {
     pub group: bool,
     /// A declared stream and a declared group collect messages for readers that come late.
     pub streams: bool,
+    /// Groups without workers exceed their own limit and the disk budget.
+    pub limits: bool,
     /// An integration exports messages to a target with outages. Presence events are on.
     pub export: bool,
     /// A device mixes QoS 0 with QoS 1 and wills, for a slow subscriber.
@@ -85,6 +90,7 @@ impl Features {
         rollout: true,
         group: true,
         streams: true,
+        limits: true,
         export: true,
         order: true,
         mistake: true,
@@ -105,6 +111,7 @@ pub struct Load {
     rollout: Option<Rollout>,
     group: Option<GroupLoad>,
     streams: Option<Streams>,
+    limits: Option<Limits>,
     export: Option<Export>,
     order: Option<Order>,
     mistake: Option<Mistake>,
@@ -163,6 +170,9 @@ impl Load {
             streams: start_if(features.streams, Streams::start(world, name))
                 .await
                 .context("starting the streams")?,
+            limits: start_if(features.limits, Limits::start(world, name))
+                .await
+                .context("declaring the limited groups")?,
             export: start_if(features.export, Export::start(world, name))
                 .await
                 .context("starting the export")?,
@@ -212,6 +222,7 @@ impl Load {
             async { OptionFuture::from(self.rollout.map(Rollout::judge)).await.transpose() },
             async { OptionFuture::from(self.group.map(GroupLoad::judge)).await.transpose() },
             async { OptionFuture::from(self.streams.map(Streams::judge)).await.transpose() },
+            async { OptionFuture::from(self.limits.map(Limits::judge)).await.transpose() },
             async { OptionFuture::from(self.export.map(Export::judge)).await.transpose() },
             async { OptionFuture::from(self.order.map(Order::judge)).await.transpose() },
             async { OptionFuture::from(self.mistake.map(Mistake::judge)).await.transpose() },

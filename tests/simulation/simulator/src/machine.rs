@@ -289,6 +289,12 @@ impl Machine {
         config.durability.ack = self.options.ack;
         config.mqtt.shared_prefer_connected = self.options.prefers_connected;
         config.mqtt.presence_events = self.options.features.export;
+        let queues = self.options.queues;
+        config.queues.messages_max = queues.messages_max.unwrap_or(config.queues.messages_max);
+        config.queues.disk_bytes_max = config::ByteSize::from_bytes(queues.disk_bytes_max.unwrap_or(0));
+        if queues.drops_new {
+            config.queues.when_full = config::WhenFull::DropNew;
+        }
         if self.setup.lock().has_tenants {
             config.tenants.from = vec![config::TenantSource::Claim];
         }

@@ -15,7 +15,7 @@ use turmoil::Sim;
 
 use crate::links::Links;
 use crate::machine::{Machine, name};
-use crate::{Fault, Features, World, seeds};
+use crate::{Fault, Features, QueueLimits, World, seeds};
 
 /// Host of all clients. Faults do not affect it, but clients lose their connections to nodes that
 /// fail.
@@ -57,6 +57,8 @@ pub struct Options {
     /// `mqtt.shared_prefer_connected`. Without it, shared messages wait in the members' sessions
     /// and not in a group's backlog.
     pub prefers_connected: bool,
+    /// The limits of queues and streams.
+    pub queues: QueueLimits,
     /// The features that a [`Load`](crate::Load) uses.
     pub features: Features,
     /// Pause between two messages of each of its publishers.
@@ -89,6 +91,7 @@ impl Options {
             checkpoint_interval: Duration::from_secs(10),
             verify_interval: Duration::from_secs(60),
             prefers_connected: true,
+            queues: QueueLimits::default(),
             features: Features::default(),
             pause: Duration::from_millis(40),
             forgetful_disks: false,
