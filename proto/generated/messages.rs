@@ -306,6 +306,9 @@ pub struct DeclareStream {
     /// 0: the default.
     #[prost(uint32, tag = "6")]
     pub deliveries_max: u32,
+    /// Absent: a declared group keeps its value, and another one gets true. Since protocol 5.
+    #[prost(bool, optional, tag = "7")]
+    pub raises_qos_0: ::core::option::Option<bool>,
 }
 /// Deletes a stream with its messages, if it has this version.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

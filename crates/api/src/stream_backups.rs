@@ -31,6 +31,9 @@ pub struct SavedStream {
     /// Failed deliveries after which a group's message becomes a dead letter.
     #[serde(default)]
     pub deliveries_max: u32,
+    /// Whether the group gives stored QoS 0 messages with QoS 1. Absent if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub raise_qos_0: bool,
 }
 
 /// Selects a part of the messages of a stream or group.

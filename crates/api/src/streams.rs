@@ -77,6 +77,10 @@ pub struct StreamView {
     pub bytes_max: u64,
     /// Failed deliveries after which a group's message becomes a dead letter.
     pub deliveries_max: u32,
+    /// Whether the group gives stored QoS 0 messages with QoS 1 to members that have subscribed
+    /// with QoS 1 or 2.
+    #[serde(default)]
+    pub raise_qos_0: bool,
     /// Whether all partitions have answered. If not, the following numbers are too low.
     pub is_complete: bool,
     /// Stored messages.
@@ -127,7 +131,8 @@ pub struct StreamDeclaration {
     /// Number of partitions, 4 by default. It cannot be changed.
     #[schema(minimum = 1, maximum = 16)]
     pub partitions: Option<u32>,
-    /// The part of a message that selects its partition. It cannot be changed.
+    /// The part of a message that selects its partition. It cannot be changed. By default `client`,
+    /// or `topic` for a group if `mqtt.shared_strategy` is `hash-topic`.
     pub key: Option<PartitionKey>,
     /// Age up to which messages are kept. A group keeps unfinished messages longer. 0, the default:
     /// a group keeps no finished messages, and a stream has no age limit.
@@ -137,6 +142,10 @@ pub struct StreamDeclaration {
     /// Failed deliveries after which a group's message becomes a dead letter, 20 by default.
     #[schema(minimum = 3, maximum = 1000)]
     pub deliveries_max: Option<u32>,
+    /// Whether the group gives stored QoS 0 messages with QoS 1 to members that have subscribed
+    /// with QoS 1 or 2. True by default, unless it was declared before all nodes ran version 0.3.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub raise_qos_0: Option<bool>,
 }
 
 /// The new position of a group.

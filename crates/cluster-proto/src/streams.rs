@@ -2,7 +2,7 @@
 
 use crate::{
     PartitionCommand, PartitionFacts, PartitionPlan, Publication, ShardCommand, ShardId, Stream,
-    partition_command::Action, shard_command::Command,
+    StreamRecord, partition_command::Action, shard_command::Command,
 };
 
 impl Stream {
@@ -22,6 +22,12 @@ impl Stream {
     /// Whether it is the backlog of a shared subscription, which has its filter in its name.
     pub fn is_shared(&self) -> bool {
         self.is_group() && self.integration().is_none()
+    }
+
+    /// The partition that stores a message.
+    pub fn partition_of(&self, record: &StreamRecord) -> usize {
+        let key = if self.is_keyed_by_topic { record.topic_key } else { record.publisher_key };
+        key as usize % self.shards.len()
     }
 
     /// The shard of a partition, whose number is below `shards.len()`.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster::proto::{
-    Append, Barrier, ForwardMessage, HelloRequest, Introduction, Retain, ShardCommand, call_request,
+    Append, Barrier, DeclareStream, ForwardMessage, HelloRequest, Introduction, Retain, ShardCommand, call_request,
     call_response, failed::Reason, shard_command::Command, shard_response::Response,
 };
 use cluster::{
@@ -31,6 +31,7 @@ async fn three_nodes_form_one_cluster_in_any_start_order() {
         ready(&node.cluster).await;
     }
 
+    assert_eq!(first.cluster.protocol(), cluster::PROTOCOL);
     assert!(!first.cluster.cluster_id().is_empty());
     assert_eq!(first.cluster.cluster_id(), second.cluster.cluster_id());
     assert_eq!(first.cluster.cluster_id(), last.cluster.cluster_id());
@@ -532,6 +533,25 @@ async fn a_protocol_version_is_used_once_all_nodes_support_it() {
     };
     let refused = ask_as(&fleet, older, &nodes[0].cluster).await.unwrap_err();
     assert!(refused.to_string().contains("version"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn raising_qos_0_is_refused_while_a_node_has_protocol_4() {
+    let fleet = Fleet::new(3);
+    let mut nodes = Vec::new();
+    for (number, protocol) in [(1, 5), (2, 5), (3, 4)] {
+        let dir = tempfile::tempdir().unwrap();
+        nodes.push(fleet.start_as(protocol, number, dir).await.unwrap());
+    }
+    for node in &nodes {
+        ready(&node.cluster).await;
+    }
+    let streams = nodes[0].cluster.streams();
+    let raising = DeclareStream { raises_qos_0: Some(true), ..DeclareStream::default() };
+    let refused = streams.declare("$share/g/a", raising).await.unwrap_err();
+    assert!(refused.to_string().contains("finish the upgrade"), "{refused}");
+    let declared = streams.declare("$share/g/a", DeclareStream::default()).await;
+    assert!(!declared.unwrap().raises_qos_0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

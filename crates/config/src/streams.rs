@@ -28,8 +28,9 @@ section! {
         /// Not set: 4, or the number of the existing stream.
         partitions: Option<u32> = None;
         /// Selects the partition of a message: the publisher's client id, or the topic. Messages
-        /// with the same key keep their order. It cannot be changed later. Not set: `client`,
-        /// or the key of the existing stream.
+        /// with the same key keep their order. It cannot be changed later. Not set: the key of the
+        /// existing stream. A new one gets `client`, or `topic` if it is a group and
+        /// `mqtt.shared_strategy` is `hash-topic`.
         key: Option<StreamKey> = None;
         /// Age up to which messages are kept. A group keeps finished messages this long, for a
         /// rewind, and never drops unfinished ones by age. 0s: a stream has no age limit, and a
@@ -41,6 +42,10 @@ section! {
         /// Failed deliveries after which a message of a group becomes a dead letter, 3 to 1,000.
         /// Not set: 20.
         deliveries_max: Option<u32> = None;
+        /// Whether a group gives stored QoS 0 messages with QoS 1 to members that have subscribed
+        /// with QoS 1 or 2. Not set: a declared group keeps its value. Another one gets `true`,
+        /// once all nodes run version 0.3.0 or later.
+        raise_qos_0: Option<bool> = None;
     }
 }
 

@@ -33,6 +33,10 @@ pub(crate) enum SharesCommand {
         /// 20.
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(3..=1000))]
         deliveries_max: Option<u32>,
+        /// Give stored QoS 0 messages with QoS 1 to members that have subscribed with QoS 1 or 2.
+        /// Default: `true`, unless the group was declared before all nodes ran version 0.3.0.
+        #[arg(long, value_name = "BOOL")]
+        raise_qos_0: Option<bool>,
         #[command(flatten)]
         storage: StorageFlags,
     },
@@ -69,10 +73,12 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<StreamFlags, SharesCommand>) -> any
             group,
             keep_for,
             deliveries_max,
+            raise_qos_0,
             storage,
         } => {
             let declaration = StreamDeclaration {
                 deliveries_max: *deliveries_max,
+                raise_qos_0: *raise_qos_0,
                 ..storage.declaration(&group.name, *keep_for)
             };
             streams::declare(ctl, &declaration)
@@ -120,6 +126,7 @@ fn details(group: &StreamView) -> String {
     ];
     known.extend(storage_facts(group));
     known.push(("deliveries max", cell(&group.deliveries_max)));
+    known.push(("raise QoS 0", cell(&group.raise_qos_0)));
     facts(&known)
 }
 

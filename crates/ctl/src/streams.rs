@@ -79,7 +79,7 @@ pub(crate) struct StorageFlags {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=16))]
     partitions: Option<u32>,
     /// Messages keep their order for each publishing client, or for each topic. It cannot be
-    /// changed later. Default: `client`.
+    /// changed later. Default: `client`, or `topic` for a group with the strategy `hash-topic`.
     #[arg(long, value_name = "KEY", value_parser = ["client", "topic"])]
     key: Option<String>,
 }

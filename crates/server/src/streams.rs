@@ -54,6 +54,7 @@ fn declaration(stream: &Stream) -> DeclareStream {
         keep_for_ms: u64::try_from(stream.keep_for.get().as_millis()).unwrap_or(u64::MAX),
         bytes_max: stream.bytes_max.get(),
         deliveries_max: stream.deliveries_max.unwrap_or(0),
+        raises_qos_0: stream.raise_qos_0,
     }
 }
 
@@ -80,42 +81,66 @@ async fn run(mut configured: watch::Receiver<Vec<Stream>>, broker: SharedBroker)
     }
 }
 
-/// Declares one stream after the other. A refused one does not hold up the others.
-async fn declare_all(streams: &[Stream], broker: &SharedBroker, undeclared: &Gauge) {
+/// Declares one stream after the other. One that is refused, or that waits for an upgrade, does not
+/// hold up the others. `None`: the node has stopped.
+async fn declare_all(streams: &[Stream], broker: &SharedBroker, undeclared: &Gauge) -> Option<()> {
     let mut declared = 0;
+    let mut postponed = Vec::new();
     for stream in streams {
-        match declare_when_possible(stream, broker).await {
-            Some(Ok(())) => {
-                declared += 1;
-                undeclared.decrement(1.0);
+        if stream.raise_qos_0 == Some(true) && !can_raise_qos_0(broker).await? {
+            warn!(stream = ?stream.name, "raise_qos_0 takes effect when all nodes run Flotilla 0.3.0 or later");
+            // The group collects messages meanwhile.
+            let for_now = Stream { raise_qos_0: None, ..stream.clone() };
+            if declare_when_possible(&for_now, broker).await? {
+                postponed.push(stream);
             }
-            Some(Err(error)) => error!(
-                stream = ?stream.name,
-                %error,
-                "cannot declare a stream of the configuration: correct its [[streams]] block"
-            ),
-            None => return,
+        } else if declare_when_possible(stream, broker).await? {
+            declared += 1;
+            undeclared.decrement(1.0);
+        }
+    }
+    for stream in postponed {
+        while !can_raise_qos_0(broker).await? {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        if declare_when_possible(stream, broker).await? {
+            declared += 1;
+            undeclared.decrement(1.0);
         }
     }
     if !streams.is_empty() {
         let refused = streams.len() - declared;
         info!(declared, refused, "streams of the configuration declared");
     }
+    Some(())
 }
 
-/// Retries while the cluster is unavailable. `None`: the node has stopped.
-async fn declare_when_possible(stream: &Stream, broker: &SharedBroker) -> Option<Result<(), StreamError>> {
+async fn can_raise_qos_0(broker: &SharedBroker) -> Option<bool> {
+    Some(ready_cluster(broker).await?.streams().can_raise_qos_0())
+}
+
+/// Retries while the cluster is unavailable. False: the cluster has refused it. `None`: the node has
+/// stopped.
+async fn declare_when_possible(stream: &Stream, broker: &SharedBroker) -> Option<bool> {
     let (name, mut has_warned) = (stream.cluster_name(), false);
     loop {
         let cluster = ready_cluster(broker).await?;
         match cluster.streams().declare(&name, declaration(stream)).await {
+            Ok(_) => return Some(true),
             // `NotFound`: it was deleted at the same moment.
             Err(error @ (StreamError::Unavailable(_) | StreamError::NotFound)) => {
                 if !std::mem::replace(&mut has_warned, true) {
                     warn!(stream = ?name, %error, "cannot declare a stream of the configuration yet: retrying");
                 }
             }
-            result => return Some(result.map(drop)),
+            Err(error) => {
+                error!(
+                    stream = ?stream.name,
+                    %error,
+                    "cannot declare a stream of the configuration: correct its [[streams]] block"
+                );
+                return Some(false);
+            }
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }

@@ -223,6 +223,7 @@ streams:
   - keep_for
   - bytes_max
   - deliveries_max
+  - raise_qos_0
 overload:
   - memory_max
 admin:

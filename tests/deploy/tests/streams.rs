@@ -25,6 +25,7 @@ fn invalid_streams_are_refused_by_the_chart() -> Result<()> {
             "name=a filters[0]=b deliveries_max=5",
             "only groups have dead letters",
         ),
+        ("name=a filters[0]=b raise_qos_0=false", "is a setting of groups"),
     ] {
         let values = Vec::from_iter(keys.split(' ').map(|key| format!("config.streams[0].{key}")));
         refused(&helm, &values.join(","), reason)?;

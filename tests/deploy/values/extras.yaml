@@ -12,7 +12,7 @@ config:
   queues: {when_full: drop-new, node_bytes_max: 1GiB, disk_bytes_max: 6GiB}
   streams:
     - {name: telemetry, filters: ["sensors/#", "meters/+/reading"], partitions: 8, key: topic, keep_for: 7d, bytes_max: 2GiB}
-    - {name: "$share/workers/jobs/#", deliveries_max: 5}
+    - {name: "$share/workers/jobs/#", deliveries_max: 5, raise_qos_0: false}
     - {name: $queue/mail}
   mqtt: {shared_strategy: hash-topic, retain_available: false}
   durability: {ack: quorum}

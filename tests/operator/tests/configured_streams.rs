@@ -85,8 +85,9 @@ async fn a_reload_declares_changes_reports_conflicts_and_deletes_nothing() -> Re
     assert_eq!(field("keep_for_seconds")?, json!([3600, 0]));
     assert_eq!(field("bytes_max")?, json!([8 << 20, 0]));
     assert_eq!(field("deliveries_max")?[0], 5);
+    assert_eq!(field("raise_qos_0")?, json!([true, false]));
 
-    let answer = reload(&broker, &format!("{log}partitions = 3\n{group}keep_for = '2h'\n"))?;
+    let answer = reload(&broker, &format!("{log}partitions = 3\n{group}keep_for = '2h'\nraise_qos_0 = false\n"))?;
     assert_eq!(answer["needs_restart"], json!([]));
     wait_logged(&broker, "declared=1 refused=1").await?;
     let names_it = |line: &str| {
@@ -97,6 +98,7 @@ async fn a_reload_declares_changes_reports_conflicts_and_deletes_nothing() -> Re
     ensure!(broker.log().lines().any(names_it), "{}", broker.log());
     expect(page, UNDECLARED, (1, 1.0)).await?;
     assert_eq!(field("keep_for_seconds")?, json!([7200, 0]));
+    assert_eq!(field("raise_qos_0")?, json!([false, false]));
     assert_eq!(field("partitions")?, json!([4, 2]));
 
     reload(&broker, "[[streams]]\nname = 'new'\nfilters = ['other']\n")?;
@@ -121,6 +123,8 @@ async fn streams_wait_for_the_cluster_and_their_metrics_follow_the_leaders() -> 
     cluster.launch(2)?;
     cluster.wait_ready(&[0, 1, 2], LIMIT)?;
     expect(|| pages_of(&cluster), UNDECLARED, (3, 0.0)).await?;
+    let declared = Api::at(cluster.admin_addr(0)).get("/api/v1/streams")?;
+    assert_eq!(declared["streams"][0]["raise_qos_0"], true, "{declared}");
 
     let backlog = r#"flotilla_stream_backlog_messages{stream="$share/a\"b/jobs",kind="group","#;
     publish_from_many(cluster.mqtt_addr(0), "jobs", 20).await?;

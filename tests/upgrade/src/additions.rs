@@ -128,6 +128,7 @@ pub async fn check_additions(cluster: &Cluster, webhook: &Webhook) -> Result<()>
     check_access(cluster).await.context("users, rules and bans")?;
     check_stream(cluster).await.context("a stream")?;
     check_group(cluster).await.context("a declared group")?;
+    check_repeated_declaration(cluster).await?;
     check_dead_letter(cluster).await.context("a dead letter")?;
     check_integration(cluster, webhook)
         .await
@@ -189,6 +190,17 @@ async fn check_group(cluster: &Cluster) -> Result<()> {
     worker.subscribe(GROUP, 1).await?;
     expect_numbers(&mut worker, FINISHED..LATE.end).await?;
     worker.expect_no_publish(MOMENT).await
+}
+
+/// A repeated declaration does not switch on a default of the new version.
+async fn check_repeated_declaration(cluster: &Cluster) -> Result<()> {
+    let has_new_protocol = async || ctl(cluster, "shares declare $queue/new --raise-qos-0 true").is_ok();
+    wait_for(has_new_protocol, WITHIN).await?;
+    let raising = || streams(cluster).matches("\"raise_qos_0\":true").count();
+    let before = raising();
+    ctl(cluster, &format!("shares declare {GROUP}"))?;
+    ensure!(raising() == before, "{}", streams(cluster));
+    ctl(cluster, "shares delete $queue/new").map(drop)
 }
 
 async fn check_dead_letter(cluster: &Cluster) -> Result<()> {

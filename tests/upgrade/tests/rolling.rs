@@ -17,16 +17,16 @@ use upgrade_tests::{
 /// Acknowledged messages between two steps.
 const PROGRESS: usize = 1000;
 
-/// A node, and whether it gets the new version. The way back stays open after the last node,
-/// because both versions have the same protocol and layout.
+/// A node, and whether it gets the new version. The way back ends with the last node, because the
+/// cluster then raises its protocol.
 const STEPS: [(usize, bool); 7] = [
+    (0, true),
+    (0, false),
     (0, true),
     (1, true),
     (1, false),
     (1, true),
     (2, true),
-    (0, false),
-    (0, true),
 ];
 
 #[tokio::test(flavor = "multi_thread")]

@@ -78,7 +78,7 @@ async fn declare_stream(this: ThisNode, Json(request): Json<StreamDeclaration>) 
     let stream = stream.map_err(|error| failure(&name, &error))?;
     info!(target: "audit", event = "stream declared", name = ?name, filters = ?stream.filters,
         keep_for_s = stream.keep_for_ms / 1000, bytes_max = stream.bytes_max,
-        deliveries_max = stream.deliveries_max);
+        deliveries_max = stream.deliveries_max, raise_qos_0 = stream.raises_qos_0);
     Ok(NoContent)
 }
 
@@ -118,6 +118,7 @@ fn declaration_of(request: StreamDeclaration, present: &Stream) -> Result<Declar
         keep_for_ms: keep_for_ms.transpose()?.unwrap_or(present.keep_for_ms),
         bytes_max: request.bytes_max.unwrap_or(present.bytes_max),
         deliveries_max: request.deliveries_max.unwrap_or(deliveries_max),
+        raises_qos_0: request.raise_qos_0,
     })
 }
 
@@ -154,6 +155,7 @@ fn stream_view(status: &StreamStatus, now_ms: u64) -> StreamView {
         keep_for_seconds: stream.keep_for_ms.div_ceil(1000),
         bytes_max: stream.bytes_max,
         deliveries_max: stream.deliveries_max,
+        raise_qos_0: stream.raises_qos_0,
         is_complete: status.partitions.iter().all(Option::is_some),
         messages: sum(|facts| facts.messages),
         bytes: sum(|facts| facts.bytes),

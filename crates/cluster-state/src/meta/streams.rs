@@ -23,6 +23,8 @@ const NAME_BYTES_MAX: usize = 200;
 const DELIVERIES: u32 = 20;
 /// The first two failures may be the fault of other messages, so they are never enough.
 const DELIVERIES_RANGE: std::ops::RangeInclusive<u32> = 3..=1000;
+/// The first protocol with `Stream::raises_qos_0`. Earlier nodes ignore that field.
+const RAISING_PROTOCOL: u32 = 5;
 /// A recovery skips so many ids and versions, which the lost entries may have used.
 const SKIPPED_BY_RECOVERY: u64 = 1 << 32;
 /// The first letter of a stream's key in a checkpoint.
@@ -67,6 +69,9 @@ pub fn check_declaration(name: &str, declare: &DeclareStream) -> Result<(), Stri
         .filter(|count| !(1..=PARTITIONS_MAX).contains(count))
     {
         return Err(format!("partitions is {count}: use 1 to {PARTITIONS_MAX}"));
+    }
+    if declare.raises_qos_0.is_some() && !is_group {
+        return Err(format!("{name:?} is not a group: leave out raise_qos_0"));
     }
     match declare.deliveries_max {
         0 => Ok(()),
@@ -205,6 +210,11 @@ impl MetaState {
         &self.streams
     }
 
+    /// Whether all nodes know `Stream::raises_qos_0`. Until then, declarations leave it false.
+    pub fn can_raise_qos_0(&self) -> bool {
+        self.protocol() >= RAISING_PROTOCOL
+    }
+
     pub(super) fn change_stream(
         &mut self,
         command: ChangeStream,
@@ -268,6 +278,10 @@ impl MetaState {
         }
         if !stream.is_shared() {
             stream.filters = declare.filters;
+        }
+        if stream.is_shared() && self.can_raise_qos_0() {
+            let default = stream.raises_qos_0 || !stream.is_declared;
+            stream.raises_qos_0 = declare.raises_qos_0.unwrap_or(default);
         }
         stream.deliveries_max = match declare.deliveries_max {
             0 if stream.is_group() => DELIVERIES,

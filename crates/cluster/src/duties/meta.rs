@@ -87,9 +87,26 @@ impl MetaDuties<'_> {
         let _ = self.meta.raise_protocol(version, META_TIMEOUT).await;
     }
 
+    /// Raises the protocol of a new cluster before its shards are placed, so that it serves with all
+    /// features from the start. A silent member has no say. False: try again.
+    async fn raise_first_protocol(&self) -> bool {
+        if self.meta.has_placed_shards() {
+            return true;
+        }
+        let heard = self.other_protocols().into_iter().flatten();
+        let version = heard.fold(self.local.config.protocol, u32::min);
+        self.meta.group.is_established_leader() && self.meta.raise_protocol(version, META_TIMEOUT).await.is_ok()
+    }
+
     /// The latest version that all members support. `None`: a member is not running and may return
     /// as an older version.
     fn common_protocol(&self) -> Option<u32> {
+        let mut others = self.other_protocols().into_iter();
+        others.try_fold(self.local.config.protocol, |known, other| Some(known.min(other?)))
+    }
+
+    /// The latest version of each other member. `None`: it is not running.
+    fn other_protocols(&self) -> Vec<Option<u32>> {
         let voters = self.meta.group.members().voters;
         let all: Vec<NodeId> = self.meta.read(|state| {
             let members = state.members().map(|member| member.node_id());
@@ -97,10 +114,8 @@ impl MetaDuties<'_> {
             let voters = voters.into_iter().filter(|node| !state.is_retired(node.0));
             members.chain(voters).collect()
         });
-        let mut others = all.into_iter().filter(|node| *node != self.local.id);
-        others.try_fold(self.local.config.protocol, |known, node| {
-            Some(known.min(self.membership.heartbeats.protocol_of(node)?))
-        })
+        let others = all.into_iter().filter(|node| *node != self.local.id);
+        others.map(|node| self.membership.heartbeats.protocol_of(node)).collect()
     }
 
     /// Commits the first command of a new cluster.
@@ -229,8 +244,12 @@ impl MetaDuties<'_> {
         if members.is_empty() || shards == 0 {
             return waited;
         }
-        if first && members.len() < expected && waited < FIRST_PLACEMENT_WAIT {
+        let are_all_heard = || members.len() >= expected && self.common_protocol().is_some();
+        if first && !are_all_heard() && waited < FIRST_PLACEMENT_WAIT {
             return waited + 1;
+        }
+        if first && !self.raise_first_protocol().await {
+            return waited;
         }
         let agreed = self.meta.agreed();
         let is_absent = |member: &Member| {

@@ -40,8 +40,11 @@ impl Node {
             member: Some(self.membership.own_member()),
         };
         self.commit_at_start(Command::Join(join)).await?;
-        // No other node has a replica of the meta group, so none has to agree.
-        let raised = self.meta.raise_protocol(protocol::OLDEST, COMMAND_TIMEOUT).await;
+        // No other node has a replica of the meta group, so none has to agree. But another member
+        // may return as an older version.
+        let members = self.meta.read(|state| state.members().count());
+        let version = if members == 1 { self.local.config.protocol } else { protocol::OLDEST };
+        let raised = self.meta.raise_protocol(version, COMMAND_TIMEOUT).await;
         raised.map_err(meta_failed)?;
         self.membership.has_joined.store(true, Ordering::Release);
         if !self.meta.declare_settings().await {
@@ -62,7 +65,6 @@ impl Node {
             };
             self.commit_at_start(Command::Place(place)).await?;
         }
-        let members = self.meta.read(|state| state.members().count());
         self.local.lease.set_alone(members == 1);
         self.local.clock.use_own_clock();
         let starting = self

@@ -8,10 +8,12 @@ use cluster_proto::{
     RestoreRecord, RewindGroup, ShardCommand, Stream, StreamRecord, change_integration,
     change_stream::Change, meta_command::Command, partition_command::Action, shard_response::Response,
 };
+use cluster_state::MetaState;
 use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, check_declaration};
 
 use super::requests::shard_of;
 use super::{LIMITS_PROTOCOL, StreamError, Streams, record_body};
+use crate::base::ShareStrategy;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -20,10 +22,31 @@ impl Streams {
     ///
     /// # Errors
     /// The declaration is invalid, does not fit the existing stream, or was not confirmed.
-    pub async fn declare(&self, name: &str, declare: DeclareStream) -> Result<Arc<Stream>, StreamError> {
+    pub async fn declare(&self, name: &str, mut declare: DeclareStream) -> Result<Arc<Stream>, StreamError> {
         check_declaration(name, &declare).map_err(StreamError::Invalid)?;
+        if declare.raises_qos_0 == Some(true) && !self.can_raise_qos_0() {
+            return Err(StreamError::Conflict(format!(
+                "{name:?}: raise_qos_0 needs Flotilla 0.3.0 or later on all nodes: finish the upgrade, or leave it out"
+            )));
+        }
+        if declare.is_keyed_by_topic.is_none() && self.defaults_to_topic_key(name) {
+            declare.is_keyed_by_topic = Some(true);
+        }
         self.change(name, Change::Declare(declare)).await?;
         self.sync_shards_of(name).await
+    }
+
+    /// Whether the cluster's protocol lets a group deliver QoS 0 messages with QoS 1.
+    pub fn can_raise_qos_0(&self) -> bool {
+        self.meta.read(MetaState::can_raise_qos_0)
+    }
+
+    /// Whether it is a group whose strategy keeps each topic in order, which needs the topic in one
+    /// partition. A group that exists with another key keeps that.
+    fn defaults_to_topic_key(&self, name: &str) -> bool {
+        name.starts_with("$share/")
+            && self.local.observer.stream_policy().strategy == ShareStrategy::HashTopic
+            && self.find(name).is_none_or(|known| known.is_keyed_by_topic)
     }
 
     /// Gives a shared subscription a stream, unless it has one. `None`: the cluster or the tenant

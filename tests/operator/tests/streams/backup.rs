@@ -71,7 +71,7 @@ async fn declared_group_is_restored_with_history_backlog_and_dead_letters() {
     );
     let expected = json!({
         "is_declared": true, "keep_for_seconds": 3600, "deliveries_max": 3, "partitions": 2, "key": "topic",
-        "backlog": 2, "dead_letters": 1,
+        "raise_qos_0": true, "backlog": 2, "dead_letters": 1,
     });
     wait_until(new.admin_addr(), GROUP, expected).await;
     assert_eq!(messages(&ctl(&new, "sessions backup")), messages(&backup));
@@ -140,6 +140,39 @@ async fn existing_declaration_keeps_its_settings_and_gets_all_messages() {
         let expected = json!({"partitions": 3, "keep_for_seconds": 172_800, "messages": 100});
         wait_until(new.admin_addr(), "audit", expected).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_messages_follow_restored_ones_in_another_number_of_partitions() {
+    let old = start_alone();
+    ctl(&old, "shares declare GROUP --partitions 4 --key topic");
+    publish_numbers(&old, 100);
+    let backup = ctl(&old, "sessions backup");
+    for partitions in [3, 8] {
+        let new = start_alone();
+        ctl(&new, &format!("shares declare GROUP --partitions {partitions} --key topic"));
+        restore(new.admin_addr(), &backup).unwrap();
+        publish_numbers(&new, 10);
+
+        let stored = messages(&ctl(&new, "sessions backup"));
+        for topic in 0..10 {
+            let own = Vec::from_iter(stored.iter().filter(|message| message["topic"] == format!("orders/{topic}")));
+            assert!(own.iter().all(|message| message["partition"] == own[0]["partition"]), "{own:?}");
+            let expected = (topic..100).step_by(10).chain([topic]).map(|number| json!(number.to_string()));
+            assert!(own.iter().map(|message| message["payload"].clone()).eq(expected), "{own:?}");
+        }
+    }
+}
+
+#[test]
+fn group_of_a_backup_without_raise_qos_0_keeps_the_qos_of_its_messages() {
+    let old = start();
+    ctl(&old, "shares declare GROUP --raise-qos-0 false");
+    let backup = ctl(&old, "sessions backup");
+    assert!(!backup.contains("raise_qos_0"), "0.2.0 would refuse it: {backup}");
+    let new = start();
+    restore(new.admin_addr(), &backup).unwrap();
+    assert_eq!(ctl_json(&new, "shares show GROUP")["raise_qos_0"], false);
 }
 
 #[tokio::test(flavor = "multi_thread")]

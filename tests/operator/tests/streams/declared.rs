@@ -74,6 +74,40 @@ fn change_of_one_setting_keeps_the_others() {
     );
 }
 
+#[test]
+fn declared_group_raises_qos_0_until_it_is_switched() {
+    let broker = start();
+    for (flag, expected) in [
+        ("", true),
+        ("--raise-qos-0 false", false),
+        ("--keep-for 1h", false),
+        ("--raise-qos-0 true", true),
+    ] {
+        ctl(&broker, &format!("shares declare GROUP {flag}"));
+        assert_eq!(ctl_json(&broker, "shares show GROUP")["raise_qos_0"], expected, "{flag}");
+    }
+    let shown = rows(&ctl(&broker, "shares show GROUP"));
+    assert!(shown.iter().any(|row| row == "raise QoS 0 yes"), "{shown:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_groups_are_partitioned_by_topic_with_the_strategy_hash_topic() {
+    let config = "mqtt.shared_strategy = 'hash-topic'\n[[streams]]\nname = '$share/configured/a'";
+    let broker = Broker::start(BrokerOptions { config: Some(config.to_owned()), ..BrokerOptions::alone() }).unwrap();
+    ctl(&broker, "shares declare GROUP");
+    ctl(&broker, "streams declare audit orders/#");
+    ctl(&broker, "shares declare $share/chosen/a --key client");
+    ctl(&broker, "shares declare $share/chosen/a --keep-for 1h");
+    for (name, key) in [
+        ("$share/configured/a", "topic"),
+        (GROUP, "topic"),
+        ("audit", "client"),
+        ("$share/chosen/a", "client"),
+    ] {
+        wait_until(broker.admin_addr(), name, json!({"key": key})).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn group_shows_its_backlog_and_the_unfinished_messages_of_each_member() {
     let broker = start();
@@ -153,6 +187,7 @@ fn invalid_declarations_are_refused_with_the_wrong_value() {
             json!({"name": GROUP, "deliveries_max": 0}),
             "`deliveries_max` is 0",
         ),
+        (json!({"name": "audit", "raise_qos_0": true}), "leave out raise_qos_0"),
         (json!({"name": GROUP, "partitions": 0}), "partitions is 0"),
         (json!({"name": GROUP, "filters": ["a"]}), "leave out the filters"),
         (

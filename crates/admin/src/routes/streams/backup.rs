@@ -48,6 +48,7 @@ async fn save_streams(this: ThisNode) -> Reply<Items<SavedStream>> {
             keep_for_ms: stream.keep_for_ms,
             bytes_max: stream.bytes_max,
             deliveries_max,
+            raise_qos_0: stream.raises_qos_0,
         }
     };
     let items = operator
@@ -127,10 +128,10 @@ async fn restore_stream(this: ThisNode, Json(request): Json<RestoreStream>) -> R
     });
     let records = records.collect::<Result<Vec<_>, _>>()?;
     let stream = target_of(&operator, saved, present).await?;
-    let count = stream.shards.len();
-    let mut partitions = vec![Vec::new(); count];
-    for record in records {
-        partitions[(record.0.series % DEAD_LETTER_SERIES) as usize % count].push(record);
+    // A message goes where later ones with its key will go, whatever partitions the backup had.
+    let mut partitions = vec![Vec::new(); stream.shards.len()];
+    for (restore, record) in records {
+        partitions[stream.partition_of(&record)].push((restore, record));
     }
     let restored = operator.restore_records(&stream, partitions).await;
     Ok(Json(StreamRestored {
@@ -327,6 +328,7 @@ async fn target_of(
                 keep_for_ms: saved.keep_for_ms,
                 bytes_max: saved.bytes_max,
                 deliveries_max: saved.deliveries_max,
+                raises_qos_0: saved.name.starts_with("$share/").then_some(saved.raise_qos_0),
             };
             let declared = operator.cluster().streams().declare(&saved.name, declaration);
             declared.await.map_err(failed)
