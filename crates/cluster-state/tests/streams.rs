@@ -4,7 +4,7 @@ use cluster_proto::{
     ChangeStream, DeclareStream, DeleteStream, Found, MetaCommand, OpenGroup, RaiseProtocol, Stream, change_stream::Change,
     meta_command::Command,
 };
-use cluster_state::meta::{STREAMS_MAX, check_declaration};
+use cluster_state::meta::{STREAMS_MAX, declaration_problems};
 use cluster_state::{ApplyContext, MetaState};
 
 use crate::common::meta::Meta;
@@ -178,7 +178,23 @@ fn an_invalid_declaration_names_the_wrong_value() {
             "deliveries_max is 2",
         ),
     ] {
-        let error = check_declaration(name, &declare).unwrap_err();
-        assert!(error.contains(wrong), "{error}");
+        let problems = declaration_problems(name, &declare);
+        assert!(problems.len() == 1 && problems[0].1.contains(wrong), "{problems:?}");
+    }
+}
+
+#[test]
+fn a_declaration_is_accepted_up_to_its_bounds() {
+    for (partitions, deliveries_max, mistakes) in [(1, 3, 0), (16, 1000, 0), (0, 2, 2), (17, 1001, 2)] {
+        let declare = DeclareStream { partitions: Some(partitions), deliveries_max, ..DeclareStream::default() };
+        let problems = declaration_problems(GROUP, &declare);
+        assert_eq!(problems.len(), mistakes, "{problems:?}");
+    }
+    for (count, mistakes) in [(0, 1), (1, 0), (16, 0), (17, 1)] {
+        let declare = DeclareStream {
+            filters: (0..count).map(|number| format!("site/{number}/#")).collect(),
+            ..DeclareStream::default()
+        };
+        assert_eq!(declaration_problems("sites", &declare).len(), mistakes, "{count}");
     }
 }

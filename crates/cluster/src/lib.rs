@@ -37,7 +37,7 @@ pub use base::{
 pub use base::{FaultInjection, simulation_env::simulate};
 pub use cluster_proto as proto;
 pub use cluster_proto::{Epoch, Incarnation, LogIndex, NodeId, RefusalKind, ShardId, Totals};
-pub use cluster_state::meta::{GroupLimit, GroupRoom, STREAMS_MAX, check_declaration};
+pub use cluster_state::meta::{GroupLimit, GroupRoom, STREAMS_MAX, declaration_problems};
 pub use cluster_state::placement::{key_of, rank};
 pub use cluster_state::{
     Offsets, REFERENCE_BYTES, SettingDifference, is_other_user, shard_of, source_number,

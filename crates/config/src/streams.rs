@@ -1,17 +1,13 @@
 //! `[[streams]]`: streams and groups that the node declares in its cluster.
+//!
+//! The limits of a declaration are those of the cluster, which `server` applies to each block.
 
 use std::collections::HashSet;
-use std::ops::RangeInclusive;
 
-use mqtt_topic::{SubscriptionFilter, TopicFilter, expand_queue};
+use mqtt_topic::expand_queue;
 
 use super::section::{Problem, Section};
 use super::{ByteSize, StreamKey, TimeSpan};
-
-const STREAMS_MAX: usize = 1000;
-const FILTERS_MAX: usize = 16;
-const PARTITIONS: RangeInclusive<u32> = 1..=16;
-const DELIVERIES: RangeInclusive<u32> = 3..=1000;
 
 section! {
     /// Declared streams, and declared groups of shared subscriptions: one `[[streams]]` block each,
@@ -55,89 +51,28 @@ impl Stream {
         expand_queue(&self.name)
     }
 
-    fn is_group(&self) -> bool {
-        self.cluster_name().starts_with("$share/")
-    }
-
     fn check(&self, path: &str, shards: u16, problems: &mut Vec<Problem>) {
         self.check_bounds(path, problems);
-        let found = [
-            ("name", self.name_problem()),
-            ("filters", self.filters_problem()),
-            ("partitions", self.partitions_problem(shards)),
-            ("deliveries_max", self.deliveries_problem()),
-        ];
-        for (key, message) in found {
-            problems.extend(message.map(|message| Problem::new(format!("{path}.{key}"), message)));
-        }
-    }
-
-    fn name_problem(&self) -> Option<String> {
-        let name = &self.name;
+        let mut report = |key: &str, message: String| problems.push(Problem::new(format!("{path}.{key}"), message));
+        let name = self.cluster_name();
         if name.is_empty() {
-            return Some("is missing: add `name = \"NAME\"`, or `name = \"$share/NAME/FILTER\"`".to_owned());
+            report("name", "is missing: add `name = \"NAME\"`, or `name = \"$share/NAME/FILTER\"`".to_owned());
+        } else if name.starts_with('$') && !name.starts_with("$share/") {
+            report("name", format!("{name:?} starts with `$`: remove it, or write `$share/NAME/FILTER` for a group"));
         }
-        if self.is_group() {
-            let error = SubscriptionFilter::parse(self.cluster_name().into()).err()?;
-            return Some(format!("{name:?} is not a valid `$share/NAME/FILTER`: {error}"));
+        if let Some(partitions) = self.partitions
+            && partitions > shards.into()
+        {
+            report("partitions", format!("{partitions} is more than `storage.shards` ({shards})"));
         }
-        name.starts_with('$').then(|| {
-            format!("{name:?} starts with `$`: remove it, or write `$share/NAME/FILTER` for a group")
-        })
-    }
-
-    fn filters_problem(&self) -> Option<String> {
-        match (self.is_group(), self.filters.len()) {
-            (true, 0) => None,
-            (true, _) => Some(format!(
-                "{:?} has no effect, since a group has its filter in its name: remove this key",
-                self.filters
-            )),
-            // It is not known whether a stream or a group was meant.
-            (false, 0) if self.name_problem().is_some() => None,
-            (false, 0) => {
-                Some("is missing: add topic filters, such as `filters = [\"sensors/#\"]`".to_owned())
-            }
-            (false, 1..=FILTERS_MAX) => self.filters.iter().find_map(|filter| {
-                let error = TopicFilter::parse(filter.as_str().into()).err()?;
-                Some(format!("{filter:?} is not a valid topic filter: {error}"))
-            }),
-            (false, count) => Some(format!(
-                "{count} filters are more than {FILTERS_MAX}: combine some with wildcards"
-            )),
+        if self.deliveries_max == Some(0) {
+            report("deliveries_max", "0 is too few: raise it, or remove this key".to_owned());
         }
     }
-
-    fn partitions_problem(&self, shards: u16) -> Option<String> {
-        let partitions = self.partitions?;
-        out_of_range(partitions, PARTITIONS).or_else(|| {
-            (partitions > shards.into())
-                .then(|| format!("{partitions} is more than `storage.shards` ({shards})"))
-        })
-    }
-
-    fn deliveries_problem(&self) -> Option<String> {
-        let deliveries = self.deliveries_max?;
-        match self.is_group() {
-            true => out_of_range(deliveries, DELIVERIES),
-            false => Some(format!(
-                "{deliveries} has no effect, since only groups have dead letters: remove this key"
-            )),
-        }
-    }
-}
-
-fn out_of_range(value: u32, range: RangeInclusive<u32>) -> Option<String> {
-    let (min, max) = (range.start(), range.end());
-    (!range.contains(&value)).then(|| format!("{value} is out of range ({min} to {max})"))
 }
 
 /// Checks each block, and that no name occurs twice.
 pub(super) fn check_all(streams: &[Stream], shards: u16, problems: &mut Vec<Problem>) {
-    if streams.len() > STREAMS_MAX {
-        let message = format!("{} streams and groups are more than {STREAMS_MAX}", streams.len());
-        problems.push(Problem::new("streams", message));
-    }
     let mut names = HashSet::new();
     for (index, stream) in streams.iter().enumerate() {
         let path = format!("streams[{index}]");
@@ -167,35 +102,15 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_accepted_up_to_their_bounds() {
-        let group = |partitions, deliveries| Stream {
+    fn partitions_are_limited_by_the_shards() {
+        let group = |partitions| Stream {
             partitions: Some(partitions),
-            deliveries_max: Some(deliveries),
             ..named("$share/workers/jobs/#")
         };
-        for (partitions, deliveries, mistakes) in [(1, 3, 0), (16, 1000, 0), (0, 2, 2), (17, 1001, 2)] {
-            let found = problems(&[group(partitions, deliveries)], 32);
-            assert_eq!(found.len(), mistakes, "{found:?}");
-        }
+        assert_eq!(problems(&[group(8)], 8), [""; 0]);
         assert_eq!(
-            problems(&[group(9, 3)], 8),
+            problems(&[group(9)], 8),
             ["streams[0].partitions: 9 is more than `storage.shards` (8)"]
-        );
-    }
-
-    #[test]
-    fn filters_and_blocks_are_accepted_up_to_their_limits() {
-        let stream = |count| Stream {
-            filters: (0..count).map(|number| format!("site/{number}/#")).collect(),
-            ..named("sites")
-        };
-        assert_eq!(problems(&[stream(16)], 16), [""; 0]);
-        assert!(problems(&[stream(17)], 16)[0].starts_with("streams[0].filters: 17 filters"));
-        let groups = Vec::from_iter((0..1001).map(|number| named(&format!("$queue/{number}"))));
-        assert_eq!(problems(&groups[..1000], 16), [""; 0]);
-        assert_eq!(
-            problems(&groups, 16),
-            ["streams: 1001 streams and groups are more than 1000"]
         );
     }
 

@@ -8,7 +8,7 @@ use admin::SharedBroker;
 use broker::Broker;
 use broker::config::{Problem, Stream, StreamKey};
 use cluster::proto::DeclareStream;
-use cluster::{Cluster, StreamError};
+use cluster::{Cluster, STREAMS_MAX, StreamError};
 use metrics::{Gauge, describe_gauge, gauge};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
@@ -33,15 +33,22 @@ impl Declarer {
     }
 }
 
-/// Adds the cluster's objections to blocks that have no other problem.
+/// Applies the cluster's limits to the blocks. A key that has a problem already gets no second one.
 pub(crate) fn check(streams: &[Stream], problems: &mut Vec<Problem>) {
+    if streams.len() > STREAMS_MAX {
+        let message = format!("{} streams and groups are more than {STREAMS_MAX}", streams.len());
+        problems.push(Problem::new("streams", message));
+    }
+    let has_problem = |problems: &[Problem], path: &str| problems.iter().any(|problem| problem.path == path);
     for (index, stream) in streams.iter().enumerate() {
-        let block = format!("streams[{index}].");
-        if problems.iter().any(|problem| problem.path.starts_with(&block)) {
+        if has_problem(problems, &format!("streams[{index}].name")) {
             continue;
         }
-        if let Err(message) = cluster::check_declaration(&stream.cluster_name(), &declaration(stream)) {
-            problems.push(Problem::new(format!("streams[{index}]"), message));
+        for (key, message) in cluster::declaration_problems(&stream.cluster_name(), &declaration(stream)) {
+            let path = format!("streams[{index}].{key}");
+            if !has_problem(problems, &path) {
+                problems.push(Problem::new(path, message));
+            }
         }
     }
 }

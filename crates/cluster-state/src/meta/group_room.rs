@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::MetaState;
-use super::streams::{STREAMS_MAX, group_filter};
+use super::declaration::group_filter;
+use super::streams::STREAMS_MAX;
 
 /// The limit that keeps a group from getting a backlog.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -11,6 +11,7 @@ mod patterns;
 mod routes;
 mod settings;
 mod shares;
+mod declaration;
 mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +27,8 @@ pub use group_room::{GroupLimit, GroupRoom, tenant_of};
 pub use patterns::{Pattern, Patterns};
 pub use routes::{Destination, Destinations, RouteTarget};
 pub use settings::SettingDifference;
-pub use streams::{Catalog, NO_SUCH_STREAM, PARTITIONS_MAX, STREAMS_MAX, check_declaration};
+pub use declaration::{PARTITIONS_MAX, declaration_problems};
+pub use streams::{Catalog, NO_SUCH_STREAM, STREAMS_MAX};
 
 use crate::ApplyContext;
 use crate::access::AccessState;

@@ -6,23 +6,18 @@ use std::sync::Arc;
 
 use cluster_proto::{ChangeIntegration, ChangeStream, DeclareStream, OpenGroup, RewindGroup, Stream};
 use cluster_proto::{change_integration::Field, change_stream::Change};
-use mqtt_topic::{FilterTree, SubscriptionFilter, TopicFilter};
+use mqtt_topic::{FilterTree, TopicFilter};
 use prost::Message;
 
+use super::declaration::{PARTITIONS_MAX, declaration_problems, group_filter};
 use super::{MetaEffect, MetaState};
 use crate::encoding::{Changes, named};
 use crate::placement::shard_of;
 
 /// Most streams and groups in a cluster.
 pub const STREAMS_MAX: usize = 1000;
-/// Most partitions of a stream.
-pub const PARTITIONS_MAX: u32 = 16;
 const PARTITIONS: u32 = 4;
-const FILTERS_MAX: usize = 16;
-const NAME_BYTES_MAX: usize = 200;
 const DELIVERIES: u32 = 20;
-/// The first two failures may be the fault of other messages, so they are never enough.
-const DELIVERIES_RANGE: std::ops::RangeInclusive<u32> = 3..=1000;
 /// The first protocol with `Stream::raises_qos_0`. Earlier nodes ignore that field.
 const RAISING_PROTOCOL: u32 = 5;
 /// A recovery skips so many ids and versions, which the lost entries may have used.
@@ -41,79 +36,6 @@ pub struct Catalog {
     declared: FilterTree<Vec<String>>,
     pub(super) version: u64,
     changed: BTreeSet<String>,
-}
-
-/// Checks a declaration, as far as that needs no cluster.
-///
-/// # Errors
-/// A description that names the wrong value.
-pub fn check_declaration(name: &str, declare: &DeclareStream) -> Result<(), String> {
-    let is_group = group_filter(name).is_some();
-    let integration = name.strip_prefix(Stream::INTEGRATION_PREFIX);
-    if name.starts_with('$') && !is_group && integration.is_none() {
-        return Err(format!(
-            "{name:?} is not a group: write $share/NAME/FILTER, or a stream's name without $"
-        ));
-    }
-    if is_group && !declare.filters.is_empty() {
-        return Err(format!(
-            "the group {name:?} has its filter in its name: leave out the filters"
-        ));
-    }
-    if !is_group {
-        // A bridge that only receives has no filters.
-        check_stream(integration.unwrap_or(name), declare, integration.is_none().into())?;
-    }
-    if let Some(count) = declare
-        .partitions
-        .filter(|count| !(1..=PARTITIONS_MAX).contains(count))
-    {
-        return Err(format!("partitions is {count}: use 1 to {PARTITIONS_MAX}"));
-    }
-    if declare.raises_qos_0.is_some() && !is_group {
-        return Err(format!("{name:?} is not a group: leave out raise_qos_0"));
-    }
-    match declare.deliveries_max {
-        0 => Ok(()),
-        _ if !name.starts_with('$') => Err(format!(
-            "the stream {name:?} has no dead letters: leave out deliveries_max"
-        )),
-        count if DELIVERIES_RANGE.contains(&count) => Ok(()),
-        count => Err(format!("deliveries_max is {count}: use 3 to 1000")),
-    }
-}
-
-fn check_stream(name: &str, declare: &DeclareStream, filters_min: usize) -> Result<(), String> {
-    let is_level =
-        |level: &str| !level.is_empty() && !level.contains(|c: char| "+#".contains(c) || c.is_control());
-    if name.len() > NAME_BYTES_MAX || name.split('/').count() > 2 || !name.split('/').all(is_level) {
-        return Err(format!(
-            "{name:?} is not a stream's name: use NAME or TENANT/NAME, with up to {NAME_BYTES_MAX} bytes and without + and #"
-        ));
-    }
-    if !(filters_min..=FILTERS_MAX).contains(&declare.filters.len()) {
-        let count = declare.filters.len();
-        return Err(format!(
-            "the stream {name:?} has {count} filters: give it {filters_min} to {FILTERS_MAX}"
-        ));
-    }
-    for filter in &declare.filters {
-        match SubscriptionFilter::parse(filter.as_str().into()) {
-            Ok(SubscriptionFilter::Plain(_)) => {}
-            Ok(_) => {
-                return Err(format!(
-                    "the filter {filter:?} is a shared subscription: declare it as a group"
-                ));
-            }
-            Err(error) => return Err(format!("the filter {filter:?} is invalid: {error}")),
-        }
-    }
-    Ok(())
-}
-
-pub(super) fn group_filter(name: &str) -> Option<String> {
-    let parsed = SubscriptionFilter::parse(name.into()).ok()?;
-    parsed.share().map(|_| parsed.filter().as_str().to_owned())
 }
 
 impl Catalog {
@@ -262,7 +184,9 @@ impl MetaState {
         known: Option<Stream>,
         declare: DeclareStream,
     ) -> Result<Stream, &'static str> {
-        check_declaration(name, &declare).map_err(|_| "the declaration is invalid")?;
+        if !declaration_problems(name, &declare).is_empty() {
+            return Err("the declaration is invalid");
+        }
         let (partitions, is_keyed_by_topic) = (declare.partitions, declare.is_keyed_by_topic);
         let mut stream = match known {
             Some(known) => known,

@@ -9,7 +9,7 @@ use cluster_proto::{
     change_stream::Change, meta_command::Command, partition_command::Action, shard_response::Response,
 };
 use cluster_state::MetaState;
-use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, check_declaration};
+use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, declaration_problems};
 
 use super::requests::shard_of;
 use super::{LIMITS_PROTOCOL, StreamError, Streams, record_body};
@@ -23,7 +23,9 @@ impl Streams {
     /// # Errors
     /// The declaration is invalid, does not fit the existing stream, or was not confirmed.
     pub async fn declare(&self, name: &str, mut declare: DeclareStream) -> Result<Arc<Stream>, StreamError> {
-        check_declaration(name, &declare).map_err(StreamError::Invalid)?;
+        if let Some((_, problem)) = declaration_problems(name, &declare).into_iter().next() {
+            return Err(StreamError::Invalid(problem));
+        }
         if declare.raises_qos_0 == Some(true) && !self.can_raise_qos_0() {
             return Err(StreamError::Conflict(format!(
                 "{name:?}: raise_qos_0 needs Flotilla 0.3.0 or later on all nodes: finish the upgrade, or leave it out"

@@ -289,11 +289,18 @@ bind = 'localhost'
 }
 
 #[test]
+fn more_blocks_of_streams_than_a_cluster_takes_are_a_mistake() {
+    let block = |number| format!("[[streams]]\nname = '$queue/{number}'\n");
+    let mistakes = mistakes_in_file(&String::from_iter((0..=cluster::STREAMS_MAX).map(block)));
+    assert!(mistakes.len() == 1 && mistakes[0].contains("streams and groups are more than"), "{mistakes:?}");
+}
+
+#[test]
 fn mistakes_in_streams_name_their_line_key_and_value() {
     let group = "name = '$share/workers/jobs'";
     for (block, expected) in [
         ("filters = ['a']", "1: streams[0].name: is missing"),
-        ("name = 'a'", "1: streams[0].filters: is missing"),
+        ("name = 'a'", "1: streams[0].filters: the stream \"a\" has 0 filters"),
         (
             "name = '$stream/a'",
             "2: streams[0].name: \"$stream/a\" starts with `$`",
@@ -304,7 +311,7 @@ fn mistakes_in_streams_name_their_line_key_and_value() {
         ),
         (
             "name = 'a'\nfilters = ['b', 'c/#/d']",
-            "3: streams[0].filters: \"c/#/d\" is not a valid",
+            "3: streams[0].filters: the filter \"c/#/d\" is invalid",
         ),
         (
             "name = 'a'\nfilters = 'b'",
@@ -312,15 +319,15 @@ fn mistakes_in_streams_name_their_line_key_and_value() {
         ),
         (
             "name = 'a'\nfilters = ['b']\ndeliveries_max = 5",
-            "4: streams[0].deliveries_max: 5 has no effect",
+            "4: streams[0].deliveries_max: the stream \"a\" has no dead letters",
         ),
         (
             &format!("{group}\nfilters = ['b']"),
-            "3: streams[0].filters: [\"b\"] has no effect",
+            "3: streams[0].filters: the group \"$share/workers/jobs\" has its filter in its name",
         ),
         (
             &format!("{group}\npartitions = 17"),
-            "3: streams[0].partitions: 17 is out of range (1 to 16)",
+            "3: streams[0].partitions: partitions is 17: use 1 to 16",
         ),
         (
             &format!("{group}\nkey = 'user'"),
@@ -334,8 +341,9 @@ fn mistakes_in_streams_name_their_line_key_and_value() {
             &format!("{group}\nfilter = ['b']"),
             "3: streams[0].filter: unknown key; did you mean `filters`?",
         ),
-        // The cluster's own check finds this one.
-        ("name = 'a+b'\nfilters = ['b']", "1: streams[0]: "),
+        ("name = 'a+b'\nfilters = ['b']", "2: streams[0].name: \"a+b\" is not"),
+        (&format!("{group}\ndeliveries_max = 0"), "3: streams[0].deliveries_max: 0 is too few"),
+        ("name = 'a'\nfilters = ['b']\nraise_qos_0 = true", "4: streams[0].raise_qos_0: \"a\" is not a group"),
     ] {
         let mistakes = mistakes_in_file(&format!("[[streams]]\n{block}"));
         assert_eq!(mistakes.len(), 1, "{block}: {mistakes:?}");
