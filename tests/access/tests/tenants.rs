@@ -582,6 +582,7 @@ async fn groups_and_streams_of_the_same_name_belong_to_their_tenants() -> Result
         ("worker", "$share/g/t/#"),
         ("reader", "$stream/s"),
         ("picky", "$stream/s/+/1"),
+        ("matching", "$stream@latest/s/t/#"),
     ] {
         for mut client in world.of_each(|| ConnectOptions::v5(id).persistent()).await? {
             ensure!(
@@ -597,10 +598,10 @@ async fn groups_and_streams_of_the_same_name_belong_to_their_tenants() -> Result
     {
         publish(&mut device, Message::new("t/1", name).qos(1)).await?;
     }
-    for id in ["worker", "reader", "picky"] {
+    for (id, topic) in [("worker", "t/1"), ("reader", "t/1"), ("picky", "t/1"), ("matching", "$stream@latest/s/t/1")] {
         let clients = world.of_each(|| ConnectOptions::v5(id).persistent()).await?;
         for (name, mut client) in NAMES.iter().zip(clients) {
-            expect(&mut client, "t/1", name).await?;
+            expect(&mut client, topic, name).await?;
             client.expect_no_publish(MOMENT).await?;
         }
     }

@@ -185,6 +185,9 @@ async fn a_stream_and_a_backlog_give_each_client_only_the_topics_that_it_may_rea
     let mut reader = world.client(ANNA, ConnectOptions::v5("reader")).await?;
     ensure!(reader.subscribe("$stream/s/b", 1).await? == ReasonCode::NotAuthorized);
     ensure!(reader.subscribe("$stream/s", 1).await? == ReasonCode::GrantedQoS1);
+    let mut matching = world.client(ANNA, ConnectOptions::v5("matching")).await?;
+    ensure!(matching.subscribe("$stream@latest/s/b", 1).await? == ReasonCode::NotAuthorized);
+    ensure!(matching.subscribe("$stream@latest/s/#", 1).await? == ReasonCode::GrantedQoS1);
     let trusted = || ConnectOptions::v5("trusted").persistent();
     let mut away = world.client(CARL, trusted()).await?;
     away.subscribe("$share/g/#", 1).await?;
@@ -194,6 +197,8 @@ async fn a_stream_and_a_backlog_give_each_client_only_the_topics_that_it_may_rea
     let mut carl = world.client(CARL, ConnectOptions::v5("publisher")).await?;
     publish(&mut carl, &["b", "a/secret", "a/last"], |message| message.qos(1)).await?;
     ensure!(received(&mut reader, "a/last").await? == ["a/last"]);
+    let last = "$stream@latest/s/a/last";
+    ensure!(received(&mut matching, last).await? == [last]);
     ensure!(received(&mut member, "a/last").await? == ["a/last"]);
     let mut back = world.client(CARL, trusted()).await?;
     ensure!(received(&mut back, "a/secret").await? == ["b", "a/secret"]);

@@ -18,7 +18,7 @@ use harness::{Broker, BrokerOptions};
 pub use bridge::MosquittoBridge;
 pub use cluster::{paho_over_nodes, paho_while_nodes_die};
 pub use daemon::Daemon;
-pub use examples::{CodeBlock, code_blocks};
+pub use examples::{CodeBlock, code_blocks, example};
 pub use listener_kind::ListenerKind;
 pub use node_red::NodeRed;
 pub use programs::{mosquitto, output_within, script};

@@ -29,11 +29,16 @@ impl NodeRed {
     /// Starts Node-RED with the flow `scripts/thermostat.json`, whose nodes have their default
     /// settings.
     pub fn start(broker: SocketAddr) -> Result<Self> {
+        let flow = std::fs::read_to_string(script("thermostat.json")).context("reading the flow")?;
+        Self::with_flow(broker, &flow)
+    }
+
+    /// Starts Node-RED with a flow that has the broker at `${BROKER_HOST}` and `${BROKER_PORT}`.
+    pub fn with_flow(broker: SocketAddr, flow: &str) -> Result<Self> {
         let program = tool("node-red");
         let files = TempDir::with_prefix("node-red-test-")?;
         std::fs::write(files.path().join("settings.js"), SETTINGS)?;
-        std::fs::copy(script("thermostat.json"), files.path().join("flows.json"))
-            .context("copying the flow")?;
+        std::fs::write(files.path().join("flows.json"), flow)?;
         let mut command = Command::new("node");
         command
             .arg(program)
@@ -56,6 +61,11 @@ impl NodeRed {
 
     /// Kills Node-RED, so that it sends no DISCONNECT.
     pub fn kill9(self) {}
+
+    /// Waits until the log contains this text.
+    pub async fn logged(&self, text: &str) -> Result<()> {
+        self.daemon.logged(text, 1).await
+    }
 
     /// Output since the start.
     pub fn log(&self) -> String {

@@ -113,10 +113,12 @@ fn rollouts_run() -> Result<()> {
     any(missing = "namespaces", missing = "paho"),
     ignore = "needs namespaces and paho"
 )]
-fn streams_run() -> Result<()> {
+fn streams_and_replay_run() -> Result<()> {
     let python = test_tools::tool("paho");
     let with_paho = format!("python3() {{ '{}' \"$@\"; }}\n", python.display());
-    run_commands("docs/streams.md", &(with_paho + &commands_of("docs/streams.md")?))
+    ["docs/streams.md", "docs/replay.md"]
+        .into_iter()
+        .try_for_each(|page| run_commands(page, &(with_paho.clone() + &commands_of(page)?)))
 }
 
 #[test]

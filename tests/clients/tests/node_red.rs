@@ -1,7 +1,7 @@
-//! Node-RED with a running broker: a flow whose nodes have their default settings.
+//! Node-RED with a running broker: a flow with default settings, and the recipe of the manual.
 
 use anyhow::{Context, Result, ensure};
-use clients::{NodeRed, retained_becomes};
+use clients::{NodeRed, example, retained_becomes};
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message};
 
 const STATUS: &str = "thermostat/status";
@@ -31,4 +31,28 @@ async fn a_node_red_flow_answers_and_publishes_its_birth_close_and_will_messages
     retained_becomes(broker.mqtt_addr(), STATUS, "online").await?;
     thermostat.stop().await?;
     retained_becomes(broker.mqtt_addr(), STATUS, "closed").await
+}
+
+#[tokio::test]
+#[cfg_attr(missing = "node-red", ignore = "needs node-red")]
+async fn the_recipe_of_the_manual_gets_what_was_published_while_node_red_was_stopped() -> Result<()> {
+    let broker = Broker::start(BrokerOptions::default())?;
+    for declaration in ["streams declare readings meters/#", "shares declare $share/ingest/meters/#"] {
+        harness::ctl(broker.admin_addr(), declaration, "")?;
+    }
+    let flow = example("replay.md", "json")?
+        .replace("127.0.0.1", "${BROKER_HOST}")
+        .replace("1883", "${BROKER_PORT}");
+    let mut meter = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("meter")).await?;
+    for reading in ["20.5", "21.5"] {
+        meter.publish(Message::new("meters/1", reading).qos(1)).await?;
+        let node_red = NodeRed::with_flow(broker.mqtt_addr(), &flow)?;
+        for topic in ["meters/1", "$stream@earliest/readings/meters/1"] {
+            node_red.logged(&format!("got {reading} on {topic}")).await?;
+        }
+        let log = node_red.log();
+        ensure!(log.matches("] got ").count() == 2, "a message was repeated:\n{log}");
+        node_red.stop().await?;
+    }
+    Ok(())
 }

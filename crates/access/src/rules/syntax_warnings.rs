@@ -1,6 +1,8 @@
 //! Finds rules that are valid, but look like the syntax of another system. Such a rule matches
 //! other topics or clients than its author expects, and a deny rule then denies nothing.
 
+use mqtt_topic::StreamFilter;
+
 use super::words::{Word, words};
 use crate::LineError;
 
@@ -77,7 +79,7 @@ fn of_topic(topic: &str) -> Option<&'static str> {
         "has an empty level, as when a shell replaces a placeholder: correct it"
     } else if topic.contains('\\') {
         "has a backslash: separate levels with /"
-    } else if topic.starts_with("$queue/") || topic.starts_with("$stream/") {
+    } else if topic.starts_with("$queue/") || StreamFilter::parse(topic).is_some() {
         "is a subscription: name the topics of its messages"
     } else {
         return None;

@@ -3,6 +3,7 @@
 
 mod joining;
 mod membership;
+mod offset;
 mod partition;
 mod sending;
 mod transfer;

@@ -6,9 +6,10 @@ use cluster::proto::{OpenGroup, ReadRecords, Stream as StreamDefinition, StreamP
 use cluster::{ProposeError, RefusalKind, StreamError};
 use futures_util::future::try_join_all;
 use mqtt_codec::{QoS, ReasonCode};
-use mqtt_session::{StreamChoice, Subscription};
-use mqtt_topic::{SubscriptionFilter, TopicFilter};
+use mqtt_session::{Delivery, StreamChoice, Subscription};
+use mqtt_topic::{StreamFilter, SubscriptionFilter, TopicFilter, TopicName};
 
+use super::offset::parse_offset;
 use super::partition::track;
 use super::{Borrower, Borrowing};
 use crate::connection::Client;
@@ -28,29 +29,18 @@ enum Step {
     Start(Arc<OnceLock<StreamPosition>>, StreamPosition, bool),
 }
 
-/// The time in milliseconds for a `stream-offset`. `Some(None)`: the next message.
-fn parse_offset(text: &str) -> Option<Option<u64>> {
-    match text {
-        "latest" => Some(None),
-        "earliest" => Some(Some(0)),
-        micros => micros.parse::<u64>().ok().map(|micros| Some(micros / 1000)),
-    }
-}
-
-/// Turns `$stream/NAME` or `$stream/NAME/FILTER` into a reader, if there is such a stream. Its
-/// filter becomes the one that access rules are asked about. A reader stays one.
+/// Turns a subscription into a reader, if it names a stream that exists. Its filter becomes the one
+/// that access rules are asked about. A reader stays one.
 pub(in crate::connection) fn choose_stream(
     client: &Client,
     subscriptions: &Subscriptions,
     subscription: &mut Subscription,
     offset: Option<&str>,
 ) -> Result<(), ReasonCode> {
-    let Some(rest) = subscription.name.strip_prefix("$stream/") else {
+    let Some(named) = StreamFilter::parse(&subscription.name) else {
         return Ok(());
     };
-    let (name, filter) = rest
-        .split_once('/')
-        .map_or((rest, None), |(name, filter)| (name, Some(filter)));
+    let StreamFilter { name, filter, .. } = named;
     let space = client.access.tenant.as_ref().map(|tenant| &tenant.space);
     let name = space.map_or_else(|| name.to_owned(), |space| space.to_global_text(name));
     let stream = client
@@ -62,21 +52,11 @@ pub(in crate::connection) fn choose_stream(
     if stream.is_none() && !subscriptions.reads_stream(&client.access.in_cluster_view(&subscription.name)) {
         return Ok(());
     }
-    let offset = offset.unwrap_or("latest");
-    let Some(from_ms) = parse_offset(offset) else {
-        let (code, shown) = (
-            ReasonCode::ImplementationSpecificError,
-            offset.chars().take(40).collect::<String>(),
-        );
-        let advice = "use earliest, latest, or microseconds since the Unix epoch";
-        let cause = Cause::new(
-            RefusalKind::Protocol,
-            format!("the stream-offset {shown:?} is invalid"),
-            advice,
-        );
+    let from_ms = start_of(named, offset).map_err(|cause| {
+        let code = ReasonCode::ImplementationSpecificError;
         client.record_refused("subscribe", &subscription.name, code, cause);
-        return Err(code);
-    };
+        code
+    })?;
     let only = stream
         .as_ref()
         .and_then(|stream| stream.filters.first().filter(|_| stream.filters.len() == 1));
@@ -93,6 +73,37 @@ pub(in crate::connection) fn choose_stream(
     // QoS 2 would need an entry in the log for each message.
     subscription.options.qos = subscription.options.qos.min(QoS::AtLeastOnce);
     Ok(())
+}
+
+/// The time at which a new reader starts. A start in its filter precedes the property `offset`.
+fn start_of(named: StreamFilter<'_>, offset: Option<&str>) -> Result<Option<u64>, Cause> {
+    if named.start.is_some() && named.filter.is_none() {
+        let reason = "no topic filter follows the name of the stream";
+        return Err(Cause::new(RefusalKind::Protocol, reason, "write $stream@START/NAME/#"));
+    }
+    let offset = named.start.or(offset).unwrap_or("latest");
+    parse_offset(offset).map_err(|advice| {
+        let shown: String = offset.chars().take(40).collect();
+        let reason = format!("the stream-offset {shown:?} is invalid");
+        Cause::new(RefusalKind::Protocol, reason, advice)
+    })
+}
+
+/// Gives a message the topic that a reader's subscription asks for. `None`: that is too long.
+pub(super) fn as_read_by(client: &Client, subscription: &str, delivery: Delivery) -> Option<Delivery> {
+    let subscription = match &client.access.tenant {
+        Some(tenant) => tenant.space.to_local_topic_text(subscription)?,
+        None => subscription,
+    };
+    let own = delivery.publication.topic().as_str();
+    let Some(topic) = StreamFilter::parse(subscription).and_then(|named| named.delivered_topic(own)) else {
+        return Some(delivery);
+    };
+    let topic = TopicName::parse(topic.into()).ok()?;
+    Some(Delivery {
+        publication: delivery.publication.with_topic(topic),
+        ..delivery
+    })
 }
 
 impl Borrowing {

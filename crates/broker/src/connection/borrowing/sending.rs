@@ -180,7 +180,11 @@ pub(super) fn delivery_of(
         expires_at: message.expires_at,
         share: None,
     });
-    delivery.filter(|delivery| client.may_receive(delivery))
+    let delivery = delivery.filter(|delivery| client.may_receive(delivery))?;
+    match membership.reader {
+        Some(_) => super::joining::as_read_by(client, &membership.name, delivery),
+        None => Some(delivery),
+    }
 }
 
 pub(super) fn decode(record: &StreamRecord) -> Result<Publication, End> {

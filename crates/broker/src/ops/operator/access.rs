@@ -7,7 +7,7 @@ use access::Principal;
 use access::password::PasswordFile;
 use access::rules::{Permissions, Rules};
 use cluster::proto::{Author, SessionFacts};
-use mqtt_topic::{SubscriptionFilter, TopicFilter, TopicSpace};
+use mqtt_topic::{StreamFilter, SubscriptionFilter, TopicFilter, TopicSpace};
 
 use super::Operator;
 use crate::auth::author;
@@ -53,12 +53,9 @@ impl Operator {
                 .filter()
                 .clone(),
         )?;
-        let Some(rest) = filter.as_str().strip_prefix("$stream/") else {
+        let Some(StreamFilter { name, filter: own, .. }) = StreamFilter::parse(filter.as_str()) else {
             return Some(filter);
         };
-        let (name, own) = rest
-            .split_once('/')
-            .map_or((rest, None), |(name, own)| (name, Some(own)));
         let name = space
             .as_ref()
             .map_or_else(|| name.to_owned(), |space| space.to_global_text(name));
