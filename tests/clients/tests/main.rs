@@ -16,3 +16,4 @@ mod reach;
 mod rumqttc_v4;
 mod rumqttc_v5;
 mod system_calls;
+mod worker;

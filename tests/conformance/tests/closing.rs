@@ -1,5 +1,5 @@
-//! A client that is still sending when the server closes its connection learns the reason.
-//! [MQTT-4.13.1]
+//! The last packet of a connection counts although the other side is still sending. A client learns
+//! the reason for the end [MQTT-4.13.1], and the server gets the client's DISCONNECT.
 
 use anyhow::{Result, ensure};
 use harness::{ConnectOptions, Message, encoded};
@@ -54,4 +54,25 @@ async fn a_client_that_does_not_wait_for_connack_gets_the_refusal() -> Result<()
     client.expect_closed().await?;
     drop(connected(ConnectOptions::v5(unique("next"))).await?);
     Ok(())
+}
+
+/// Closing with unread input resets the connection, so that a write of the server fails.
+#[tokio::test]
+async fn a_disconnect_counts_although_the_client_closes_with_unread_messages() -> Result<()> {
+    let (topic, wills) = (unique("flood"), unique("wills"));
+    let publish = Packet::Publish(Message::new(&topic, [b'x'; 100]).build());
+    let flood = encoded(&publish, ProtocolVersion::V5)?.repeat(1500);
+    let mut device = client("device").await?;
+    let mut watcher = subscriber(&wills, 1).await?;
+    for _ in 0..100 {
+        let options = ConnectOptions::v5(unique("hasty")).will(Message::new(&wills, "lost"));
+        let mut hasty = connected(options).await?;
+        hasty.subscribe(&topic, 0).await?;
+        device.send_raw(&flood).await?;
+        hasty.expect_publish().await?;
+        hasty.send_raw(&[0xe0, 0]).await?;
+        drop(hasty);
+        device.ping().await?;
+    }
+    watcher.expect_no_publish(MOMENT).await
 }

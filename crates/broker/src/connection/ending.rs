@@ -214,8 +214,10 @@ impl<S: Stream> Connection<S> {
                 self.timer.wake_at(&self.client, deadline, cx);
                 return Poll::Pending;
             }
+            // A write can meet the client's reset before the runtime reports its last packets.
+            let expects_input = rest.reads && self.socket.has_failed_write();
             let waits =
-                self.operation.is_running() || self.socket.waits_for_memory() || !self.publishing.is_routed();
+                expects_input || self.operation.is_running() || self.socket.waits_for_memory() || !self.publishing.is_routed();
             return if waits { Poll::Pending } else { Poll::Ready(()) };
         }
     }

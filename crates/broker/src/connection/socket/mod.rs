@@ -39,6 +39,7 @@ pub(super) struct Socket<S> {
     upload: Option<Box<Upload>>,
     received_bytes: Progress,
     sent_bytes: Progress,
+    has_failed_write: bool,
 }
 
 impl<S: Stream> Socket<S> {
@@ -50,6 +51,7 @@ impl<S: Stream> Socket<S> {
             upload: None,
             received_bytes: Progress::default(),
             sent_bytes: Progress::default(),
+            has_failed_write: false,
         }
     }
 
@@ -152,7 +154,7 @@ impl<S: Stream> Socket<S> {
         let mut any = false;
         while !client.out.is_empty() {
             match poll_write_queue(Pin::new(&mut self.stream), cx, &mut client.out) {
-                Poll::Ready(Ok(0)) | Poll::Ready(Err(_)) => return Err(End::Lost),
+                Poll::Ready(Ok(0)) | Poll::Ready(Err(_)) => return Err(self.fail_write()),
                 Poll::Ready(Ok(written)) => {
                     client.tally.sent.bytes += written as u64;
                     self.sent_bytes.add(written);
@@ -170,9 +172,19 @@ impl<S: Stream> Socket<S> {
         }
         client.trace_written();
         match Pin::new(&mut self.stream).poll_flush(cx) {
-            Poll::Ready(Err(_)) => Err(End::Lost),
+            Poll::Ready(Err(_)) => Err(self.fail_write()),
             _ => Ok(any),
         }
+    }
+
+    fn fail_write(&mut self) -> End {
+        self.has_failed_write = true;
+        End::Lost
+    }
+
+    /// Whether a write has found the stream broken. Reads then end too, after the remaining input.
+    pub(super) fn has_failed_write(&self) -> bool {
+        self.has_failed_write
     }
 }
 
