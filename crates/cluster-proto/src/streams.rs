@@ -26,7 +26,11 @@ impl Stream {
 
     /// The partition that stores a message.
     pub fn partition_of(&self, record: &StreamRecord) -> usize {
-        let key = if self.is_keyed_by_topic { record.topic_key } else { record.publisher_key };
+        let key = if self.is_keyed_by_topic {
+            record.topic_key
+        } else {
+            record.publisher_key
+        };
         key as usize % self.shards.len()
     }
 

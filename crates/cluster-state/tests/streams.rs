@@ -1,8 +1,8 @@
 //! The definitions of streams and groups in the meta group.
 
 use cluster_proto::{
-    ChangeStream, DeclareStream, DeleteStream, Found, MetaCommand, OpenGroup, RaiseProtocol, Stream, change_stream::Change,
-    meta_command::Command,
+    ChangeStream, DeclareStream, DeleteStream, Found, MetaCommand, OpenGroup, RaiseProtocol, Stream,
+    change_stream::Change, meta_command::Command,
 };
 use cluster_state::meta::{STREAMS_MAX, declaration_problems};
 use cluster_state::{ApplyContext, MetaState};
@@ -100,13 +100,21 @@ fn declaring_a_group_keeps_its_backlog_and_collects_without_members() {
 #[test]
 fn only_groups_declared_under_protocol_5_raise_qos_0_by_default() {
     let declare = |state: &mut MetaState, name: &str, raises_qos_0| {
-        let declare = DeclareStream { raises_qos_0, ..DeclareStream::default() };
-        change(state, name, Change::Declare(declare)).unwrap().raises_qos_0
+        let declare = DeclareStream {
+            raises_qos_0,
+            ..DeclareStream::default()
+        };
+        change(state, name, Change::Declare(declare))
+            .unwrap()
+            .raises_qos_0
     };
     let mut state = founded();
     apply(&mut state, Command::RaiseProtocol(RaiseProtocol { version: 4 }));
     assert!(!declare(&mut state, "$share/old/a", None));
-    assert!(!declare(&mut state, "$share/old/a", Some(true)), "0.2.0 ignores the field");
+    assert!(
+        !declare(&mut state, "$share/old/a", Some(true)),
+        "0.2.0 ignores the field"
+    );
     change(&mut state, GROUP, open(0)).unwrap();
 
     apply(&mut state, Command::RaiseProtocol(RaiseProtocol { version: 5 }));
@@ -179,14 +187,21 @@ fn an_invalid_declaration_names_the_wrong_value() {
         ),
     ] {
         let problems = declaration_problems(name, &declare);
-        assert!(problems.len() == 1 && problems[0].1.contains(wrong), "{problems:?}");
+        assert!(
+            problems.len() == 1 && problems[0].1.contains(wrong),
+            "{problems:?}"
+        );
     }
 }
 
 #[test]
 fn a_declaration_is_accepted_up_to_its_bounds() {
     for (partitions, deliveries_max, mistakes) in [(1, 3, 0), (16, 1000, 0), (0, 2, 2), (17, 1001, 2)] {
-        let declare = DeclareStream { partitions: Some(partitions), deliveries_max, ..DeclareStream::default() };
+        let declare = DeclareStream {
+            partitions: Some(partitions),
+            deliveries_max,
+            ..DeclareStream::default()
+        };
         let problems = declaration_problems(GROUP, &declare);
         assert_eq!(problems.len(), mistakes, "{problems:?}");
     }

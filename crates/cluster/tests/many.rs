@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster::proto::{
-    Append, Barrier, DeclareStream, ForwardMessage, HelloRequest, Introduction, Retain, ShardCommand, call_request,
-    call_response, failed::Reason, shard_command::Command, shard_response::Response,
+    Append, Barrier, DeclareStream, ForwardMessage, HelloRequest, Introduction, Retain, ShardCommand,
+    call_request, call_response, failed::Reason, shard_command::Command, shard_response::Response,
 };
 use cluster::{
     Cluster, Epoch, Fetch, LeaveTerms, LogIndex, PeerConfig, ProposeError, ShardId, StartError, Unannounced,
@@ -547,7 +547,10 @@ async fn raising_qos_0_is_refused_while_a_node_has_protocol_4() {
         ready(&node.cluster).await;
     }
     let streams = nodes[0].cluster.streams();
-    let raising = DeclareStream { raises_qos_0: Some(true), ..DeclareStream::default() };
+    let raising = DeclareStream {
+        raises_qos_0: Some(true),
+        ..DeclareStream::default()
+    };
     let refused = streams.declare("$share/g/a", raising).await.unwrap_err();
     assert!(refused.to_string().contains("finish the upgrade"), "{refused}");
     let declared = streams.declare("$share/g/a", DeclareStream::default()).await;

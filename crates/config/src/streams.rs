@@ -53,20 +53,33 @@ impl Stream {
 
     fn check(&self, path: &str, shards: u16, problems: &mut Vec<Problem>) {
         self.check_bounds(path, problems);
-        let mut report = |key: &str, message: String| problems.push(Problem::new(format!("{path}.{key}"), message));
+        let mut report =
+            |key: &str, message: String| problems.push(Problem::new(format!("{path}.{key}"), message));
         let name = self.cluster_name();
         if name.is_empty() {
-            report("name", "is missing: add `name = \"NAME\"`, or `name = \"$share/NAME/FILTER\"`".to_owned());
+            report(
+                "name",
+                "is missing: add `name = \"NAME\"`, or `name = \"$share/NAME/FILTER\"`".to_owned(),
+            );
         } else if name.starts_with('$') && !name.starts_with("$share/") {
-            report("name", format!("{name:?} starts with `$`: remove it, or write `$share/NAME/FILTER` for a group"));
+            report(
+                "name",
+                format!("{name:?} starts with `$`: remove it, or write `$share/NAME/FILTER` for a group"),
+            );
         }
         if let Some(partitions) = self.partitions
             && partitions > shards.into()
         {
-            report("partitions", format!("{partitions} is more than `storage.shards` ({shards})"));
+            report(
+                "partitions",
+                format!("{partitions} is more than `storage.shards` ({shards})"),
+            );
         }
         if self.deliveries_max == Some(0) {
-            report("deliveries_max", "0 is too few: raise it, or remove this key".to_owned());
+            report(
+                "deliveries_max",
+                "0 is too few: raise it, or remove this key".to_owned(),
+            );
         }
     }
 }

@@ -97,7 +97,10 @@ async fn declare_all(streams: &[Stream], broker: &SharedBroker, undeclared: &Gau
         if stream.raise_qos_0 == Some(true) && !can_raise_qos_0(broker).await? {
             warn!(stream = ?stream.name, "raise_qos_0 takes effect when all nodes run Flotilla 0.3.0 or later");
             // The group collects messages meanwhile.
-            let for_now = Stream { raise_qos_0: None, ..stream.clone() };
+            let for_now = Stream {
+                raise_qos_0: None,
+                ..stream.clone()
+            };
             if declare_when_possible(&for_now, broker).await? {
                 postponed.push(stream);
             }

@@ -598,7 +598,12 @@ async fn groups_and_streams_of_the_same_name_belong_to_their_tenants() -> Result
     {
         publish(&mut device, Message::new("t/1", name).qos(1)).await?;
     }
-    for (id, topic) in [("worker", "t/1"), ("reader", "t/1"), ("picky", "t/1"), ("matching", "$stream@latest/s/t/1")] {
+    for (id, topic) in [
+        ("worker", "t/1"),
+        ("reader", "t/1"),
+        ("picky", "t/1"),
+        ("matching", "$stream@latest/s/t/1"),
+    ] {
         let clients = world.of_each(|| ConnectOptions::v5(id).persistent()).await?;
         for (name, mut client) in NAMES.iter().zip(clients) {
             expect(&mut client, topic, name).await?;

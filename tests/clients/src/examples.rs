@@ -45,7 +45,9 @@ pub fn code_blocks(page: &str) -> Vec<CodeBlock> {
 
 /// The first block in this language on a page of the manual, such as `streams.md`.
 pub fn example(page: &str, language: &str) -> Result<String> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../docs")
+        .join(page);
     let blocks = code_blocks(&std::fs::read_to_string(path)?);
     let found = blocks.into_iter().find(|block| block.language == language);
     Ok(found.with_context(|| format!("{page} has no {language}"))?.text)

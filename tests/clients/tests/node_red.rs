@@ -37,7 +37,10 @@ async fn a_node_red_flow_answers_and_publishes_its_birth_close_and_will_messages
 #[cfg_attr(missing = "node-red", ignore = "needs node-red")]
 async fn the_recipe_of_the_manual_gets_what_was_published_while_node_red_was_stopped() -> Result<()> {
     let broker = Broker::start(BrokerOptions::default())?;
-    for declaration in ["streams declare readings meters/#", "shares declare $share/ingest/meters/#"] {
+    for declaration in [
+        "streams declare readings meters/#",
+        "shares declare $share/ingest/meters/#",
+    ] {
         harness::ctl(broker.admin_addr(), declaration, "")?;
     }
     let flow = example("replay.md", "json")?
@@ -51,7 +54,10 @@ async fn the_recipe_of_the_manual_gets_what_was_published_while_node_red_was_sto
             node_red.logged(&format!("got {reading} on {topic}")).await?;
         }
         let log = node_red.log();
-        ensure!(log.matches("] got ").count() == 2, "a message was repeated:\n{log}");
+        ensure!(
+            log.matches("] got ").count() == 2,
+            "a message was repeated:\n{log}"
+        );
         node_red.stop().await?;
     }
     Ok(())

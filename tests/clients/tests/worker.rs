@@ -33,8 +33,14 @@ async fn the_worker_of_the_manual_disconnects_at_sigterm() -> Result<()> {
         worker.logged("20.5", 1).await?;
         worker.stop().await?;
         let clean = format!("flotilla_connections_closed_total{{reason=\"client_disconnect\"}} {stops}\n");
-        let is_counted = async || broker.admin_get("/metrics").is_ok_and(|page| page.contains(&clean));
-        wait_for(is_counted, LIMIT).await.with_context(|| format!("stop {stops} has counted as a crash"))?;
+        let is_counted = async || {
+            broker
+                .admin_get("/metrics")
+                .is_ok_and(|page| page.contains(&clean))
+        };
+        wait_for(is_counted, LIMIT)
+            .await
+            .with_context(|| format!("stop {stops} has counted as a crash"))?;
     }
     Ok(())
 }

@@ -30,7 +30,11 @@ async fn a_reader_starts_where_it_asks_and_gets_what_its_filter_selects() -> Res
         ("$stream/s", "earliest", &["0", "1", "2", "new"][..]),
         ("$stream/s", "0", &["0", "1", "2", "new"]),
         ("$stream/s", "1600000000000000", &["0", "1", "2", "new"]),
-        ("$stream/s", "2020-03-01T08:00:00.5+01:00", &["0", "1", "2", "new"]),
+        (
+            "$stream/s",
+            "2020-03-01T08:00:00.5+01:00",
+            &["0", "1", "2", "new"],
+        ),
         ("$stream/s", "1960-01-01T00:00:00Z", &["0", "1", "2", "new"]),
         ("$stream@earliest/s/+/1", "latest", &["1", "new"]),
         ("$stream@latest/s/#", "earliest", &["new"]),
@@ -87,7 +91,10 @@ async fn a_bad_offset_is_refused_by_name_and_an_unknown_stream_is_an_ordinary_fi
     ] {
         let mut reader = Client::connect(broker.mqtt_addr(), ConnectOptions::v5(unique("reader"))).await?;
         let code = reader.subscribe_from(filter, 2, Some(offset)).await?;
-        ensure!(code == ReasonCode::ImplementationSpecificError, "{offset}: {code:?}");
+        ensure!(
+            code == ReasonCode::ImplementationSpecificError,
+            "{offset}: {code:?}"
+        );
         let refusals = broker.admin_get("/api/v1/refusals")?;
         ensure!(refusals.contains(named), "{named}: {refusals}");
     }

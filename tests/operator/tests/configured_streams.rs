@@ -87,7 +87,10 @@ async fn a_reload_declares_changes_reports_conflicts_and_deletes_nothing() -> Re
     assert_eq!(field("deliveries_max")?[0], 5);
     assert_eq!(field("raise_qos_0")?, json!([true, false]));
 
-    let answer = reload(&broker, &format!("{log}partitions = 3\n{group}keep_for = '2h'\nraise_qos_0 = false\n"))?;
+    let answer = reload(
+        &broker,
+        &format!("{log}partitions = 3\n{group}keep_for = '2h'\nraise_qos_0 = false\n"),
+    )?;
     assert_eq!(answer["needs_restart"], json!([]));
     wait_logged(&broker, "declared=1 refused=1").await?;
     let names_it = |line: &str| {

@@ -216,8 +216,10 @@ impl<S: Stream> Connection<S> {
             }
             // A write can meet the client's reset before the runtime reports its last packets.
             let expects_input = rest.reads && self.socket.has_failed_write();
-            let waits =
-                expects_input || self.operation.is_running() || self.socket.waits_for_memory() || !self.publishing.is_routed();
+            let waits = expects_input
+                || self.operation.is_running()
+                || self.socket.waits_for_memory()
+                || !self.publishing.is_routed();
             return if waits { Poll::Pending } else { Poll::Ready(()) };
         }
     }

@@ -36,11 +36,18 @@ pub fn declaration_problems(name: &str, declare: &DeclareStream) -> Vec<(&'stati
     if let Some(count) = declare.partitions
         && !(1..=PARTITIONS_MAX).contains(&count)
     {
-        problems.push(("partitions", format!("partitions is {count}: use 1 to {PARTITIONS_MAX}")));
+        problems.push((
+            "partitions",
+            format!("partitions is {count}: use 1 to {PARTITIONS_MAX}"),
+        ));
     }
-    problems.extend(deliveries_problem(name, declare.deliveries_max).map(|problem| ("deliveries_max", problem)));
+    problems
+        .extend(deliveries_problem(name, declare.deliveries_max).map(|problem| ("deliveries_max", problem)));
     if declare.raises_qos_0.is_some() && !is_group {
-        problems.push(("raise_qos_0", format!("{name:?} is not a group: leave out raise_qos_0")));
+        problems.push((
+            "raise_qos_0",
+            format!("{name:?} is not a group: leave out raise_qos_0"),
+        ));
     }
     problems
 }
@@ -53,7 +60,9 @@ pub(super) fn group_filter(name: &str) -> Option<String> {
 
 fn group_name_problem(name: &str) -> String {
     match SubscriptionFilter::parse(name.into()) {
-        Err(error) if name.starts_with("$share/") => format!("{name:?} is not a valid $share/NAME/FILTER: {error}"),
+        Err(error) if name.starts_with("$share/") => {
+            format!("{name:?} is not a valid $share/NAME/FILTER: {error}")
+        }
         _ => format!("{name:?} is not a group: write $share/NAME/FILTER, or a stream's name without $"),
     }
 }
@@ -76,11 +85,15 @@ fn filters_problem(name: &str, filters: &[String], count_min: usize) -> Option<S
             "the stream {name:?} has {count} filters: give it {count_min} to {FILTERS_MAX}, such as \"sensors/#\""
         ));
     }
-    filters.iter().find_map(|filter| match SubscriptionFilter::parse(filter.as_str().into()) {
-        Ok(SubscriptionFilter::Plain(_)) => None,
-        Ok(_) => Some(format!("the filter {filter:?} is a shared subscription: declare it as a group")),
-        Err(error) => Some(format!("the filter {filter:?} is invalid: {error}")),
-    })
+    filters
+        .iter()
+        .find_map(|filter| match SubscriptionFilter::parse(filter.as_str().into()) {
+            Ok(SubscriptionFilter::Plain(_)) => None,
+            Ok(_) => Some(format!(
+                "the filter {filter:?} is a shared subscription: declare it as a group"
+            )),
+            Err(error) => Some(format!("the filter {filter:?} is invalid: {error}")),
+        })
 }
 
 fn deliveries_problem(name: &str, count: u32) -> Option<String> {
@@ -88,7 +101,9 @@ fn deliveries_problem(name: &str, count: u32) -> Option<String> {
     if count == 0 {
         None
     } else if !name.starts_with('$') {
-        Some(format!("the stream {name:?} has no dead letters: leave out deliveries_max"))
+        Some(format!(
+            "the stream {name:?} has no dead letters: leave out deliveries_max"
+        ))
     } else if DELIVERIES.contains(&count) {
         None
     } else {

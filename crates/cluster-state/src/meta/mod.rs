@@ -4,6 +4,7 @@
 mod change;
 mod check;
 mod checkpoint;
+mod declaration;
 mod discovery;
 mod group_room;
 mod members;
@@ -11,7 +12,6 @@ mod patterns;
 mod routes;
 mod settings;
 mod shares;
-mod declaration;
 mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,12 +22,12 @@ use cluster_proto::{
     ShardVoters, ShareMember, TenantSettings, meta_command::Command,
 };
 
+pub use declaration::{PARTITIONS_MAX, declaration_problems};
 pub use discovery::{FILTERS_MIN, SAMPLE_MAX};
 pub use group_room::{GroupLimit, GroupRoom, tenant_of};
 pub use patterns::{Pattern, Patterns};
 pub use routes::{Destination, Destinations, RouteTarget};
 pub use settings::SettingDifference;
-pub use declaration::{PARTITIONS_MAX, declaration_problems};
 pub use streams::{Catalog, NO_SUCH_STREAM, STREAMS_MAX};
 
 use crate::ApplyContext;

@@ -95,7 +95,8 @@ impl MetaDuties<'_> {
         }
         let heard = self.other_protocols().into_iter().flatten();
         let version = heard.fold(self.local.config.protocol, u32::min);
-        self.meta.group.is_established_leader() && self.meta.raise_protocol(version, META_TIMEOUT).await.is_ok()
+        self.meta.group.is_established_leader()
+            && self.meta.raise_protocol(version, META_TIMEOUT).await.is_ok()
     }
 
     /// The latest version that all members support. `None`: a member is not running and may return
@@ -115,7 +116,9 @@ impl MetaDuties<'_> {
             members.chain(voters).collect()
         });
         let others = all.into_iter().filter(|node| *node != self.local.id);
-        others.map(|node| self.membership.heartbeats.protocol_of(node)).collect()
+        others
+            .map(|node| self.membership.heartbeats.protocol_of(node))
+            .collect()
     }
 
     /// Commits the first command of a new cluster.

@@ -43,7 +43,11 @@ impl Node {
         // No other node has a replica of the meta group, so none has to agree. But another member
         // may return as an older version.
         let members = self.meta.read(|state| state.members().count());
-        let version = if members == 1 { self.local.config.protocol } else { protocol::OLDEST };
+        let version = if members == 1 {
+            self.local.config.protocol
+        } else {
+            protocol::OLDEST
+        };
         let raised = self.meta.raise_protocol(version, COMMAND_TIMEOUT).await;
         raised.map_err(meta_failed)?;
         self.membership.has_joined.store(true, Ordering::Release);

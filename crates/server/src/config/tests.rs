@@ -292,7 +292,10 @@ bind = 'localhost'
 fn more_blocks_of_streams_than_a_cluster_takes_are_a_mistake() {
     let block = |number| format!("[[streams]]\nname = '$queue/{number}'\n");
     let mistakes = mistakes_in_file(&String::from_iter((0..=cluster::STREAMS_MAX).map(block)));
-    assert!(mistakes.len() == 1 && mistakes[0].contains("streams and groups are more than"), "{mistakes:?}");
+    assert!(
+        mistakes.len() == 1 && mistakes[0].contains("streams and groups are more than"),
+        "{mistakes:?}"
+    );
 }
 
 #[test]
@@ -300,7 +303,10 @@ fn mistakes_in_streams_name_their_line_key_and_value() {
     let group = "name = '$share/workers/jobs'";
     for (block, expected) in [
         ("filters = ['a']", "1: streams[0].name: is missing"),
-        ("name = 'a'", "1: streams[0].filters: the stream \"a\" has 0 filters"),
+        (
+            "name = 'a'",
+            "1: streams[0].filters: the stream \"a\" has 0 filters",
+        ),
         (
             "name = '$stream/a'",
             "2: streams[0].name: \"$stream/a\" starts with `$`",
@@ -341,9 +347,18 @@ fn mistakes_in_streams_name_their_line_key_and_value() {
             &format!("{group}\nfilter = ['b']"),
             "3: streams[0].filter: unknown key; did you mean `filters`?",
         ),
-        ("name = 'a+b'\nfilters = ['b']", "2: streams[0].name: \"a+b\" is not"),
-        (&format!("{group}\ndeliveries_max = 0"), "3: streams[0].deliveries_max: 0 is too few"),
-        ("name = 'a'\nfilters = ['b']\nraise_qos_0 = true", "4: streams[0].raise_qos_0: \"a\" is not a group"),
+        (
+            "name = 'a+b'\nfilters = ['b']",
+            "2: streams[0].name: \"a+b\" is not",
+        ),
+        (
+            &format!("{group}\ndeliveries_max = 0"),
+            "3: streams[0].deliveries_max: 0 is too few",
+        ),
+        (
+            "name = 'a'\nfilters = ['b']\nraise_qos_0 = true",
+            "4: streams[0].raise_qos_0: \"a\" is not a group",
+        ),
     ] {
         let mistakes = mistakes_in_file(&format!("[[streams]]\n{block}"));
         assert_eq!(mistakes.len(), 1, "{block}: {mistakes:?}");

@@ -150,16 +150,33 @@ async fn new_messages_follow_restored_ones_in_another_number_of_partitions() {
     let backup = ctl(&old, "sessions backup");
     for partitions in [3, 8] {
         let new = start_alone();
-        ctl(&new, &format!("shares declare GROUP --partitions {partitions} --key topic"));
+        ctl(
+            &new,
+            &format!("shares declare GROUP --partitions {partitions} --key topic"),
+        );
         restore(new.admin_addr(), &backup).unwrap();
         publish_numbers(&new, 10);
 
         let stored = messages(&ctl(&new, "sessions backup"));
         for topic in 0..10 {
-            let own = Vec::from_iter(stored.iter().filter(|message| message["topic"] == format!("orders/{topic}")));
-            assert!(own.iter().all(|message| message["partition"] == own[0]["partition"]), "{own:?}");
-            let expected = (topic..100).step_by(10).chain([topic]).map(|number| json!(number.to_string()));
-            assert!(own.iter().map(|message| message["payload"].clone()).eq(expected), "{own:?}");
+            let own = Vec::from_iter(
+                stored
+                    .iter()
+                    .filter(|message| message["topic"] == format!("orders/{topic}")),
+            );
+            assert!(
+                own.iter()
+                    .all(|message| message["partition"] == own[0]["partition"]),
+                "{own:?}"
+            );
+            let expected = (topic..100)
+                .step_by(10)
+                .chain([topic])
+                .map(|number| json!(number.to_string()));
+            assert!(
+                own.iter().map(|message| message["payload"].clone()).eq(expected),
+                "{own:?}"
+            );
         }
     }
 }

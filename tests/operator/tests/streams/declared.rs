@@ -84,7 +84,11 @@ fn declared_group_raises_qos_0_until_it_is_switched() {
         ("--raise-qos-0 true", true),
     ] {
         ctl(&broker, &format!("shares declare GROUP {flag}"));
-        assert_eq!(ctl_json(&broker, "shares show GROUP")["raise_qos_0"], expected, "{flag}");
+        assert_eq!(
+            ctl_json(&broker, "shares show GROUP")["raise_qos_0"],
+            expected,
+            "{flag}"
+        );
     }
     let shown = rows(&ctl(&broker, "shares show GROUP"));
     assert!(shown.iter().any(|row| row == "raise QoS 0 yes"), "{shown:?}");
@@ -93,7 +97,11 @@ fn declared_group_raises_qos_0_until_it_is_switched() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_groups_are_partitioned_by_topic_with_the_strategy_hash_topic() {
     let config = "mqtt.shared_strategy = 'hash-topic'\n[[streams]]\nname = '$share/configured/a'";
-    let broker = Broker::start(BrokerOptions { config: Some(config.to_owned()), ..BrokerOptions::alone() }).unwrap();
+    let broker = Broker::start(BrokerOptions {
+        config: Some(config.to_owned()),
+        ..BrokerOptions::alone()
+    })
+    .unwrap();
     ctl(&broker, "shares declare GROUP");
     ctl(&broker, "streams declare audit orders/#");
     ctl(&broker, "shares declare $share/chosen/a --key client");
@@ -187,7 +195,10 @@ fn invalid_declarations_are_refused_with_the_wrong_value() {
             json!({"name": GROUP, "deliveries_max": 0}),
             "`deliveries_max` is 0",
         ),
-        (json!({"name": "audit", "raise_qos_0": true}), "leave out raise_qos_0"),
+        (
+            json!({"name": "audit", "raise_qos_0": true}),
+            "leave out raise_qos_0",
+        ),
         (json!({"name": GROUP, "partitions": 0}), "partitions is 0"),
         (json!({"name": GROUP, "filters": ["a"]}), "leave out the filters"),
         (

@@ -79,7 +79,11 @@ pub(in crate::connection) fn choose_stream(
 fn start_of(named: StreamFilter<'_>, offset: Option<&str>) -> Result<Option<u64>, Cause> {
     if named.start.is_some() && named.filter.is_none() {
         let reason = "no topic filter follows the name of the stream";
-        return Err(Cause::new(RefusalKind::Protocol, reason, "write $stream@START/NAME/#"));
+        return Err(Cause::new(
+            RefusalKind::Protocol,
+            reason,
+            "write $stream@START/NAME/#",
+        ));
     }
     let offset = named.start.or(offset).unwrap_or("latest");
     parse_offset(offset).map_err(|advice| {

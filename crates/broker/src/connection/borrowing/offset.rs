@@ -9,7 +9,8 @@ use time::format_description::well_known::Rfc3339;
 /// any other unit is outside.
 const MICROSECONDS: Range<u128> = 10_u128.pow(14)..10_u128.pow(16);
 
-const ADVICE: &str = "use earliest, latest, a time such as 2026-03-01T08:00:00Z, or microseconds since the Unix epoch";
+const ADVICE: &str =
+    "use earliest, latest, a time such as 2026-03-01T08:00:00Z, or microseconds since the Unix epoch";
 
 /// The time in milliseconds. `None`: the next message. The error is advice for the client's author.
 pub(super) fn parse_offset(text: &str) -> Result<Option<u64>, &'static str> {

@@ -53,7 +53,10 @@ impl Operator {
                 .filter()
                 .clone(),
         )?;
-        let Some(StreamFilter { name, filter: own, .. }) = StreamFilter::parse(filter.as_str()) else {
+        let Some(StreamFilter {
+            name, filter: own, ..
+        }) = StreamFilter::parse(filter.as_str())
+        else {
             return Some(filter);
         };
         let name = space
