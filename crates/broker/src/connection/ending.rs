@@ -208,15 +208,15 @@ impl<S: Stream> Connection<S> {
             if progress || self.socket.buffered() < waiting {
                 continue;
             }
-            if waiting > 0
+            // A write can meet the client's reset before the runtime reports its last packets.
+            let expects_input = rest.reads && self.socket.has_failed_write();
+            if (waiting > 0 || expects_input)
                 && let Some(deadline) = self.publishing.throttled_until(self.client.steady)
             {
                 self.timer.wake_at(&self.client, deadline, cx);
                 return Poll::Pending;
             }
-            // A write can meet the client's reset before the runtime reports its last packets.
-            let expects_input = rest.reads && self.socket.has_failed_write();
-            let waits = expects_input
+            let waits = (expects_input && self.may_read())
                 || self.operation.is_running()
                 || self.socket.waits_for_memory()
                 || !self.publishing.is_routed();
