@@ -31,9 +31,19 @@ pub struct SavedStream {
     /// Failed deliveries after which a group's message becomes a dead letter.
     #[serde(default)]
     pub deliveries_max: u32,
-    /// Whether the group gives stored QoS 0 messages with QoS 1. Absent if not.
+    /// Whether the group gives stored QoS 0 messages with QoS 1. Absent if not, and unless the
+    /// request has `with_raise_qos_0`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub raise_qos_0: bool,
+}
+
+/// Selects the optional fields of the definitions in a backup.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct SavedStreamsQuery {
+    /// Includes `raise_qos_0`. It is left out by default, because `flotilla ctl` 0.2.0 refuses it.
+    #[serde(default)]
+    pub with_raise_qos_0: bool,
 }
 
 /// Selects a part of the messages of a stream or group.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::encoding::encode;
 use api::{Items, PartitionKey, RestoreStream, StreamMessages, StreamMessagesQuery, StreamRestored};
-use api::{SavedFailure, SavedStream, SavedStreamMessage};
+use api::{SavedFailure, SavedStream, SavedStreamMessage, SavedStreamsQuery};
 use broker::operator::Operator;
 use cluster::proto::{DeadLetter, DeclareStream, OffsetRecord, OpenGroup, Publication, StreamRecord};
 use cluster::proto::{ReadDeadLetters, ReadRecords, RestoreRecord, Stream};
@@ -31,9 +31,10 @@ pub(super) fn routes() -> Routes {
 /// The definitions of all streams and groups, for a backup.
 #[utoipa::path(
     get, path = "/api/v1/streams/backup",
+    params(SavedStreamsQuery),
     responses((status = 200, body = Items<SavedStream>)),
 )]
-async fn save_streams(this: ThisNode) -> Reply<Items<SavedStream>> {
+async fn save_streams(this: ThisNode, Query(query): Query<SavedStreamsQuery>) -> Reply<Items<SavedStream>> {
     let operator = this.ready()?;
     let cluster_id = operator.cluster().cluster_id();
     let saved = |stream: Arc<Stream>| {
@@ -48,7 +49,7 @@ async fn save_streams(this: ThisNode) -> Reply<Items<SavedStream>> {
             keep_for_ms: stream.keep_for_ms,
             bytes_max: stream.bytes_max,
             deliveries_max,
-            raise_qos_0: stream.raises_qos_0,
+            raise_qos_0: query.with_raise_qos_0 && stream.raises_qos_0,
         }
     };
     let items = operator
