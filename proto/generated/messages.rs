@@ -306,7 +306,7 @@ pub struct DeclareStream {
     /// 0: the default.
     #[prost(uint32, tag = "6")]
     pub deliveries_max: u32,
-    /// Absent: a declared group keeps its value, and another one gets true. Since protocol 5.
+    /// Absent: the group keeps its value, which is false at first. Since protocol 5.
     #[prost(bool, optional, tag = "7")]
     pub raises_qos_0: ::core::option::Option<bool>,
 }

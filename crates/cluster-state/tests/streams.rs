@@ -1,8 +1,8 @@
 //! The definitions of streams and groups in the meta group.
 
 use cluster_proto::{
-    ChangeStream, DeclareStream, DeleteStream, Found, MetaCommand, OpenGroup, RaiseProtocol, Stream,
-    change_stream::Change, meta_command::Command,
+    ChangeStream, DeclareStream, DeleteStream, Found, MetaCommand, OpenGroup, Stream, change_stream::Change,
+    meta_command::Command,
 };
 use cluster_state::meta::{STREAMS_MAX, declaration_problems};
 use cluster_state::{ApplyContext, MetaState};
@@ -98,34 +98,22 @@ fn declaring_a_group_keeps_its_backlog_and_collects_without_members() {
 }
 
 #[test]
-fn only_groups_declared_under_protocol_5_raise_qos_0_by_default() {
-    let declare = |state: &mut MetaState, name: &str, raises_qos_0| {
+fn only_a_declaration_with_raises_qos_0_changes_that_setting() {
+    let mut state = founded();
+    for (raises_qos_0, expected) in [
+        (None, false),
+        (Some(true), true),
+        (None, true),
+        (Some(false), false),
+        (None, false),
+    ] {
         let declare = DeclareStream {
             raises_qos_0,
             ..DeclareStream::default()
         };
-        change(state, name, Change::Declare(declare))
-            .unwrap()
-            .raises_qos_0
-    };
-    let mut state = founded();
-    apply(&mut state, Command::RaiseProtocol(RaiseProtocol { version: 4 }));
-    assert!(!declare(&mut state, "$share/old/a", None));
-    assert!(
-        !declare(&mut state, "$share/old/a", Some(true)),
-        "0.2.0 ignores the field"
-    );
-    change(&mut state, GROUP, open(0)).unwrap();
-
-    apply(&mut state, Command::RaiseProtocol(RaiseProtocol { version: 5 }));
-    assert!(!declare(&mut state, "$share/old/a", None));
-    assert!(!change(&mut state, GROUP, open(0)).unwrap().raises_qos_0);
-    assert!(declare(&mut state, GROUP, None));
-    assert!(declare(&mut state, "$share/new/a", None));
-    assert!(!declare(&mut state, "$integration/a", None));
-    for wanted in [true, false] {
-        assert_eq!(declare(&mut state, "$share/old/a", Some(wanted)), wanted);
-        assert_eq!(declare(&mut state, "$share/old/a", None), wanted);
+        let declared = change(&mut state, GROUP, Change::Declare(declare)).unwrap();
+        assert_eq!(declared.raises_qos_0, expected);
+        assert_eq!(change(&mut state, GROUP, open(0)).unwrap().raises_qos_0, expected);
     }
 }
 

@@ -536,7 +536,7 @@ async fn a_protocol_version_is_used_once_all_nodes_support_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn raising_qos_0_is_refused_while_a_node_has_protocol_4() {
+async fn only_groups_that_are_declared_with_protocol_5_raise_qos_0_by_default() {
     let fleet = Fleet::new(3);
     let mut nodes = Vec::new();
     for (number, protocol) in [(1, 5), (2, 5), (3, 4)] {
@@ -546,15 +546,30 @@ async fn raising_qos_0_is_refused_while_a_node_has_protocol_4() {
     for node in &nodes {
         ready(&node.cluster).await;
     }
-    let streams = nodes[0].cluster.streams();
-    let raising = DeclareStream {
-        raises_qos_0: Some(true),
-        ..DeclareStream::default()
+    let streams = Arc::clone(nodes[0].cluster.streams());
+    let raises = async |name: &str, raises_qos_0| {
+        let declare = DeclareStream {
+            raises_qos_0,
+            ..DeclareStream::default()
+        };
+        let declared = streams.declare(name, declare).await;
+        declared.map(|group| group.raises_qos_0)
     };
-    let refused = streams.declare("$share/g/a", raising).await.unwrap_err();
+    let refused = raises("$share/old/a", Some(true)).await.unwrap_err();
     assert!(refused.to_string().contains("finish the upgrade"), "{refused}");
-    let declared = streams.declare("$share/g/a", DeclareStream::default()).await;
-    assert!(!declared.unwrap().raises_qos_0);
+    assert!(!raises("$share/old/a", None).await.unwrap());
+    assert!(!raises("$share/old/a", Some(false)).await.unwrap());
+
+    let last = nodes.pop().unwrap();
+    last.cluster.shutdown().await;
+    drop(last.cluster);
+    nodes.push(fleet.start_as(5, 3, last.dir).await.unwrap());
+    ready(&nodes[2].cluster).await;
+    wait_for("the protocol is raised", || streams.can_raise_qos_0()).await;
+    assert!(!raises("$share/old/a", None).await.unwrap());
+    assert!(raises("$share/old/a", Some(true)).await.unwrap());
+    assert!(raises("$share/new/a", None).await.unwrap());
+    assert!(!raises("$integration/a", None).await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

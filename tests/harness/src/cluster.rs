@@ -528,7 +528,8 @@ impl Cluster {
         command
     }
 
-    fn config_path(&self, node: usize) -> PathBuf {
+    /// The configuration file of a node.
+    pub fn config_path(&self, node: usize) -> PathBuf {
         self.nodes[node].directory.join("flotilla.toml")
     }
 

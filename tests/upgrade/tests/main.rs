@@ -1,5 +1,6 @@
 //! Compatibility with older versions: their data directories, and clusters in which both run.
 
+mod configured;
 mod data;
 mod joining;
 mod missing_member;

@@ -18,8 +18,6 @@ use crate::placement::shard_of;
 pub const STREAMS_MAX: usize = 1000;
 const PARTITIONS: u32 = 4;
 const DELIVERIES: u32 = 20;
-/// The first protocol with `Stream::raises_qos_0`. Earlier nodes ignore that field.
-const RAISING_PROTOCOL: u32 = 5;
 /// A recovery skips so many ids and versions, which the lost entries may have used.
 const SKIPPED_BY_RECOVERY: u64 = 1 << 32;
 /// The first letter of a stream's key in a checkpoint.
@@ -132,11 +130,6 @@ impl MetaState {
         &self.streams
     }
 
-    /// Whether all nodes know `Stream::raises_qos_0`. Until then, declarations leave it false.
-    pub fn can_raise_qos_0(&self) -> bool {
-        self.protocol() >= RAISING_PROTOCOL
-    }
-
     pub(super) fn change_stream(
         &mut self,
         command: ChangeStream,
@@ -203,9 +196,8 @@ impl MetaState {
         if !stream.is_shared() {
             stream.filters = declare.filters;
         }
-        if stream.is_shared() && self.can_raise_qos_0() {
-            let default = stream.raises_qos_0 || !stream.is_declared;
-            stream.raises_qos_0 = declare.raises_qos_0.unwrap_or(default);
+        if let Some(raises_qos_0) = declare.raises_qos_0 {
+            stream.raises_qos_0 = raises_qos_0;
         }
         stream.deliveries_max = match declare.deliveries_max {
             0 if stream.is_group() => DELIVERIES,

@@ -8,7 +8,6 @@ use cluster_proto::{
     RestoreRecord, RewindGroup, ShardCommand, Stream, StreamRecord, change_integration,
     change_stream::Change, meta_command::Command, partition_command::Action, shard_response::Response,
 };
-use cluster_state::MetaState;
 use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, declaration_problems};
 
 use super::requests::shard_of;
@@ -16,6 +15,8 @@ use super::{LIMITS_PROTOCOL, StreamError, Streams, record_body};
 use crate::base::ShareStrategy;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first protocol with `DeclareStream::raises_qos_0`. Earlier nodes would ignore that field.
+const RAISING_PROTOCOL: u32 = 5;
 
 impl Streams {
     /// Creates or changes a stream or a group. On return, every node stores its messages.
@@ -26,11 +27,7 @@ impl Streams {
         if let Some((_, problem)) = declaration_problems(name, &declare).into_iter().next() {
             return Err(StreamError::Invalid(problem));
         }
-        if declare.raises_qos_0 == Some(true) && !self.can_raise_qos_0() {
-            return Err(StreamError::Conflict(format!(
-                "{name:?}: raise_qos_0 needs Flotilla 0.3.0 or later on all nodes: finish the upgrade, or leave it out"
-            )));
-        }
+        declare.raises_qos_0 = self.raising_to_propose(name, declare.raises_qos_0)?;
         if declare.is_keyed_by_topic.is_none() && self.defaults_to_topic_key(name) {
             declare.is_keyed_by_topic = Some(true);
         }
@@ -40,7 +37,24 @@ impl Streams {
 
     /// Whether the cluster's protocol lets a group deliver QoS 0 messages with QoS 1.
     pub fn can_raise_qos_0(&self) -> bool {
-        self.meta.read(MetaState::can_raise_qos_0)
+        self.meta.uses_protocol(RAISING_PROTOCOL)
+    }
+
+    /// The `raises_qos_0` of a command. Only a group's first declaration switches it on by default.
+    fn raising_to_propose(&self, name: &str, wanted: Option<bool>) -> Result<Option<bool>, StreamError> {
+        if !self.can_raise_qos_0() {
+            if wanted == Some(true) {
+                return Err(StreamError::Conflict(format!(
+                    "{name:?}: raise_qos_0 needs Flotilla 0.3.0 or later on all nodes: finish the upgrade, or leave it out"
+                )));
+            }
+            return Ok(None);
+        }
+        let is_declared = self.find(name).is_some_and(|known| known.is_declared);
+        if wanted.is_none() && name.starts_with("$share/") && !is_declared {
+            return Ok(Some(true));
+        }
+        Ok(wanted)
     }
 
     /// Whether it is a group whose strategy keeps each topic in order, which needs the topic in one

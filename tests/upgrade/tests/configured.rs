@@ -1,0 +1,78 @@
+//! Groups of the configuration keep their settings through a rolling upgrade.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use cluster_tests::RECOVERY;
+use harness::{Cluster, ClusterOptions, ctl, wait_for};
+use tokio::task::block_in_place;
+use upgrade_tests::OLD_PROGRAM;
+
+const KEPT: &str = "$share/kept/jobs";
+const SWITCHED: &str = "$share/switched/jobs";
+const DECLARED: &str = "declared=2 refused=0";
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a build of an older commit: cargo xtask upgrade --from COMMIT"]
+async fn groups_keep_qos_0_unless_switched_when_nodes_are_upgraded_one_by_one() -> Result<()> {
+    let old = PathBuf::from(std::env::var_os(OLD_PROGRAM).context(OLD_PROGRAM)?);
+    let block = |name: &str| format!("[[streams]]\nname = '{name}'\n");
+    let mut cluster = Cluster::prepare(ClusterOptions {
+        config: block(KEPT) + &block(SWITCHED),
+        ..ClusterOptions::default()
+    })?;
+    for node in cluster.all() {
+        cluster.set_program(node, &old);
+    }
+    block_in_place(|| cluster.launch_all(RECOVERY))?;
+    has_declared(&cluster, 0, 1).await?;
+
+    // The first node asks for the setting while the others are too old for it.
+    let config = std::fs::read_to_string(cluster.config_path(0))?;
+    let switched = config.replace(&block(SWITCHED), &(block(SWITCHED) + "raise_qos_0 = true\n"));
+    std::fs::write(cluster.config_path(0), switched)?;
+    for node in cluster.all() {
+        ensure!(!raises_qos_0(&cluster, SWITCHED)?, "before node {node}");
+        restart_as_new(&mut cluster, node)?;
+    }
+    has_declared(&cluster, 0, 2).await?;
+
+    // This node declares both groups again, now with the new protocol and without the setting.
+    let earlier = cluster.log(1).matches(DECLARED).count();
+    restart_as_new(&mut cluster, 1)?;
+    has_declared(&cluster, 1, earlier + 1).await?;
+    ensure!(raises_qos_0(&cluster, SWITCHED)? && !raises_qos_0(&cluster, KEPT)?);
+    check_backup_with(&old, &cluster)
+}
+
+fn restart_as_new(cluster: &mut Cluster, node: usize) -> Result<()> {
+    block_in_place(|| cluster.stop(node))?;
+    cluster.set_program(node, &harness::program()?);
+    block_in_place(|| cluster.restart(node))
+}
+
+async fn has_declared(cluster: &Cluster, node: usize, times: usize) -> Result<()> {
+    let is_logged = async || cluster.log(node).matches(DECLARED).count() >= times;
+    wait_for(is_logged, RECOVERY)
+        .await
+        .with_context(|| cluster.log(node))
+}
+
+fn raises_qos_0(cluster: &Cluster, group: &str) -> Result<bool> {
+    let shown = block_in_place(|| ctl(cluster.admin_addr(0), &format!("shares show {group}"), ""))?;
+    let line = shown.lines().find(|line| line.starts_with("raise QoS 0"));
+    Ok(line.with_context(|| shown.clone())?.ends_with("yes"))
+}
+
+/// A scheduled backup may still use the old program.
+fn check_backup_with(program: &Path, cluster: &Cluster) -> Result<()> {
+    let backup = Command::new(program)
+        .args(["ctl", "sessions", "backup"])
+        .env("FLOTILLA_ADMIN", cluster.admin_addr(0).to_string())
+        .env("FLOTILLA_NO_CONFIG", "1")
+        .output()?;
+    let has_group = String::from_utf8_lossy(&backup.stdout).contains(SWITCHED);
+    ensure!(backup.status.success() && has_group, "{backup:?}");
+    Ok(())
+}
