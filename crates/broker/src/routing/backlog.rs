@@ -64,11 +64,6 @@ impl Appending {
         source: Option<OutboxId>,
     ) -> Self {
         let record = cluster::record_of(&to_stored(message, publisher), 0);
-        let key = if stream.is_keyed_by_topic {
-            record.topic_key
-        } else {
-            record.publisher_key
-        };
         let floor = source.and_then(|source| dispatcher.cluster.shards().source_floor(source.number));
         let append = AppendRecord {
             source_shard: source.map(|source| source.shard.into()),
@@ -77,7 +72,7 @@ impl Appending {
             ..AppendRecord::default()
         };
         Self {
-            shard: stream.shard(key as usize % stream.shards.len()),
+            shard: stream.shard(stream.partition_of(&record)),
             stream: stream.id,
             record,
             append,
