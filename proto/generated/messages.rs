@@ -437,9 +437,9 @@ pub struct Settle {
     /// Acknowledged, or skipped after a rewind.
     #[prost(message, repeated, tag = "1")]
     pub finished: ::prost::alloc::vec::Vec<SequenceRange>,
-    /// Dropped, because they have expired or no member can receive them.
     #[prost(message, repeated, tag = "2")]
     pub expired: ::prost::alloc::vec::Vec<SequenceRange>,
+    /// Dropped, because no member could receive them. Only nodes of version 0.2.0 set it.
     #[prost(message, repeated, tag = "3")]
     pub declined: ::prost::alloc::vec::Vec<SequenceRange>,
     /// Sent to a member whose connection ended without an acknowledgement.
@@ -469,7 +469,7 @@ pub struct DeadLetter {
     pub member: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub failed_at_ms: u64,
-    /// The answer of an integration's target.
+    /// The answer of an integration's target, or the PUBACK with which a member has refused it.
     #[prost(string, tag = "5")]
     pub answer: ::prost::alloc::string::String,
 }
@@ -2477,7 +2477,7 @@ pub struct Borrow {
     /// `held` is void unless this is the partition's number of rewinds.
     #[prost(uint64, tag = "6")]
     pub rewinds: u64,
-    /// Offsets that the member's rules or packet size forbid.
+    /// Offsets that the member's rules or packet size forbid. They wait for other members.
     #[prost(uint64, repeated, tag = "7")]
     pub declined: ::prost::alloc::vec::Vec<u64>,
     #[prost(bool, tag = "9")]
@@ -2494,6 +2494,9 @@ pub struct Borrow {
     /// Increases when a connection subscribes again.
     #[prost(uint64, tag = "8")]
     pub membership: u64,
+    /// Increases when the member may take other messages. Its earlier `declined` are then void.
+    #[prost(uint64, tag = "13")]
+    pub rules_version: u64,
 }
 /// Reads messages without changing anything.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2610,6 +2613,9 @@ pub struct MemberLoans {
     /// Messages that the member holds: prefetched, in flight, or acknowledged in the last 200 ms.
     #[prost(uint64, tag = "2")]
     pub unfinished: u64,
+    /// Messages that its rules or packet size have forbidden, since this leader has known it.
+    #[prost(uint64, tag = "3")]
+    pub declined: u64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -234,9 +234,7 @@ fn write_members(text: &mut String, partitions: &[Partition<'_>]) {
 }
 
 /// The unfinished messages of each member, summed over these partitions.
-pub(crate) fn unfinished_by_member<'a>(
-    partitions: impl Iterator<Item = &'a PartitionFacts>,
-) -> BTreeMap<&'a str, u64> {
+fn unfinished_by_member<'a>(partitions: impl Iterator<Item = &'a PartitionFacts>) -> BTreeMap<&'a str, u64> {
     let mut sums = BTreeMap::new();
     for member in partitions.flat_map(|facts| &facts.members) {
         *sums.entry(member.client.as_str()).or_default() += member.unfinished;
@@ -437,6 +435,7 @@ mod tests {
         let member = |number: u64| MemberLoans {
             client: format!("w\"{number}"),
             unfinished: number,
+            declined: 0,
         };
         let partitions = [5, 2].map(|shard| PartitionFacts {
             members: (1..=35).map(member).collect(),

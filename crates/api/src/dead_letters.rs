@@ -53,7 +53,7 @@ pub struct DeadLetterView {
     pub deliveries: u32,
     /// Client id of the member that got the last delivery.
     pub member: String,
-    /// The answer of an integration's target. Empty for other groups.
+    /// The answer of an integration's target, or the PUBACK with which a member has refused it.
     #[serde(default)]
     pub answer: String,
     /// Time at which the group stored the message, in milliseconds since the Unix epoch.

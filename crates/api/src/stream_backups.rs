@@ -108,7 +108,7 @@ pub struct SavedFailure {
     pub deliveries: u32,
     /// Client id of the member that got the last delivery.
     pub member: String,
-    /// The answer of an integration's target.
+    /// The answer of an integration's target, or the PUBACK of a member.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub answer: String,
     /// Time at which the message became a dead letter, in milliseconds since the Unix epoch.

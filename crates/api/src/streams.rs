@@ -118,6 +118,10 @@ pub struct GroupMemberView {
     pub client_id: String,
     /// Messages that the member has taken and not finished.
     pub unfinished: u64,
+    /// Messages that its access rules or Maximum Packet Size have forbidden on this connection. They
+    /// wait for other members.
+    #[serde(default)]
+    pub declined: u64,
 }
 
 /// A stream or group to create or change. An omitted key keeps its present value.

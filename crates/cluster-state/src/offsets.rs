@@ -19,6 +19,11 @@ impl Offsets {
         self.len
     }
 
+    /// The number of ranges, which decides the memory.
+    pub fn range_count(&self) -> usize {
+        self.ranges.len()
+    }
+
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.len == 0
@@ -67,6 +72,11 @@ impl Offsets {
     /// Adds the offsets of another set.
     pub fn extend(&mut self, other: &Self) {
         other.ranges().for_each(|range| _ = self.insert(range));
+    }
+
+    /// Removes the offsets of another set.
+    pub fn subtract(&mut self, other: &Self) {
+        other.ranges().for_each(|range| self.remove(range));
     }
 
     /// Adds one offset.

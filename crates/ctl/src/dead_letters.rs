@@ -110,6 +110,7 @@ fn list(ctl: &Ctl<'_>, name: &str, limit: usize) -> anyhow::Result<ExitCode> {
         "PUBLISHER",
         "BYTES",
         "TOPIC",
+        "ANSWER",
     ];
     all.print(ctl, head, |one: &DeadLetterView| {
         [
@@ -120,6 +121,7 @@ fn list(ctl: &Ctl<'_>, name: &str, limit: usize) -> anyhow::Result<ExitCode> {
             cell(&one.publisher),
             cell(&one.bytes),
             cell(&one.topic),
+            cell(&one.answer),
         ]
     })
 }
@@ -130,7 +132,7 @@ fn details(detail: &DeadLetterDetail) -> String {
         Encoding::Utf8 => "text",
         Encoding::Base64 => "binary, shown in base64",
     };
-    let known = facts(&[
+    let mut known = vec![
         ("id", cell(&letter.id)),
         ("topic", cell(&letter.topic)),
         ("publisher", cell(&letter.publisher)),
@@ -138,13 +140,14 @@ fn details(detail: &DeadLetterDetail) -> String {
         ("stored at", timestamp(letter.stored_at_ms)),
         ("failed at", timestamp(letter.failed_at_ms)),
         ("deliveries", cell(&letter.deliveries)),
-        match letter.answer.is_empty() {
-            true => ("last member", cell(&letter.member)),
-            false => ("answer", cell(&letter.answer)),
-        },
-        ("expires in", span(detail.expires_in_s)),
-        ("payload", format!("{} bytes, {form}", letter.bytes)),
-    ]);
+        ("last member", cell(&letter.member)),
+    ];
+    if !letter.answer.is_empty() {
+        known.push(("answer", cell(&letter.answer)));
+    }
+    known.push(("expires in", span(detail.expires_in_s)));
+    known.push(("payload", format!("{} bytes, {form}", letter.bytes)));
+    let known = facts(&known);
     let lines = detail.payload.lines().map(|line| plain(line) + "\n");
     format!("{known}\n{}", lines.collect::<String>())
 }

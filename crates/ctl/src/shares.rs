@@ -53,7 +53,7 @@ pub(crate) enum SharesCommand {
         #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
         to: String,
     },
-    /// List, show, requeue and discard the messages whose delivery has failed too often.
+    /// List, show, requeue and discard the messages that a member has refused, or that have failed too often.
     DeadLetters {
         #[command(subcommand)]
         command: DeadLettersCommand<GroupName>,
@@ -139,17 +139,17 @@ fn members(ctl: &Ctl<'_>, group: &StreamView) -> anyhow::Result<String> {
     let subscriptions: Vec<SubscriptionView> = fetch_all(ctl, "subscriptions", &query, 0)?.typed()?;
     let subscribed = subscriptions.iter().filter(|one| one.filter == group.name);
     let mut members: BTreeMap<_, _> = subscribed.map(|one| (&one.client_id, None)).collect();
-    members.extend(
-        group
-            .members
-            .iter()
-            .map(|one| (&one.client_id, Some(one.unfinished))),
-    );
-    let rows = members.into_iter().map(|(client, unfinished)| {
-        let state = unfinished.map_or("offline", |_| "connected");
-        [cell(client), state.to_owned(), cell(&unfinished)]
+    members.extend(group.members.iter().map(|one| (&one.client_id, Some(one))));
+    let rows = members.into_iter().map(|(client, member)| {
+        let state = member.map_or("offline", |_| "connected");
+        let unfinished = member.map(|member| member.unfinished);
+        let declined = member.map(|member| member.declined);
+        [cell(client), state.to_owned(), cell(&unfinished), cell(&declined)]
     });
-    Ok(table(["MEMBER", "STATE", "UNFINISHED"], rows.collect()))
+    Ok(table(
+        ["MEMBER", "STATE", "UNFINISHED", "DECLINED"],
+        rows.collect(),
+    ))
 }
 
 pub(super) fn rewind(ctl: &Ctl<'_>, name: &str, to: &str) -> anyhow::Result<ExitCode> {

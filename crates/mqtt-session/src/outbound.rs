@@ -4,11 +4,19 @@
 //! that moves to another node repeats a message under the same packet id. [MQTT-4.4.0-1]
 //!
 //! Messages of streams are lent to the session. They share its window, but bring their packet ids.
+//!
+//! If a message's packet id is still in use, it gets another one. Only QoS 2 of a persistent session
+//! has to wait, because a repetition under another id would be a second message.
+
+mod apart;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 
-use mqtt_codec::{PacketId, Publication, QoS};
+use mqtt_codec::{Acknowledgement, PacketId, Publication, QoS};
 use smallvec::SmallVec;
+
+use apart::Apart;
 
 /// Number of deliveries after which packet ids repeat.
 const PACKET_IDS: u64 = 65_535;
@@ -16,7 +24,7 @@ const PACKET_IDS: u64 = 65_535;
 const SHARED_KEPT: usize = 32;
 
 /// The packet id of a delivery.
-pub fn packet_id_of(sequence: u64) -> PacketId {
+pub(crate) fn packet_id_of(sequence: u64) -> PacketId {
     let value = 1 + (sequence % PACKET_IDS) as u16;
     PacketId::new(value).expect("one was added to it")
 }
@@ -110,7 +118,9 @@ pub(crate) struct Outbound {
     window: usize,
     /// The number of the delivery in `stages[0]`.
     base: u64,
+    /// Fewer than `PACKET_IDS`. Deliveries that are apart count as done here.
     stages: VecDeque<DeliveryStage>,
+    apart: Option<Box<Apart>>,
     in_flight: usize,
     /// Deliveries with a PUBREC in the order received, each with whether the PUBREC is stored.
     storing: VecDeque<(u64, bool)>,
@@ -121,9 +131,9 @@ pub(crate) struct Outbound {
     /// Unacknowledged messages of shared subscriptions. Another member gets them if this client
     /// leaves. Only for sessions in memory. Ordered by number, like the acknowledgements.
     shared: VecDeque<(u64, Delivery)>,
-    /// The packet ids of lent messages: those in flight, and those acknowledged but not reported.
+    /// The packet ids of lent messages in flight, and the PUBACKs that are not reported yet.
     lent: BTreeSet<u16>,
-    acknowledged: Vec<PacketId>,
+    acknowledged: Vec<Acknowledgement>,
     queue: VecDeque<Delivery>,
     queue_bytes: usize,
 }
@@ -134,6 +144,7 @@ impl Outbound {
             window,
             base: first_sequence,
             stages: VecDeque::new(),
+            apart: None,
             in_flight: 0,
             storing: VecDeque::new(),
             durable,
@@ -148,15 +159,6 @@ impl Outbound {
 
     /// Number of deliveries with QoS 1 or 2 that may be sent now.
     pub(crate) fn send_quota(&self) -> usize {
-        // Numbers must not wrap around, or two deliveries in flight would have the same packet id.
-        let before_lapping = (PACKET_IDS as usize - 1).saturating_sub(self.stages.len());
-        match !self.durable && self.is_lent(packet_id_of(self.next_sequence())) {
-            true => 0,
-            false => self.room().min(before_lapping),
-        }
-    }
-
-    pub(crate) fn room(&self) -> usize {
         self.window.saturating_sub(self.in_flight)
     }
 
@@ -169,19 +171,22 @@ impl Outbound {
         self.in_flight += 1;
     }
 
-    pub(crate) fn finish_lent(&mut self, packet_id: PacketId) {
-        self.lent.remove(&packet_id.get());
+    pub(crate) fn finish_lent(&mut self, puback: Acknowledgement) {
+        self.lent.remove(&puback.packet_id.get());
         self.in_flight -= 1;
-        self.acknowledged.push(packet_id);
+        self.acknowledged.push(puback);
     }
 
-    pub(crate) fn take_acknowledged(&mut self) -> std::vec::Drain<'_, PacketId> {
+    pub(crate) fn take_acknowledged(&mut self) -> std::vec::Drain<'_, Acknowledgement> {
         self.acknowledged.drain(..)
     }
 
-    /// The lowest number in flight.
-    pub(crate) fn oldest(&self) -> Option<u64> {
-        (!self.stages.is_empty()).then_some(self.base)
+    /// Whether a delivery with one of these numbers is in flight.
+    pub(crate) fn has_in_flight(&self, sequences: Range<u64>) -> bool {
+        let place = |sequence: u64| (sequence.clamp(self.base, self.next_sequence()) - self.base) as usize;
+        let mut stages = self.stages.range(place(sequences.start)..place(sequences.end));
+        stages.any(|stage| *stage != DeliveryStage::Done)
+            || self.apart.as_ref().is_some_and(|apart| apart.has_any(sequences))
     }
 
     pub(crate) fn in_flight(&self) -> usize {
@@ -192,32 +197,73 @@ impl Outbound {
         self.base + self.stages.len() as u64
     }
 
-    /// Whether the packet id of a delivery is not used by one in flight. The numbers of dropped
-    /// messages are skipped, so the next one may be far ahead.
-    pub(crate) fn has_free_packet_id(&self, sequence: u64) -> bool {
-        let is_near = self.stages.is_empty() || sequence.saturating_sub(self.base) < PACKET_IDS - 1;
-        is_near && !self.is_lent(packet_id_of(sequence))
+    /// Whether a message in flight has this packet id.
+    pub(crate) fn is_in_use(&self, packet_id: PacketId) -> bool {
+        self.is_lent(packet_id) || self.find(packet_id).is_some()
     }
 
-    /// Adds a delivery to the window. Its packet id has to be free. Skipped numbers count as
-    /// finished.
-    pub(crate) fn begin(&mut self, sequence: u64, stage: DeliveryStage) {
-        if self.stages.is_empty() {
-            self.base = self.base.max(sequence);
+    /// The packet id for a number, or a free one far from it. The send quota must have room.
+    pub(crate) fn free_packet_id(&self, number: u64) -> PacketId {
+        let mut packet_id = packet_id_of(number);
+        let mut other = number % PACKET_IDS + PACKET_IDS / 2;
+        while self.is_in_use(packet_id) {
+            packet_id = packet_id_of(other);
+            other += 1;
         }
-        while self.next_sequence() < sequence {
-            self.stages.push_back(DeliveryStage::Done);
-        }
-        if sequence < self.next_sequence() {
+        packet_id
+    }
+
+    /// The packet id of a delivery in flight.
+    pub(crate) fn packet_id(&self, sequence: u64) -> PacketId {
+        let apart = self.apart.as_ref().and_then(|apart| apart.packet_id(sequence));
+        apart.unwrap_or_else(|| packet_id_of(sequence))
+    }
+
+    /// Adds a delivery to the window, under a free packet id.
+    pub(crate) fn begin(&mut self, sequence: u64, packet_id: PacketId, stage: DeliveryStage) {
+        if !self.skip_to(sequence) {
             return;
         }
-        self.stages.push_back(stage);
-        if stage == DeliveryStage::Done {
-            self.finish(sequence);
+        self.in_flight += 1;
+        if packet_id == packet_id_of(sequence) {
+            self.stages.push_back(stage);
         } else {
-            self.in_flight += 1;
+            self.apart
+                .get_or_insert_default()
+                .insert(sequence, packet_id, stage);
+            self.stages.push_back(DeliveryStage::Done);
+            self.advance();
         }
-        self.advance();
+    }
+
+    /// Finishes a delivery that is not sent.
+    pub(crate) fn skip(&mut self, sequence: u64) {
+        if self.skip_to(sequence) {
+            self.stages.push_back(DeliveryStage::Done);
+            self.finish(sequence);
+            self.advance();
+        }
+    }
+
+    /// Makes a number the next one. Dropped messages leave gaps of any size. False: it has passed.
+    fn skip_to(&mut self, sequence: u64) -> bool {
+        if sequence < self.next_sequence() {
+            return false;
+        }
+        while sequence - self.base >= PACKET_IDS - 1
+            && let Some(stage) = self.stages.pop_front()
+        {
+            let apart = self.apart.get_or_insert_default();
+            apart.insert(self.base, packet_id_of(self.base), stage);
+            self.base += 1;
+            self.advance();
+        }
+        if self.stages.is_empty() {
+            self.base = sequence;
+        }
+        self.stages
+            .resize((sequence - self.base) as usize, DeliveryStage::Done);
+        true
     }
 
     pub(crate) fn remember_shared(&mut self, sequence: u64, delivery: Delivery) {
@@ -242,24 +288,28 @@ impl Outbound {
     pub(crate) fn find(&self, packet_id: PacketId) -> Option<(u64, DeliveryStage)> {
         let base_id = self.base % PACKET_IDS;
         let offset = (u64::from(packet_id.get()) - 1 + PACKET_IDS - base_id) % PACKET_IDS;
-        let stage = *self.stages.get(offset as usize)?;
-        (stage != DeliveryStage::Done).then_some((self.base + offset, stage))
+        match self.stages.get(offset as usize) {
+            Some(stage) if *stage != DeliveryStage::Done => Some((self.base + offset, *stage)),
+            _ => self.apart.as_ref()?.find(packet_id),
+        }
     }
 
     /// Changes the stage of a delivery. `DeliveryStage::Done` returns its send quota.
     pub(crate) fn advance_to(&mut self, sequence: u64, stage: DeliveryStage) {
-        let Some(slot) = sequence
-            .checked_sub(self.base)
-            .and_then(|o| self.stages.get_mut(o as usize))
-        else {
-            return;
+        let place = sequence.checked_sub(self.base);
+        let is_in_flight = match place.and_then(|place| self.stages.get_mut(place as usize)) {
+            Some(slot) if *slot != DeliveryStage::Done => {
+                *slot = stage;
+                true
+            }
+            _ => self
+                .apart
+                .as_mut()
+                .is_some_and(|apart| apart.advance_to(sequence, stage)),
         };
-        if *slot == DeliveryStage::Done {
-            return;
-        }
-        *slot = stage;
-        if stage == DeliveryStage::Done {
+        if is_in_flight && stage == DeliveryStage::Done {
             self.in_flight -= 1;
+            self.apart.take_if(|apart| apart.is_empty());
             self.forget_shared(sequence);
             self.finish(sequence);
             self.advance();
@@ -367,7 +417,7 @@ mod tests {
     fn a_delivery_is_found_by_its_packet_id_across_the_wrap() {
         let mut outbound = Outbound::new(100, 65_530, true);
         for sequence in 65_530..65_540 {
-            outbound.begin(sequence, DeliveryStage::AwaitsPubAck);
+            send(&mut outbound, sequence);
         }
         for sequence in 65_530..65_540 {
             assert_eq!(
@@ -378,57 +428,54 @@ mod tests {
         assert_eq!(outbound.find(packet_id_of(65_540)), None);
     }
 
+    /// Sends a delivery, and returns its packet id.
+    fn send(outbound: &mut Outbound, sequence: u64) -> PacketId {
+        let packet_id = outbound.free_packet_id(sequence);
+        outbound.begin(sequence, packet_id, DeliveryStage::AwaitsPubAck);
+        packet_id
+    }
+
+    fn acknowledge(outbound: &mut Outbound, packet_id: PacketId) -> u64 {
+        let (sequence, _) = outbound.find(packet_id).unwrap();
+        outbound.advance_to(sequence, DeliveryStage::Done);
+        sequence
+    }
+
     #[test]
-    fn a_missing_acknowledgement_stops_sending_before_packet_ids_repeat() {
-        let mut outbound = Outbound::new(usize::MAX, 0, true);
-        outbound.begin(0, DeliveryStage::AwaitsPubAck);
-        let mut sequence = 1;
-        while outbound.send_quota() > 0 {
-            outbound.begin(sequence, DeliveryStage::AwaitsPubAck);
-            outbound.advance_to(sequence, DeliveryStage::Done);
-            sequence += 1;
-            assert!(sequence < 70_000, "the window never closed");
+    fn open_messages_keep_their_packet_ids_and_hold_up_no_others() {
+        let mut outbound = Outbound::new(3, 0, true);
+        let open = send(&mut outbound, 0);
+        outbound.lend(packet_id_of(7));
+        for sequence in 1..140_000 {
+            assert_eq!(outbound.send_quota(), 1);
+            let packet_id = send(&mut outbound, sequence);
+            assert!(packet_id != open && packet_id != packet_id_of(7));
+            assert_eq!(outbound.packet_id(sequence), packet_id);
+            assert!(outbound.has_in_flight(sequence..sequence + 1));
+            assert_eq!(acknowledge(&mut outbound, packet_id), sequence);
         }
-        assert_ne!(packet_id_of(sequence), packet_id_of(0));
-        outbound.advance_to(0, DeliveryStage::Done);
-        assert!(outbound.send_quota() > 0);
+        assert!(outbound.has_in_flight(0..1) && !outbound.has_in_flight(1..140_000));
+        assert_eq!(acknowledge(&mut outbound, open), 0);
+        assert_eq!(outbound.take_finished(), [(1, 139_999), (0, 0)]);
+        assert!(outbound.apart.is_none());
     }
 
     #[test]
     fn a_gap_of_dropped_messages_does_not_reuse_packet_ids_in_flight() {
         let mut outbound = Outbound::new(10, 0, true);
-        outbound.begin(0, DeliveryStage::AwaitsPubAck);
-        assert!(!outbound.has_free_packet_id(70_000));
-        assert!(outbound.has_free_packet_id(65_533));
-        outbound.begin(65_533, DeliveryStage::AwaitsPubAck);
-        assert!(!outbound.has_free_packet_id(65_534));
-        for sequence in [0, 65_533] {
-            let found = outbound.find(packet_id_of(sequence));
-            assert_eq!(found, Some((sequence, DeliveryStage::AwaitsPubAck)));
-        }
-        outbound.advance_to(65_533, DeliveryStage::Done);
-        outbound.advance_to(0, DeliveryStage::Done);
-
-        assert!(outbound.has_free_packet_id(200_000), "nothing is under way");
-        outbound.begin(200_000, DeliveryStage::AwaitsPubAck);
-        assert_eq!(outbound.stages.len(), 1);
+        let sequences = [0, 65_533, 65_534, 65_535, 3 * 65_535, 200_000];
+        let packet_ids = sequences.map(|sequence| send(&mut outbound, sequence));
         assert_eq!(outbound.next_sequence(), 200_001);
-        outbound.advance_to(
-            outbound.find(packet_id_of(200_000)).unwrap().0,
-            DeliveryStage::Done,
-        );
+        assert_eq!(packet_ids.map(|id| acknowledge(&mut outbound, id)), sequences);
         assert_eq!(outbound.send_quota(), 10);
-        assert_eq!(
-            outbound.take_finished(),
-            [(65_533, 65_533), (0, 0), (200_000, 200_000)]
-        );
+        assert_eq!(outbound.finished_count(), 6);
     }
 
     #[test]
     fn finished_deliveries_are_reported_as_ranges_and_once() {
         let mut outbound = Outbound::new(10, 5, true);
         for sequence in 5..9 {
-            outbound.begin(sequence, DeliveryStage::AwaitsPubAck);
+            send(&mut outbound, sequence);
         }
         for sequence in [5, 6, 8] {
             outbound.advance_to(sequence, DeliveryStage::Done);

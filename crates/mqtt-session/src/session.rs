@@ -173,6 +173,7 @@ impl Session {
         self.keep_alive.data_received(now_ms);
         match packet {
             Packet::Publish(publish) => return self.publish(publish, out),
+            Packet::PubAck(ack) if self.outbound.is_lent(ack.packet_id) => self.outbound.finish_lent(ack),
             Packet::PubAck(ack) => self.acknowledged(ack.packet_id, DeliveryStage::AwaitsPubAck)?,
             Packet::PubRec(ack) => return self.pubrec(&ack, out),
             Packet::PubRel(ack) => return self.pubrel(ack.packet_id, out),
@@ -312,10 +313,6 @@ impl Session {
 
     /// Handles PUBACK and PUBCOMP. One with an unused packet id is late, and ignored.
     fn acknowledged(&mut self, packet_id: PacketId, expected: DeliveryStage) -> Result<(), ProtocolError> {
-        if self.outbound.is_lent(packet_id) && expected == DeliveryStage::AwaitsPubAck {
-            self.outbound.finish_lent(packet_id);
-            return Ok(());
-        }
         match self.outbound.find(packet_id) {
             None if self.outbound.is_lent(packet_id) => Err(wrong_acknowledgement()),
             Some((sequence, stage)) if stage == expected => {
@@ -364,7 +361,7 @@ impl Session {
     pub fn pubrec_stored(&mut self, sequence: u64, out: &mut WriteQueue) {
         self.outbound.pubrec_stored(sequence);
         while let Some(sequence) = self.outbound.next_pubrel() {
-            self.pubrel_for(packet_id_of(sequence), ReasonCode::Success, out);
+            self.pubrel_for(self.outbound.packet_id(sequence), ReasonCode::Success, out);
         }
     }
 
@@ -425,13 +422,13 @@ impl Session {
         self.outbound.next_sequence()
     }
 
-    /// Whether the packet id of a delivery of a persistent session is not in use.
+    /// Whether the packet id of a delivery is not in use. QoS 2 of a persistent session needs that.
     pub fn has_free_packet_id(&self, sequence: u64) -> bool {
-        self.outbound.has_free_packet_id(sequence)
+        !self.outbound.is_in_use(packet_id_of(sequence))
     }
 
-    /// Sends a delivery of a persistent session. The caller has checked `send_quota` and
-    /// `has_free_packet_id`.
+    /// Sends a delivery of a persistent session. The caller has checked `send_quota`, and for
+    /// QoS 2 `has_free_packet_id`.
     pub fn send_durable(
         &mut self,
         sequence: u64,
@@ -441,7 +438,7 @@ impl Session {
     ) -> DeliveryOutcome {
         let outcome = self.transmit(sequence, delivery.sending(), now_ms, out);
         if outcome != DeliveryOutcome::Sent {
-            self.outbound.begin(sequence, DeliveryStage::Done);
+            self.outbound.skip(sequence);
         }
         outcome
     }
@@ -449,13 +446,15 @@ impl Session {
     /// Marks a delivery of a persistent session as finished without sending it, because the client
     /// must not receive it.
     pub fn skip_durable(&mut self, sequence: u64) {
-        self.outbound.begin(sequence, DeliveryStage::Done);
+        self.outbound.skip(sequence);
     }
 
     /// Sends only the PUBREL of a delivery whose PUBREC was received on an earlier connection.
     pub fn send_pubrel(&mut self, sequence: u64, out: &mut WriteQueue) {
-        self.outbound.begin(sequence, DeliveryStage::AwaitsPubComp);
-        self.pubrel_for(packet_id_of(sequence), ReasonCode::Success, out);
+        let packet_id = packet_id_of(sequence);
+        self.outbound
+            .begin(sequence, packet_id, DeliveryStage::AwaitsPubComp);
+        self.pubrel_for(packet_id, ReasonCode::Success, out);
     }
 
     /// Sends a message with QoS 0, or a message of a session in memory. The message is queued if
@@ -544,7 +543,7 @@ impl Session {
         now_ms: u64,
         out: &mut WriteQueue,
     ) -> DeliveryOutcome {
-        let packet_id = (delivery.qos > QoS::AtMostOnce).then(|| packet_id_of(sequence));
+        let packet_id = (delivery.qos > QoS::AtMostOnce).then(|| self.outbound.free_packet_id(sequence));
         let repeated = packet_id.is_some() && self.durable && sequence < self.sent_before;
         let was_in_flight = repeated && self.take_in_flight_before(delivery.qos);
         // A redelivery is sent even if the message has expired. [MQTT-4.3.3-7]
@@ -554,10 +553,12 @@ impl Session {
         if !self.encode(delivery, packet_id, repeated, now_ms, out) {
             return DeliveryOutcome::TooLarge;
         }
-        match delivery.qos {
-            QoS::AtMostOnce => {}
-            QoS::AtLeastOnce => self.outbound.begin(sequence, DeliveryStage::AwaitsPubAck),
-            QoS::ExactlyOnce => self.outbound.begin(sequence, DeliveryStage::AwaitsPubRec),
+        if let Some(packet_id) = packet_id {
+            let stage = match delivery.qos {
+                QoS::ExactlyOnce => DeliveryStage::AwaitsPubRec,
+                _ => DeliveryStage::AwaitsPubAck,
+            };
+            self.outbound.begin(sequence, packet_id, stage);
         }
         DeliveryOutcome::Sent
     }

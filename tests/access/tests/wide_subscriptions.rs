@@ -204,3 +204,17 @@ async fn a_stream_and_a_backlog_give_each_client_only_the_topics_that_it_may_rea
     ensure!(received(&mut back, "a/secret").await? == ["b", "a/secret"]);
     Ok(())
 }
+
+#[tokio::test]
+async fn messages_of_a_group_wait_until_a_member_may_read_them() -> Result<()> {
+    let world = filtering(RULES)?;
+    let mut carl = world.client(CARL, ConnectOptions::v5("publisher")).await?;
+    let mut anna = world.client(ANNA, ConnectOptions::v5("c-1").persistent()).await?;
+    anna.subscribe("$share/g/a/#", 1).await?;
+    publish(&mut carl, &["a/secret", "a/1"], |message| message.qos(1)).await?;
+    ensure!(received(&mut anna, "a/1").await? == ["a/1"]);
+    world.write("rules", "allow all #\n")?;
+    world.reloaded().await?;
+    ensure!(received(&mut anna, "a/secret").await? == ["a/secret"]);
+    Ok(())
+}

@@ -23,13 +23,18 @@ fn worker(id: &str) -> ConnectOptions {
     ConnectOptions::v5(id).persistent()
 }
 
-async fn joined(mut client: Client, group: &str, qos: u8) -> Result<Client> {
+pub(crate) async fn joined(mut client: Client, group: &str, qos: u8) -> Result<Client> {
     let code = client.subscribe(group, qos).await?;
     ensure!(code as u8 == qos, "{code:?}");
     Ok(client)
 }
 
-async fn publish_all(device: &mut Client, topic: &str, numbers: Range<usize>, qos: u8) -> Result<()> {
+pub(crate) async fn publish_all(
+    device: &mut Client,
+    topic: &str,
+    numbers: Range<usize>,
+    qos: u8,
+) -> Result<()> {
     for number in numbers {
         let code = device
             .publish(Message::new(topic, number.to_string()).qos(qos))
@@ -40,7 +45,7 @@ async fn publish_all(device: &mut Client, topic: &str, numbers: Range<usize>, qo
 }
 
 /// Receives and acknowledges so many messages.
-async fn take(client: &mut Client, count: usize) -> Result<Vec<String>> {
+pub(crate) async fn take(client: &mut Client, count: usize) -> Result<Vec<String>> {
     let mut received = Vec::new();
     while received.len() < count {
         received.push(text(&client.receive().await?));
@@ -48,7 +53,7 @@ async fn take(client: &mut Client, count: usize) -> Result<Vec<String>> {
     Ok(received)
 }
 
-fn texts(numbers: Range<usize>) -> Vec<String> {
+pub(crate) fn texts(numbers: Range<usize>) -> Vec<String> {
     numbers.map(|number| number.to_string()).collect()
 }
 

@@ -17,6 +17,7 @@ mod coverage;
 mod data;
 mod disconnect;
 mod features;
+mod group_dispatch;
 mod groups;
 mod keep_alive;
 mod large_messages;

@@ -26,6 +26,7 @@ fn three(seed: u64) -> Options {
         features: Features {
             rollout: false,
             group: false,
+            picky: false,
             streams: false,
             limits: false,
             export: false,
@@ -59,6 +60,7 @@ fn everything(seed: u64) -> Result<()> {
             expiry: random.random_bool(0.6),
             rollout: !seed.is_multiple_of(3),
             group: !seed.is_multiple_of(4),
+            picky: seed % 3 != 1,
             streams: !seed.is_multiple_of(4) && seed % 5 != 3,
             limits: seed % 6 != 2,
             export: !seed.is_multiple_of(4) && seed % 7 != 5,

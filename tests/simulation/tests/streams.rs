@@ -180,6 +180,16 @@ fn taking_returned_loans_for_finished_is_caught() {
 }
 
 #[test]
+fn dropping_declined_messages_is_caught() {
+    is_caught("of a picky member", |seed| {
+        let mut options = three(seed, |with| with.picky = true);
+        run(&options, calm).expect("the sound variant passes");
+        options.faults.forgets_loans = true;
+        run(&options, calm)
+    });
+}
+
+#[test]
 fn a_read_that_skips_a_message_is_caught() {
     is_caught("to readers of streams, first Lost", |seed| {
         let mut options = three(seed, |with| with.streams = true);

@@ -53,11 +53,16 @@ const STREAM_COLUMNS = [
 const MEMBER_COLUMNS = [
   ['Client', (member) => clientLink(member.client_id), 'text'],
   ['Unfinished', (member) => whole(member.unfinished), 'num'],
+  ['Declined', (member) => whole(member.declined ?? 0), 'num'],
 ];
 
 export function streams(page, query) {
   if (!query.name) return listPage(page, query);
   return isIntegration(query.name) ? location.replace(streamLink(query.name)) : streamPage(page, query.name);
+}
+
+function lastMember(letter) {
+  return h('span', {}, clientLink(letter.member), letter.answer ? ` ${letter.answer}` : '');
 }
 
 function isIntegration(name) {
@@ -114,7 +119,7 @@ function streamPage(page, name) {
   const [state, details] = [h('span'), h('div', { class: 'stack' })];
   const [notice, tiles] = [h('div', { class: 'optional' }), h('div', { class: 'tiles optional' })];
   const chart = backlogCard('Backlog', (sample) => backlogIn(sample, name));
-  const deadLetters = deadLetterCard(name, ['Last member', (letter) => clientLink(letter.member)]);
+  const deadLetters = deadLetterCard(name, ['Last member', lastMember]);
   chart.element.hidden = true;
   page.append(
     h('a', { href: '#/streams', class: 'back small' }, icon('back'), 'All streams'),

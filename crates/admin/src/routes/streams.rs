@@ -5,6 +5,7 @@ mod dead_letters;
 mod integrations;
 mod rewind;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::{GroupMemberView, OneStream, PartitionKey, StreamDeclaration};
@@ -21,7 +22,6 @@ use super::Routes;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply};
 use crate::node::ThisNode;
-use crate::stream_metrics::unfinished_by_member;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -130,6 +130,21 @@ fn settings_of_kind(stream: &Stream) -> (Vec<String>, u32) {
     }
 }
 
+/// The members of a group, summed over its partitions.
+fn member_views<'a>(partitions: impl Iterator<Item = &'a PartitionFacts>) -> Vec<GroupMemberView> {
+    let mut views = BTreeMap::new();
+    for member in partitions.flat_map(|facts| &facts.members) {
+        let view = views.entry(&member.client).or_insert_with(|| GroupMemberView {
+            client_id: member.client.clone(),
+            unfinished: 0,
+            declined: 0,
+        });
+        view.unfinished += member.unfinished;
+        view.declined += member.declined;
+    }
+    views.into_values().collect()
+}
+
 fn stream_view(status: &StreamStatus, now_ms: u64) -> StreamView {
     let stream = &status.stream;
     let answered = || status.partitions.iter().flatten();
@@ -139,12 +154,6 @@ fn stream_view(status: &StreamStatus, now_ms: u64) -> StreamView {
         .map(|facts| facts.oldest_ms)
         .filter(|at| *at != 0)
         .min();
-    let members = unfinished_by_member(answered())
-        .into_iter()
-        .map(|(client, unfinished)| GroupMemberView {
-            client_id: client.to_owned(),
-            unfinished,
-        });
     StreamView {
         name: stream.name.clone(),
         kind: kind_of(stream),
@@ -167,7 +176,7 @@ fn stream_view(status: &StreamStatus, now_ms: u64) -> StreamView {
         dropped_total: sum(|facts| facts.dropped_total),
         appended_per_second: rate(|facts| facts.appended_per_second),
         finished_per_second: rate(|facts| facts.finished_per_second),
-        members: members.collect(),
+        members: member_views(answered()),
     }
 }
 
@@ -254,6 +263,7 @@ mod tests {
             members: vec![MemberLoans {
                 client: "worker".to_owned(),
                 unfinished,
+                declined: 0,
             }],
             ..PartitionFacts::default()
         };

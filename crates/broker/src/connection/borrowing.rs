@@ -6,7 +6,9 @@ mod membership;
 mod offset;
 mod partition;
 mod sending;
+mod suspicion;
 mod transfer;
+mod turns;
 
 use std::sync::Arc;
 
@@ -23,19 +25,21 @@ use super::handle::SessionHandle;
 use crate::node::Node;
 use crate::routing::mailbox::DeliveryOptions;
 use membership::Membership;
+use suspicion::Suspicion;
 use transfer::Transfer;
-
-/// A message is sent alone after this many failures, which other messages may have caused.
-const SUSPECT_FAILURES: u32 = 2;
+use turns::Pause;
 
 /// The memberships of one connection. Dropping it returns their messages.
 pub(super) struct Borrowing {
     borrower: Arc<Borrower>,
+    /// In the order of their next turns.
     memberships: Vec<Membership>,
+    /// The number of the session's next own delivery at the last turn of a membership.
+    own_sequence: u64,
+    pause: Option<Pause>,
     /// Unacknowledged messages, with the id of their membership.
     in_flight: HashMap<PacketId, (u64, Loan)>,
-    /// The message in flight is a suspect, so no other one may follow it.
-    is_alone: bool,
+    suspicion: Suspicion,
     /// QoS 2 messages on their way to the session, the oldest first.
     transfers: Vec<Transfer>,
     /// Messages of the session's queue before this number go first.
@@ -64,8 +68,14 @@ struct Loan {
     offset: u64,
     failures: u32,
     is_repeated: bool,
-    /// Emptied once it is sent, unless it may become a dead letter.
+    /// Emptied once it is sent.
     record: StreamRecord,
+}
+
+/// A connection has broken with unacknowledged messages.
+#[derive(Clone, Copy)]
+struct Crash {
+    had_one_message: bool,
 }
 
 impl Borrowing {
@@ -81,8 +91,10 @@ impl Borrowing {
         Box::new(Self {
             borrower: Arc::new(borrower),
             memberships: Vec::new(),
+            own_sequence: queue_end,
+            pause: None,
             in_flight: HashMap::default(),
-            is_alone: false,
+            suspicion: Suspicion::default(),
             transfers: Vec::new(),
             queue_end,
             catalog: None,
@@ -97,7 +109,11 @@ impl Borrowing {
             .named(&subscription.name)
             .filter(|known| known.reader.is_none() || !known.is_retiring)
         {
-            Some(known) => (known.grant, known.is_retiring) = (grant, false),
+            Some(known) => {
+                known.grant = grant;
+                known.is_retiring = false;
+                known.forget_declined();
+            }
             None => self
                 .memberships
                 .push(Membership::new(&self.borrower, subscription, grant)),
@@ -127,6 +143,11 @@ impl Borrowing {
         }
     }
 
+    /// Asks again for declined messages, because the client's rules have changed.
+    pub(super) fn forget_declined(&mut self) {
+        self.memberships.iter_mut().for_each(Membership::forget_declined);
+    }
+
     /// Makes new readers find their streams, once their starts are set.
     pub(super) fn look_up_streams(&mut self) {
         self.catalog = None;
@@ -139,7 +160,8 @@ impl Borrowing {
 
     /// The next time at which something is due, on the node's steady clock.
     pub(super) fn deadline(&self) -> Option<u64> {
-        self.memberships.iter().filter_map(Membership::deadline).min()
+        let memberships = self.memberships.iter().filter_map(Membership::deadline);
+        memberships.chain(self.suspicion.waits_until()).min()
     }
 }
 
@@ -147,10 +169,13 @@ impl Drop for Borrowing {
     fn drop(&mut self) {
         let mut in_flight: Vec<_> = self.in_flight.drain().map(|(_, sent)| sent).collect();
         in_flight.sort_unstable_by_key(|(_, loan)| loan.offset);
+        let crash = self.has_failed.then_some(Crash {
+            had_one_message: in_flight.len() == 1,
+        });
         for membership in self.memberships.drain(..) {
             let sent = in_flight.extract_if(.., |(id, _)| *id == membership.id);
             let sent = sent.map(|(_, loan)| loan).collect();
-            membership.leave(sent, self.has_failed);
+            membership.leave(sent, crash);
         }
     }
 }

@@ -34,6 +34,8 @@ pub(crate) struct Audit {
     pub(crate) protocol_errors: LogLimit,
     /// Limits log lines about connections that take over a client id, and about those that lose it.
     pub(crate) takeovers: [LogLimit; 2],
+    /// Limits log lines about dead letters of groups.
+    pub(crate) dead_letters: LogLimit,
 }
 
 impl Audit {
@@ -47,6 +49,7 @@ impl Audit {
             connect_refusals: LogLimit::new(REFUSALS_INTERVAL),
             protocol_errors: LogLimit::with_burst(TAKEOVERS_INTERVAL, TAKEOVERS_BURST),
             takeovers: std::array::from_fn(|_| LogLimit::with_burst(TAKEOVERS_INTERVAL, TAKEOVERS_BURST)),
+            dead_letters: LogLimit::with_burst(TAKEOVERS_INTERVAL, TAKEOVERS_BURST),
         }
     }
 

@@ -152,12 +152,6 @@ impl Observer for NodeObserver {
         }
     }
 
-    fn share_members(&self, filter: &str) -> Vec<String> {
-        self.router
-            .group(filter)
-            .map_or_else(Vec::new, |group| group.clients())
-    }
-
     fn stream_policy(&self) -> StreamPolicy {
         let node = self.node.get().and_then(Weak::upgrade);
         node.map_or_else(Default::default, |node| groups::policy(&node))

@@ -333,16 +333,6 @@ impl ShareGroup {
             .any(|member| member.is_connected(this_node) && !member.is_behind())
     }
 
-    /// The client ids of all members.
-    pub(crate) fn clients(&self) -> Vec<String> {
-        self.members
-            .lock()
-            .list
-            .iter()
-            .map(|member| member.client.to_string())
-            .collect()
-    }
-
     /// Number of members with a persistent session and QoS 1 or 2.
     pub(crate) fn persistent(&self) -> usize {
         let members = self.members.lock();

@@ -94,11 +94,6 @@ pub trait Observer: Send + Sync + 'static {
         let _ = (shard, node);
         Vec::new()
     }
-    /// The client ids of all members of a shared subscription.
-    fn share_members(&self, filter: &str) -> Vec<String> {
-        let _ = filter;
-        Vec::new()
-    }
 
     /// The present settings for streams.
     fn stream_policy(&self) -> StreamPolicy {

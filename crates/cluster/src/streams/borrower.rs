@@ -1,6 +1,7 @@
 //! The borrower's side of lending: one member's requests to one partition, and the commits of the
 //! messages that it has finished. Connections and integrations decide when to ask and to commit.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -22,6 +23,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Most dead letters in one commit, and most bytes before its last one.
 const LETTERS_MAX: usize = 256;
 const LETTERS_BYTES_MAX: usize = 512 << 10;
+/// Most messages that are read at once to find those of dead letters.
+const READ_MAX: u64 = 1024;
 
 /// A partition as one member or reader sees it. At most one request and one commit are open.
 pub struct BorrowedPartition {
@@ -33,6 +36,9 @@ pub struct BorrowedPartition {
     held: Offsets,
     /// The part of `held` that waits for the next commit.
     ended: Ended,
+    /// Dead letters by offset, whose messages have to be read again first.
+    failed: BTreeMap<u64, DeadLetter>,
+    read: Option<OpenRead>,
     request: Option<OpenRequest>,
     commit: Option<OpenCommit>,
 }
@@ -49,6 +55,11 @@ pub struct Lent {
 
 struct OpenRequest {
     credit: u32,
+    answer: BoxFuture<'static, Option<Records>>,
+}
+
+struct OpenRead {
+    from: u64,
     answer: BoxFuture<'static, Option<Records>>,
 }
 
@@ -75,6 +86,8 @@ impl BorrowedPartition {
             rewinds: stream.rewinds,
             held: Offsets::default(),
             ended: Ended::default(),
+            failed: BTreeMap::new(),
+            read: None,
             request: None,
             commit: None,
         }
@@ -141,6 +154,8 @@ impl BorrowedPartition {
             self.rewinds = page.rewinds;
             self.held = Offsets::default();
             self.ended = Ended::default();
+            self.failed.clear();
+            self.read = None;
             self.commit = None;
         }
         for lent in &page.records {
@@ -166,6 +181,63 @@ impl BorrowedPartition {
     /// Marks a message as a dead letter, for the next commit.
     pub fn dead_letter(&mut self, letter: DeadLetter, record: StreamRecord) {
         self.ended.letters.push((letter, record));
+    }
+
+    /// Makes a dead letter of a message that the member no longer has. `poll_failed` reads it.
+    pub fn fail(&mut self, letter: DeadLetter) {
+        self.failed.insert(letter.offset, letter);
+    }
+
+    /// The number of dead letters that wait for their messages or for a commit.
+    pub fn open_dead_letters(&self) -> usize {
+        self.failed.len() + self.ended.letters.len()
+    }
+
+    /// Reads the messages of dead letters, one page for each commit. Ready when a read has ended,
+    /// with its success. Pending if there is nothing to read.
+    pub fn poll_failed(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        if self.read.is_none() && !self.has_dead_letters() {
+            self.read = self.read_failed();
+        }
+        let Some(open) = &mut self.read else {
+            return Poll::Pending;
+        };
+        let answer = ready!(open.answer.poll_unpin(cx));
+        let from = open.from;
+        self.read = None;
+        let Some(page) = answer else {
+            return Poll::Ready(false);
+        };
+        for one in page.records {
+            if let Some(record) = one.record
+                && let Some(letter) = self.failed.remove(&one.offset)
+            {
+                self.dead_letter(letter, record);
+            }
+        }
+        // The others are no longer stored.
+        let read_to = if page.end > from {
+            page.next.max(from)
+        } else {
+            u64::MAX
+        };
+        for (offset, _) in self.failed.extract_if(from..read_to, |_, _| true) {
+            self.held.remove(offset..offset + 1);
+        }
+        Poll::Ready(true)
+    }
+
+    fn read_failed(&self) -> Option<OpenRead> {
+        let (from, _) = self.failed.first_key_value()?;
+        let (last, _) = self.failed.range(..from + READ_MAX).next_back()?;
+        let read = ReadRecords {
+            from: *from,
+            count_max: (last - from + 1) as u32,
+            ..ReadRecords::default()
+        };
+        let streams = Arc::clone(&self.streams);
+        let answer = ask(streams, self.shard, self.stream, Request::Read(read)).boxed();
+        Some(OpenRead { from: *from, answer })
     }
 
     /// Ends a loan without a commit. The partition lends the message again, unless it is finished.
@@ -243,13 +315,18 @@ impl BorrowedPartition {
     /// fail, the leader notices the silence.
     pub async fn leave(mut self, member: Borrow, tries_max: usize) {
         self.cancel_request();
-        while self.commit.is_some() || !self.ended.is_empty() {
+        // After a failure, the messages are delivered again.
+        let mut has_succeeded = true;
+        while has_succeeded {
             if self.may_commit() {
                 self.commit();
             }
-            // After a failure, the messages are delivered again.
-            if !std::future::poll_fn(|cx| self.poll_commit(cx)).await {
+            if self.commit.is_some() {
+                has_succeeded = std::future::poll_fn(|cx| self.poll_commit(cx)).await;
+            } else if self.failed.is_empty() {
                 break;
+            } else {
+                has_succeeded = std::future::poll_fn(|cx| self.poll_failed(cx)).await;
             }
         }
         let last = Request::Borrow(Borrow {
@@ -314,8 +391,8 @@ impl Ended {
         let settle = Settle {
             finished: self.finished.encode(),
             expired: self.expired.encode(),
-            declined: Vec::new(),
             attempts,
+            ..Settle::default()
         };
         commands.push(Action::Settle(settle).command(stream, rewinds, None));
         commands

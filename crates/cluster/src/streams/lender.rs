@@ -60,17 +60,6 @@ impl Lenders {
 }
 
 impl Streams {
-    /// The keys of all members of a group, connected or not.
-    fn member_keys(&self, stream: u64) -> Vec<u32> {
-        let group = self.all().into_iter().find(|known| known.id == stream);
-        let members = group.map(|group| self.local.observer.share_members(&group.name));
-        members
-            .into_iter()
-            .flatten()
-            .map(|client| key_of(&client))
-            .collect()
-    }
-
     /// Passes a member's request to the partition's lender. The answer fails if that ends or is
     /// busy.
     pub(super) fn lend(
@@ -114,8 +103,6 @@ struct Lender {
     ledger: Ledger,
     rewinds: u64,
     polls: BTreeMap<MemberId, Poll>,
-    /// The ledger has all unfinished messages before this offset.
-    read_to: u64,
     kept: Kept,
     /// Connected members that may have loans of an earlier leader, and the end of the wait for
     /// them.
@@ -130,7 +117,6 @@ struct Settled {
     /// Skipped after a rewind.
     skipped: Offsets,
     expired: Offsets,
-    declined: Offsets,
 }
 
 impl Lender {
@@ -161,7 +147,6 @@ impl Lender {
             group,
             rewinds: 0,
             polls: BTreeMap::new(),
-            read_to: 0,
             kept: Kept::default(),
             awaited: (awaited.unwrap_or_default(), Instant::now() + COLLECT_TIMEOUT),
             settled: Settled::default(),
@@ -222,7 +207,6 @@ impl Lender {
         let rewinds = self.read(|partition| partition.plan().rewinds);
         if std::mem::replace(&mut self.rewinds, rewinds) != rewinds {
             self.ledger = Ledger::new(self.streams.local.observer.stream_policy().strategy);
-            self.read_to = 0;
             for reply in self.polls.values_mut().filter_map(|poll| poll.reply.take()) {
                 answer(reply, Vec::new(), rewinds);
             }
@@ -313,10 +297,7 @@ impl Lender {
         }
         let mut pages = 0;
         loop {
-            self.ledger
-                .assign(|| self.streams.member_keys(self.stream))
-                .into_iter()
-                .for_each(|offset| self.settled.declined.add(offset));
+            self.ledger.assign();
             if pages == PAGES_PER_ROUND || !self.ledger.wants_more() || !self.read_on().await? {
                 break;
             }
@@ -348,30 +329,30 @@ impl Lender {
 
     /// Adds the next page to the ledger. False: the partition has no further messages.
     async fn read_on(&mut self) -> Result<bool, StorageError> {
+        let read_to = self.ledger.read_to();
         let (from, end) =
-            self.read(|partition| (partition.finished().next_missing(self.read_to), partition.end()));
+            self.read(|partition| (partition.finished().next_missing(read_to), partition.end()));
         if from >= end {
             return Ok(false);
         }
         let page = self.load(from).await?;
-        let claims = self.ledger.claims_from(from);
         self.group.machine.read(|state| {
             let Some(partition) = state.partition(self.stream) else {
                 return;
             };
+            let mut unfinished = Vec::with_capacity(page.records.len());
             for (offset, record) in &page.records {
-                let holder = claims.iter().find(|(_, claimed)| claimed.contains(*offset));
                 if partition.finished().contains(*offset) {
                     continue;
                 }
                 if partition.skips(*offset, record.stored_at_ms) {
                     self.settled.skipped.add(*offset);
                 } else {
-                    self.ledger.add(*offset, record, holder.map(|(id, _)| id));
+                    unfinished.push((*offset, record));
                 }
             }
+            self.ledger.add(unfinished.into_iter(), page.next.max(from));
         });
-        self.read_to = page.next.max(from);
         self.kept.insert(page.records);
         Ok(true)
     }
@@ -430,17 +411,12 @@ impl Lender {
 
     /// If the command is lost, the next lender finds the same messages.
     fn propose_settled(&mut self) {
-        let Settled {
-            skipped,
-            expired,
-            declined,
-        } = std::mem::take(&mut self.settled);
-        if !(skipped.is_empty() && expired.is_empty() && declined.is_empty()) {
+        let Settled { skipped, expired } = std::mem::take(&mut self.settled);
+        if !skipped.is_empty() || !expired.is_empty() {
             let settle = Settle {
                 finished: skipped.encode(),
                 expired: expired.encode(),
-                declined: declined.encode(),
-                attempts: Vec::new(),
+                ..Settle::default()
             };
             let command = Action::Settle(settle).command(self.stream, self.rewinds, None);
             self.streams
@@ -451,13 +427,12 @@ impl Lender {
 
     /// Frees finished messages, and counts the unfinished ones of each member.
     fn tidy_up(&mut self) {
-        let finished = self.read(|partition| partition.finished().clone());
-        let loans = self.ledger.loans().map(|(client, offsets)| MemberLoans {
-            client: client.to_owned(),
-            unfinished: offsets.without(&finished).len(),
+        self.group.machine.read(|state| {
+            if let Some(partition) = state.partition(self.stream) {
+                *self.loans.lock() = self.ledger.tidy_up(partition.finished());
+                self.kept.forget(partition.finished());
+            }
         });
-        *self.loans.lock() = loans.collect();
-        self.kept.forget(&finished);
     }
 }
 

@@ -1,7 +1,9 @@
 //! Messages that a stream lends to the session. The stream keeps them, and chooses their packet
 //! ids.
 
-use mqtt_codec::{PacketId, PublishHead, WriteQueue};
+use std::ops::Range;
+
+use mqtt_codec::{Acknowledgement, PacketId, PublishHead, WriteQueue};
 
 use super::Session;
 use crate::outbound::{Delivery, DeliveryOutcome, packet_id_of};
@@ -9,18 +11,17 @@ use crate::outbound::{Delivery, DeliveryOutcome, packet_id_of};
 impl Session {
     /// Number of lent messages that the client's window has room for.
     pub fn lend_quota(&self) -> usize {
-        self.outbound.room()
+        self.outbound.send_quota()
     }
 
-    /// Whether a lent message can be sent under this packet id now.
-    pub fn may_lend(&self, packet_id: PacketId) -> bool {
-        self.outbound.room() > 0
-            && !self.outbound.is_lent(packet_id)
-            && self.outbound.find(packet_id).is_none()
+    /// The packet id for a lent message with this number, or another one if that is in use. The
+    /// caller has checked `lend_quota`.
+    pub fn packet_id_for_lent(&self, number: u64) -> PacketId {
+        self.outbound.free_packet_id(number)
     }
 
     /// Sends a lent message, which has QoS 1 if it has a packet id. The caller has checked
-    /// `may_lend`.
+    /// `lend_quota`.
     pub fn send_lent(
         &mut self,
         delivery: &Delivery,
@@ -62,14 +63,13 @@ impl Session {
         self.fits(&delivery.publication, &head)
     }
 
-    /// The lent messages that were acknowledged since the last call, with any reason code.
-    /// [MQTT-4.8.2-6]
-    pub fn take_lent_acknowledged(&mut self) -> impl Iterator<Item = PacketId> {
+    /// The PUBACKs of lent messages since the last call.
+    pub fn take_lent_acknowledged(&mut self) -> impl Iterator<Item = Acknowledgement> {
         self.outbound.take_acknowledged()
     }
 
-    /// Whether one of the session's own deliveries below this number is in flight.
-    pub fn has_in_flight_before(&self, sequence: u64) -> bool {
-        self.outbound.oldest().is_some_and(|oldest| oldest < sequence)
+    /// Whether one of the session's own deliveries with these numbers is in flight.
+    pub fn has_in_flight(&self, sequences: Range<u64>) -> bool {
+        self.outbound.has_in_flight(sequences)
     }
 }

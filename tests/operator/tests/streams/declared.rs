@@ -134,7 +134,7 @@ async fn group_shows_its_backlog_and_the_unfinished_messages_of_each_member() {
 
     let mut busy = subscriber(mqtt, "busy\u{1b}[2J", GROUP).await;
     assert_eq!(receive(&mut busy, 1).await, ["1"]);
-    let members = json!([{"client_id": "busy\u{1b}[2J", "unfinished": 2}]);
+    let members = json!([{"client_id": "busy\u{1b}[2J", "unfinished": 2, "declined": 0}]);
     wait_until(
         admin,
         GROUP,
@@ -142,7 +142,7 @@ async fn group_shows_its_backlog_and_the_unfinished_messages_of_each_member() {
     )
     .await;
     let shown = rows(&ctl(&broker, "shares show GROUP"));
-    for line in ["backlog 2", "away offline -", "busy\\u001b[2J connected 2"] {
+    for line in ["backlog 2", "away offline - -", "busy\\u001b[2J connected 2 0"] {
         assert!(shown.iter().any(|row| row == line), "{line}: {shown:?}");
     }
 

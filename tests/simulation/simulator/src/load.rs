@@ -8,6 +8,7 @@ mod limits;
 mod mistake;
 mod order;
 mod patterns;
+mod picky;
 mod rollout;
 mod streams;
 mod twins;
@@ -35,6 +36,7 @@ use mistake::Mistake;
 use order::Order;
 use patterns::Patterns;
 pub use patterns::{patterns_are_found, subscribe_to_many};
+use picky::Picky;
 use rollout::Rollout;
 use streams::Streams;
 use twins::Twins;
@@ -64,6 +66,8 @@ pub struct Features {
     pub rollout: bool,
     /// The workers of a durable group hang, crash, and return under other names.
     pub group: bool,
+    /// A member has a small window and packet size, and refuses jobs.
+    pub picky: bool,
     /// A declared stream and a declared group collect messages for readers that come late.
     pub streams: bool,
     /// Groups without workers exceed their own limit and the disk budget.
@@ -89,6 +93,7 @@ impl Features {
         expiry: true,
         rollout: true,
         group: true,
+        picky: true,
         streams: true,
         limits: true,
         export: true,
@@ -110,6 +115,7 @@ pub struct Load {
     expiry: Option<Expiry>,
     rollout: Option<Rollout>,
     group: Option<GroupLoad>,
+    picky: Option<Picky>,
     streams: Option<Streams>,
     limits: Option<Limits>,
     export: Option<Export>,
@@ -167,6 +173,9 @@ impl Load {
             group: start_if(features.group, GroupLoad::start(world, name))
                 .await
                 .context("starting the group")?,
+            picky: start_if(features.picky, Picky::start(world, name))
+                .await
+                .context("starting the picky member")?,
             streams: start_if(features.streams, Streams::start(world, name))
                 .await
                 .context("starting the streams")?,
@@ -221,6 +230,7 @@ impl Load {
             async { OptionFuture::from(self.backlog.map(Backlog::judge)).await.transpose() },
             async { OptionFuture::from(self.rollout.map(Rollout::judge)).await.transpose() },
             async { OptionFuture::from(self.group.map(GroupLoad::judge)).await.transpose() },
+            async { OptionFuture::from(self.picky.map(Picky::judge)).await.transpose() },
             async { OptionFuture::from(self.streams.map(Streams::judge)).await.transpose() },
             async { OptionFuture::from(self.limits.map(Limits::judge)).await.transpose() },
             async { OptionFuture::from(self.export.map(Export::judge)).await.transpose() },

@@ -8,12 +8,12 @@ use std::task::Context;
 use bytestring::ByteString;
 use cluster::proto::{Borrow, ReadRecords, Stream, StreamPosition};
 use futures_util::future::join_all;
-use mqtt_codec::{PacketId, QoS};
-use mqtt_session::{Subscription, packet_id_of};
+use mqtt_codec::QoS;
+use mqtt_session::Subscription;
 use mqtt_topic::TopicFilter;
 
 use super::partition::{Outcome, Partition, track};
-use super::{Borrower, Loan, SUSPECT_FAILURES};
+use super::{Borrower, Crash, Loan};
 use crate::connection::next_commit_ms;
 use crate::routing::mailbox::DeliveryOptions;
 
@@ -26,6 +26,8 @@ const RETURN_AFTER_MS: u64 = 250;
 /// The partition that has waited longest is asked this much earlier if room is scarce. Otherwise
 /// the nearest one would always win.
 const HEAD_START_MS: u64 = 30;
+/// The longest time that a membership keeps its turn while it fetches messages.
+const FETCH_MS: u64 = 150;
 
 pub(super) struct Membership {
     pub(super) id: u64,
@@ -49,6 +51,15 @@ pub(super) struct Membership {
     /// The end of the head start, while there is room, and whether it is over.
     head_start: Option<(u64, bool)>,
     requests: u64,
+    rules_version: u64,
+    /// It has declined a message under these rules.
+    has_declined: bool,
+    /// Its first message is held back beside suspects, and does not go back to the group.
+    pub(super) is_held_back: bool,
+    /// Its messages have gone back for lack of room, so its group probably has some.
+    has_returned: bool,
+    /// The end of its turn, while it fetches such messages.
+    turn_ends_at: Option<u64>,
 }
 
 /// The numbers of messages that were finished in the present and in the previous period.
@@ -99,6 +110,11 @@ impl Membership {
             commit_at: None,
             head_start: None,
             requests: 0,
+            rules_version: 0,
+            has_declined: false,
+            is_held_back: false,
+            has_returned: false,
+            turn_ends_at: None,
         }
     }
 
@@ -119,6 +135,7 @@ impl Membership {
             };
             self.commit_at = None;
             self.head_start = None;
+            self.stop_fetching();
         }
         self.stream = stream;
     }
@@ -139,7 +156,21 @@ impl Membership {
     pub(super) fn retire(&mut self) {
         self.is_retiring = true;
         self.return_waiting(0);
+        self.stop_fetching();
         for partition in &mut self.partitions {
+            partition.loans.cancel_request();
+        }
+    }
+
+    /// Tells the partitions that the member may take messages that it has declined.
+    pub(super) fn forget_declined(&mut self) {
+        if self.reader.is_some() || !self.has_declined {
+            return;
+        }
+        self.has_declined = false;
+        self.rules_version += 1;
+        for partition in &mut self.partitions {
+            partition.declined.clear();
             partition.loans.cancel_request();
         }
     }
@@ -148,23 +179,37 @@ impl Membership {
         self.is_retiring && self.partitions.iter().all(Partition::is_idle)
     }
 
-    /// A message keeps its packet id on every connection, without anything being stored for that.
-    /// [MQTT-4.4.0-1]
-    pub(super) fn packet_id(&self, loan: &Loan) -> PacketId {
-        packet_id_of(self.key + loan.offset * self.partitions.len() as u64 + loan.partition as u64)
+    /// The number that a message's packet id follows from. It is the same on every connection,
+    /// without anything being stored for that. [MQTT-4.4.0-1]
+    pub(super) fn number_of(&self, loan: &Loan) -> u64 {
+        self.key + loan.offset * self.partitions.len() as u64 + loan.partition as u64
     }
 
     pub(super) fn peek(&self) -> Option<&Loan> {
         self.waiting.front().map(|(_, loan)| loan)
     }
 
-    /// Whether its next message has to be sent alone.
-    pub(super) fn has_suspect(&self) -> bool {
-        self.peek().is_some_and(|loan| loan.failures >= SUSPECT_FAILURES)
+    pub(super) fn wants_turn(&self) -> bool {
+        !self.waiting.is_empty() || self.has_returned
+    }
+
+    /// Whether the others wait while it fetches messages again. Call it when its turn has come.
+    pub(super) fn keeps_turn(&mut self, steady: u64) -> bool {
+        let is_fetching = self.waiting.is_empty() && self.has_returned;
+        if is_fetching {
+            self.turn_ends_at.get_or_insert(steady + FETCH_MS);
+        }
+        is_fetching
+    }
+
+    fn stop_fetching(&mut self) {
+        self.has_returned = false;
+        self.turn_ends_at = None;
     }
 
     pub(super) fn pop(&mut self) -> Option<Loan> {
         let (_, loan) = self.waiting.pop_front()?;
+        self.is_held_back = false;
         self.waiting_bytes -= loan.record.publication.len();
         self.partitions[loan.partition].served = self.requests;
         Some(loan)
@@ -172,30 +217,40 @@ impl Membership {
 
     /// Returns the waiting messages but the first `kept` ones.
     fn return_waiting(&mut self, kept: usize) {
+        self.is_held_back &= kept > 0;
         for (_, loan) in self.waiting.split_off(kept) {
             self.waiting_bytes -= loan.record.publication.len();
             self.end(&loan, Outcome::Returned);
         }
     }
 
-    /// The time at which the waiting messages go back. A suspect stays until it can be sent alone.
+    /// The time at which the waiting messages go back.
     fn returns_at(&self) -> Option<u64> {
-        let oldest = self.waiting.get(self.has_suspect().into());
+        let oldest = self.waiting.get(self.is_held_back.into());
         oldest
             .filter(|_| self.reader.is_none())
             .map(|(at, _)| at + RETURN_AFTER_MS)
     }
 
-    /// Records what has become of a message, unless its group was rewound or replaced since.
+    /// Records what has become of a message.
     pub(super) fn end(&mut self, loan: &Loan, outcome: Outcome) {
         self.pace.present += usize::from(outcome != Outcome::Returned);
-        if let Some(partition) = self
-            .partitions
-            .get_mut(loan.partition)
-            .filter(|partition| partition.has_lent(loan))
-        {
+        self.has_declined |= outcome == Outcome::Declined;
+        if let Some(partition) = lender_of(&mut self.partitions, loan) {
             let is_skipped = self.reader.is_some() && outcome != Outcome::Returned;
             partition.end(loan.offset, if is_skipped { Outcome::Finished } else { outcome });
+        }
+    }
+
+    /// Makes a dead letter of a message that the client has refused. It goes to no other member.
+    /// [MQTT-4.8.2-6]
+    pub(super) fn refuse(&mut self, loan: &Loan, answer: String) {
+        if self.reader.is_some() {
+            return self.end(loan, Outcome::Finished);
+        }
+        self.pace.present += 1;
+        if let Some(partition) = lender_of(&mut self.partitions, loan) {
+            partition.dead_letter(&self.borrower, loan, answer);
         }
     }
 
@@ -204,24 +259,33 @@ impl Membership {
             .head_start
             .filter(|(_, is_over)| !is_over)
             .map(|(ends_at, _)| ends_at);
-        [self.returns_at(), self.commit_at, head_start]
+        [self.returns_at(), self.commit_at, head_start, self.turn_ends_at]
             .into_iter()
             .flatten()
             .min()
     }
 
     /// Takes in the answers of the partitions, and asks them again. `room`: the messages that the
-    /// client can be sent now. True: messages have arrived.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, room: usize, steady: u64) -> bool {
+    /// client can be sent now. `has_rivals`: other subscriptions may take that room first. True:
+    /// messages have arrived.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, room: usize, has_rivals: bool, steady: u64) -> bool {
         self.pace.advance_to(steady / PACE_MS);
+        if self.returns_at().is_some_and(|at| at <= steady) {
+            self.return_waiting(self.is_held_back.into());
+            self.has_returned = true;
+        }
+        if self.turn_ends_at.is_some_and(|at| at <= steady) {
+            self.stop_fetching();
+            // The others may send now.
+            cx.waker().wake_by_ref();
+        }
+        // Without a message it would never get into the line.
+        let least = usize::from(has_rivals && !self.has_returned);
         let target = if self.is_retiring {
             0
         } else {
-            (room + self.pace.present.max(self.pace.previous)).min(WAITING_MAX)
+            (room + self.pace.present.max(self.pace.previous)).clamp(least, WAITING_MAX)
         };
-        if self.returns_at().is_some_and(|at| at <= steady) {
-            self.return_waiting(self.has_suspect().into());
-        }
         self.commit(cx, steady);
         let before = self.waiting.len();
         for place in 0..self.partitions.len() {
@@ -245,6 +309,7 @@ impl Membership {
             self.waiting_bytes += loan.record.publication.len();
             self.waiting.push_back((steady, loan));
             self.head_start = None;
+            self.stop_fetching();
         }
     }
 
@@ -252,6 +317,9 @@ impl Membership {
     fn credit(&mut self, place: usize, target: usize, steady: u64) -> u32 {
         if 2 * self.waiting.len() > target || self.waiting_bytes >= WAITING_BYTES_MAX || target == 0 {
             self.head_start = None;
+            return 0;
+        }
+        if self.partitions[place].is_behind_with_dead_letters() {
             return 0;
         }
         let wanted = target - self.waiting.len();
@@ -311,6 +379,7 @@ impl Membership {
             is_qos_0: self.grant.qos == QoS::AtMostOnce,
             is_retiring: self.is_retiring,
             since_ms: *since_ms,
+            rules_version: self.rules_version,
             declined: std::mem::take(&mut self.partitions[place].declined),
             ..Borrow::default()
         }
@@ -329,7 +398,9 @@ impl Membership {
             self.commit_at = None;
             return;
         }
-        if steady < *self.commit_at.get_or_insert(next_commit_ms(steady)) {
+        // An entry holds few dead letters, so they do not wait for the next period.
+        let has_letters = self.partitions.iter().any(|one| one.loans.has_dead_letters());
+        if steady < *self.commit_at.get_or_insert(next_commit_ms(steady)) && !has_letters {
             return;
         }
         self.commit_at = None;
@@ -367,7 +438,7 @@ impl Membership {
     }
 
     /// Commits what is finished, and gives the rest back. `sent`: the unacknowledged messages.
-    pub(super) fn leave(mut self, mut sent: Vec<Loan>, has_failed: bool) {
+    pub(super) fn leave(mut self, mut sent: Vec<Loan>, crash: Option<Crash>) {
         if self.reader.is_some() {
             return self.store_position();
         }
@@ -379,9 +450,15 @@ impl Membership {
             .collect();
         let leaving = self.partitions.into_iter().zip(last).map(|(partition, last)| {
             let sent: Vec<Loan> = sent.extract_if(.., |loan| partition.has_lent(loan)).collect();
-            partition.leave(&self.borrower, last, sent, has_failed.then_some(deliveries_max))
+            partition.leave(&self.borrower, last, sent, crash, deliveries_max)
         });
         let leaving = join_all(leaving);
         self.borrower.node.finish_later(async { drop(leaving.await) });
     }
+}
+
+/// The partition that a loan is from, unless its group was rewound or replaced since.
+fn lender_of<'a>(partitions: &'a mut [Partition], loan: &Loan) -> Option<&'a mut Partition> {
+    let partition = partitions.get_mut(loan.partition)?;
+    partition.has_lent(loan).then_some(partition)
 }

@@ -8,10 +8,13 @@ use cluster::proto::{
 use cluster::{BorrowedPartition, ShardId};
 use tracing::warn;
 
-use super::{Borrower, Loan, SUSPECT_FAILURES};
+use super::suspicion::is_last_delivery;
+use super::{Borrower, Crash, Loan};
 
 /// Attempts to tell the leader that the member has left. Otherwise it notices the silence.
 const LEAVE_ATTEMPTS: usize = 3;
+/// A member gets no messages from a partition while this many dead letters are not stored.
+const OPEN_DEAD_LETTERS_MAX: usize = 1024;
 
 /// The end of a loan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,6 +75,10 @@ impl Partition {
         self.loans.first_held().is_none()
     }
 
+    pub(super) fn is_behind_with_dead_letters(&self) -> bool {
+        self.loans.open_dead_letters() >= OPEN_DEAD_LETTERS_MAX
+    }
+
     pub(super) fn end(&mut self, offset: u64, outcome: Outcome) {
         match outcome {
             Outcome::Finished => self.loans.finish(offset),
@@ -119,6 +126,7 @@ impl Partition {
         if self.loans.poll_commit(cx).is_ready() && self.is_idle() {
             self.loans.cancel_request();
         }
+        while self.loans.poll_failed(cx).is_ready() {}
     }
 
     /// A reader's first unfinished offset.
@@ -128,47 +136,52 @@ impl Partition {
     }
 
     /// Proposes the member's last commands now, and then tells the leader that it has left.
-    /// `deliveries_max` is present if the connection has failed.
     pub(super) fn leave(
         mut self,
         borrower: &Borrower,
         last: Borrow,
         sent: Vec<Loan>,
-        deliveries_max: Option<u32>,
+        crash: Option<Crash>,
+        deliveries_max: u32,
     ) -> impl Future<Output = ()> + use<> {
         let mut attempts = Vec::new();
         for loan in sent {
-            let failures = loan.failures + u32::from(deliveries_max.is_some());
-            if loan.failures >= SUSPECT_FAILURES && deliveries_max.is_some_and(|max| failures >= max) {
-                self.dead_letter(borrower, loan, failures);
-            } else {
-                attempts.push(Attempt {
-                    offset: loan.offset,
-                    failures,
-                    member_key: cluster::key_of(&borrower.client),
-                });
+            if crash.is_some_and(|crash| crash.had_one_message)
+                && is_last_delivery(loan.failures, deliveries_max)
+            {
+                self.dead_letter(borrower, &loan, String::new());
             }
+            attempts.push(Attempt {
+                offset: loan.offset,
+                failures: loan.failures + u32::from(crash.is_some()),
+                member_key: cluster::key_of(&borrower.client),
+            });
         }
         self.loans.commit_last(attempts);
         self.loans.leave(last, LEAVE_ATTEMPTS)
     }
 
-    fn dead_letter(&mut self, borrower: &Borrower, loan: Loan, deliveries: u32) {
+    /// `answer`: the PUBACK with which the client has refused the message. Empty after a crash.
+    pub(super) fn dead_letter(&mut self, borrower: &Borrower, loan: &Loan, answer: String) {
         let client_id = &*borrower.client;
-        warn!(
-            ?client_id,
-            partition = self.place,
-            offset = loan.offset,
-            deliveries,
-            "a message keeps failing, and becomes a dead letter: see `flotilla ctl shares`"
-        );
-        let letter = DeadLetter {
+        let deliveries = loan.failures + 1;
+        if let Some(suppressed) = borrower.node.audit.dead_letters.line() {
+            warn!(
+                ?client_id,
+                partition = self.place,
+                offset = loan.offset,
+                deliveries,
+                ?answer,
+                suppressed,
+                "a message has failed, and becomes a dead letter: see `flotilla ctl shares`"
+            );
+        }
+        self.loans.fail(DeadLetter {
             offset: loan.offset,
             deliveries,
             member: client_id.to_owned(),
             failed_at_ms: borrower.node.clock.now_ms(),
-            answer: String::new(),
-        };
-        self.loans.dead_letter(letter, loan.record);
+            answer,
+        });
     }
 }

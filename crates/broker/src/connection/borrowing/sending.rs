@@ -5,43 +5,48 @@ use std::task::Context;
 
 use cluster::proto::{Publication, StreamRecord};
 use futures_util::FutureExt;
-use mqtt_codec::QoS;
+use mqtt_codec::{Acknowledgement, QoS};
 use mqtt_session::{Delivery, DeliveryOutcome};
 use tracing::error;
 
 use super::membership::Membership;
 use super::partition::Outcome;
+use super::turns::Pause;
 use super::{Borrowing, Loan};
-use crate::connection::{Client, Delivering, End, Operation};
+use crate::connection::client::Failure;
+use crate::connection::{Client, Delivering, End};
 use crate::routing::message::from_stored;
 
-/// Messages of one membership that are sent before the next one has its turn.
-const TURN_MESSAGES: usize = 256;
+/// Characters of a client's reason string that a dead letter keeps.
+const REASON_CHARS_MAX: usize = 200;
 
 impl Borrowing {
-    /// Ends the loans that the client has acknowledged.
+    /// Ends the loans that the client has acknowledged or refused.
     pub(in crate::connection) fn take_acknowledged(&mut self, session: &mut mqtt_session::Session) {
-        for packet_id in session.take_lent_acknowledged() {
-            let Some((id, loan)) = self.in_flight.remove(&packet_id) else {
+        for puback in session.take_lent_acknowledged() {
+            let Some((id, loan)) = self.in_flight.remove(&puback.packet_id) else {
                 continue;
             };
-            self.is_alone = false;
-            self.end(id, &loan, Outcome::Finished);
+            self.suspicion.acknowledged(loan.failures);
+            if !puback.reason_code.is_error() {
+                self.end(id, &loan, Outcome::Finished);
+            } else if let Some(membership) = self.membership(id) {
+                membership.refuse(&loan, refusal_text(&puback));
+            }
         }
     }
 
     pub(super) fn end(&mut self, id: u64, loan: &Loan, outcome: Outcome) {
-        if let Some(membership) = self.memberships.iter_mut().find(|membership| membership.id == id) {
+        if let Some(membership) = self.membership(id) {
             membership.end(loan, outcome);
         }
     }
 
-    /// Whether a message waits until no other one is in flight.
-    fn has_suspect(&self) -> bool {
-        self.memberships.iter().any(Membership::has_suspect)
+    fn membership(&mut self, id: u64) -> Option<&mut Membership> {
+        self.memberships.iter_mut().find(|membership| membership.id == id)
     }
 
-    fn follow_catalog(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn follow_catalog(&mut self, cx: &mut Context<'_>) {
         let streams = self.borrower.node.cluster.streams();
         while self
             .catalog
@@ -54,108 +59,91 @@ impl Borrowing {
         }
     }
 
-    /// Borrows messages and sends them, as far as the client has room.
-    pub(in crate::connection) fn poll(
-        &mut self,
-        client: &mut Client,
-        delivering: &mut Delivering,
-        operation: &Operation,
-        cx: &mut Context<'_>,
-    ) -> Result<bool, End> {
-        self.take_acknowledged(&mut client.session);
-        self.follow_catalog(cx);
-        let mut any = self.poll_transfers(client, delivering, cx)?;
-        for place in 0..self.memberships.len() {
-            if self.memberships[place].stream.is_none() {
-                continue;
-            }
-            // A SUBACK comes before the messages of its subscription.
-            if !operation.is_running() {
-                any |= self.send_loans(client, delivering, place)?;
-            }
-            let room = if self.takes_loans(client, delivering) && !self.has_suspect() {
-                client.session.lend_quota()
-            } else {
-                0
-            };
-            any |= self.memberships[place].poll(cx, room, client.steady);
-        }
-        if any && self.memberships.len() > 1 {
-            // The first one gets the room in a window that is nearly full.
-            self.memberships.rotate_left(1);
-        }
-        for over in self.memberships.extract_if(.., |membership| membership.is_over()) {
-            over.leave(Vec::new(), false);
-        }
-        Ok(any)
-    }
-
-    fn takes_loans(&self, client: &Client, delivering: &Delivering) -> bool {
-        let has_room = client.out.len() < client.out_max() && delivering.paced_until(client).is_none();
-        let is_in_turn = delivering.has_sent_before(self.queue_end) && client.session.queued().0 == 0;
-        has_room && is_in_turn && !self.is_alone && !self.is_transferring()
-    }
-
-    fn send_loans(
+    /// Sends waiting messages of a membership. False: it has none that may be sent now.
+    pub(super) fn send_loans(
         &mut self,
         client: &mut Client,
         delivering: &mut Delivering,
         place: usize,
+        count_max: usize,
     ) -> Result<bool, End> {
         let mut count = 0;
-        while count < TURN_MESSAGES && self.takes_loans(client, delivering) {
-            let has_suspect = self.has_suspect();
+        while count < count_max && self.takes_loans(client, delivering) {
             let membership = &mut self.memberships[place];
             let Some(next) = membership.peek() else { break };
-            let (is_suspect, packet_id) = (membership.has_suspect(), membership.packet_id(next));
-            if !client.session.may_lend(packet_id)
-                || has_suspect && !(is_suspect && self.in_flight.is_empty())
+            let in_flight = self.in_flight.len();
+            let window = in_flight + client.session.lend_quota();
+            if !self
+                .suspicion
+                .admits(next.failures, in_flight, window, client.steady)
             {
+                membership.is_held_back = true;
+                self.pause = Some(Pause::Suspect);
                 break;
             }
             count += 1;
             let stored = decode(&next.record)?;
             if stored.qos.min(membership.grant.qos as u32) == 2 {
-                self.begin_transfer(client, place)?;
-                continue;
-            }
-            let Some(mut loan) = membership.pop() else { break };
-            let Some(delivery) = delivery_of(client, membership, &stored) else {
-                membership.end(&loan, Outcome::Declined);
-                continue;
-            };
-            let packet_id = Some(packet_id).filter(|_| delivery.qos > QoS::AtMostOnce);
-            let now = client.now_for(delivery.expires_at);
-            let outcome =
-                client
-                    .session
-                    .send_lent(&delivery, packet_id, loan.is_repeated, now, &mut client.out);
-            if outcome == DeliveryOutcome::Sent || membership.reader.is_some() {
-                let publication = &delivery.publication;
-                delivering.note(
-                    client,
-                    outcome,
-                    &stored.topic,
-                    delivery.qos,
-                    publication.payload_len(),
-                    publication.size(),
-                );
-            }
-            match (outcome, packet_id) {
-                (DeliveryOutcome::Sent, Some(packet_id)) => {
-                    if !is_suspect {
-                        loan.record = StreamRecord::default();
-                    }
-                    self.in_flight.insert(packet_id, (membership.id, loan));
-                    self.is_alone = is_suspect;
-                }
-                (DeliveryOutcome::Sent, None) => membership.end(&loan, Outcome::Finished),
-                (DeliveryOutcome::Expired, _) => membership.end(&loan, Outcome::Expired),
-                _ => membership.end(&loan, Outcome::Declined),
+                self.begin_transfer(client, place, count_max)?;
+            } else if let Some(loan) = membership.pop() {
+                self.send_loan(client, delivering, place, loan, &stored);
             }
         }
         Ok(count > 0)
     }
+
+    /// Sends one message with QoS 0 or 1, or ends its loan.
+    fn send_loan(
+        &mut self,
+        client: &mut Client,
+        delivering: &mut Delivering,
+        place: usize,
+        mut loan: Loan,
+        stored: &Publication,
+    ) {
+        let membership = &mut self.memberships[place];
+        let Some(delivery) = delivery_of(client, membership, stored) else {
+            return membership.end(&loan, Outcome::Declined);
+        };
+        let number = membership.number_of(&loan);
+        let packet_id = (delivery.qos > QoS::AtMostOnce).then(|| client.session.packet_id_for_lent(number));
+        let now = client.now_for(delivery.expires_at);
+        let outcome = client
+            .session
+            .send_lent(&delivery, packet_id, loan.is_repeated, now, &mut client.out);
+        // A group's partition counts its drops, and a message that is too large waits.
+        if outcome == DeliveryOutcome::Sent || membership.reader.is_some() {
+            let payload = delivery.publication.payload_len();
+            let size = delivery.publication.size();
+            delivering.note(client, outcome, &stored.topic, delivery.qos, payload, size);
+        } else if outcome == DeliveryOutcome::TooLarge {
+            client.record_message(Failure::OversizedDelivery, &stored.topic);
+        }
+        match (outcome, packet_id) {
+            (DeliveryOutcome::Sent, Some(packet_id)) => {
+                loan.record = StreamRecord::default();
+                self.suspicion.sent(loan.failures);
+                self.in_flight.insert(packet_id, (membership.id, loan));
+            }
+            (DeliveryOutcome::Sent, None) => membership.end(&loan, Outcome::Finished),
+            (DeliveryOutcome::Expired, _) => membership.end(&loan, Outcome::Expired),
+            _ => membership.end(&loan, Outcome::Declined),
+        }
+    }
+}
+
+/// The text of a dead letter's answer, such as `PUBACK 0x99 PayloadFormatInvalid: not a number`.
+fn refusal_text(puback: &Acknowledgement) -> String {
+    let mut text = format!(
+        "PUBACK 0x{:02X} {:?}",
+        puback.reason_code.code(),
+        puback.reason_code
+    );
+    if let Some(reason) = &puback.reason_string {
+        text.push_str(": ");
+        text.extend(reason.chars().take(REASON_CHARS_MAX));
+    }
+    text
 }
 
 /// A stored message as the client gets it. `None`: it is not for this client.
@@ -172,9 +160,19 @@ pub(super) fn delivery_of(
     if !is_selected || grant.no_local && *client.id() == stored.publisher {
         return None;
     }
+    // With QoS 1 the window limits what a hung member takes. This departs from MQTT-3.8.4-8.
+    let raises_qos_0 = membership
+        .stream
+        .as_ref()
+        .is_some_and(|stream| stream.raises_qos_0);
+    let lowest = if raises_qos_0 {
+        QoS::AtLeastOnce
+    } else {
+        QoS::AtMostOnce
+    };
     let delivery = client.seen(Delivery {
         publication: message.publication,
-        qos: message.qos.min(grant.qos),
+        qos: message.qos.max(lowest).min(grant.qos),
         retain: message.retain && grant.retain_as_published,
         subscription_ids: grant.subscription_ids.clone(),
         expires_at: message.expires_at,

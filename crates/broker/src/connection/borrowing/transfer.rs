@@ -2,6 +2,7 @@
 //! good. A persistent session then gets it through the outbox, like any other QoS 2 message.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -32,8 +33,8 @@ pub(super) struct Transfer {
     deliveries: Vec<Delivery>,
     /// `None`: it is committed.
     commit: Option<BoxFuture<'static, Transferred>>,
-    /// The session's deliveries before this number include the messages.
-    queue_end: u64,
+    /// The session's deliveries with these numbers include the messages.
+    sequences: Range<u64>,
 }
 
 impl Borrowing {
@@ -44,13 +45,18 @@ impl Borrowing {
     }
 
     /// Transfers the leading QoS 2 messages of a membership, as far as the window has room.
-    pub(super) fn begin_transfer(&mut self, client: &Client, place: usize) -> Result<(), End> {
+    pub(super) fn begin_transfer(
+        &mut self,
+        client: &Client,
+        place: usize,
+        count_max: usize,
+    ) -> Result<(), End> {
         let membership = &mut self.memberships[place];
         let (mut loans, mut deliveries, mut commands) = (Vec::new(), Vec::new(), Vec::new());
         let (name, durable): (Arc<str>, _) = ((*membership.name).into(), client.session.is_durable());
         while let Some(next) = membership
             .peek()
-            .filter(|_| loans.len() < client.session.lend_quota())
+            .filter(|_| loans.len() < count_max.min(client.session.lend_quota()))
         {
             let stored = decode(&next.record)?;
             let shard = membership
@@ -92,7 +98,7 @@ impl Borrowing {
             loans,
             deliveries,
             commit: Some(commit(Arc::clone(&self.borrower), commands).boxed()),
-            queue_end: 0,
+            sequences: client.session.next_sequence()..u64::MAX,
         });
         Ok(())
     }
@@ -114,7 +120,7 @@ impl Borrowing {
             for delivery in client.in_cluster_view(won) {
                 delivering.deliver(client, delivery);
             }
-            transfer.queue_end = queue_end.max(client.session.next_sequence());
+            transfer.sequences.end = queue_end.max(client.session.next_sequence());
             if client.session.is_durable() {
                 self.queue_end = queue_end;
                 delivering.queue_grew();
@@ -123,7 +129,7 @@ impl Borrowing {
         }
         let is_sent = delivering.has_sent_before(self.queue_end);
         let is_finished = |transfer: &mut Transfer| {
-            is_sent && transfer.commit.is_none() && !client.session.has_in_flight_before(transfer.queue_end)
+            is_sent && transfer.commit.is_none() && !client.session.has_in_flight(transfer.sequences.clone())
         };
         for transfer in self.transfers.extract_if(.., is_finished).collect::<Vec<_>>() {
             transfer

@@ -50,6 +50,8 @@ pub(super) struct Delivering {
 struct Work {
     /// The session's replicated queue may have messages.
     pull: bool,
+    /// The next one has QoS 2, and its packet id was in use.
+    needs_packet_id: bool,
     /// An UNSUBSCRIBE may remove messages from that queue, or a SUBACK has to come first.
     is_queue_paused: bool,
     /// `None`: no QoS 0 message has had to wait for the queue yet.
@@ -118,7 +120,17 @@ impl Delivering {
         cx: &mut Context<'_>,
     ) -> Result<bool, End> {
         let mut progress = self.poll_live_order(&client.handle, cx);
-        self.pull(client, operation)?;
+        let mut is_room_kept = false;
+        if let Some(borrowing) = subscriptions.borrowing_mut()
+            && self.work.pull
+            && borrowing.has_turn(client)
+        {
+            progress |= borrowing.poll(client, self, operation, cx)?;
+            is_room_kept = borrowing.keeps_room();
+        }
+        if !is_room_kept {
+            self.pull(client, operation)?;
+        }
         self.send_waiting(client);
         self.check_behind(client, subscriptions);
         if let Some(borrowing) = subscriptions.borrowing_mut() {

@@ -43,9 +43,10 @@ impl Delivering {
             && !self.work.is_queue_paused
             && client.out.len() < out_max
             && client.session.send_quota() > 0
-            && client.session.has_free_packet_id(self.fetch_from)
+            && (!self.work.needs_packet_id || client.session.has_free_packet_id(self.fetch_from))
             && self.paced_until(client).is_none()
         {
+            self.work.needs_packet_id = false;
             match self.fetch(client) {
                 Fetch::Gone => return Err(End::Closed(Close::TakenOver)),
                 Fetch::Loading => self.work.pull = false,
@@ -65,7 +66,9 @@ impl Delivering {
                 } => {
                     self.fetch_from = next_sequence;
                     for queued in messages {
-                        if !client.session.has_free_packet_id(queued.sequence) {
+                        let is_qos_2 = queued.received || queued.qos == 2;
+                        if is_qos_2 && !client.session.has_free_packet_id(queued.sequence) {
+                            self.work.needs_packet_id = true;
                             self.fetch_from = queued.sequence;
                             break;
                         }

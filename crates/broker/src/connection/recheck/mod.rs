@@ -106,6 +106,9 @@ impl AccessHandler<'_> {
         if review.is_wide || client.handle.mailbox.receive_filter.is_set() {
             reauthorize_queued(client);
         }
+        if let Some(borrowing) = subscriptions.borrowing_mut() {
+            borrowing.forget_declined();
+        }
         let unfinished = subscriptions.reinstate(&client.handle, &client.access, review.allowed_again);
         self.delivering.continue_retained(client, unfinished);
         Ok(())

@@ -1,12 +1,11 @@
-//! Tests of the ledger: turns, returned loans, keys, and changes of the leader.
+//! Tests of the ledger: turns, returned and declined loans, keys, and changes of the leader.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
 
 use super::*;
 
 const NONE: [u64; 0] = [];
-
-fn everyone() -> Vec<u32> {
-    vec![key_of("a"), key_of("b")]
-}
 
 fn request(client: &str, number: u64, credit: u32, held: &[u64]) -> Borrow {
     let offsets: Offsets = held.iter().copied().collect();
@@ -25,18 +24,20 @@ fn report(ledger: &mut Ledger, request: Borrow, finished: &[u64]) -> MemberId {
     id
 }
 
-fn add(ledger: &mut Ledger, offsets: std::ops::Range<u64>, keys: u32) {
-    for offset in offsets {
-        let record = StreamRecord {
-            topic_key: offset as u32 % keys,
-            ..StreamRecord::default()
-        };
-        ledger.add(offset, &record, None);
+fn record(offset: u64, keys: u32) -> StreamRecord {
+    StreamRecord {
+        topic_key: offset as u32 % keys,
+        ..StreamRecord::default()
     }
 }
 
+fn add(ledger: &mut Ledger, offsets: Range<u64>, keys: u32) {
+    let records: Vec<_> = offsets.clone().map(|offset| record(offset, keys)).collect();
+    ledger.add(offsets.clone().zip(&records), offsets.end);
+}
+
 fn take(ledger: &mut Ledger, id: &MemberId) -> Vec<u64> {
-    assert_eq!(ledger.assign(everyone), NONE);
+    ledger.assign();
     let offsets = ledger.lendable(id);
     ledger.lend(id, &offsets.iter().copied().collect(), &Offsets::default());
     offsets
@@ -104,28 +105,155 @@ fn a_member_keeps_the_loans_of_an_earlier_leader() {
     let holder = report(&mut ledger, request("a", 1, 0, &[1, 2, 7]), &[]);
     let other = report(&mut ledger, request("b", 1, 9, &[]), &[]);
     assert_eq!(take(&mut ledger, &other), [0, 3]);
-    let claims = ledger.claims_from(4);
-    assert_eq!((&claims[0].0, claims[0].1.first()), (&holder, Some(7)));
+    add(&mut ledger, 4..9, 1);
+    assert_eq!(take(&mut ledger, &other), [4, 5, 6, 8]);
+    ledger.remove(&holder);
+    assert_eq!(take(&mut ledger, &other), [1, 2, 7]);
 }
 
 #[test]
-fn a_declined_message_is_dropped_only_if_no_member_is_left_to_take_it() {
+fn a_decline_counts_for_one_connection_and_one_version_of_its_rules() {
     let mut ledger = Ledger::default();
-    let first = report(&mut ledger, request("a", 1, 1, &[]), &[]);
-    add(&mut ledger, 0..1, 1);
-    let declines = |client| Borrow {
-        declined: vec![0],
-        ..request(client, 2, 1, &[])
+    let id = report(&mut ledger, request("a", 1, 1, &[]), &[]);
+    add(&mut ledger, 0..2, 1);
+    let after = |number, rules_version, declined: &[u64]| Borrow {
+        rules_version,
+        declined: declined.to_vec(),
+        ..request("a", number, 1, &[])
     };
-    assert_eq!(take(&mut ledger, &first), [0]);
-    report(&mut ledger, declines("a"), &[]);
-    assert_eq!(take(&mut ledger, &first), NONE);
-    let second = report(&mut ledger, request("b", 1, 1, &[]), &[]);
-    assert_eq!(take(&mut ledger, &second), [0]);
-    ledger.remove(&second);
-    assert_eq!(take(&mut ledger, &first), NONE);
-    report(&mut ledger, request("b", 1, 1, &[]), &[]);
-    assert_eq!(take(&mut ledger, &second), [0]);
-    report(&mut ledger, declines("b"), &[]);
-    assert_eq!(ledger.assign(everyone), [0]);
+    assert_eq!(take(&mut ledger, &id), [0]);
+    report(&mut ledger, after(2, 0, &[0]), &[]);
+    assert_eq!(take(&mut ledger, &id), [1]);
+    report(&mut ledger, after(3, 0, &[]), &[1]);
+    assert_eq!(take(&mut ledger, &id), NONE);
+    report(&mut ledger, after(4, 1, &[]), &[1]);
+    assert_eq!(take(&mut ledger, &id), [0]);
+    report(&mut ledger, after(5, 1, &[0]), &[1]);
+    ledger.remove(&id);
+    report(&mut ledger, after(1, 1, &[]), &[1]);
+    assert_eq!(take(&mut ledger, &id), [0]);
+}
+
+/// A partition with its lender and members. A member declines the multiples of its number.
+struct Model {
+    ledger: Ledger,
+    end: u64,
+    finished: Offsets,
+    held: BTreeMap<u64, Vec<u64>>,
+    ever_declined: BTreeSet<u64>,
+}
+
+const KEYS: u32 = 7;
+
+impl Model {
+    /// A member finishes its first `done` messages, and asks for more.
+    fn step(&mut self, member: u64, done: usize, credit: u32) {
+        let held = self.held.entry(member).or_default();
+        let declined: Vec<u64> = held
+            .extract_if(.., |offset| offset.is_multiple_of(member))
+            .collect();
+        self.ever_declined.extend(&declined);
+        self.finished
+            .extend(&held.drain(..done.min(held.len())).collect());
+        let request = Borrow {
+            declined,
+            ..request(&member.to_string(), 1, credit, held)
+        };
+        let id = id_of(&request);
+        self.ledger.report(&id, request, &self.finished);
+        self.ledger.assign();
+        while self.ledger.wants_more() && self.ledger.read_to() < self.end {
+            let page = self.ledger.read_to()..self.end.min(self.ledger.read_to() + 512);
+            let unfinished = page.clone().filter(|offset| !self.finished.contains(*offset));
+            let records: Vec<_> = unfinished.map(|offset| (offset, record(offset, KEYS))).collect();
+            self.ledger
+                .add(records.iter().map(|(offset, record)| (*offset, record)), page.end);
+            self.ledger.assign();
+        }
+        let lent = take(&mut self.ledger, &id);
+        self.held.entry(member).or_default().extend(lent);
+        self.ledger.tidy_up(&self.finished);
+    }
+
+    fn leave(&mut self, member: u64) {
+        self.held.remove(&member);
+        self.ledger.remove(&(member.to_string(), 0, 0));
+    }
+
+    /// Each unfinished message has at most one holder. With keys, it also holds all earlier
+    /// unfinished ones of that key, except declined ones.
+    fn check(&self) {
+        let all: Vec<u64> = self.held.values().flatten().copied().collect();
+        assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len(), "lent twice");
+        assert!(!all.iter().any(|offset| self.finished.contains(*offset)));
+        for held in self.held.values().filter(|_| self.ledger.is_keyed()) {
+            for offset in held {
+                for earlier in (offset % u64::from(KEYS)..*offset).step_by(KEYS as usize) {
+                    let may_pass = self.finished.contains(earlier) || self.ever_declined.contains(&earlier);
+                    assert!(
+                        may_pass || held.contains(&earlier),
+                        "{offset} overtakes {earlier}"
+                    );
+                }
+            }
+        }
+    }
+}
+
+fn model(strategy: ShareStrategy, end: u64) -> Model {
+    Model {
+        ledger: Ledger::new(strategy),
+        end,
+        finished: Offsets::default(),
+        held: BTreeMap::new(),
+        ever_declined: BTreeSet::new(),
+    }
+}
+
+#[test]
+fn members_that_come_go_and_decline_lose_nothing_and_keep_the_order_of_keys() {
+    for strategy in [
+        ShareStrategy::RoundRobin,
+        ShareStrategy::HashTopic,
+        ShareStrategy::Sticky,
+    ] {
+        for seed in 0..40 {
+            let mut model = model(strategy, 1);
+            model.finished.add(0);
+            for step in 0..300 {
+                let dice = rank(seed, step);
+                let member = [2, 3, 4, 6][(dice % 4) as usize];
+                model.end += dice >> 8 & 3;
+                match (dice >> 16) % 20 {
+                    0 => model.leave(member),
+                    _ => model.step(member, (dice >> 24 & 7) as usize, (dice >> 32 & 7) as u32),
+                }
+                model.check();
+            }
+            // Only what the present members have declined is left, and a further member gets that.
+            for (members, left) in [(&[2, 3, 4, 6][..], 12), (&[2, 3, 4, 6, u64::MAX], u64::MAX)] {
+                for _ in 0..500 {
+                    members.iter().for_each(|member| model.step(*member, 99, 20));
+                }
+                let is_right = |offset: u64| model.finished.contains(offset) || offset.is_multiple_of(left);
+                assert!((0..model.end).all(is_right), "{strategy:?}, seed {seed}");
+            }
+        }
+    }
+}
+
+#[test]
+fn more_declined_messages_than_the_ledger_has_entries_hold_up_no_others() {
+    for strategy in [ShareStrategy::RoundRobin, ShareStrategy::HashTopic] {
+        let mut model = model(strategy, ENTRIES_MAX as u64 + 5000);
+        while (model.ever_declined.len() as u64) < model.end {
+            let before = model.ever_declined.len() + model.held.values().flatten().count();
+            model.step(1, 0, 2000);
+            let after = model.ever_declined.len() + model.held.values().flatten().count();
+            assert!(
+                after > before || after as u64 == model.end,
+                "{strategy:?} stalls after {after}"
+            );
+        }
+    }
 }

@@ -151,7 +151,7 @@ async fn take_turns(away: Bench, run: Run, mut random: SmallRng) {
 }
 
 /// Topic and number of each dead letter of a group.
-async fn dead_letters(cluster: Cluster, group: String) -> Result<Vec<(String, u64)>> {
+pub(super) async fn dead_letters(cluster: Cluster, group: String) -> Result<Vec<(String, u64)>> {
     let streams = cluster.streams();
     let stream = streams.find(&group).context("the group has no backlog")?;
     let mut found = Vec::new();

@@ -133,29 +133,13 @@ impl Log {
         topic
     }
 
-    /// Repeats a declaration until the cluster accepts it.
     async fn declare(&self, name: String, filters: Vec<String>) -> Result<()> {
-        let declare = DeclareStream {
+        let declaration = DeclareStream {
             filters,
             partitions: Some(2),
             ..DeclareStream::default()
         };
-        let insist = async {
-            loop {
-                let (name, declare) = (name.clone(), declare.clone());
-                let declared = self.world.command(self.world.any_node(), |cluster| async move {
-                    anyhow::Ok(cluster.streams().declare(&name, declare).await?)
-                });
-                match declared.await.and_then(|declared| declared) {
-                    Ok(_) => break,
-                    Err(error) => self.world.note(format_args!("a declaration is refused: {error}")),
-                }
-                sleep(RETRY_DELAY).await;
-            }
-        };
-        timeout(SETTLED_TIMEOUT, insist)
-            .await
-            .with_context(|| format!("declaring {name}"))
+        declare(&self.world, name, declaration).await
     }
 
     /// Subscribes with a persistent session and leaves. Returns the client that resumes it.
@@ -222,4 +206,24 @@ impl Log {
         }
         client.disconnect().await
     }
+}
+
+/// Repeats a declaration until the cluster accepts it.
+pub(super) async fn declare(world: &World, name: String, declaration: DeclareStream) -> Result<()> {
+    let insist = async {
+        loop {
+            let (name, declaration) = (name.clone(), declaration.clone());
+            let declared = world.command(world.any_node(), |cluster| async move {
+                anyhow::Ok(cluster.streams().declare(&name, declaration).await?)
+            });
+            match declared.await.and_then(|declared| declared) {
+                Ok(_) => break,
+                Err(error) => world.note(format_args!("a declaration is refused: {error}")),
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    timeout(SETTLED_TIMEOUT, insist)
+        .await
+        .with_context(|| format!("declaring {name}"))
 }

@@ -1,0 +1,129 @@
+//! Finds the message that makes a worker crash, without slowing one that has crashed for another
+//! reason. A message that was in flight at two failures is a suspect.
+//!
+//! A connection gets its first suspect alone. If that succeeds, suspects fill the window again. Each
+//! further failure of a message quarters the window in which it is sent, until it is alone. Only a
+//! message that fails alone becomes a dead letter.
+
+use std::collections::BTreeMap;
+
+const SUSPECT_FAILURES: u32 = 2;
+/// The longest wait for room under these limits. A worker may have a long job, or wait for a full
+/// batch. The time doubles with each further failure, so a message that fails slowly ends up alone.
+const PATIENCE_MS: u64 = 5000;
+
+/// The state of one connection.
+#[derive(Default)]
+pub(super) struct Suspicion {
+    /// The client has acknowledged a suspect.
+    has_succeeded: bool,
+    /// Messages with at most this many failures are not limited, because a wait was in vain.
+    excused_failures: u32,
+    /// The number of suspects in flight, by their failures.
+    in_flight: BTreeMap<u32, usize>,
+    /// The end of the wait on the node's steady clock, while a message is held back.
+    waits_until: Option<u64>,
+}
+
+/// Whether a message that fails now, with nothing else in flight, has used up its deliveries.
+pub(super) fn is_last_delivery(earlier_failures: u32, deliveries_max: u32) -> bool {
+    earlier_failures >= SUSPECT_FAILURES && earlier_failures + 1 >= deliveries_max
+}
+
+impl Suspicion {
+    /// Whether a message with so many failures may join those in flight. Otherwise it waits.
+    pub(super) fn admits(&mut self, failures: u32, in_flight: usize, window: usize, steady: u64) -> bool {
+        let worst = self
+            .in_flight
+            .keys()
+            .next_back()
+            .copied()
+            .unwrap_or(0)
+            .max(failures);
+        if worst >= SUSPECT_FAILURES && worst > self.excused_failures {
+            let further = (worst - SUSPECT_FAILURES).min(15);
+            let limit = if self.has_succeeded {
+                window >> (2 * further)
+            } else {
+                1
+            };
+            if in_flight >= limit.max(1) {
+                if steady < *self.waits_until.get_or_insert(steady + (PATIENCE_MS << further)) {
+                    return false;
+                }
+                self.excused_failures = worst;
+            }
+        }
+        self.waits_until = None;
+        true
+    }
+
+    /// The time at which a message that is held back may be sent all the same.
+    pub(super) fn waits_until(&self) -> Option<u64> {
+        self.waits_until
+    }
+
+    /// Ends the wait, because no message is held back any more.
+    pub(super) fn stop_waiting(&mut self) {
+        self.waits_until = None;
+    }
+
+    pub(super) fn sent(&mut self, failures: u32) {
+        if failures >= SUSPECT_FAILURES {
+            *self.in_flight.entry(failures).or_default() += 1;
+        }
+    }
+
+    pub(super) fn acknowledged(&mut self, failures: u32) {
+        self.waits_until = None;
+        let Some(count) = self.in_flight.get_mut(&failures) else {
+            return;
+        };
+        self.has_succeeded = true;
+        *count -= 1;
+        if *count == 0 {
+            self.in_flight.remove(&failures);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WINDOW: usize = 64;
+
+    /// Sends messages with so many failures until one is held back or the window is full.
+    fn fill(suspicion: &mut Suspicion, failures: u32, steady: u64) -> usize {
+        let mut count = 0;
+        while count < WINDOW && suspicion.admits(failures, count, WINDOW, steady) {
+            suspicion.sent(failures);
+            count += 1;
+        }
+        count
+    }
+
+    #[test]
+    fn the_first_success_opens_a_window_that_shrinks_with_the_failures() {
+        assert_eq!(fill(&mut Suspicion::default(), 1, 0), WINDOW);
+        for (failures, window) in [(2, WINDOW), (3, 16), (4, 4), (5, 1), (1000, 1)] {
+            let mut suspicion = Suspicion::default();
+            assert_eq!(fill(&mut suspicion, failures, 0), 1);
+            assert!(!suspicion.admits(0, 1, WINDOW, 0), "nothing may join it");
+            suspicion.acknowledged(failures);
+            assert_eq!(fill(&mut suspicion, failures, 0), window, "{failures} failures");
+        }
+    }
+
+    #[test]
+    fn a_suspect_that_stays_open_holds_up_the_others_for_a_limited_time() {
+        for (failures, patience) in [(2, PATIENCE_MS), (4, 4 * PATIENCE_MS)] {
+            let mut suspicion = Suspicion::default();
+            assert_eq!(fill(&mut suspicion, failures, 100), 1);
+            assert!(!suspicion.admits(failures, 1, WINDOW, 99 + patience));
+            assert!(suspicion.admits(failures, 1, WINDOW, 100 + patience));
+            assert!(suspicion.admits(failures, 2, WINDOW, 100 + patience));
+            assert!(!suspicion.admits(failures + 1, 3, WINDOW, 100 + patience));
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Divides the client's window among its memberships. They wait in a line, and one that has sent
+//! messages goes to the end. The session's own queue takes every other turn.
+
+use std::task::Context;
+
+use super::Borrowing;
+use super::membership::Membership;
+use crate::connection::{Client, Delivering, End, Operation};
+
+/// Most messages of one membership that are sent before the next one has its turn.
+const TURN_MESSAGES: usize = 256;
+
+impl Borrowing {
+    /// Borrows messages and sends them, as far as the client has room.
+    pub(in crate::connection) fn poll(
+        &mut self,
+        client: &mut Client,
+        delivering: &mut Delivering,
+        operation: &Operation,
+        cx: &mut Context<'_>,
+    ) -> Result<bool, End> {
+        self.take_acknowledged(&mut client.session);
+        self.follow_catalog(cx);
+        let mut any = self.poll_transfers(client, delivering, cx)?;
+        self.pause = None;
+        // A SUBACK comes before the messages of its subscription.
+        if !operation.is_running() {
+            any |= self.send_in_turns(client, delivering)?;
+        }
+        if self.pause != Some(Pause::Suspect) {
+            self.suspicion.stop_waiting();
+        }
+        let has_room = self.takes_loans(client, delivering) && self.pause != Some(Pause::Suspect);
+        let room = if has_room { client.session.lend_quota() } else { 0 };
+        let with_stream = self.memberships.iter().filter(|one| one.stream.is_some());
+        let has_rivals = with_stream.count() > 1 || self.has_own_sent(client);
+        for membership in &mut self.memberships {
+            if membership.stream.is_some() {
+                any |= membership.poll(cx, room, has_rivals, client.steady);
+            }
+        }
+        for over in self.memberships.extract_if(.., |membership| membership.is_over()) {
+            over.leave(Vec::new(), None);
+        }
+        Ok(any)
+    }
+
+    /// Whether the memberships go before the session's own queue.
+    pub(in crate::connection) fn has_turn(&self, client: &Client) -> bool {
+        self.has_own_sent(client) && self.memberships.iter().any(Membership::wants_turn)
+    }
+
+    /// Whether the room in the window is kept for messages that are on their way.
+    pub(in crate::connection) fn keeps_room(&self) -> bool {
+        self.pause == Some(Pause::Fetch)
+    }
+
+    fn has_own_sent(&self, client: &Client) -> bool {
+        client.session.next_sequence() != self.own_sequence
+    }
+
+    pub(super) fn takes_loans(&self, client: &Client, delivering: &Delivering) -> bool {
+        let has_room = client.out.len() < client.out_max() && delivering.paced_until(client).is_none();
+        let is_in_turn = delivering.has_sent_before(self.queue_end) && client.session.queued().0 == 0;
+        has_room && is_in_turn && client.session.lend_quota() > 0 && !self.is_transferring()
+    }
+
+    /// Gives each membership one turn, with an equal part of the room.
+    fn send_in_turns(&mut self, client: &mut Client, delivering: &mut Delivering) -> Result<bool, End> {
+        let rivals = self.memberships.iter().filter(|one| one.wants_turn()).count();
+        let count_max = (client.session.lend_quota() / rivals.max(1)).clamp(1, TURN_MESSAGES);
+        let mut place = 0;
+        let mut any = false;
+        for _ in 0..self.memberships.len() {
+            if self.pause.is_some() || !self.takes_loans(client, delivering) {
+                break;
+            }
+            if self.memberships[place].keeps_turn(client.steady) {
+                self.pause = Some(Pause::Fetch);
+            } else if self.send_loans(client, delivering, place, count_max)? {
+                self.memberships[place..].rotate_left(1);
+                self.own_sequence = client.session.next_sequence();
+                any = true;
+            } else {
+                place += 1;
+            }
+        }
+        Ok(any)
+    }
+}
+
+/// The reason why the window has room that no membership may use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pause {
+    /// The first membership in line fetches the messages that it had given back.
+    Fetch,
+    /// Fewer messages may be in flight with a suspect.
+    Suspect,
+}
