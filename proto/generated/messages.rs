@@ -166,6 +166,13 @@ pub struct Publication {
     /// quota, or not retained.
     #[prost(string, tag = "8")]
     pub owner: ::prost::alloc::string::String,
+    /// The position among the publisher's messages: the epoch of its connection, and how often that has
+    /// switched from QoS 0 to a higher QoS. 0: not known. Since protocol 5.
+    #[prost(uint64, tag = "9")]
+    pub publisher_epoch: u64,
+    /// A will has the highest value, and gets its epoch when the shard applies the `Connect`.
+    #[prost(uint32, tag = "10")]
+    pub qos_switches: u32,
 }
 /// Consecutive sequence numbers or offsets.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2931,6 +2938,9 @@ pub struct RetainedMessage {
     pub follows: bool,
     #[prost(message, optional, tag = "5")]
     pub login: ::core::option::Option<Login>,
+    /// Earlier messages of the publisher and topic may be in the backlog of a group.
+    #[prost(bool, tag = "6")]
+    pub follows_backlog: bool,
 }
 /// The facts about a publisher that only integrations need.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

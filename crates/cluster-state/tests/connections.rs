@@ -383,6 +383,29 @@ fn the_message_expiry_of_a_will_starts_when_it_is_published() {
     assert_eq!(publication.expires_at_ms, shard.now_ms + 5000);
 }
 
+/// Entries of protocol 4 have no positions, and must be applied without them.
+#[test]
+fn only_a_will_with_a_position_gets_the_epoch_of_its_connection() {
+    for qos_switches in [0, u32::MAX] {
+        let mut shard = Shard::new();
+        let mut will = will("bye", 0);
+        will.publication.as_mut().unwrap().qos_switches = qos_switches;
+        let connect = Connect {
+            will: Some(will),
+            ..persistent("c")
+        };
+        let epoch = shard.connect_with(connect).epoch;
+        shard.restart();
+        shard.lose_connection("c", epoch);
+        let items: Vec<_> = shard.state.outbox().collect();
+        let cluster_state::OutboxBody::Will(published, _) = &items[0].body else {
+            panic!("{items:?}")
+        };
+        let expected = if qos_switches == 0 { 0 } else { epoch };
+        assert_eq!(published.publisher_epoch, expected);
+    }
+}
+
 #[test]
 fn a_will_keeps_the_attributes_of_its_publisher() {
     let mut shard = Shard::new();

@@ -101,14 +101,15 @@ impl Lane {
                 return Ok(());
             }
         };
-        if pieces.is_empty() {
-            done(Ok(()));
-            return Ok(());
-        }
         let mut state = self.state.lock();
         if state.gone {
             drop(state);
             done(Err(PeerError::Gone));
+            return Ok(());
+        }
+        if pieces.is_empty() && state.pieces.is_empty() {
+            drop(state);
+            done(Ok(()));
             return Ok(());
         }
         state.push(pieces, done);

@@ -302,7 +302,7 @@ impl Peers {
 
     /// Sends messages in a lane (a number below [`LANES`]), after all earlier messages of that
     /// lane. `done` is called when the peer has acknowledged the last one, possibly before this
-    /// returns.
+    /// returns. Without messages, it waits for the earlier ones.
     ///
     /// # Errors
     /// The lane is full. The messages are returned.

@@ -13,6 +13,7 @@ mod leaving;
 mod many_users;
 mod metrics;
 mod moved;
+mod order;
 mod partition;
 mod paused;
 mod recover;

@@ -1,6 +1,7 @@
-//! A QoS 0 message does not overtake earlier messages of its client that wait for a subscriber.
+//! A subscriber gets a client's messages on a topic, and its will, in the order of publishing,
+//! whatever their QoS.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use harness::{Client, ConnectOptions, Message};
 
 use crate::common::*;
@@ -60,5 +61,86 @@ async fn a_birth_follows_the_will_of_the_previous_connection() -> Result<()> {
         expect_text(&mut host, "birth").await?;
         new.disconnect().await?;
     }
+    Ok(())
+}
+
+/// Every QoS follows every QoS once.
+const MIXED: [u8; 10] = [0, 0, 1, 0, 2, 1, 1, 2, 2, 0];
+
+/// Sends the mixed messages without waiting, completes their handshakes, and leaves a will.
+async fn publish_mixed(options: ConnectOptions, topic: &str, retains: fn(usize) -> bool) -> Result<()> {
+    let mut device = connected(options).await?;
+    let messages = MIXED.into_iter().enumerate().map(|(number, qos)| {
+        let message = Message::new(topic, number.to_string()).qos(qos);
+        if retains(number) {
+            message.retain()
+        } else {
+            message
+        }
+    });
+    device.publish_pipelined(messages).await
+}
+
+async fn expect_mixed(host: &mut Client) -> Result<()> {
+    for number in 0..MIXED.len() {
+        expect_text(host, &number.to_string()).await?;
+    }
+    expect_text(host, "will").await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn every_qos_and_the_will_keep_their_order_for_every_subscriber() -> Result<()> {
+    let patterns: [fn(usize) -> bool; 4] = [|_| false, |_| true, |n| n % 2 == 0, |n| n % 2 == 1];
+    let topic = unique("mixed");
+    let mut hosts = Vec::new();
+    for is_persistent in [true, false] {
+        let group = format!("$share/{}/{topic}", unique("group"));
+        for (filter, qos) in [(&topic, 0), (&topic, 1), (&topic, 2), (&group, 1)] {
+            let options = ConnectOptions::v5(unique("host")).persistent_if(is_persistent);
+            let mut host = connected(options.receive_maximum(1)).await?;
+            host.subscribe(filter, qos).await?;
+            hosts.push((
+                host,
+                format!("{filter} with QoS {qos}, persistent: {is_persistent}"),
+            ));
+        }
+    }
+    let id = unique("device");
+    for (pattern, retains) in patterns.into_iter().enumerate() {
+        // The second persistent connection resumes the session.
+        for (will_qos, is_persistent) in [(1, false), (0, true), (2, true)] {
+            let will = Message::new(&topic, "will").qos(will_qos);
+            let options = ConnectOptions::v5(&id).persistent_if(is_persistent).will(will);
+            publish_mixed(options, &topic, retains).await?;
+            for (host, name) in &mut hosts {
+                let case = || format!("{name}; pattern {pattern}, will with QoS {will_qos}");
+                expect_mixed(host).await.with_context(case)?;
+            }
+        }
+    }
+    // Other tests subscribe to all topics.
+    publish(Message::new(&topic, "").qos(1).retain()).await
+}
+
+#[tokio::test]
+async fn a_message_that_is_published_before_its_pubrel_arrives_once() -> Result<()> {
+    let (id, topic) = (unique("device"), unique("early"));
+    let mut host = subscriber(&topic, 2).await?;
+    let options = || ConnectOptions::v5(&id).persistent();
+    let first = || Message::new(&topic, "first").qos(2).packet_id(7);
+    let mut device = connected(options().will(Message::new(&topic, "will").qos(1))).await?;
+    let packet_id = device.send_publish(first()).await?.context("a packet id")?;
+    device.expect_pubrec(packet_id).await?;
+    drop(device);
+    expect_text(&mut host, "first").await?;
+    expect_text(&mut host, "will").await?;
+
+    let mut device = connected(options()).await?;
+    device.publish(first().dup()).await?;
+    device
+        .publish(Message::new(&topic, "second").qos(2).packet_id(7))
+        .await?;
+    expect_text(&mut host, "second").await?;
     Ok(())
 }

@@ -178,6 +178,24 @@ impl Client {
         Ok(received)
     }
 
+    /// Sends all messages without waiting, and then completes their handshakes. Fails if one is
+    /// refused.
+    pub async fn publish_pipelined(&mut self, messages: impl IntoIterator<Item = Message>) -> Result<()> {
+        let mut open = 0;
+        for message in messages {
+            open += usize::from(self.send_publish(message).await?.is_some());
+        }
+        let is_accepted = |answer: &Acknowledgement| (answer.reason_code as u8) < 0x80;
+        while open > 0 {
+            match self.receive_packet().await? {
+                Packet::PubRec(answer) if is_accepted(&answer) => self.send_pubrel(answer.packet_id).await?,
+                Packet::PubAck(answer) | Packet::PubComp(answer) if is_accepted(&answer) => open -= 1,
+                other => return Err(unexpected("an acknowledgement", &other)),
+            }
+        }
+        Ok(())
+    }
+
     /// Sends PUBACK.
     pub async fn send_puback(&mut self, packet_id: PacketId) -> Result<()> {
         self.send(&Packet::PubAck(success(packet_id))).await

@@ -1,5 +1,5 @@
-//! Groups and streams keep their messages through power failures and on new disks. A QoS 0 message
-//! does not overtake earlier ones of its client.
+//! Groups and streams keep their messages through power failures and on new disks. A client's
+//! messages keep their order, whatever their QoS.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -198,13 +198,50 @@ fn a_read_that_skips_a_message_is_caught() {
     });
 }
 
+/// Runs the load beside one long link, so that a commit on the other two may be faster than a lane.
+async fn beside_a_long_link(world: Arc<World>) -> Result<()> {
+    world.settled(START).await?;
+    world.fault(Fault::FarLink(1, 2, Duration::from_millis(40)));
+    calm(world).await
+}
+
 #[test]
-fn qos_0_that_overtakes_a_queue_is_caught() {
-    for overtaken in ["has overtaken the message", "has overtaken the will"] {
-        is_caught(overtaken, |seed| {
+fn mixed_qos_keeps_its_order_beside_a_long_link() {
+    for_seeds("mixed_qos_keeps_its_order_beside_a_long_link", |seed| {
+        run(&three(seed, |with| with.order = true), beside_a_long_link)
+    });
+}
+
+fn catches_overtaking(expected: [&str; 2], disable: fn(&mut Options)) {
+    for expected in expected {
+        is_caught(expected, |seed| {
             let mut options = three(seed, |with| with.order = true);
-            options.faults.overtakes_queues = true;
-            run(&options, calm)
+            disable(&mut options);
+            run(&options, beside_a_long_link)
         });
     }
+}
+
+#[test]
+fn qos_0_that_overtakes_a_queue_is_caught() {
+    let expected = [
+        "QoS 0 has overtaken a stored message",
+        "QoS 0 has overtaken a will",
+    ];
+    catches_overtaking(expected, |options| options.faults.overtakes_queues = true);
+}
+
+const PASSED_QOS_0: [&str; 2] = [
+    "a stored message has overtaken QoS 0",
+    "a will has overtaken QoS 0",
+];
+
+#[test]
+fn a_queue_that_overtakes_held_qos_0_is_caught() {
+    catches_overtaking(PASSED_QOS_0, |options| options.faults.omits_positions = true);
+}
+
+#[test]
+fn a_commit_that_overtakes_a_lane_is_caught() {
+    catches_overtaking(PASSED_QOS_0, |options| options.faults.overtakes_lanes = true);
 }

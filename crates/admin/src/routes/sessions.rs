@@ -206,8 +206,7 @@ fn message_of(message: SavedMessage, now_ms: u64) -> Result<RestoreMessage, Stri
         retain: message.published_retain,
         expires_at_ms: expiry_ms(message.expires_in_s, now_ms),
         publisher: message.publisher,
-        // Used only for retained messages; this one is queued.
-        owner: String::new(),
+        ..Publication::default()
     };
     Ok(RestoreMessage {
         client: message.client_id,
@@ -337,7 +336,7 @@ mod tests {
                 retain: true,
                 expires_at_ms: 61_000,
                 publisher: "p".to_owned(),
-                owner: String::new(),
+                ..Publication::default()
             }),
             qos: 2,
             retain: true,

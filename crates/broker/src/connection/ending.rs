@@ -220,8 +220,29 @@ impl<S: Stream> Connection<S> {
                 || self.operation.is_running()
                 || self.socket.waits_for_memory()
                 || !self.publishing.is_routed();
-            return if waits { Poll::Pending } else { Poll::Ready(()) };
+            if waits {
+                return Poll::Pending;
+            }
+            if !self.await_qos_0(&rest.end) {
+                return Poll::Ready(());
+            }
         }
+    }
+
+    fn leaves_will(&self, end: &End) -> bool {
+        let is_normal = matches!(end, End::Left(packet) if packet.reason_code == ReasonCode::Success);
+        self.access.has_will() && !is_normal
+    }
+
+    /// Begins to wait until other nodes have the client's QoS 0 messages, which its will and its next
+    /// connection must not overtake. False: there is nothing to wait for.
+    fn await_qos_0(&mut self, end: &End) -> bool {
+        let within = if self.leaves_will(end) {
+            DRAIN_TIMEOUT
+        } else {
+            TAKEOVER_DRAIN_TIMEOUT
+        };
+        self.publishing.await_qos_0(&self.client.handle, within)
     }
 
     fn drain_turn(&mut self, cx: &mut Context<'_>, rest: &mut DrainState) -> Result<bool, End> {
@@ -257,6 +278,9 @@ impl<S: Stream> Connection<S> {
 
     /// Sends the last packet, and gives back all that the connection held.
     async fn finish(mut self: Box<Self>, end: End, left_over: Vec<Event>) {
+        if self.leaves_will(&end) {
+            self.publishing.release_early(&self.client.handle);
+        }
         let client = &mut self.client;
         client.begin_turn();
         client.node.metrics.closed(end.metric());

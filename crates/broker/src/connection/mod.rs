@@ -29,6 +29,7 @@ mod timer;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use mqtt_topic::TopicName;
 use tokio::time::Instant;
 
 use crate::net::Stream;
@@ -93,18 +94,19 @@ pub(crate) async fn serve<S: Stream>(mut connection: Box<Connection<S>>) {
 
 impl<S: Stream> Connection<S> {
     /// `has_earlier`: an earlier connection may have left a will or messages in the queues of
-    /// subscribers.
+    /// subscribers. `will_topic` is in the cluster's view.
     fn new(
         socket: Socket<S>,
         client: Client,
         attachment: Attachment,
         access: AccessState,
         has_earlier: bool,
+        will_topic: Option<&TopicName>,
     ) -> Box<Self> {
         // Reconnecting does not reset a client's rate limits.
         let used = client.node.quotas.rate_limits.take(client.id());
         Box::new(Self {
-            publishing: Publishing::new(&client, used.published, has_earlier),
+            publishing: Publishing::new(&client, used.published, has_earlier, will_topic),
             delivering: Delivering::new(&client, used.delivered),
             socket,
             client,

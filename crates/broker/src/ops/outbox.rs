@@ -28,6 +28,7 @@ use crate::routing::assignment::assign;
 use crate::routing::distribute::{self, PublishedMessage, REFUSED, RoutingResult};
 use crate::routing::message::{from_stored, login_of};
 use crate::routing::outbox_dedup::OutboxId;
+use crate::routing::position::Position;
 use crate::routing::retained_order::{self, RetainedPublish};
 
 /// Maximum size of a part sent together, unless a single message is larger.
@@ -106,7 +107,7 @@ async fn send_all(node: &Arc<Node>, shard: ShardId) -> Result<(), ProposeError> 
             // They were also retained then, if requested.
             let size = message.publication.payload.len() + message.publication.properties.len();
             bytes += size;
-            if bytes > PART_BYTES_MAX {
+            if bytes > PART_BYTES_MAX || changes_path(&part, &message) {
                 send(node, shard, &lane, &mut part).await?;
                 bytes = size;
             }
@@ -125,6 +126,14 @@ async fn send_all(node: &Arc<Node>, shard: ShardId) -> Result<(), ProposeError> 
             return Ok(());
         }
     }
+}
+
+/// Whether only one of a message and an earlier one of its client has QoS 0. They take different
+/// paths to a persistent session, so the earlier one has to arrive first.
+fn changes_path(part: &[OutboxMessage], next: &OutboxMessage) -> bool {
+    let next = &next.publication;
+    let mut earlier = part.iter().map(|message| &message.publication);
+    earlier.any(|earlier| (earlier.qos == 0) != (next.qos == 0) && earlier.publisher == next.publisher)
 }
 
 /// Checks a message against the current access rules. A will may be published a day after its
@@ -253,6 +262,7 @@ async fn send(
 /// Keeps the name of the original publisher, which No Local and the hash strategies of shared
 /// subscriptions depend on.
 fn published(node: &Node, shard: ShardId, message: OutboxMessage) -> Option<PublishedMessage> {
+    let position = Position::of(&message.publication);
     Some(PublishedMessage {
         login: user_of(node, &message).as_deref().map(login_of),
         publisher: message.publication.publisher.as_str().into(),
@@ -263,6 +273,8 @@ fn published(node: &Node, shard: ShardId, message: OutboxMessage) -> Option<Publ
         }),
         share: message.share,
         follows: true,
+        follows_backlog: position.is_will(),
+        position,
     })
 }
 

@@ -16,6 +16,7 @@ use crate::routing::forward;
 use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::outbox_dedup::OutboxId;
+use crate::routing::position::Position;
 use crate::routing::proposal::ProposalResult;
 use crate::routing::publisher::{Outgoing, Publisher};
 use crate::routing::router::Route;
@@ -33,6 +34,9 @@ pub(crate) struct PublishedMessage {
     pub(crate) share: Option<Arc<str>>,
     /// The publisher has earlier messages in queues, which a QoS 0 message must not overtake.
     pub(crate) follows: bool,
+    /// Earlier messages of the publisher and topic may be in the backlog of a group.
+    pub(crate) follows_backlog: bool,
+    pub(crate) position: Position,
 }
 
 /// The combined answer of a message's destinations.
@@ -156,10 +160,14 @@ fn route(
         source,
         share,
         follows,
+        follows_backlog,
+        position,
         login,
         ..
     } = published;
     publisher.login = login;
+    publisher.follows_backlog = follows_backlog;
+    publisher.move_to(dispatcher, position);
     let qos = message.qos;
     if follows && qos == QoS::AtMostOnce {
         publisher.follow_earlier(dispatcher);

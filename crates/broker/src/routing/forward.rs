@@ -15,6 +15,7 @@ use crate::routing::incoming::outgoing;
 use crate::routing::mailbox::{Follows, LiveMessage};
 use crate::routing::message::to_stored;
 use crate::routing::outbox_dedup::OutboxId;
+use crate::routing::position::Position;
 use crate::routing::router::Route;
 
 /// Maximum number of messages that are sent as one because only their payloads differ.
@@ -86,6 +87,7 @@ impl<T: Send + 'static> NodeBatch<T> {
         &mut self,
         message: &LiveMessage,
         publisher: &str,
+        position: Position,
         source: Option<OutboxId>,
         route: &Arc<Route>,
     ) {
@@ -95,7 +97,7 @@ impl<T: Send + 'static> NodeBatch<T> {
             && last.more_payloads.len() + 1 < RUN_MESSAGES_MAX
             && self.run_bytes + payload.len() <= RUN_BYTES_MAX
             && self.route.as_ref().is_some_and(|last| Arc::ptr_eq(last, route))
-            && is_alike(last, message)
+            && is_alike(last, message, position)
         {
             self.run_bytes += payload.len();
             return last.more_payloads.push(payload);
@@ -103,7 +105,7 @@ impl<T: Send + 'static> NodeBatch<T> {
         self.run_bytes = payload.len();
         self.route = Some(Arc::clone(route));
         self.messages
-            .push(outgoing(to_stored(message, publisher), source));
+            .push(outgoing(position.stamp(to_stored(message, publisher)), source));
     }
 
     /// Sends the batch. `answer` is called once, unless no publish waits for it.
@@ -217,7 +219,7 @@ pub(crate) fn count_of(message: &ForwardMessage) -> u64 {
 
 /// Whether a message differs from the last one in its payload only. Publisher and topic are the
 /// same.
-fn is_alike(last: &ForwardMessage, message: &LiveMessage) -> bool {
+fn is_alike(last: &ForwardMessage, message: &LiveMessage, position: Position) -> bool {
     let Some(stored) = &last.publication else {
         return false;
     };
@@ -225,6 +227,7 @@ fn is_alike(last: &ForwardMessage, message: &LiveMessage) -> bool {
     last.only_client.is_empty()
         && last.source_shard.is_none()
         && stored.qos == message.qos as u32
+        && Position::of(stored) == position
         && stored.retain == message.retain
         && stored.expires_at_ms == message.expires_at.unwrap_or(0)
         // Comparing two empty slices is slow in glibc, because they point to no memory.

@@ -20,6 +20,7 @@ use crate::routing::local_batch::LocalBatch;
 use crate::routing::mailbox::{Follows, LiveMessage};
 use crate::routing::message::from_stored;
 use crate::routing::outbox_dedup::OutboxId;
+use crate::routing::position::Position;
 use crate::routing::route_cache::RouteCache;
 use crate::routing::router::Route;
 
@@ -75,10 +76,12 @@ pub(crate) fn receive(dispatcher: &Arc<Dispatcher>, node: NodeId, messages: Vec<
         let Some(live) = from_stored(&stored) else {
             continue;
         };
+        let position = Position::of(&stored);
         if stored.publisher != publisher {
             lane.local.send(dispatcher, &publisher);
             publisher = stored.publisher;
         }
+        lane.local.move_to(dispatcher, &publisher, position);
         lane.local.follows = message.follows_ms.map(|age_ms| {
             let now = Instant::now();
             let at = now.checked_sub(Duration::from_millis(age_ms)).unwrap_or(now);
@@ -253,7 +256,13 @@ mod tests {
         ] {
             let stored = message("p", topic, payload, 1).publication.unwrap();
             let route = if topic == "a" { &a } else { &b };
-            sent.push(&from_stored(&stored).unwrap(), "p", None, route);
+            sent.push(
+                &from_stored(&stored).unwrap(),
+                "p",
+                Position::default(),
+                None,
+                route,
+            );
         }
         let numbered = OutboxId {
             shard: ShardId(1),
@@ -261,7 +270,13 @@ mod tests {
         };
         for source in [Some(numbered), None] {
             let stored = message("p", "a", "7", 1).publication.unwrap();
-            sent.push(&from_stored(&stored).unwrap(), "p", source, &a);
+            sent.push(
+                &from_stored(&stored).unwrap(),
+                "p",
+                Position::default(),
+                source,
+                &a,
+            );
         }
         let together: Vec<u64> = sent.messages.iter().map(count_of).collect();
         assert_eq!(together, [3, 2, 1, 1, 1], "what has a number travels alone");

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::mailbox::{Batch, Follows, LiveMessage};
+use crate::routing::position::{Position, key_of};
 use crate::routing::router::{Route, Subscriber};
 
 /// Maximum number of messages in a batch.
@@ -22,6 +23,7 @@ pub(crate) struct LocalBatch {
     current: Option<(Arc<Route>, SmallVec<[LiveMessage; 1]>)>,
     pub(crate) wakers: Vec<Waker>,
     pub(crate) follows: Option<Follows>,
+    position: Position,
     /// Batches since the last measured one.
     unmeasured: u32,
     /// Number of messages in the last batch. The next one makes room for as many at once.
@@ -29,6 +31,19 @@ pub(crate) struct LocalBatch {
 }
 
 impl LocalBatch {
+    pub(crate) fn position(&self) -> Position {
+        self.position
+    }
+
+    /// Sets the position of the following messages. A batch has only one.
+    #[inline]
+    pub(crate) fn move_to(&mut self, dispatcher: &Dispatcher, publisher: &str, position: Position) {
+        if position != self.position {
+            self.send(dispatcher, publisher);
+            self.position = position;
+        }
+    }
+
     /// Adds a message for the subscribers of a route.
     pub(crate) fn push(
         &mut self,
@@ -73,6 +88,8 @@ impl LocalBatch {
         self.unmeasured = (self.unmeasured + 1) % LATENCY_SAMPLE_BATCHES;
         let mut batch = Batch::new(messages, is_measured.then(Instant::now));
         batch.follows = self.follows;
+        batch.publisher = key_of(publisher);
+        batch.position = self.position;
         let batch = Arc::new(batch);
         for subscriber in &route.subscribers {
             let Some(grant) = subscriber.granted(publisher) else {

@@ -77,6 +77,8 @@ pub(crate) enum Event {
     ReceivedStored(Vec<u64>),
     /// The shard has stored that the client sent this PUBREL.
     Released(PacketId),
+    /// The shard has moved a QoS 2 message to its outbox before the PUBREL.
+    ReleasedEarly,
     /// A command for the session failed: the connection has to end.
     Failed,
 }
@@ -329,6 +331,17 @@ impl Mailbox {
     /// Removes the messages of shared subscriptions for which `goes` returns true.
     pub(crate) fn take_shared(&self, goes: impl Fn(&Delivery) -> bool) -> Vec<Event> {
         self.take_if(|event| matches!(event, Event::DeliverOne(delivery) if goes(delivery)))
+    }
+
+    /// Removes the messages that a persistent session gets with QoS 0, besides its queue.
+    pub(crate) fn take_live(&self) -> Vec<Event> {
+        if self.inner.lock().bytes.all == 0 {
+            return Vec::new();
+        }
+        self.take_if(|event| match event {
+            Event::DeliverOne(delivery) => delivery.qos == QoS::AtMostOnce,
+            other => other.is_message(),
+        })
     }
 
     pub(crate) fn caused_shortage(&self) -> bool {

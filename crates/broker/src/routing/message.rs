@@ -27,7 +27,7 @@ pub(crate) fn to_stored(message: &LiveMessage, publisher: &str) -> proto::Public
         retain: message.retain,
         expires_at_ms: message.expires_at.unwrap_or(0),
         publisher: publisher.to_owned(),
-        owner: String::new(),
+        ..proto::Publication::default()
     }
 }
 
@@ -41,8 +41,8 @@ pub(crate) fn to_owned(message: &LiveMessage, publisher: &str, owner: &Owner) ->
     }
 }
 
-/// Converts a message from the replicated state. `None`: its topic is invalid, which this program
-/// never stores.
+/// Converts a message from the replicated state. `None`: its topic is invalid, like that of the
+/// placeholder for a QoS 2 message that was released early.
 pub(crate) fn from_stored(stored: &proto::Publication) -> Option<LiveMessage> {
     let topic = TopicName::parse(ByteString::from(stored.topic.as_str())).ok()?;
     let expires_at = (stored.expires_at_ms != 0).then_some(stored.expires_at_ms);

@@ -12,6 +12,7 @@ pub(crate) mod lookup;
 pub(crate) mod mailbox;
 pub(crate) mod message;
 pub(crate) mod outbox_dedup;
+pub(crate) mod position;
 pub(crate) mod proposal;
 pub(crate) mod publisher;
 pub(crate) mod registry;

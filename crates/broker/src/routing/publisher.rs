@@ -20,6 +20,7 @@ use crate::routing::local_batch::LocalBatch;
 use crate::routing::mailbox::{Follows, LiveMessage};
 use crate::routing::message::to_stored;
 use crate::routing::outbox_dedup::OutboxId;
+use crate::routing::position::Position;
 use crate::routing::proposal::Proposal;
 use crate::routing::route_cache::RouteCache;
 use crate::routing::router::Route;
@@ -96,6 +97,8 @@ pub(crate) struct Publisher<T> {
     /// Other nodes have to confirm QoS 0 messages, too, because the next message may take another
     /// lane.
     awaits_qos_0: bool,
+    /// Earlier messages of the next message's topic may be in the backlog of a group.
+    pub(crate) follows_backlog: bool,
 }
 
 impl<T: Copy + Send + 'static> Publisher<T> {
@@ -113,6 +116,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             local: LocalBatch::default(),
             outgoing: Outgoing::new(),
             awaits_qos_0: false,
+            follows_backlog: false,
         }
     }
 
@@ -130,6 +134,12 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             node: dispatcher.cluster.node_id(),
             at: Instant::now(),
         });
+    }
+
+    /// Sets the position of the following messages among those of their client.
+    #[inline]
+    pub(crate) fn move_to(&mut self, dispatcher: &Dispatcher, position: Position) {
+        self.local.move_to(dispatcher, &self.client, position);
     }
 
     pub(crate) fn follows_earlier(&self) -> bool {
@@ -217,8 +227,9 @@ impl<T: Copy + Send + 'static> Publisher<T> {
     }
 
     fn append(&self, pending: &PendingRoute<T>) -> proto::Append {
+        let stored = to_stored(&pending.message, &self.client);
         proto::Append {
-            publication: Some(to_stored(&pending.message, &self.client)),
+            publication: Some(self.local.position().stamp(stored)),
             source_shard: pending.source.map(|source| u32::from(source.shard)),
             source_number: pending
                 .source
@@ -345,8 +356,9 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         route: &Arc<Route>,
     ) {
         let publisher = Arc::clone(&self.client);
+        let position = self.local.position();
         if let Some(batch) = self.batch_for(dispatcher, pending, node) {
-            batch.push(&pending.message, &publisher, pending.source, route);
+            batch.push(&pending.message, &publisher, position, pending.source, route);
         }
     }
 
@@ -430,7 +442,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                 group.assigned(assignment, pending.message.qos, dispatcher.cluster.node_id())
             });
         if assigned.is_none()
-            && let Some(stream) = route.backlog_for(pending.message.qos)
+            && let Some(stream) = self.backlog_for(dispatcher, route, pending.message.qos)
         {
             return self.store(dispatcher, pending, stream, Some(group));
         }
@@ -470,6 +482,20 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         } else {
             dispatcher.metrics.dropped(pending.message.qos, 1);
         }
+    }
+
+    /// The stream that stores a group's message. A QoS 0 message that would overtake the backlog is
+    /// stored, too, if a member is connected.
+    fn backlog_for<'a>(
+        &self,
+        dispatcher: &Dispatcher,
+        route: &'a GroupRoute,
+        qos: QoS,
+    ) -> Option<&'a Arc<proto::Stream>> {
+        if self.follows_backlog && route.members.has_other("", true, dispatcher.cluster.node_id()) {
+            return route.backlog.as_ref();
+        }
+        route.backlog_for(qos)
     }
 
     /// Adds a message for one member of a shared subscription on another node.

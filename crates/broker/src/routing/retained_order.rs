@@ -27,6 +27,7 @@ use crate::routing::forward;
 use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::message::from_stored;
 use crate::routing::outbox_dedup::OutboxId;
+use crate::routing::position::Position;
 use crate::routing::proposal::is_rejected;
 use crate::routing::registry::Registry;
 
@@ -125,10 +126,11 @@ async fn publish_there(
     messages: Vec<RetainedPublish>,
 ) -> Vec<RoutingResult> {
     let request = messages.iter().map(|message| RetainedMessage {
-        publication: Some(message.stored.clone()),
+        publication: Some(message.published.position.stamp(message.stored.clone())),
         source_shard: message.published.source.map(|source| u32::from(source.shard)),
         source_number: message.published.source.map_or(0, |source| source.number),
         follows: message.published.follows,
+        follows_backlog: message.published.follows_backlog,
         login: message.published.login.as_deref().cloned(),
     });
     match dispatcher
@@ -197,6 +199,8 @@ fn from_peer(message: RetainedMessage) -> Option<RetainedPublish> {
             }),
             share: None,
             follows: message.follows,
+            follows_backlog: message.follows_backlog,
+            position: Position::of(&stored),
             login: message.login.map(Arc::new),
         },
         stored,
@@ -253,7 +257,8 @@ fn publish_here(
 
 fn retain(publication: proto::Publication, source: Option<OutboxId>) -> ShardCommand {
     let retain = proto::Retain {
-        publication: Some(publication),
+        // A copy for a new subscription has no place among the publisher's messages.
+        publication: Some(Position::default().stamp(publication)),
         source_shard: source.map(|source| u32::from(source.shard)),
         source_number: source.map_or(0, |source| cluster::source_number(source.number)),
     };

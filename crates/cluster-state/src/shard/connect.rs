@@ -15,6 +15,16 @@ use super::session::{NEVER_S, QueueLimits, SessionId, StoredSession};
 use super::timers::Due;
 use super::{ApplyContext, Effect, EndReason, ShardState, answer, record};
 
+/// Completes the position of a will among its client's messages, if the proposer has begun it.
+fn with_epoch(mut will: Will, epoch: u64) -> Will {
+    if let Some(publication) = &mut will.publication
+        && publication.qos_switches > 0
+    {
+        publication.publisher_epoch = epoch;
+    }
+    will
+}
+
 impl ShardState {
     pub(super) fn connect(
         &mut self,
@@ -77,7 +87,8 @@ impl ShardState {
         // Before the answer, because a repeated command is answered from the state.
         session.set_window(command.window);
         let response = connected(session, session_present, previous);
-        self.sessions.replace_will(id, command.will);
+        self.sessions
+            .replace_will(id, command.will.map(|will| with_epoch(will, owner.epoch)));
         self.sessions.session_changed(id);
         if let Some(event) = event {
             self.report_presence(event, effects);

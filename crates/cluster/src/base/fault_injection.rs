@@ -158,6 +158,10 @@ flags! {
     skips_blocks,
     /// A QoS 0 message does not wait for its publisher's messages in the subscriber's queue.
     overtakes_queues,
+    /// Messages have no positions, so later ones pass a QoS 0 message that waits for a queue.
+    omits_positions,
+    /// A message or will does not wait until other nodes have its client's QoS 0 messages.
+    overtakes_lanes,
     /// Every CONNECT is proposed at once, however many are under way.
     admits_all,
     /// A waiting CONNECT is proposed although its client has closed the connection.

@@ -1,6 +1,7 @@
 //! Forwarding of published messages to other nodes.
 
 use cluster_proto::{ForwardMessage, NodeId};
+use tokio::sync::oneshot;
 use transport::PeerError;
 
 use super::Routes;
@@ -35,6 +36,16 @@ impl Routes {
             done(result.map_err(|_| ProposeError::Gone));
         });
         peers.forward(node, lane_of(publisher), messages, done)
+    }
+
+    /// The receiver completes when a node has all that was forwarded to it in a publisher's lane, or
+    /// is declared down. It completes at once if the lane is full.
+    pub fn forwarded(&self, node: NodeId, publisher: &str) -> oneshot::Receiver<()> {
+        let (done, forwarded) = oneshot::channel();
+        if !self.local.config.faults.overtakes_lanes() {
+            drop(self.forward(node, publisher, Vec::new(), Box::new(move |_| drop(done))));
+        }
+        forwarded
     }
 
     /// Whether the queue to a node is above its limit. Then QoS 0 messages are dropped and

@@ -43,6 +43,11 @@ async fn reaches(mut passed: watch::Receiver<u64>, number: u64) -> bool {
 }
 
 impl Shards {
+    /// Whether messages carry their position among those of their publisher.
+    pub fn records_positions(&self) -> bool {
+        self.meta.uses_protocol(5) && !self.local.config.faults.omits_positions()
+    }
+
     /// The leader of the shard that keeps a topic's retained message, if it is another node.
     pub fn leader_elsewhere(&self, topic: &str) -> Option<NodeId> {
         if self.local.is_alone() || self.local.config.faults.routes_retained_itself() {

@@ -284,7 +284,7 @@ fn record_of(
         retain: saved.retain,
         expires_at_ms: expiry_ms(saved.expires_in_s, now_ms),
         publisher: saved.publisher,
-        owner: String::new(),
+        ..Default::default()
     })?;
     let record = RestoreRecord {
         backup,

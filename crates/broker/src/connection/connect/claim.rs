@@ -27,6 +27,7 @@ use crate::node::{Node, ReloadableSettings};
 use crate::observe::trace::Event;
 use crate::routing::mailbox::{LiveMessage, Mailbox, Successor};
 use crate::routing::message::to_owned;
+use crate::routing::position::Position;
 use crate::routing::registry::{Claim, Connected as Registered, ConnectionInfo};
 
 use super::waiting::not_admitted;
@@ -279,7 +280,15 @@ impl<S: Stream> PendingConnection<'_, S> {
             || connected.session_present
             || connected.previous.is_some();
         let access = AccessState::new(connect.will_topic, connect.method);
-        Ok(Connection::new(socket, client, attachment, access, has_earlier))
+        let will_topic = connect.packet.will.as_ref().map(|will| will.publication.topic());
+        Ok(Connection::new(
+            socket,
+            client,
+            attachment,
+            access,
+            has_earlier,
+            will_topic,
+        ))
     }
 
     /// Makes this connection the owner of its session. A connection on another node is asked to
@@ -461,13 +470,18 @@ impl<S: Stream> PendingConnection<'_, S> {
         } = connect;
         let (cluster, queues) = (&self.node.cluster, &self.live.session);
         let will = packet.will.as_ref();
+        let position = if will.is_some() && cluster.shards().records_positions() {
+            Position::WILL
+        } else {
+            Position::default()
+        };
         proto::Connect {
             client: client.to_string(),
             node: cluster.node_id().0,
             incarnation: cluster.incarnation().0,
             clean_start: handshake.clean_start,
             session_expiry_s: handshake.session_expiry_interval,
-            will: will.map(|will| to_stored_will(will, client, access, &self.live)),
+            will: will.map(|will| to_stored_will(will, position, client, access, &self.live)),
             user: access.user().unwrap_or_default().to_owned(),
             queue_messages_max: queues.queue_messages_max as u64,
             queue_bytes_max: queues.queue_bytes_max as u64,
@@ -545,6 +559,7 @@ fn unopened(version: ProtocolVersion) -> Refusal {
 
 fn to_stored_will(
     will: &Will,
+    position: Position,
     client: &str,
     access: &ClientAccess,
     live: &ReloadableSettings,
@@ -556,7 +571,7 @@ fn to_stored_will(
         expires_at: None,
     };
     proto::Will {
-        publication: Some(to_owned(&message, client, &access.owner(&live.limits))),
+        publication: Some(position.stamp(to_owned(&message, client, &access.owner(&live.limits)))),
         delay_s: will.delay_interval.min(live.session.will_delay_max),
         message_expiry_s: will.publication.message_expiry_interval().unwrap_or(0),
         // Also without rules: the first one may be added before the will is published.

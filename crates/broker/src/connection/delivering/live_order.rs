@@ -1,39 +1,75 @@
-//! Keeps a QoS 0 message behind its publisher's earlier messages and will. These wait in the
-//! session's queue, which QoS 0 does not pass through.
+//! Keeps a QoS 0 message in its place among its publisher's messages with a higher QoS. These wait
+//! in the session's queue, which QoS 0 does not pass through.
+//!
+//! The message is held until the queue is sent as far as it reached after the message's arrival. A
+//! replicated queue may have later messages of the publisher by then. The first of them releases it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use cluster::NodeId;
+use cluster::proto::Publication;
+use foldhash::HashMap;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use mqtt_codec::QoS;
-use mqtt_session::Delivery;
+use mqtt_session::{Delivery, DeliveryOutcome};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::Delivering;
 use crate::connection::handle::SessionHandle;
 use crate::connection::{Client, OUT_MAX};
-use crate::routing::mailbox::{BUFFER_OVERHEAD, Follows};
+use crate::routing::mailbox::{BUFFER_OVERHEAD, Batch, Event, Follows, LiveMessage};
+use crate::routing::position::{Position, key_of};
 
 /// QoS 0 messages that wait for the session's queue.
 #[derive(Default)]
 pub(super) struct LiveOrder {
-    held: VecDeque<Held>,
+    /// The messages by the number of their arrival.
+    held: BTreeMap<u64, Held>,
+    next_number: u64,
+    /// The numbers of each publisher's messages.
+    by_publisher: HashMap<u64, VecDeque<u64>>,
     bytes: usize,
-    /// The question for the end of the queue, and the time at which it was asked.
+    /// The question for the end of a replicated queue, and the time at which it was asked.
     asking: Option<(Follows, BoxFuture<'static, u64>)>,
-    /// The end of the queue after all that a node had proposed at a time, one for each node.
+    /// The end of that queue after all that a node had proposed at a time, one for each node.
     ends: SmallVec<[(NodeId, Instant, u64); 3]>,
+    /// Number of messages that have entered a queue in memory.
+    entered: u64,
+    /// Bloom filter of the topics of the shared messages in that queue.
+    shared_topics: u64,
+}
+
+/// The facts about a QoS 0 message that decide how long it waits.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Precedence {
+    /// The key of the publisher's client id.
+    publisher: u64,
+    position: Position,
+    /// `None`: it only has to follow its publisher's held messages.
+    follows: Option<Follows>,
+}
+
+impl Precedence {
+    #[inline]
+    pub(super) fn of(batch: &Batch, message: &LiveMessage) -> Self {
+        let is_qos_0 = message.qos == QoS::AtMostOnce;
+        Self {
+            publisher: batch.publisher,
+            position: batch.position,
+            follows: if is_qos_0 { batch.follows } else { None },
+        }
+    }
 }
 
 struct Held {
     delivery: Delivery,
     is_value: bool,
-    follows: Follows,
-    /// The deliveries before this number go first. `None`: not known yet.
+    precedence: Precedence,
+    /// The queue's messages before this number go first. `None`: not known yet.
     after: Option<u64>,
 }
 
@@ -44,6 +80,33 @@ impl LiveOrder {
             .iter()
             .find(|(node, at, _)| *node == follows.node && *at >= follows.at);
         known.map(|(.., end)| *end)
+    }
+
+    fn push(&mut self, held: Held) {
+        let numbers = self.by_publisher.entry(held.precedence.publisher).or_default();
+        numbers.push_back(self.next_number);
+        self.bytes += size(&held.delivery);
+        self.held.insert(self.next_number, held);
+        self.next_number += 1;
+    }
+
+    /// The oldest message of a publisher.
+    fn first_of(&self, publisher: u64) -> Option<&Held> {
+        self.held.get(self.by_publisher.get(&publisher)?.front()?)
+    }
+
+    /// Removes the oldest message of a publisher.
+    fn pop(&mut self, publisher: u64) -> Option<Held> {
+        let numbers = self.by_publisher.get_mut(&publisher)?;
+        let held = self.held.remove(&numbers.pop_front()?)?;
+        if numbers.is_empty() {
+            self.by_publisher.remove(&publisher);
+        }
+        if self.held.is_empty() {
+            self.by_publisher.shrink_to(16);
+        }
+        self.bytes -= size(&held.delivery);
+        Some(held)
     }
 }
 
@@ -57,24 +120,57 @@ impl Delivering {
         self.work.live_order.as_ref().map_or(0, |order| order.held.len())
     }
 
-    /// Whether a QoS 0 message has to wait.
-    pub(super) fn would_overtake(&self, client: &Client, follows: Follows) -> bool {
-        if self.held() > 0 {
+    /// Whether a message that the client gets with QoS 0 has to wait.
+    #[inline]
+    pub(super) fn would_overtake(&self, client: &Client, precedence: Precedence) -> bool {
+        let order = self.work.live_order.as_deref();
+        if order.is_some_and(|order| order.by_publisher.contains_key(&precedence.publisher)) {
             return true;
         }
+        let Some(follows) = precedence.follows else {
+            return false;
+        };
         if !client.session.is_durable() {
             return client.session.queued().0 > 0;
         }
-        let end = self
-            .work
-            .live_order
-            .as_ref()
-            .and_then(|order| order.end_for(follows));
+        let end = order.and_then(|order| order.end_for(follows));
         end.is_none_or(|end| end > self.sent_to)
     }
 
+    /// Records a message of a shared subscription. True: it has QoS 0, and has to wait for one of its
+    /// topic in a queue in memory. Its publisher is not known here.
+    pub(super) fn note_shared(&mut self, client: &Client, delivery: &Delivery) -> bool {
+        let topic_bit = || 1 << (key_of(delivery.publication.topic().as_str()) % u64::from(u64::BITS));
+        if client.session.queued().0 == 0
+            && let Some(order) = &mut self.work.live_order
+            && order.held.is_empty()
+        {
+            order.shared_topics = 0;
+        }
+        if self.has_to_wait(client, delivery.qos) {
+            self.work.live_order.get_or_insert_default().shared_topics |= topic_bit();
+        }
+        let order = self.work.live_order.as_deref();
+        delivery.qos == QoS::AtMostOnce && order.is_some_and(|order| order.shared_topics & topic_bit() != 0)
+    }
+
+    /// Records the outcome of adding a message to a queue in memory.
+    pub(super) fn note_queued(&mut self, client: &Client, outcome: DeliveryOutcome) {
+        if let Some(order) = &mut self.work.live_order
+            && (outcome == DeliveryOutcome::Queued || client.node.live().session.drop_oldest)
+        {
+            order.entered += 1;
+        }
+    }
+
     /// Holds a QoS 0 message back. It comes from `HeldMemory::keep`.
-    pub(super) fn hold(&mut self, client: &Client, delivery: Delivery, is_value: bool, follows: Follows) {
+    pub(super) fn hold(
+        &mut self,
+        client: &Client,
+        delivery: Delivery,
+        is_value: bool,
+        precedence: Precedence,
+    ) {
         let order = self.work.live_order.get_or_insert_default();
         let bytes = order.bytes + size(&delivery);
         let is_within = order.held.is_empty() || bytes <= client.node.live().queues.live_bytes_max.as_usize();
@@ -86,15 +182,16 @@ impl Delivering {
             return client.node.metrics.dropped(QoS::AtMostOnce, 1);
         }
         let after = if client.session.is_durable() {
-            order.end_for(follows)
+            precedence
+                .follows
+                .map_or(Some(0), |follows| order.end_for(follows))
         } else {
-            Some(client.session.next_sequence() + client.session.queued().0 as u64)
+            Some(order.entered)
         };
-        order.bytes = bytes;
-        order.held.push_back(Held {
+        order.push(Held {
             delivery,
             is_value,
-            follows,
+            precedence,
             after,
         });
     }
@@ -105,10 +202,13 @@ impl Delivering {
             return false;
         };
         // Asking for the newest one, too, keeps the ends close to the arrivals.
-        let mut outer = order.held.front().into_iter().chain(order.held.back());
-        if let Some(held) = outer.find(|held| held.after.is_none() && order.asking.is_none()) {
+        let outer = [order.held.first_key_value(), order.held.last_key_value()];
+        let unplaced = outer.into_iter().flatten().find(|(_, held)| held.after.is_none());
+        if order.asking.is_none()
+            && let Some(follows) = unplaced.and_then(|(_, held)| held.precedence.follows)
+        {
             let asked = Follows {
-                node: held.follows.node,
+                node: follows.node,
                 at: Instant::now(),
             };
             let shards = Arc::clone(handle.shards());
@@ -127,9 +227,11 @@ impl Delivering {
         order.asking = None;
         order.ends.retain(|(node, ..)| *node != asked.node);
         order.ends.push((asked.node, asked.at, end));
-        let is_covered = |held: &&mut Held| held.follows.node == asked.node && held.follows.at <= asked.at;
-        for held in order.held.iter_mut().filter(is_covered) {
-            held.after.get_or_insert(end);
+        let is_covered = |follows: Follows| follows.node == asked.node && follows.at <= asked.at;
+        for held in order.held.values_mut() {
+            if held.precedence.follows.is_some_and(is_covered) {
+                held.after.get_or_insert(end);
+            }
         }
         self.work.pull |= end > self.sent_to;
         true
@@ -138,25 +240,55 @@ impl Delivering {
     /// Sends the held messages whose turn has come.
     pub(super) fn release_held(&mut self, client: &mut Client) {
         while let Some(order) = &mut self.work.live_order
-            && !order.held.is_empty()
+            && let Some((_, first)) = order.held.first_key_value()
+            && let Some(after) = first.after
             && client.out.len() < OUT_MAX
         {
-            let sent_to = if client.session.is_durable() {
-                self.sent_to
-            } else if client.session.queued().0 == 0 {
-                u64::MAX
+            let is_due = if client.session.is_durable() {
+                after <= self.sent_to
             } else {
-                client.session.next_sequence()
+                order.entered - after >= client.session.queued().0 as u64
             };
-            let is_due = |held: &mut Held| held.after.is_some_and(|after| after <= sent_to);
-            let Some(held) = order.held.pop_front_if(is_due) else {
+            if !is_due {
+                return;
+            }
+            let Some(held) = order.pop(first.precedence.publisher) else {
                 return;
             };
-            order.bytes -= size(&held.delivery);
-            if order.held.is_empty() {
-                order.held.shrink_to(16);
-            }
             self.deliver_live(client, held.delivery, held.is_value);
+        }
+    }
+
+    /// Sends the held messages that were published before a message of the replicated queue. False:
+    /// the output is full, and some of them are left.
+    pub(super) fn release_before(&mut self, client: &mut Client, queued: &Publication) -> bool {
+        if self.held() == 0 {
+            return true;
+        }
+        let publisher = key_of(&queued.publisher);
+        let is_earlier = |held: &Held| held.precedence.position.precedes(Position::of(queued));
+        while let Some(order) = &mut self.work.live_order
+            && order.first_of(publisher).is_some_and(is_earlier)
+        {
+            if client.out.len() >= OUT_MAX {
+                return false;
+            }
+            if let Some(held) = order.pop(publisher) {
+                self.deliver_live(client, held.delivery, held.is_value);
+            }
+        }
+        true
+    }
+
+    /// Handles the messages that have reached the mailbox during this turn. They may be earlier than
+    /// those just fetched from the replicated queue.
+    pub(super) fn catch_up_with_mailbox(&mut self, client: &mut Client) {
+        for event in client.handle.mailbox.take_live() {
+            match event {
+                Event::Deliver { batch, grant } => self.deliver_batch(client, &batch, &grant),
+                Event::DeliverOne(delivery) => self.deliver_shared(client, *delivery),
+                _ => {}
+            }
         }
     }
 }

@@ -27,7 +27,7 @@ use super::client::Failure;
 use super::subscribing::Subscriptions;
 use super::throttle::DeliveryLimiter;
 use super::{Client, End, Operation};
-use live_order::LiveOrder;
+use live_order::{LiveOrder, Precedence};
 use retained::Cursors;
 use superseded_topics::SupersededTopics;
 pub(super) use undelivered::{hand_over, shed};
@@ -133,6 +133,8 @@ impl Delivering {
         }
         self.send_waiting(client);
         self.check_behind(client, subscriptions);
+        // Messages that were handed on may have held others back.
+        self.release_held(client);
         if let Some(borrowing) = subscriptions.borrowing_mut() {
             progress |= borrowing.poll(client, self, operation, cx)?;
         }
@@ -170,10 +172,18 @@ impl Delivering {
 
     /// Delivers a message of a shared subscription that chose this client.
     pub(super) fn deliver_shared(&mut self, client: &mut Client, mut delivery: Delivery) {
-        if self.has_to_wait(client, delivery.qos) || delivery.publication.payload_len() >= LARGE_BYTES {
+        let is_held = self.note_shared(client, &delivery);
+        if is_held
+            || self.has_to_wait(client, delivery.qos)
+            || delivery.publication.payload_len() >= LARGE_BYTES
+        {
             delivery.publication = self.memory.keep(&delivery.publication);
         }
-        self.deliver(client, delivery);
+        if is_held {
+            self.hold(client, delivery, false, Precedence::default());
+        } else {
+            self.deliver(client, delivery);
+        }
     }
 
     /// Delivers the messages of one publisher.
@@ -194,14 +204,10 @@ impl Delivering {
             }
             let is_value = *retain && self.awaits_copies();
             let retain = *retain && grant.retain_as_published;
-            let follows = match batch.follows {
-                Some(follows) if message.qos == QoS::AtMostOnce && self.would_overtake(client, follows) => {
-                    Some(follows)
-                }
-                _ => None,
-            };
+            let precedence = Precedence::of(batch, message);
+            let is_held = qos == QoS::AtMostOnce && self.would_overtake(client, precedence);
             // Fast path: most messages are encoded without being copied.
-            if goes_as_it_is && follows.is_none() && client.session.may_send(qos) {
+            if goes_as_it_is && !is_held && !self.has_to_wait(client, qos) {
                 let sending = DeliveryRef {
                     publication,
                     qos,
@@ -227,7 +233,7 @@ impl Delivering {
                 }
                 continue;
             }
-            let kept = if follows.is_some() || self.has_to_wait(client, qos) {
+            let kept = if is_held || self.has_to_wait(client, qos) {
                 batch.compact(&self.memory)
             } else {
                 batch
@@ -240,9 +246,10 @@ impl Delivering {
                 expires_at: *expires_at,
                 share: None,
             };
-            match follows {
-                Some(follows) => self.hold(client, delivery, is_value, follows),
-                None => self.deliver_live(client, delivery, is_value),
+            if is_held {
+                self.hold(client, delivery, is_value, precedence);
+            } else {
+                self.deliver_live(client, delivery, is_value);
             }
         }
         if let Some(from) = batch.measured_from {
@@ -263,7 +270,11 @@ impl Delivering {
 
     /// Whether a message of this QoS would be queued in the session.
     fn has_to_wait(&self, client: &Client, qos: QoS) -> bool {
-        qos > QoS::AtMostOnce && (self.paced_until(client).is_some() || !client.session.may_send(qos))
+        if qos == QoS::AtMostOnce {
+            return false;
+        }
+        let follows_held = self.held() > 0 && !client.session.is_durable();
+        follows_held || self.paced_until(client).is_some() || !client.session.may_send(qos)
     }
 
     /// Sends or queues a message. One that has to wait comes from `HeldMemory::keep`. False: the
@@ -295,7 +306,9 @@ impl Delivering {
             return false;
         }
         let outcome = if waits {
-            client.session.deliver_later(delivery)
+            let outcome = client.session.deliver_later(delivery);
+            self.note_queued(client, outcome);
+            outcome
         } else {
             let now = client.now_for(delivery.expires_at);
             client.session.deliver(delivery, now, &mut client.out)

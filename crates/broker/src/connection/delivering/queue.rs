@@ -65,6 +65,7 @@ impl Delivering {
                     next_sequence,
                 } => {
                     self.fetch_from = next_sequence;
+                    self.catch_up_with_mailbox(client);
                     for queued in messages {
                         let is_qos_2 = queued.received || queued.qos == 2;
                         if is_qos_2 && !client.session.has_free_packet_id(queued.sequence) {
@@ -74,6 +75,10 @@ impl Delivering {
                         }
                         self.sent_to = queued.sequence;
                         self.release_held(client);
+                        if !self.release_before(client, &queued.publication) {
+                            self.fetch_from = queued.sequence;
+                            break;
+                        }
                         self.send_queued(client, queued);
                     }
                     self.sent_to = self.fetch_from;

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use cluster::ProposeError;
-use cluster::proto::{self, ShardResponse, shard_command::Command, shard_response::Response};
+use cluster::proto::ShardResponse;
 use mqtt_codec::{PacketId, ReasonCode};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::Publishing;
+use super::order::{inbound_command, outbox_number, release_command};
+use super::{HeldPublish, Publishing};
 use crate::connection::client::Failure;
 use crate::connection::handle::SessionHandle;
 use crate::connection::{Client, End};
@@ -48,6 +49,11 @@ impl Publishing {
     /// After a read: sends messages to receivers and other nodes, and commands to shards.
     pub(crate) fn flush(&mut self, handle: &SessionHandle) {
         let Outgoing { proposals, forwards } = self.work.publisher.flush(&handle.node.dispatcher);
+        if std::mem::take(&mut self.order.has_unsent_qos_0) {
+            for batch in &forwards {
+                self.order.note_forwarded(batch.node);
+            }
+        }
         if proposals.is_empty() && forwards.is_empty() {
             return;
         }
@@ -141,18 +147,14 @@ impl Publishing {
 
     /// Keeps a QoS 2 message in the publisher's shard until its PUBREL: the same shard then sends
     /// it on, once.
-    pub(super) fn keep(
-        &mut self,
-        handle: &SessionHandle,
-        publication: proto::Publication,
-        packet_id: PacketId,
-    ) {
-        let command = Command::Inbound(proto::Inbound {
-            client: handle.client().to_string(),
-            epoch: handle.epoch.0,
-            packet_id: u32::from(packet_id.get()),
-            publication: Some(publication),
-        });
+    pub(super) fn keep(&mut self, handle: &SessionHandle, publish: &HeldPublish) {
+        let Some(packet_id) = publish.packet_id else {
+            return;
+        };
+        self.order.note_kept(packet_id);
+        self.follows_backlog(&handle.node, &publish.message);
+        let publication = publish.position.stamp(publish.stored(handle.client()));
+        let command = inbound_command(handle, publication, packet_id);
         self.work.batches_under_way += 1;
         let began = Instant::now();
         handle.propose(command, move |_| Event::Committed {
@@ -170,17 +172,12 @@ impl Publishing {
         }
         // Messages that were received before the PUBREL are proposed first.
         self.flush(&client.handle);
-        let command = Command::Release(proto::Release {
-            client: client.id().to_string(),
-            epoch: client.handle.epoch.0,
-            packet_id: u32::from(packet_id.get()),
-        });
+        self.order.note_released(packet_id);
+        let command = release_command(&client.handle, packet_id);
         self.work.releases_under_way += 1;
         let released = Arc::clone(&self.released);
         client.handle.propose(command, move |response| {
-            if let Some(Response::Done(done)) = response.response {
-                released.fetch_max(done.outbox_number, Relaxed);
-            }
+            released.fetch_max(outbox_number(&response), Relaxed);
             Event::Released(packet_id)
         });
     }

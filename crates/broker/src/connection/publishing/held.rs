@@ -1,5 +1,5 @@
-//! Publishes that wait, in their order: for a retained message before them, for the outbox, or for a
-//! route that other nodes know.
+//! Publishes that wait, in their order: for earlier messages that take another path, or for a route
+//! that other nodes know.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,11 +12,11 @@ use tokio::sync::oneshot;
 use tracing::debug;
 
 use super::answers::conclude;
+use super::order::CONFIRM_TIMEOUT;
 use super::{HeldPublish, Publishing};
 use crate::connection::{Client, End};
 use crate::routing::distribute::{PublishedMessage, RoutingResult};
 use crate::routing::lookup::{LookedUp, look_up};
-use crate::routing::mailbox::LiveMessage;
 use crate::routing::retained_order::{self, RetainedPublish};
 
 /// The facts that are needed to answer a publish.
@@ -27,10 +27,24 @@ struct Summary {
     topic: TopicName,
 }
 
-/// Retained messages that are being published. Without messages, it only waits for the outbox.
+/// Retained messages that are being published. Without messages, it only waits for earlier ones.
 pub(super) struct RetainedRun {
     messages: Vec<Summary>,
     published: BoxFuture<'static, Vec<RoutingResult>>,
+}
+
+impl RetainedRun {
+    /// A run without messages, which ends with `earlier`.
+    pub(super) fn waiting_for(earlier: impl Future + Send + 'static) -> Self {
+        let published = async move {
+            earlier.await;
+            Vec::new()
+        };
+        Self {
+            messages: Vec::new(),
+            published: Box::pin(published),
+        }
+    }
 }
 
 /// A look-up of routes on other nodes, for the first held messages.
@@ -51,10 +65,11 @@ impl HeldPublish {
 }
 
 impl Publishing {
-    /// Whether a message could overtake released QoS 2 messages that are still in the outbox.
-    pub(super) fn follows_released(&self, message: &LiveMessage) -> bool {
-        message.qos == QoS::AtMostOnce
-            && (self.work.releases_under_way > 0 || self.released.load(Ordering::Acquire) > 0)
+    /// Whether a message could overtake QoS 2 messages in the session's shard.
+    pub(super) fn follows_qos_2(&self) -> bool {
+        self.work.releases_under_way > 0
+            || self.order.has_unreleased()
+            || self.released.load(Ordering::Acquire) > 0
     }
 
     /// Resolves when no publish waits any more.
@@ -105,42 +120,76 @@ impl Publishing {
                 let messages = self.work.lookup.take().map_or(0, |lookup| lookup.messages);
                 self.route_looked_up(client, messages, &routes)?;
             }
-            let Some(first) = self.work.held.front() else {
+            if self.work.held.is_empty() {
                 // Wakes a SUBSCRIBE that waits.
                 self.work.caught_up = None;
                 return Ok(any);
-            };
-            let is_retained = first.owner.is_some();
-            // Another node may route the retained message, so earlier messages have to arrive
-            // first. Released QoS 2 messages travel through an outbox, so their numbers have to be
-            // known.
-            let follows = self.work.batches_under_way > 0 && !client.node.cluster.is_alone();
-            if is_retained && (follows || self.work.releases_under_way > 0) {
+            }
+            if !self.advance_first(client) {
                 return Ok(any);
             }
-            if !is_retained && self.follows_released(&first.message) {
-                if self.work.releases_under_way > 0 {
-                    return Ok(any);
-                }
-                self.follow_outbox(client, self.released.swap(0, Ordering::AcqRel));
-                continue;
-            }
             any = true;
-            if is_retained {
-                let next_plain = self.work.held.iter().position(|held| held.owner.is_none());
-                let run = self
-                    .work
-                    .held
-                    .drain(..next_plain.unwrap_or(self.work.held.len()))
-                    .collect();
-                // Send earlier messages first.
-                self.flush(&client.handle);
-                let released = self.released.swap(0, Ordering::AcqRel);
-                self.publish_run(client, run, released);
-            } else {
-                self.route_first(client);
-            }
         }
+    }
+
+    /// Publishes the first held message, or begins a wait for it. False: it waits for answers in the
+    /// mailbox.
+    fn advance_first(&mut self, client: &mut Client) -> bool {
+        let Some(first) = self.work.held.front() else {
+            return false;
+        };
+        let is_retained = first.message.retain;
+        let is_kept = first.is_kept;
+        let follows_qos_0 = first.follows_qos_0;
+        if (is_retained || follows_qos_0) && self.await_qos_0(&client.handle, CONFIRM_TIMEOUT) {
+            return true;
+        }
+        let has_unanswered = self.work.batches_under_way > 0;
+        if is_kept {
+            // A stream may still be storing the QoS 0 messages, which have no PUBACK to wait for.
+            if follows_qos_0 && has_unanswered {
+                return false;
+            }
+            if let Some(first) = self.work.held.pop_front() {
+                self.keep(&client.handle, &first);
+            }
+            return true;
+        }
+        if self.order.has_unreleased() {
+            self.flush(&client.handle);
+            if self.work.batches_under_way > 0 {
+                return false;
+            }
+            self.release_early(&client.handle);
+        }
+        // Released QoS 2 messages travel through an outbox, so their numbers have to be known.
+        // Another node may route a retained message, so earlier messages have to arrive first.
+        if self.work.releases_under_way > 0
+            || is_retained && has_unanswered && !client.node.cluster.is_alone()
+        {
+            return false;
+        }
+        let released = self.released.swap(0, Ordering::AcqRel);
+        if is_retained {
+            let run = self.take_retained_run();
+            self.publish_run(client, run, released);
+        } else if released > 0 {
+            self.follow_outbox(client, released);
+        } else {
+            self.route_first(client);
+        }
+        true
+    }
+
+    /// Takes the leading retained messages. Either all or none of them have QoS 0, so they take the
+    /// same path to each subscriber.
+    fn take_retained_run(&mut self) -> Vec<HeldPublish> {
+        let is_qos_0 = |held: &HeldPublish| held.message.qos == QoS::AtMostOnce;
+        let held = &mut self.work.held;
+        let has_qos_0 = held.front().is_some_and(is_qos_0);
+        let joins = |next: &&HeldPublish| next.message.retain && !next.is_kept && is_qos_0(next) == has_qos_0;
+        let length = held.iter().take_while(joins).count();
+        held.drain(..length).collect()
     }
 
     /// Routes the first held message. If its route is not known here, begins a look-up for all
@@ -150,12 +199,11 @@ impl Publishing {
             return;
         };
         if let Some(route) = self.known_route(client, first.message.publication.topic()) {
-            return self.route(client, first.message, route, first.packet_id);
+            return self.route(client, first, route);
         }
-        let is_free = |held: &&HeldPublish| held.owner.is_none() && !self.follows_released(&held.message);
         let run = [&first]
             .into_iter()
-            .chain(self.work.held.iter().take_while(is_free));
+            .chain(self.work.held.iter().take_while(|held| held.is_plain()));
         let topics: Vec<_> = run.map(|held| held.message.publication.topic().clone()).collect();
         self.work.held.push_front(first);
         let dispatcher = Arc::clone(&client.node.dispatcher);
@@ -177,7 +225,7 @@ impl Publishing {
                 break;
             };
             match routes.get(held.message.publication.topic()) {
-                Some(route) => self.route(client, held.message, route, held.packet_id),
+                Some(route) => self.route(client, held, route),
                 None => self.published(
                     client,
                     held.summary(),
@@ -192,14 +240,16 @@ impl Publishing {
     fn publish_run(&mut self, client: &Client, run: Vec<HeldPublish>, behind: u64) {
         let client_id: Arc<str> = (&**client.id()).into();
         let messages = run.iter().map(HeldPublish::summary).collect();
-        self.has_earlier |= behind > 0 || run.iter().any(|held| held.message.qos > QoS::AtMostOnce);
-        let follows = self.has_earlier || self.work.publisher.follows_earlier();
+        self.order.has_earlier |= behind > 0 || run.iter().any(|held| held.message.qos > QoS::AtMostOnce);
+        let follows = self.order.has_earlier || self.work.publisher.follows_earlier();
         self.note_login(client);
         let retained = run.into_iter().map(|held| RetainedPublish {
             stored: held.stored(&client_id),
             published: PublishedMessage {
                 publisher: Arc::clone(&client_id),
                 login: self.work.publisher.login.clone(),
+                follows_backlog: self.follows_backlog(&client.node, &held.message),
+                position: held.position,
                 message: held.message,
                 source: None,
                 share: None,

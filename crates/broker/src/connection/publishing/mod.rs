@@ -2,6 +2,7 @@
 
 mod answers;
 mod held;
+mod order;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use crate::limits::retained_quota::Owner;
 use crate::node::Node;
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::{expires_at, login_of, to_owned, to_stored};
+use crate::routing::position::Position;
 use crate::routing::publisher::Publisher;
 use crate::routing::router::Route;
 
@@ -27,12 +29,12 @@ use super::throttle::Throttle;
 use super::{Answer, Client, End, Operation};
 use answers::{PartialAck, acknowledge};
 use held::{RetainedRun, RouteLookup};
+use order::Order;
 
 /// The messages that a client publishes.
 pub(super) struct Publishing {
     throttle: Throttle,
-    /// The next QoS 0 message of the client has to follow its earlier messages, or its will.
-    has_earlier: bool,
+    order: Order,
     /// Number of the client's last released QoS 2 message in the shard's outbox; 0: none.
     released: Arc<AtomicU64>,
     work: Work,
@@ -66,6 +68,11 @@ pub(super) struct HeldPublish {
     packet_id: Option<PacketId>,
     /// Present for a retained message: the account for its quota.
     owner: Option<Owner>,
+    position: Position,
+    /// It has a higher QoS, and the message before it has QoS 0.
+    follows_qos_0: bool,
+    /// It has QoS 2, and the session's shard keeps it until its PUBREL.
+    is_kept: bool,
 }
 
 /// Messages and bytes that a client may publish in a second; 0: no limit.
@@ -79,7 +86,12 @@ fn publish_rates(node: &Node) -> (u64, u64) {
 
 impl Publishing {
     /// `debt`: the part of its rate limits that the client's previous connection has used up.
-    pub(super) fn new(client: &Client, debt: [u64; 2], has_earlier: bool) -> Self {
+    pub(super) fn new(
+        client: &Client,
+        debt: [u64; 2],
+        has_earlier: bool,
+        will_topic: Option<&TopicName>,
+    ) -> Self {
         let (messages, bytes) = publish_rates(&client.node);
         let tenant = client
             .access
@@ -90,7 +102,7 @@ impl Publishing {
         throttle.restore_debt(debt);
         Self {
             throttle,
-            has_earlier,
+            order: Order::new(has_earlier, will_topic),
             released: Arc::default(),
             work: Work {
                 publisher: Publisher::new((&**client.id()).into()),
@@ -184,6 +196,9 @@ impl Publishing {
             message,
             packet_id,
             owner: retain.then(|| client.access.owner(&client.node.live().limits)),
+            position: Position::default(),
+            follows_qos_0: false,
+            is_kept: qos == QoS::ExactlyOnce && client.session.is_durable(),
         };
         if let Some(owner) = &publish.owner {
             let unknown = client
@@ -212,21 +227,18 @@ impl Publishing {
 
     /// Checks that there is room for a message, and stores or routes it.
     #[inline]
-    pub(super) fn admit(&mut self, client: &mut Client, publish: HeldPublish) -> Result<(), End> {
-        let message = &publish.message;
-        if let Err(limited) = client.node.may_store(message, publish.owner.as_ref()) {
+    pub(super) fn admit(&mut self, client: &mut Client, mut publish: HeldPublish) -> Result<(), End> {
+        if let Err(limited) = client.node.may_store(&publish.message, publish.owner.as_ref()) {
             return refuse_to_store(client, &publish, limited);
         }
-        if let Some(packet_id) = publish.packet_id
-            && message.qos == QoS::ExactlyOnce
-            && client.session.is_durable()
-        {
-            self.keep(&client.handle, publish.stored(client.id()), packet_id);
+        self.order.place(&client.handle, &mut publish);
+        if publish.is_kept && !publish.follows_qos_0 && self.work.held.is_empty() {
+            self.keep(&client.handle, &publish);
             return Ok(());
         }
-        let waits = message.retain || self.is_publishing() || self.follows_released(message);
-        if !waits && let Some(route) = self.known_route(client, message.publication.topic()) {
-            self.route(client, publish.message, route, publish.packet_id);
+        let waits = !publish.is_plain() || self.is_publishing() || self.follows_qos_2();
+        if !waits && let Some(route) = self.known_route(client, publish.message.publication.topic()) {
+            self.route(client, publish, route);
         } else {
             self.work.held.push_back(publish);
         }
@@ -250,23 +262,36 @@ impl Publishing {
         }
     }
 
-    fn route(
-        &mut self,
-        client: &mut Client,
-        message: LiveMessage,
-        route: Arc<Route>,
-        packet_id: Option<PacketId>,
-    ) {
+    /// Records a message whose route is not known here. True: it has QoS 0, and has to follow earlier
+    /// ones in the backlogs of groups.
+    fn follows_backlog(&mut self, node: &Node, message: &LiveMessage) -> bool {
+        let topic = message.publication.topic();
+        node.dispatcher.router.groups() > 0 && self.order.note_for_group(topic, message.qos)
+    }
+
+    fn route(&mut self, client: &mut Client, publish: HeldPublish, route: Arc<Route>) {
+        let HeldPublish {
+            message,
+            packet_id,
+            position,
+            ..
+        } = publish;
         let dispatcher = &client.node.dispatcher;
         let ticket = packet_id.unwrap_or_else(|| PacketId::new(1).expect("one is not zero"));
         let size = message.publication.size();
-        if self.has_earlier && message.qos == QoS::AtMostOnce {
+        if self.order.has_earlier && message.qos == QoS::AtMostOnce {
             if self.work.publisher.has_proposals() {
                 self.flush(&client.handle);
             }
             self.work.publisher.follow_earlier(dispatcher);
         }
-        self.has_earlier = message.qos > QoS::AtMostOnce;
+        self.order.has_earlier = message.qos > QoS::AtMostOnce;
+        self.order.has_unsent_qos_0 |= message.qos == QoS::AtMostOnce;
+        self.work.publisher.move_to(dispatcher, position);
+        self.work.publisher.follows_backlog = route.groups.iter().any(|group| group.backlog.is_some())
+            && self
+                .order
+                .note_for_group(message.publication.topic(), message.qos);
         if !route.streams.is_empty() {
             self.note_login(client);
         }
@@ -298,6 +323,11 @@ impl Publishing {
 }
 
 impl HeldPublish {
+    /// Whether it is routed from here, on the same path as the message before it.
+    fn is_plain(&self) -> bool {
+        !self.message.retain && !self.is_kept && !self.follows_qos_0
+    }
+
     fn stored(&self, client_id: &str) -> proto::Publication {
         match &self.owner {
             Some(owner) => to_owned(&self.message, client_id, owner),

@@ -31,6 +31,10 @@ impl AccessState {
         }
     }
 
+    pub(super) fn has_will(&self) -> bool {
+        self.will_topic.is_some()
+    }
+
     /// Whether the cluster's users, rules, bans or tenant settings have changed since the last check.
     pub(super) fn is_outdated(&self, node: &Node) -> bool {
         self.generation != node.cluster.access_generation()

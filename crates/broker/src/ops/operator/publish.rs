@@ -19,6 +19,7 @@ use crate::observe::cause::Cause;
 use crate::routing::distribute::{self, PublishedMessage, REFUSED, RoutingResult};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::{expires_at, qos_of, to_stored};
+use crate::routing::position::Position;
 use crate::routing::retained_order::{self, RetainedPublish};
 
 /// Time limit for the results; longer than it takes to declare a silent node down.
@@ -111,6 +112,8 @@ impl Operator {
             source: None,
             share: None,
             follows: false,
+            follows_backlog: false,
+            position: Position::default(),
         });
         if !retain {
             return distribute::publish(&self.node.dispatcher, &publisher, messages.collect()).await;

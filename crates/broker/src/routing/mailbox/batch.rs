@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::limits::queue_memory::{HeldMemory, LARGE_BYTES};
+use crate::routing::position::Position;
 
 /// A message that is being routed.
 #[derive(Clone, Debug)]
@@ -48,6 +49,9 @@ pub(crate) struct Batch {
     /// Time of arrival, if the latency of this batch is measured.
     pub(crate) measured_from: Option<Instant>,
     pub(crate) follows: Option<Follows>,
+    /// The key of the publisher's client id, and the position of all these messages.
+    pub(crate) publisher: u64,
+    pub(crate) position: Position,
     /// A copy that does not pin the publisher's read buffer, shared by all slow receivers.
     compact: OnceLock<Arc<Batch>>,
     /// Only set for a compact copy: its memory beyond the messages' buffers, which count
@@ -75,6 +79,8 @@ impl Batch {
             qos_min,
             measured_from,
             follows: None,
+            publisher: 0,
+            position: Position::default(),
             compact: OnceLock::new(),
             counted: None,
         }

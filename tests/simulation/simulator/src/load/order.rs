@@ -1,5 +1,5 @@
-//! A device that mixes QoS 0 with QoS 1 and wills, as a Sparkplug node does. Its QoS 0 messages must
-//! not overtake its earlier ones on their way to a slow persistent subscriber.
+//! A device that mixes all QoS levels and wills, as a Sparkplug node does. A slow persistent
+//! subscriber must get its messages in the order of publishing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,25 +20,49 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const WORK: Duration = Duration::from_millis(60);
 const STAY: Duration = Duration::from_millis(1000);
 
-/// Time after which a node stops holding a QoS 0 message for a shard that does not answer.
+/// Time after which a node stops holding a message for a shard or a node that does not answer.
 const HELD_MAX_MS: u64 = 5000;
+/// Time for which a replaced connection waits until other nodes have its QoS 0 messages.
+const TAKEOVER_MS: u64 = 700;
 
-/// The numbers within a connection, in the order of publication. The first and the last message
-/// have QoS 0, those between them and the will QoS 1.
-const BIRTH: u64 = 0;
-const LAST: u64 = 4;
-const WILL: u64 = 9;
+/// The QoS of a connection's messages. It sends each burst without waiting, and breaks after the last.
+const BURSTS: [&[u8]; 3] = [&[0, 1], &[1, 0, 2, 1, 0, 2, 0], &[0]];
+/// The place of the will, which has QoS 1.
+const WILL: u64 = 19;
 /// The distance between the numbers of two connections.
-const STRIDE: u64 = 10;
+const STRIDE: u64 = 20;
 
 #[derive(Default)]
 struct Record {
-    /// Acknowledged QoS 1 messages, and wills of accepted connections.
+    /// Acknowledged messages, and wills of accepted connections.
     promised: BTreeSet<u64>,
-    /// The time of sending of each QoS 0 message.
+    /// The time of sending of each message but the wills.
     sent_ms: BTreeMap<u64, u64>,
-    /// Numbers and QoS of the received messages, without those that came after `HELD_MAX_MS`.
-    arrivals: Vec<(u64, QoS)>,
+    /// The first arrival of each message.
+    arrivals: Vec<Arrival>,
+}
+
+#[derive(Clone, Copy)]
+struct Arrival {
+    number: u64,
+    qos: QoS,
+    at_ms: u64,
+}
+
+impl Arrival {
+    fn is_will(self) -> bool {
+        self.number % STRIDE == WILL
+    }
+
+    fn kind(self) -> &'static str {
+        if self.is_will() {
+            "a will"
+        } else if self.qos == QoS::AtMostOnce {
+            "QoS 0"
+        } else {
+            "a stored message"
+        }
+    }
 }
 
 /// The common state of the device and the subscriber.
@@ -92,39 +116,49 @@ impl Order {
 }
 
 impl Record {
-    fn arrived(&mut self, number: u64, qos: QoS, now_ms: u64) {
-        let sent_ms = self.sent_ms.get(&number);
-        if sent_ms.is_none_or(|sent_ms| now_ms < sent_ms + HELD_MAX_MS) {
-            self.arrivals.push((number, qos));
+    fn arrived(&mut self, number: u64, qos: QoS, at_ms: u64) {
+        if self.arrivals.iter().all(|arrival| arrival.number != number) {
+            self.arrivals.push(Arrival { number, qos, at_ms });
         }
     }
 
     fn missing(&self) -> BTreeSet<u64> {
-        let arrived = self.arrivals.iter().map(|(number, _)| *number).collect();
+        let arrived = self.arrivals.iter().map(|arrival| arrival.number).collect();
         &self.promised - &arrived
     }
 
+    /// Whether a later message had to wait for an earlier one. Every wait has a time limit.
+    fn had_to_wait(&self, later: Arrival, earlier: Arrival) -> bool {
+        let since_sending = |number| {
+            self.sent_ms
+                .get(&number)
+                .map_or(0, |sent_ms| later.at_ms.saturating_sub(*sent_ms))
+        };
+        if earlier.qos != QoS::AtMostOnce {
+            return self.promised.contains(&earlier.number) && since_sending(later.number) < HELD_MAX_MS;
+        }
+        let has_ended = later.is_will() || later.number / STRIDE != earlier.number / STRIDE;
+        since_sending(earlier.number) < if has_ended { TAKEOVER_MS } else { HELD_MAX_MS }
+    }
+
     fn check_order(&self) -> Result<()> {
-        let (mut awaited, mut latest_live) = (self.promised.clone(), None);
-        // The first overtaken message, and the first overtaken will.
-        let mut overtaken = [None, None];
-        for &(number, qos) in &self.arrivals {
-            if qos == QoS::AtMostOnce {
-                latest_live = latest_live.max(Some(number));
-            } else if awaited.remove(&number)
-                && let Some(live) = latest_live.filter(|live| *live > number)
-            {
-                let kind = usize::from(number % STRIDE == WILL);
-                let name = ["message", "will"][kind];
-                overtaken[kind]
-                    .get_or_insert(format!("QoS 0 message {live} has overtaken the {name} {number}"));
+        // The first example of each kind.
+        let mut overtaken = BTreeMap::new();
+        for (place, earlier) in self.arrivals.iter().enumerate() {
+            for later in &self.arrivals[..place] {
+                if later.number > earlier.number && self.had_to_wait(*later, *earlier) {
+                    let kind = format!("{} has overtaken {}", later.kind(), earlier.kind());
+                    overtaken
+                        .entry(kind)
+                        .or_insert((later.number, earlier.number, later.at_ms));
+                }
             }
         }
-        let overtaken: Vec<String> = overtaken.into_iter().flatten().collect();
-        ensure!(overtaken.is_empty(), overtaken.join("; "));
+        ensure!(overtaken.is_empty(), "numbers and time: {overtaken:?}");
         // Faults may drop any single one, but hardly all.
+        let has_qos_0 = self.arrivals.iter().any(|arrival| arrival.qos == QoS::AtMostOnce);
         ensure!(
-            latest_live.is_some() || self.promised.len() < STRIDE as usize,
+            has_qos_0 || self.promised.len() < STRIDE as usize,
             "the slow subscriber has got no QoS 0 message"
         );
         Ok(())
@@ -170,29 +204,30 @@ impl Pair {
     }
 
     /// One connection. It breaks while its messages wait for the subscriber, so the will waits too.
+    /// Every second one has a persistent session, whose QoS 2 messages pass through the outbox.
     async fn publish(&self, first: u64) -> Result<()> {
-        let message = |place: u64| Message::new(&self.topic, (first + place).to_string());
-        let live = |place: u64| {
-            self.record
-                .lock()
-                .sent_ms
-                .insert(first + place, self.world.elapsed_ms());
-            message(place)
-        };
-        let options = ConnectOptions::v5(&self.topic).will(message(WILL).qos(1));
+        let message = |number: u64, qos| Message::new(&self.topic, number.to_string()).qos(qos);
+        let options = ConnectOptions::v5(&self.topic)
+            .session_expiry(if (first / STRIDE).is_multiple_of(2) { 0 } else { 60 })
+            .will(message(first + WILL, 1));
         let (mut client, _) = connect(self.world.any_node(), options).await?;
         self.record.lock().promised.insert(first + WILL);
-        client.send_publish(live(BIRTH)).await?;
-        sleep(STAY).await;
-        let mut sent = Vec::new();
-        for place in BIRTH + 1..LAST {
-            sent.extend(client.send_publish(message(place).qos(1)).await?);
-        }
-        client.send_publish(live(LAST)).await?;
-        for (packet_id, place) in sent.into_iter().zip(BIRTH + 1..) {
-            let reason = client.expect_puback(packet_id).await?.reason_code;
-            ensure!((reason as u8) < 0x80, "{reason:?}");
-            self.record.lock().promised.insert(first + place);
+        let mut next = first;
+        for levels in BURSTS {
+            let burst: Vec<(u64, u8)> = (next..).zip(levels.iter().copied()).collect();
+            let sent_ms = burst.iter().map(|(number, _)| (*number, self.world.elapsed_ms()));
+            self.record.lock().sent_ms.extend(sent_ms);
+            let messages: Vec<_> = burst.iter().map(|(number, qos)| message(*number, *qos)).collect();
+            client.publish_pipelined(messages).await?;
+            let acknowledged = burst.iter().filter(|(_, qos)| *qos > 0);
+            self.record
+                .lock()
+                .promised
+                .extend(acknowledged.map(|(number, _)| *number));
+            if next == first {
+                sleep(STAY).await;
+            }
+            next += levels.len() as u64;
         }
         Ok(())
     }

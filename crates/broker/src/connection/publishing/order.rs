@@ -1,0 +1,219 @@
+//! Keeps a client's messages in order where they change their path: from the lanes of QoS 0 to the
+//! shards, from a QoS 2 message without PUBREL to any other, and from a backlog to QoS 0.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use cluster::proto::{self, ShardResponse, shard_command::Command, shard_response::Response};
+use cluster::{NodeId, ProposeError};
+use futures_util::future::join_all;
+use mqtt_codec::{PacketId, QoS};
+use mqtt_topic::TopicName;
+
+use super::held::RetainedRun;
+use super::{HeldPublish, Publishing};
+use crate::connection::handle::SessionHandle;
+use crate::routing::mailbox::Event;
+use crate::routing::position::{Position, key_of};
+use crate::routing::proposal::is_rejected;
+
+/// Time limit for other nodes to confirm QoS 0 messages. A silent node is declared down earlier.
+pub(in crate::connection) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+/// Topics that are remembered one by one. Beyond that, every topic counts as having a backlog.
+const BACKLOG_TOPICS_MAX: usize = 64;
+/// The topic of a message that only keeps a packet id in use. It is no valid topic name, so the
+/// outbox skips it.
+const PLACEHOLDER_TOPIC: &str = "#";
+
+/// The facts about a client's earlier messages that its next ones depend on.
+#[derive(Default)]
+pub(super) struct Order {
+    /// The position of the last admitted message.
+    position: Position,
+    /// That message has QoS 0.
+    is_at_qos_0: bool,
+    /// The next QoS 0 message has to follow earlier messages in queues, or a will.
+    pub(super) has_earlier: bool,
+    /// QoS 0 messages were routed since the last flush.
+    pub(super) has_unsent_qos_0: bool,
+    /// The key of the will's topic. An earlier connection's will may be in a backlog.
+    will_topic: Option<u32>,
+    under_way: Option<Box<UnderWay>>,
+}
+
+/// Messages that later ones could overtake. Many clients never have any.
+#[derive(Default)]
+struct UnderWay {
+    /// Nodes that were sent QoS 0 messages, and may not have them yet.
+    nodes: Vec<NodeId>,
+    /// QoS 2 messages that the shard keeps until their PUBREL, the oldest first.
+    unreleased: VecDeque<PacketId>,
+    /// Keys of the topics whose messages may be in the backlog of a group.
+    backlog_topics: Vec<u32>,
+}
+
+fn topic_key(topic: &TopicName) -> u32 {
+    key_of(topic.as_str()) as u32
+}
+
+impl Order {
+    /// `has_earlier`: an earlier connection may have left a will or messages in queues.
+    pub(super) fn new(has_earlier: bool, will_topic: Option<&TopicName>) -> Self {
+        Self {
+            has_earlier,
+            will_topic: will_topic.map(topic_key),
+            ..Self::default()
+        }
+    }
+
+    /// Gives the client's next message its position.
+    #[inline]
+    pub(super) fn place(&mut self, handle: &SessionHandle, publish: &mut HeldPublish) {
+        let is_qos_0 = publish.message.qos == QoS::AtMostOnce;
+        publish.follows_qos_0 = self.is_at_qos_0 && !is_qos_0;
+        self.is_at_qos_0 = is_qos_0;
+        if !self.position.is_known() {
+            if handle.shards().records_positions() {
+                self.position = Position::first(handle.epoch);
+            }
+        } else if publish.follows_qos_0 {
+            self.position = self.position.next();
+        }
+        publish.position = self.position;
+    }
+
+    /// Records a node that was sent QoS 0 messages.
+    pub(super) fn note_forwarded(&mut self, node: NodeId) {
+        let nodes = &mut self.under_way.get_or_insert_default().nodes;
+        if !nodes.contains(&node) {
+            nodes.push(node);
+        }
+    }
+
+    pub(super) fn note_kept(&mut self, packet_id: PacketId) {
+        let under_way = self.under_way.get_or_insert_default();
+        under_way.unreleased.push_back(packet_id);
+    }
+
+    pub(super) fn note_released(&mut self, packet_id: PacketId) {
+        if let Some(under_way) = &mut self.under_way
+            && let Some(place) = under_way.unreleased.iter().position(|id| *id == packet_id)
+        {
+            under_way.unreleased.remove(place);
+        }
+    }
+
+    pub(super) fn has_unreleased(&self) -> bool {
+        let under_way = self.under_way.as_ref();
+        under_way.is_some_and(|under_way| !under_way.unreleased.is_empty())
+    }
+
+    /// Records a message that may go to a group. True: it has QoS 0, and earlier messages of its
+    /// topic may be in the group's backlog.
+    pub(super) fn note_for_group(&mut self, topic: &TopicName, qos: QoS) -> bool {
+        let key = topic_key(topic);
+        let is_known = self.will_topic == Some(key)
+            || self.under_way.as_ref().is_some_and(|under_way| {
+                let topics = &under_way.backlog_topics;
+                topics.len() > BACKLOG_TOPICS_MAX || topics.contains(&key)
+            });
+        if qos == QoS::AtMostOnce {
+            return is_known;
+        }
+        if !is_known {
+            self.under_way.get_or_insert_default().backlog_topics.push(key);
+        }
+        false
+    }
+}
+
+impl Publishing {
+    /// Holds further messages back until other nodes have put the client's QoS 0 messages into
+    /// their mailboxes. False: there is nothing to wait for.
+    pub(in crate::connection) fn await_qos_0(&mut self, handle: &SessionHandle, within: Duration) -> bool {
+        self.flush(handle);
+        let Some(under_way) = &mut self.order.under_way else {
+            return false;
+        };
+        if under_way.nodes.is_empty() {
+            return false;
+        }
+        let routes = handle.node.cluster.routes();
+        let lane = self.work.publisher.lane();
+        let confirmations = under_way.nodes.drain(..).map(|node| routes.forwarded(node, lane));
+        let confirmed = tokio::time::timeout(within, join_all(confirmations));
+        self.work.run = Some(RetainedRun::waiting_for(confirmed));
+        true
+    }
+
+    /// Publishes the QoS 2 messages that wait for their PUBREL, because a later message or the will
+    /// must not overtake them. A placeholder keeps each packet id in use until its PUBREL, so a
+    /// repeated PUBLISH is still recognized. [MQTT-4.3.3-10]
+    pub(in crate::connection) fn release_early(&mut self, handle: &SessionHandle) {
+        let Some(under_way) = &mut self.order.under_way else {
+            return;
+        };
+        for packet_id in under_way.unreleased.drain(..) {
+            let placeholder = proto::Publication {
+                topic: PLACEHOLDER_TOPIC.to_owned(),
+                ..proto::Publication::default()
+            };
+            let commands = [
+                release_command(handle, packet_id),
+                inbound_command(handle, placeholder, packet_id),
+            ];
+            self.work.releases_under_way += 1;
+            let released = Arc::clone(&self.released);
+            let mailbox = Arc::clone(&handle.mailbox);
+            let done = move |result: Result<Vec<ShardResponse>, ProposeError>| match result {
+                Ok(responses) if !responses.iter().any(is_rejected) => {
+                    released.fetch_max(responses.first().map_or(0, outbox_number), Relaxed);
+                    mailbox.answer(Event::ReleasedEarly);
+                }
+                _ => mailbox.answer(Event::Failed),
+            };
+            let commands = commands.map(cluster::command).into();
+            handle
+                .shards()
+                .propose_batch(handle.shard, commands, Box::new(done));
+        }
+    }
+
+    /// Takes the shard's answer to `release_early`.
+    pub(crate) fn released_early(&mut self) {
+        self.work.releases_under_way -= 1;
+    }
+}
+
+/// The command that keeps a QoS 2 message under its packet id.
+pub(super) fn inbound_command(
+    handle: &SessionHandle,
+    publication: proto::Publication,
+    packet_id: PacketId,
+) -> Command {
+    Command::Inbound(proto::Inbound {
+        client: handle.client().to_string(),
+        epoch: handle.epoch.0,
+        packet_id: u32::from(packet_id.get()),
+        publication: Some(publication),
+    })
+}
+
+/// The command that moves a kept message to the outbox.
+pub(super) fn release_command(handle: &SessionHandle, packet_id: PacketId) -> Command {
+    Command::Release(proto::Release {
+        client: handle.client().to_string(),
+        epoch: handle.epoch.0,
+        packet_id: u32::from(packet_id.get()),
+    })
+}
+
+/// The number of the client's last message in the outbox, from the answer to a release; 0: none.
+pub(super) fn outbox_number(response: &ShardResponse) -> u64 {
+    match &response.response {
+        Some(Response::Done(done)) => done.outbox_number,
+        _ => 0,
+    }
+}

@@ -1,0 +1,72 @@
+//! The position of a message among those of its client. A persistent session gets QoS 0 from its
+//! mailbox and the rest from its queue, and merges the two by these positions.
+
+use std::hash::BuildHasher;
+
+use cluster::proto::Publication;
+use foldhash::quality::FixedState;
+
+/// A client's messages have rising positions. The default is an unknown position.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Position {
+    /// The epoch of the connection.
+    epoch: u64,
+    /// Number of times that the connection has switched from QoS 0 to a higher QoS.
+    switches: u32,
+}
+
+impl Position {
+    /// A will follows all messages of its connection. The shard adds the epoch at the CONNECT.
+    pub(crate) const WILL: Self = Self {
+        epoch: 0,
+        switches: u32::MAX,
+    };
+
+    /// The position at which a connection starts.
+    pub(crate) fn first(epoch: cluster::Epoch) -> Self {
+        Self {
+            epoch: epoch.0,
+            switches: 0,
+        }
+    }
+
+    pub(crate) fn of(publication: &Publication) -> Self {
+        Self {
+            epoch: publication.publisher_epoch,
+            switches: publication.qos_switches,
+        }
+    }
+
+    /// Writes the position into a message.
+    pub(crate) fn stamp(self, publication: Publication) -> Publication {
+        Publication {
+            publisher_epoch: self.epoch,
+            qos_switches: self.switches,
+            ..publication
+        }
+    }
+
+    /// The position after a switch from QoS 0 to a higher QoS.
+    pub(crate) fn next(self) -> Self {
+        let switches = (self.switches + 1).min(Self::WILL.switches - 1);
+        Self { switches, ..self }
+    }
+
+    pub(crate) fn is_known(self) -> bool {
+        self.epoch > 0
+    }
+
+    pub(crate) fn is_will(self) -> bool {
+        self.switches == Self::WILL.switches
+    }
+
+    /// Whether a QoS 0 message at this position was published before a message at `other`.
+    pub(crate) fn precedes(self, other: Self) -> bool {
+        self.is_known() && self < other
+    }
+}
+
+/// A hash that stands for a client id or a topic while messages are kept in order.
+pub(crate) fn key_of(name: &str) -> u64 {
+    FixedState::default().hash_one(name)
+}
