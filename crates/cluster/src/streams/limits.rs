@@ -16,8 +16,8 @@ const REFUSAL_MS: u64 = 2500;
 const OVERDRAFT_PART: u64 = 4;
 /// A group keeps up if its unfinished messages are younger than this.
 const KEEPING_UP_MS: u64 = 3000;
-/// At the ceiling, small backlogs may take this part of the budget together. So a few long jobs do
-/// not make a group refuse.
+/// Small backlogs may take this part of the budget together, even at the ceiling. So a few long
+/// jobs do not make a group refuse.
 const SMALL_BACKLOGS_PART: u64 = 16;
 
 /// A partition's stream and shard.
