@@ -281,7 +281,7 @@ impl Delivering {
     }
 
     /// Handles the messages that have reached the mailbox during this turn. They may be earlier than
-    /// those just fetched from the replicated queue.
+    /// those just fetched from the replicated queue or a stream.
     pub(super) fn catch_up_with_mailbox(&mut self, client: &mut Client) {
         for event in client.handle.mailbox.take_live() {
             match event {

@@ -127,6 +127,10 @@ impl Delivering {
         {
             progress |= borrowing.poll(client, self, operation, cx)?;
             is_room_kept = borrowing.keeps_room();
+            // Loans that have just arrived are sent below.
+            if client.out.len() < client.out_max() {
+                self.catch_up_with_mailbox(client);
+            }
         }
         if !is_room_kept {
             self.pull(client, operation)?;
