@@ -80,7 +80,7 @@ fn everything(seed: u64) -> Result<()> {
 
 /// Limits that only the groups of `Features::limits` exceed. The other loads must lose nothing.
 fn draw_limits(with: Features, random: &mut SmallRng) -> QueueLimits {
-    let has_other_groups = with.workers || with.group || with.streams || with.export;
+    let has_other_groups = with.workers || with.group || with.picky || with.streams || with.export;
     QueueLimits {
         messages_max: random
             .random_bool(0.5)
