@@ -85,8 +85,8 @@ fn draw_limits(with: Features, random: &mut SmallRng) -> QueueLimits {
         messages_max: random
             .random_bool(0.5)
             .then(|| random.random_range(20_000..50_000)),
-        // The load of streams keeps all its messages, and needs more than a share of this.
-        disk_bytes_max: (!with.streams).then(|| random.random_range(2 << 20..3 << 20)),
+        // These two loads may need more than a share of such a budget.
+        disk_bytes_max: (!with.streams && !with.picky).then(|| random.random_range(2 << 20..3 << 20)),
         // A group whose workers are cut off would refuse messages at the ceiling.
         drops_new: !has_other_groups && random.random_bool(0.7),
     }
