@@ -131,11 +131,19 @@ pub(crate) struct Outbound {
     /// Unacknowledged messages of shared subscriptions. Another member gets them if this client
     /// leaves. Only for sessions in memory. Ordered by number, like the acknowledgements.
     shared: VecDeque<(u64, Delivery)>,
-    /// The packet ids of lent messages in flight, and the PUBACKs that are not reported yet.
-    lent: BTreeSet<u16>,
-    acknowledged: Vec<Acknowledgement>,
+    /// `None`: nothing was lent to the session yet.
+    lent: Option<Box<Lent>>,
     queue: VecDeque<Delivery>,
     queue_bytes: usize,
+}
+
+/// The messages that streams have lent to the session.
+#[derive(Default, Debug)]
+struct Lent {
+    /// The packet ids of those in flight.
+    packet_ids: BTreeSet<u16>,
+    /// The PUBACKs that are not reported yet.
+    acknowledged: Vec<Acknowledgement>,
 }
 
 impl Outbound {
@@ -150,8 +158,7 @@ impl Outbound {
             durable,
             finished: Vec::new(),
             shared: VecDeque::new(),
-            lent: BTreeSet::new(),
-            acknowledged: Vec::new(),
+            lent: None,
             queue: VecDeque::new(),
             queue_bytes: 0,
         }
@@ -163,22 +170,28 @@ impl Outbound {
     }
 
     pub(crate) fn is_lent(&self, packet_id: PacketId) -> bool {
-        self.lent.contains(&packet_id.get())
+        self.lent
+            .as_ref()
+            .is_some_and(|lent| lent.packet_ids.contains(&packet_id.get()))
     }
 
     pub(crate) fn lend(&mut self, packet_id: PacketId) {
-        self.lent.insert(packet_id.get());
+        self.lent
+            .get_or_insert_default()
+            .packet_ids
+            .insert(packet_id.get());
         self.in_flight += 1;
     }
 
     pub(crate) fn finish_lent(&mut self, puback: Acknowledgement) {
-        self.lent.remove(&puback.packet_id.get());
+        let lent = self.lent.get_or_insert_default();
+        lent.packet_ids.remove(&puback.packet_id.get());
+        lent.acknowledged.push(puback);
         self.in_flight -= 1;
-        self.acknowledged.push(puback);
     }
 
-    pub(crate) fn take_acknowledged(&mut self) -> std::vec::Drain<'_, Acknowledgement> {
-        self.acknowledged.drain(..)
+    pub(crate) fn take_acknowledged(&mut self) -> impl Iterator<Item = Acknowledgement> {
+        self.lent.iter_mut().flat_map(|lent| lent.acknowledged.drain(..))
     }
 
     /// Whether a delivery with one of these numbers is in flight.
