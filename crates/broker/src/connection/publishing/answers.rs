@@ -151,7 +151,8 @@ impl Publishing {
         let Some(packet_id) = publish.packet_id else {
             return;
         };
-        self.order.note_kept(packet_id);
+        let topic = publish.message.publication.topic();
+        self.order.note_kept(packet_id, topic, self.has_released());
         self.follows_backlog(&handle.node, &publish.message);
         let publication = publish.position.stamp(publish.stored(handle.client()));
         let command = inbound_command(handle, publication, packet_id);

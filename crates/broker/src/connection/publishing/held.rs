@@ -17,6 +17,7 @@ use super::{HeldPublish, Publishing};
 use crate::connection::{Client, End};
 use crate::routing::distribute::{PublishedMessage, RoutingResult};
 use crate::routing::lookup::{LookedUp, look_up};
+use crate::routing::mailbox::LiveMessage;
 use crate::routing::retained_order::{self, RetainedPublish};
 
 /// The facts that are needed to answer a publish.
@@ -65,11 +66,20 @@ impl HeldPublish {
 }
 
 impl Publishing {
-    /// Whether a message could overtake QoS 2 messages in the session's shard.
-    pub(super) fn follows_qos_2(&self) -> bool {
-        self.work.releases_under_way > 0
-            || self.order.has_unreleased()
-            || self.released.load(Ordering::Acquire) > 0
+    /// Whether QoS 2 messages may be on their way through the outbox.
+    pub(super) fn has_released(&self) -> bool {
+        self.work.releases_under_way > 0 || self.released.load(Ordering::Acquire) > 0
+    }
+
+    /// Whether a message has to wait for QoS 2 messages in the session's shard. That takes several
+    /// syncs, so one on another topic waits only if it has QoS 0 and they are released.
+    pub(super) fn follows_qos_2(&self, message: &LiveMessage) -> bool {
+        let has_released = self.has_released();
+        if !has_released && !self.order.has_unreleased() {
+            return false;
+        }
+        has_released && message.qos == QoS::AtMostOnce
+            || self.order.may_have_qos_2(message.publication.topic())
     }
 
     /// Resolves when no publish waits any more.
@@ -141,6 +151,8 @@ impl Publishing {
         let is_retained = first.message.retain;
         let is_kept = first.is_kept;
         let follows_qos_0 = first.follows_qos_0;
+        let follows_qos_2 = is_retained || self.follows_qos_2(&first.message);
+        let shares_topic = is_retained || self.order.may_have_qos_2(first.message.publication.topic());
         if (is_retained || follows_qos_0) && self.await_qos_0(&client.handle, CONFIRM_TIMEOUT) {
             return true;
         }
@@ -155,7 +167,11 @@ impl Publishing {
             }
             return true;
         }
-        if self.order.has_unreleased() {
+        if !follows_qos_2 {
+            self.route_first(client);
+            return true;
+        }
+        if shares_topic && self.order.has_unreleased() {
             self.flush(&client.handle);
             if self.work.batches_under_way > 0 {
                 return false;
@@ -201,9 +217,10 @@ impl Publishing {
         if let Some(route) = self.known_route(client, first.message.publication.topic()) {
             return self.route(client, first, route);
         }
+        let is_free = |held: &&HeldPublish| held.is_plain() && !self.follows_qos_2(&held.message);
         let run = [&first]
             .into_iter()
-            .chain(self.work.held.iter().take_while(|held| held.is_plain()));
+            .chain(self.work.held.iter().take_while(is_free));
         let topics: Vec<_> = run.map(|held| held.message.publication.topic().clone()).collect();
         self.work.held.push_front(first);
         let dispatcher = Arc::clone(&client.node.dispatcher);

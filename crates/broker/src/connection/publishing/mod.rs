@@ -236,7 +236,7 @@ impl Publishing {
             self.keep(&client.handle, &publish);
             return Ok(());
         }
-        let waits = !publish.is_plain() || self.is_publishing() || self.follows_qos_2();
+        let waits = !publish.is_plain() || self.is_publishing() || self.follows_qos_2(&publish.message);
         if !waits && let Some(route) = self.known_route(client, publish.message.publication.topic()) {
             self.route(client, publish, route);
         } else {

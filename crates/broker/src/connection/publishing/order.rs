@@ -50,12 +50,18 @@ struct UnderWay {
     nodes: Vec<NodeId>,
     /// QoS 2 messages that the shard keeps until their PUBREL, the oldest first.
     unreleased: VecDeque<PacketId>,
+    /// Bloom filter of the topics of those messages, and of released ones in the outbox.
+    qos_2_topics: u64,
     /// Keys of the topics whose messages may be in the backlog of a group.
     backlog_topics: Vec<u32>,
 }
 
 fn topic_key(topic: &TopicName) -> u32 {
     key_of(topic.as_str()) as u32
+}
+
+fn topic_bit(topic: &TopicName) -> u64 {
+    1 << (topic_key(topic) % u64::BITS)
 }
 
 impl Order {
@@ -92,17 +98,30 @@ impl Order {
         }
     }
 
-    pub(super) fn note_kept(&mut self, packet_id: PacketId) {
+    /// `has_released`: earlier QoS 2 messages may be in the outbox.
+    pub(super) fn note_kept(&mut self, packet_id: PacketId, topic: &TopicName, has_released: bool) {
         let under_way = self.under_way.get_or_insert_default();
+        if !has_released && under_way.unreleased.is_empty() {
+            under_way.qos_2_topics = 0;
+        }
+        under_way.qos_2_topics |= topic_bit(topic);
         under_way.unreleased.push_back(packet_id);
     }
 
     pub(super) fn note_released(&mut self, packet_id: PacketId) {
-        if let Some(under_way) = &mut self.under_way
-            && let Some(place) = under_way.unreleased.iter().position(|id| *id == packet_id)
-        {
+        let under_way = self.under_way.get_or_insert_default();
+        if let Some(place) = under_way.unreleased.iter().position(|id| *id == packet_id) {
             under_way.unreleased.remove(place);
+        } else {
+            // It may be from an earlier connection, with any topic.
+            under_way.qos_2_topics = u64::MAX;
         }
+    }
+
+    /// Whether a kept or released QoS 2 message may have this topic.
+    pub(super) fn may_have_qos_2(&self, topic: &TopicName) -> bool {
+        let under_way = self.under_way.as_ref();
+        under_way.is_some_and(|under_way| under_way.qos_2_topics & topic_bit(topic) != 0)
     }
 
     pub(super) fn has_unreleased(&self) -> bool {
