@@ -35,7 +35,7 @@ pub(crate) use body_cache::Bodies;
 pub(crate) use machine::{RemoteOwners, Shard, ShardContext};
 pub use named_bodies::NamedBody;
 pub use proposals::{Done, command};
-pub use publish_order::ForwardedRetained;
+pub use publish_order::{ForwardedRetained, retained_source};
 pub use queues::OUTBOX_BATCH_MAX;
 pub(crate) use reads::{PAUSE, READ, READ_TIMEOUT, voters_in};
 pub(crate) use remote_queues::RemoteQueues;

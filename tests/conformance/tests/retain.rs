@@ -239,3 +239,31 @@ async fn expect_topics(client: &mut Client, expected: &[String]) -> Result<()> {
     ensure!(received == expected, "expected {expected:?}, got {received:?}");
     client.expect_no_publish(MOMENT).await
 }
+
+/// Some of these topics are in the shard of the subscriber's session.
+#[tokio::test]
+async fn retained_messages_that_are_released_together_all_reach_a_persistent_session() -> Result<()> {
+    let broker = with_config("")?;
+    let connect = async |id| {
+        let options = ConnectOptions::v5(id).persistent();
+        Client::connect(broker.mqtt_addr(), options).await
+    };
+    let mut subscriber = connect("subscriber").await?;
+    subscriber.subscribe("t/+", 1).await?;
+    let mut device = connect("device").await?;
+    let mut packet_ids = Vec::new();
+    for number in 0..192 {
+        let message = Message::new(&format!("t/{}", number / 3), number.to_string());
+        packet_ids.extend(device.send_publish(message.qos(2).retain()).await?);
+    }
+    for packet_id in &packet_ids {
+        device.expect_pubrec(*packet_id).await?;
+    }
+    for packet_id in packet_ids {
+        device.send_pubrel(packet_id).await?;
+    }
+    for number in 0..192 {
+        expect_text(&mut subscriber, &number.to_string()).await?;
+    }
+    Ok(())
+}

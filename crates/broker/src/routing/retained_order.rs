@@ -259,7 +259,7 @@ fn retain(publication: proto::Publication, source: Option<OutboxId>) -> ShardCom
     let retain = proto::Retain {
         // A copy for a new subscription has no place among the publisher's messages.
         publication: Some(Position::default().stamp(publication)),
-        source_shard: source.map(|source| u32::from(source.shard)),
+        source_shard: source.map(|source| cluster::retained_source(source.shard)),
         source_number: source.map_or(0, |source| cluster::source_number(source.number)),
     };
     cluster::command(Command::Retain(retain))

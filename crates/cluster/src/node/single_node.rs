@@ -116,9 +116,15 @@ impl Node {
             .iter()
             .filter_map(|slot| Some((slot.id, slot.led_here()?)));
         let led: Vec<_> = led.collect();
-        for (source, sender) in &led {
+        let sources = led.iter().flat_map(|(shard, sender)| {
+            [
+                (u32::from(*shard), sender),
+                (crate::retained_source(*shard), sender),
+            ]
+        });
+        for (source_shard, sender) in sources {
             let rewind = RewindSource {
-                source_shard: u32::from(*source),
+                source_shard,
                 number: sender.machine.read(ShardState::last_source_number),
             };
             for (shard, receiver) in &led {

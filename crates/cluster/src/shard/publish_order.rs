@@ -42,6 +42,12 @@ async fn reaches(mut passed: watch::Receiver<u64>, number: u64) -> bool {
     true
 }
 
+/// The `source_shard` under which the messages of a shard's outbox are stored as retained ones. A run
+/// of them is stored before the first is queued. Under one source, that would count as a repetition.
+pub fn retained_source(outbox: ShardId) -> u32 {
+    u32::from(outbox) + (1 << u16::BITS)
+}
+
 impl Shards {
     /// Whether messages carry their position among those of their publisher.
     pub fn records_positions(&self) -> bool {
