@@ -68,6 +68,8 @@ struct Loan {
     offset: u64,
     failures: u32,
     is_repeated: bool,
+    /// It is a suspect, and was the only message in flight for a while.
+    was_alone: bool,
     /// Emptied once it is sent.
     record: StreamRecord,
 }

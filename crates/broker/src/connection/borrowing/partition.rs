@@ -116,6 +116,7 @@ impl Partition {
             offset: lent.offset,
             failures: lent.failures,
             is_repeated: lent.is_repeated,
+            was_alone: false,
             record: lent.record.unwrap_or_default(),
         });
         Some(loans.collect())
@@ -146,9 +147,8 @@ impl Partition {
     ) -> impl Future<Output = ()> + use<> {
         let mut attempts = Vec::new();
         for loan in sent {
-            if crash.is_some_and(|crash| crash.had_one_message)
-                && is_last_delivery(loan.failures, deliveries_max)
-            {
+            let is_to_blame = crash.is_some_and(|crash| crash.had_one_message || loan.was_alone);
+            if is_to_blame && is_last_delivery(loan.failures, deliveries_max) {
                 self.dead_letter(borrower, &loan, String::new());
             }
             attempts.push(Attempt {

@@ -11,6 +11,7 @@ use tracing::error;
 
 use super::membership::Membership;
 use super::partition::Outcome;
+use super::suspicion::Admission;
 use super::turns::Pause;
 use super::{Borrowing, Loan};
 use crate::connection::client::Failure;
@@ -73,10 +74,10 @@ impl Borrowing {
             let Some(next) = membership.peek() else { break };
             let in_flight = self.in_flight.len();
             let window = in_flight + client.session.lend_quota();
-            if !self
+            let admission = self
                 .suspicion
-                .admits(next.failures, in_flight, window, client.steady)
-            {
+                .admit(next.failures, in_flight, window, client.steady);
+            if admission == Admission::Later {
                 membership.is_held_back = true;
                 self.pause = Some(Pause::Suspect);
                 break;
@@ -85,7 +86,8 @@ impl Borrowing {
             let stored = decode(&next.record)?;
             if stored.qos.min(membership.grant.qos as u32) == 2 {
                 self.begin_transfer(client, place, count_max)?;
-            } else if let Some(loan) = membership.pop() {
+            } else if let Some(mut loan) = membership.pop() {
+                loan.was_alone = admission == Admission::Alone;
                 self.send_loan(client, delivering, place, loan, &stored);
             }
         }

@@ -3,13 +3,13 @@
 //!
 //! A connection gets its first suspect alone. If that succeeds, suspects fill the window again. Each
 //! further failure of a message quarters the window in which it is sent, until it is alone. Only a
-//! message that fails alone becomes a dead letter.
+//! message that was sent alone becomes a dead letter.
 
 use std::collections::BTreeMap;
 
 const SUSPECT_FAILURES: u32 = 2;
 /// The longest wait for room under these limits. A worker may have a long job, or wait for a full
-/// batch. The time doubles with each further failure, so a message that fails slowly ends up alone.
+/// batch.
 const PATIENCE_MS: u64 = 5000;
 
 /// The state of one connection.
@@ -25,37 +25,50 @@ pub(super) struct Suspicion {
     waits_until: Option<u64>,
 }
 
-/// Whether a message that fails now, with nothing else in flight, has used up its deliveries.
+/// The way in which a message may be sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Admission {
+    Later,
+    /// It gets the blame if the connection fails before its acknowledgement.
+    Alone,
+    Together,
+}
+
+/// Whether a message that gets the blame for a failure has used up its deliveries.
 pub(super) fn is_last_delivery(earlier_failures: u32, deliveries_max: u32) -> bool {
     earlier_failures >= SUSPECT_FAILURES && earlier_failures + 1 >= deliveries_max
 }
 
 impl Suspicion {
-    /// Whether a message with so many failures may join those in flight. Otherwise it waits.
-    pub(super) fn admits(&mut self, failures: u32, in_flight: usize, window: usize, steady: u64) -> bool {
-        let worst = self
-            .in_flight
-            .keys()
-            .next_back()
-            .copied()
-            .unwrap_or(0)
-            .max(failures);
-        if worst >= SUSPECT_FAILURES && worst > self.excused_failures {
-            let further = (worst - SUSPECT_FAILURES).min(15);
-            let limit = if self.has_succeeded {
-                window >> (2 * further)
-            } else {
-                1
-            };
-            if in_flight >= limit.max(1) {
-                if steady < *self.waits_until.get_or_insert(steady + (PATIENCE_MS << further)) {
-                    return false;
-                }
-                self.excused_failures = worst;
+    /// Decides whether a message with so many failures may join those in flight.
+    pub(super) fn admit(&mut self, failures: u32, in_flight: usize, window: usize, steady: u64) -> Admission {
+        let worst_in_flight = self.in_flight.keys().next_back().copied().unwrap_or(0);
+        let worst = failures.max(worst_in_flight);
+        let limit = self.limit(worst, window);
+        if limit.is_some_and(|limit| in_flight >= limit) {
+            if steady < *self.waits_until.get_or_insert(steady + PATIENCE_MS) {
+                return Admission::Later;
             }
+            self.excused_failures = worst;
         }
         self.waits_until = None;
-        true
+        if limit == Some(1) && in_flight == 0 {
+            Admission::Alone
+        } else {
+            Admission::Together
+        }
+    }
+
+    /// The most messages in flight with one that has failed so often.
+    fn limit(&self, failures: u32, window: usize) -> Option<usize> {
+        if failures < SUSPECT_FAILURES || failures <= self.excused_failures {
+            return None;
+        }
+        if !self.has_succeeded {
+            return Some(1);
+        }
+        let further = (failures - SUSPECT_FAILURES).min(8);
+        Some((window >> (2 * further)).max(1))
     }
 
     /// The time at which a message that is held back may be sent all the same.
@@ -96,7 +109,7 @@ mod tests {
     /// Sends messages with so many failures until one is held back or the window is full.
     fn fill(suspicion: &mut Suspicion, failures: u32, steady: u64) -> usize {
         let mut count = 0;
-        while count < WINDOW && suspicion.admits(failures, count, WINDOW, steady) {
+        while count < WINDOW && suspicion.admit(failures, count, WINDOW, steady) != Admission::Later {
             suspicion.sent(failures);
             count += 1;
         }
@@ -109,7 +122,7 @@ mod tests {
         for (failures, window) in [(2, WINDOW), (3, 16), (4, 4), (5, 1), (1000, 1)] {
             let mut suspicion = Suspicion::default();
             assert_eq!(fill(&mut suspicion, failures, 0), 1);
-            assert!(!suspicion.admits(0, 1, WINDOW, 0), "nothing may join it");
+            assert_eq!(suspicion.admit(0, 1, WINDOW, 0), Admission::Later);
             suspicion.acknowledged(failures);
             assert_eq!(fill(&mut suspicion, failures, 0), window, "{failures} failures");
         }
@@ -117,13 +130,20 @@ mod tests {
 
     #[test]
     fn a_suspect_that_stays_open_holds_up_the_others_for_a_limited_time() {
-        for (failures, patience) in [(2, PATIENCE_MS), (4, 4 * PATIENCE_MS)] {
+        for failures in [2, 19] {
             let mut suspicion = Suspicion::default();
-            assert_eq!(fill(&mut suspicion, failures, 100), 1);
-            assert!(!suspicion.admits(failures, 1, WINDOW, 99 + patience));
-            assert!(suspicion.admits(failures, 1, WINDOW, 100 + patience));
-            assert!(suspicion.admits(failures, 2, WINDOW, 100 + patience));
-            assert!(!suspicion.admits(failures + 1, 3, WINDOW, 100 + patience));
+            let end = 100 + PATIENCE_MS;
+            assert_eq!(suspicion.admit(failures, 0, WINDOW, 100), Admission::Alone);
+            suspicion.sent(failures);
+            for (failures, steady, expected) in [
+                (failures, 100, Admission::Later),
+                (failures, end - 1, Admission::Later),
+                (failures, end, Admission::Together),
+                (failures, end, Admission::Together),
+                (failures + 1, end, Admission::Later),
+            ] {
+                assert_eq!(suspicion.admit(failures, 1, WINDOW, steady), expected);
+            }
         }
     }
 }
