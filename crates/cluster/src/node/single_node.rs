@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use super::Node;
 use crate::base::{ProposeError, StartError, protocol};
 use crate::raft::META_GROUP;
-use crate::shard::{Slot, command};
+use crate::shard::{Slot, command, retained_source};
 
 /// Time limit for each command of the meta group.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -116,12 +116,9 @@ impl Node {
             .iter()
             .filter_map(|slot| Some((slot.id, slot.led_here()?)));
         let led: Vec<_> = led.collect();
-        let sources = led.iter().flat_map(|(shard, sender)| {
-            [
-                (u32::from(*shard), sender),
-                (crate::retained_source(*shard), sender),
-            ]
-        });
+        let sources = led
+            .iter()
+            .flat_map(|(shard, sender)| [(u32::from(*shard), sender), (retained_source(*shard), sender)]);
         for (source_shard, sender) in sources {
             let rewind = RewindSource {
                 source_shard,
