@@ -32,7 +32,7 @@ use turns::Pause;
 /// The memberships of one connection. Dropping it returns their messages.
 pub(super) struct Borrowing {
     borrower: Arc<Borrower>,
-    /// In the order of their next turns.
+    /// Ordered by their next turns.
     memberships: Vec<Membership>,
     /// The number of the session's next own delivery at the last turn of a membership.
     own_sequence: u64,

@@ -54,9 +54,9 @@ pub(super) struct Membership {
     rules_version: u64,
     /// It has declined a message under these rules.
     has_declined: bool,
-    /// Its first message is held back beside suspects, and does not go back to the group.
+    /// The first message is held back beside suspects, and does not go back to the group.
     pub(super) is_held_back: bool,
-    /// Its messages have gone back for lack of room, so its group probably has some.
+    /// Messages have gone back for lack of room, so the group probably has some.
     has_returned: bool,
     /// The end of its turn, while it fetches such messages.
     turn_ends_at: Option<u64>,
@@ -279,7 +279,7 @@ impl Membership {
             // The others may send now.
             cx.waker().wake_by_ref();
         }
-        // Without a message it would never get into the line.
+        // A membership needs one message to get into the line.
         let least = usize::from(has_rivals && !self.has_returned);
         let target = if self.is_retiring {
             0

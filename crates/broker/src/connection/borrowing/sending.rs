@@ -162,7 +162,7 @@ pub(super) fn delivery_of(
     if !is_selected || grant.no_local && *client.id() == stored.publisher {
         return None;
     }
-    // With QoS 1 the window limits what a hung member takes. This departs from MQTT-3.8.4-8.
+    // QoS 1 limits a hung member to its window. This departs from MQTT-3.8.4-8.
     let raises_qos_0 = membership
         .stream
         .as_ref()

@@ -29,7 +29,7 @@ pub(super) struct MemberKeys {
     held: HashMap<u32, u32>,
     /// Keys of messages that it has declined. Other members are asked first for these.
     declined: HashSet<u32>,
-    /// Its keys by their first waiting message. An offer is checked again when it is taken.
+    /// Keys by their first waiting message. An offer is checked again when it is taken.
     offers: BTreeMap<u64, u32>,
 }
 
