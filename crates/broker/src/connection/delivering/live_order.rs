@@ -35,6 +35,8 @@ pub(super) struct LiveOrder {
     bytes: usize,
     /// The question for the end of a replicated queue, and the time at which it was asked.
     asking: Option<(Follows, BoxFuture<'static, u64>)>,
+    /// The messages before this number had arrived when that question was asked.
+    asked_before: u64,
     /// The end of that queue after all that a node had proposed at a time, one for each node.
     ends: SmallVec<[(NodeId, Instant, u64); 3]>,
     /// Number of messages that have entered a queue in memory.
@@ -78,7 +80,7 @@ impl LiveOrder {
         let known = self
             .ends
             .iter()
-            .find(|(node, at, _)| *node == follows.node && *at >= follows.at);
+            .find(|(node, at, _)| *node == follows.node && *at > follows.at);
         known.map(|(.., end)| *end)
     }
 
@@ -216,6 +218,7 @@ impl Delivering {
             // The messages go on if there is no answer: out of order is better than lost.
             let end = async move { shards.queue_end(&client, Some(asked.node)).await.unwrap_or(0) };
             order.asking = Some((asked, end.boxed()));
+            order.asked_before = order.next_number;
         }
         let Some((asked, end)) = &mut order.asking else {
             return false;
@@ -227,9 +230,11 @@ impl Delivering {
         order.asking = None;
         order.ends.retain(|(node, ..)| *node != asked.node);
         order.ends.push((asked.node, asked.at, end));
-        let is_covered = |follows: Follows| follows.node == asked.node && follows.at <= asked.at;
-        for held in order.held.values_mut() {
-            if held.precedence.follows.is_some_and(is_covered) {
+        for (number, held) in &mut order.held {
+            // Equal times do not tell whether the question came before the message.
+            let is_earlier = |follows: Follows| *number < order.asked_before || follows.at < asked.at;
+            let follows = held.precedence.follows;
+            if follows.is_some_and(|follows| follows.node == asked.node && is_earlier(follows)) {
                 held.after.get_or_insert(end);
             }
         }
