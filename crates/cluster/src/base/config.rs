@@ -126,6 +126,11 @@ impl fmt::Debug for PeerConfig {
 }
 
 impl PeerConfig {
+    /// Whether a seed stands for all addresses of a name, as under an orchestrator.
+    pub(crate) fn has_dns_seed(&self) -> bool {
+        self.seeds.iter().any(|seed| seed.starts_with("dns:"))
+    }
+
     /// Default settings of a node with one address for listening and for its peers.
     pub fn new(net: Arc<dyn Net>, address: &str) -> Self {
         Self {

@@ -20,11 +20,14 @@ use tracing::{info, warn};
 use super::Membership;
 use super::outdated::runs_first_version;
 use super::voters::voter_count;
-use crate::base::{Config, StartError, StatusLog, protocol, simulation_env};
+use crate::base::{Config, PeerConfig, StartError, StatusLog, protocol, simulation_env};
 use crate::local::KnowsLeader;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
+/// Time for an orchestrator to publish the addresses of nodes that start together. An earlier
+/// look-up gets an incomplete answer, which CoreDNS caches for 30 seconds.
+const DNS_DELAY: Duration = Duration::from_secs(3);
 
 /// Result of asking all seeds.
 enum SeedAnswers {
@@ -94,6 +97,13 @@ impl Membership {
 
     /// Looks for a cluster until this node can join one, or has founded one.
     pub(crate) async fn run_formation(&self) {
+        if self.local.peer_config().is_some_and(PeerConfig::has_dns_seed) {
+            self.local
+                .lifecycle
+                .stop
+                .run_until_cancelled(sleep(DNS_DELAY))
+                .await;
+        }
         let mut said = StatusLog::default();
         while !self.meta.is_founded() && !self.local.lifecycle.is_stopping() {
             let formed = match self.ask_seeds().await {
