@@ -2718,6 +2718,20 @@ pub struct HelloRequest {
     /// The caller's files are damaged. It asks whether the cluster can do without them.
     #[prost(bool, tag = "2")]
     pub asks_to_refill: bool,
+    /// Set by the hook of the Helm chart, which is no node and has no introduction.
+    #[prost(message, optional, tag = "3")]
+    pub resize: ::core::option::Option<Resize>,
+}
+/// The size that a StatefulSet is about to get. The caller needs a certificate that is valid for the
+/// node that it asks.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Resize {
+    /// Pods with this ordinal or a higher one are removed.
+    #[prost(uint32, tag = "1")]
+    pub pods: u32,
+    /// The node that is to leave now, or 0. Only that node acts on it.
+    #[prost(uint64, tag = "2")]
+    pub leaving: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HelloResponse {
@@ -2733,6 +2747,9 @@ pub struct HelloResponse {
     /// caller. Absent: no answer.
     #[prost(string, optional, tag = "4")]
     pub refill_refusal: ::core::option::Option<::prost::alloc::string::String>,
+    /// The answer to `resize`. Empty: accepted. Absent: the node's version does not know it.
+    #[prost(string, optional, tag = "5")]
+    pub resize_refusal: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AdoptRequest {

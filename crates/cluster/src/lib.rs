@@ -43,7 +43,7 @@ pub use cluster_state::{
     Offsets, REFERENCE_BYTES, SettingDifference, is_other_user, shard_of, source_number,
 };
 pub use health::symptom_name;
-pub use membership::Hold;
+pub use membership::{Hold, is_surplus_pod};
 pub use node::Cluster;
 pub use ops::{
     Census, ClusterRefusals, LeaveState, LeaveTerms, MemberStatus, Ops, RecoverError, RouteView, ScaleIn,

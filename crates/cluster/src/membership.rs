@@ -9,6 +9,7 @@ mod heartbeats;
 mod hold;
 pub(crate) mod other_cluster;
 mod outdated;
+mod planned_size;
 mod readiness;
 mod renewal;
 mod voters;
@@ -35,6 +36,7 @@ pub(crate) use formation::random_cluster_id;
 pub(crate) use heartbeats::{ExpiredLeases, Heartbeats};
 pub use hold::Hold;
 pub(crate) use other_cluster::OtherCluster;
+pub use planned_size::is_surplus_pod;
 pub(crate) use voters::wanted_voters;
 
 /// This node as a member, and what it knows of the other members' state.
@@ -49,6 +51,7 @@ pub(crate) struct Membership {
     pub(crate) draining: Draining,
     pub(crate) other_cluster: OtherCluster,
     outdated: outdated::OutdatedPeers,
+    pub(crate) planned_size: planned_size::PlannedSize,
     /// The addresses that the other members had before this start. A node that has any never founds
     /// a cluster.
     pub(crate) recorded_peers: Vec<String>,
@@ -82,6 +85,7 @@ impl Membership {
             draining: Draining::default(),
             other_cluster,
             outdated: outdated::OutdatedPeers::default(),
+            planned_size: planned_size::PlannedSize::default(),
             recorded_peers,
             has_joined: AtomicBool::new(false),
             retired: AtomicBool::new(false),

@@ -10,6 +10,7 @@ mod leave;
 mod measure;
 mod quorums;
 mod recover;
+mod resize;
 mod scale_in;
 mod status;
 

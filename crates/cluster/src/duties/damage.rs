@@ -148,6 +148,7 @@ async fn confirm(peers: &Peers, addresses: &BTreeSet<String>, me: &Introduction)
     let request = HelloRequest {
         introduction: Some(me.clone()),
         asks_to_refill: true,
+        resize: None,
     };
     let ask = async |address: &String| {
         peers

@@ -98,6 +98,12 @@ impl Membership {
                 ..JoinAnswer::default()
             });
         }
+        if let Some(reason) = self.planned_size.refusal(&member.name, &self.meta.members()) {
+            return Some(JoinAnswer {
+                reason,
+                ..JoinAnswer::default()
+            });
+        }
         let node = member.node_id();
         let incarnation = member.incarnation;
         let (name, address) = (member.name.clone(), member.address.clone());

@@ -69,7 +69,7 @@ impl Membership {
         let peers = self.local.links.peers.as_ref().ok_or(PeerError::Gone)?;
         let request = HelloRequest {
             introduction: Some(self.introduction()),
-            asks_to_refill: false,
+            ..HelloRequest::default()
         };
         peers.hello(address, request, HELLO_TIMEOUT).await
     }

@@ -153,6 +153,10 @@ impl PeerService for Service {
                     }
                 }
             }
+            let resize_refusal = match request.resize {
+                Some(resize) => Some(node.ops.resize(resize, &proof).await.err().unwrap_or_default()),
+                None => None,
+            };
             let mut members = node.meta.members();
             members
                 .iter_mut()
@@ -162,6 +166,7 @@ impl PeerService for Service {
                 meta_leader: node.meta.leader().map_or(0, |leader| leader.0),
                 members,
                 refill_refusal,
+                resize_refusal,
             }
         })
     }

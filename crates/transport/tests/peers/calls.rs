@@ -196,6 +196,7 @@ async fn hello_and_adopt_need_only_an_address() {
         let peers = peers(one);
         let hello = HelloRequest {
             asks_to_refill: false,
+            resize: None,
             introduction: Some(Introduction {
                 seeds: "a,b".to_owned(),
                 ..introduction(NodeId(1))

@@ -1,0 +1,78 @@
+//! The size that this node's StatefulSet is about to get. A pod that restarts between its leave and
+//! its removal must not join again: it would take replicas with it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use cluster_proto::Member;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// Time for Kubernetes to remove the pods after the last announcement. Later, the upgrade counts as
+/// abandoned.
+const VALIDITY: Duration = Duration::from_secs(300);
+
+/// The latest announcement of the Helm chart's hook.
+#[derive(Default)]
+pub(crate) struct PlannedSize {
+    /// The number of pods, and the time of its announcement.
+    announced: Mutex<Option<(u32, Instant)>>,
+    is_recalled: AtomicBool,
+}
+
+impl PlannedSize {
+    pub(crate) fn announce(&self, pods: u32) {
+        *self.announced.lock() = Some((pods, Instant::now()));
+    }
+
+    pub(crate) fn set_recalled(&self, is_recalled: bool) {
+        self.is_recalled.store(is_recalled, Ordering::Release);
+    }
+
+    /// Whether this node's pod is to stay, although the node is leaving or has left.
+    pub(crate) fn is_recalled(&self) -> bool {
+        self.is_recalled.load(Ordering::Acquire)
+    }
+
+    /// The reason why a node must not join now. A member may always return, to finish its leave.
+    pub(super) fn refusal(&self, name: &str, members: &[Member]) -> Option<String> {
+        let (pods, announced_at) = (*self.announced.lock())?;
+        let is_member = members.iter().any(|member| member.name == name);
+        if is_member || announced_at.elapsed() > VALIDITY || !is_surplus_pod(name, pods) {
+            return None;
+        }
+        Some(format!(
+            "the last upgrade has planned {pods} pods: raise replicaCount to keep this one"
+        ))
+    }
+}
+
+/// Whether a StatefulSet with this number of pods has no pod of this name.
+pub fn is_surplus_pod(name: &str, pods: u32) -> bool {
+    let ordinal = name
+        .rsplit_once('-')
+        .and_then(|(_, last)| last.parse::<u32>().ok());
+    ordinal.is_some_and(|ordinal| ordinal >= pods)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_surplus_pod_is_kept_out_until_the_plan_changes_or_expires() {
+        let planned = PlannedSize::default();
+        let members = [Member {
+            name: "pod-3".to_owned(),
+            ..Member::default()
+        }];
+        let admits = |name| planned.refusal(name, &members).is_none();
+        assert!(admits("pod-4"));
+        planned.announce(3);
+        assert!(admits("pod-2") && admits("pod-3") && !admits("pod-4"));
+        planned.announce(5);
+        assert!(admits("pod-4") && !admits("pod-10"));
+        tokio::time::sleep(2 * VALIDITY).await;
+        assert!(admits("pod-10"));
+    }
+}
