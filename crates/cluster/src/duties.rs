@@ -8,6 +8,7 @@ mod disk_space;
 mod leadership;
 mod meta;
 pub(crate) mod pulse;
+mod rejoin;
 mod replicas;
 mod shard;
 
@@ -16,4 +17,5 @@ pub(crate) use damage::Repair;
 pub(crate) use disk_space::DiskWatch;
 pub(crate) use leadership::Leadership;
 pub(crate) use meta::MetaDuties;
+pub(crate) use rejoin::Rejoin;
 pub(crate) use shard::ShardDuties;

@@ -1,6 +1,7 @@
 //! The node's identity: a random number stored with its data, independent of the host name. A node
 //! with an empty disk is a new node.
 
+mod release;
 mod set_aside;
 
 use std::io;
@@ -16,6 +17,8 @@ pub const LAYOUT: u64 = 3;
 /// The layout with message bodies in the state store. A directory has it until its cluster's
 /// protocol is raised, so that a node can go back to an older version.
 const FIRST_LAYOUT: u64 = 2;
+/// The directories of the Raft log, the state store and the segment files.
+const PARTS: [&str; 3] = ["log", "state", "segments"];
 
 /// A data directory, locked against other processes.
 #[derive(Debug)]

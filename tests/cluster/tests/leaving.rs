@@ -1,5 +1,5 @@
 //! Members that leave for good, on command or after their death. A cluster never accepts their old
-//! disks again.
+//! ids again.
 
 use std::process::Output;
 use std::time::Duration;
@@ -66,7 +66,7 @@ async fn waiting(cluster: &Cluster, node: usize, text: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leaving_node_hands_over_its_data_and_its_old_disk_is_refused() -> Result<()> {
+async fn a_leaving_node_hands_over_its_data_and_returns_only_as_a_new_node() -> Result<()> {
     let mut cluster = three_of(4, &format!("[storage]\nshards = {SHARDS}\n"))?;
     block_in_place(|| cluster.restart(3))?;
     waiting(&cluster, 2, "kept by others").await?;
@@ -76,9 +76,9 @@ async fn a_leaving_node_hands_over_its_data_and_its_old_disk_is_refused() -> Res
     wait_members(&cluster, 0, &[0, 1, 3]).await?;
     let gone = wait_for(async || cluster.log(2).contains(GONE), RECOVERY);
     gone.await.context("the node does not log that it has left")?;
-    let status = block_in_place(|| cluster.stop(2))?;
-    ensure!(status.success(), "{status}");
 
+    // A crash does not undo the leave.
+    block_in_place(|| cluster.kill9(2));
     is_refused(&mut cluster, 2).await?;
     wait_members(&cluster, 0, &[0, 1, 3]).await?;
     let mut kept = persistent(&cluster, 3, "kept").await?;
@@ -92,7 +92,14 @@ async fn a_leaving_node_hands_over_its_data_and_its_old_disk_is_refused() -> Res
     wait_audited(&cluster, &[2], "member leaving", &["a node is told to leave"]).await?;
     wait_audited(&cluster, &[2], "member left", &[cluster.name(2)]).await?;
     // The node had a vote, which another node gets.
-    wait_audited(&cluster, &[0, 1, 2, 3], "voters", &["voters change"]).await
+    wait_audited(&cluster, &[0, 1, 2, 3], "voters", &["voters change"]).await?;
+
+    let status = block_in_place(|| cluster.stop(2))?;
+    ensure!(status.success(), "{status}");
+    block_in_place(|| cluster.restart(2))?;
+    wait_member(&cluster, 0, 2, MOVED, |member| member.shards_held > 0).await?;
+    ensure!(cluster.log(2).contains("starting as a new node"));
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,6 +129,9 @@ async fn a_forgotten_node_is_replaced_and_its_old_disk_is_refused() -> Result<()
 
     // All nodes get new certificates of another authority. Their next connections use them.
     cluster.write_peer_certificate(files.path())?;
+    is_refused(&mut cluster, 2).await?;
+    // An orderly stop does not release its data either.
+    block_in_place(|| cluster.stop(2))?;
     is_refused(&mut cluster, 2).await?;
     wait_members(&cluster, 0, &[0, 1, 3]).await?;
     let mut kept = persistent(&cluster, 3, "kept").await?;

@@ -116,6 +116,12 @@ impl Cluster {
 fn open_files(data_dir: Arc<DataDir>, config: &Config) -> Result<Files, StartError> {
     let reserve = DiskReserve::new(&config.files, data_dir.path());
     reserve.release().map_err(storage_failed)?;
+    if data_dir
+        .renew_if_released(config.shards)
+        .map_err(storage_failed)?
+    {
+        tracing::info!("the node of this data directory has left its cluster: starting as a new node");
+    }
     let identity = data_dir.start_identity(config.shards).map_err(storage_failed)?;
     if identity.shards != config.shards {
         return Err(StartError::ShardsDiffer {

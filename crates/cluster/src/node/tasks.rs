@@ -6,7 +6,7 @@ use tracing::{debug, error};
 
 use super::Node;
 use crate::base::simulation_env;
-use crate::duties::{Checkpointer, DiskWatch, MetaDuties, Repair, ShardDuties, clock_record, pulse};
+use crate::duties::{Checkpointer, DiskWatch, MetaDuties, Rejoin, Repair, ShardDuties, clock_record, pulse};
 use crate::local::LocalNode;
 use crate::shard::ShardTarget;
 use crate::ticket_keys::KeySharing;
@@ -37,6 +37,7 @@ impl Node {
             self.membership.refresh_members();
             self.spawn(async |node| node.membership.run_greetings().await);
             self.spawn(async |node| node.leadership.run_hand_over().await);
+            self.spawn(async |node| node.rejoin().run().await);
         }
         self.spawn(async |node| pulse::run(&node.meta, &node.shards, &node.local.lifecycle.stop).await);
         self.spawn(async |node| node.membership.run_lease().await);
@@ -87,6 +88,15 @@ impl Node {
 
     fn repair(&self) -> Repair<'_> {
         Repair {
+            local: &self.local,
+            meta: &self.meta,
+            shards: &self.shards,
+            membership: &self.membership,
+        }
+    }
+
+    fn rejoin(&self) -> Rejoin<'_> {
+        Rejoin {
             local: &self.local,
             meta: &self.meta,
             shards: &self.shards,

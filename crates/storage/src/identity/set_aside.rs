@@ -1,11 +1,9 @@
 //! Setting damaged files aside. The node then is a new node of the same cluster: with its old id
 //! and an empty log, it would vote as if it had never acknowledged anything.
 
-use super::{DataDir, Identity};
+use super::{DataDir, Identity, PARTS};
 use crate::StorageError;
 
-/// The directories of the Raft log, the state store and the segment files.
-const PARTS: [&str; 3] = ["log", "state", "segments"];
 /// The directory with the files that were set aside last.
 const SET_ASIDE_DIRECTORY: &str = "damaged";
 /// This file has text while the files are moved. A start completes the move.
