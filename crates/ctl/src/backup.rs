@@ -8,6 +8,7 @@ pub(super) mod retained;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use api::List;
@@ -21,6 +22,8 @@ use super::backup_streams::status_of;
 use super::progress::Progress;
 use super::{Ctl, exit_code, sessions};
 use archive::{Archive, Section, SectionWriter};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupFlags {
@@ -40,6 +43,9 @@ pub(crate) struct RestoreFlags {
     /// Only check that the backup is complete and undamaged. Needs no node.
     #[arg(long)]
     dry_run: bool,
+    /// After the check of the backup, wait up to this many seconds for the node to be ready.
+    #[arg(long, value_name = "SECONDS", conflicts_with = "dry_run")]
+    wait: Option<u64>,
     /// Maximum number of lines of sessions and streams to restore per second.
     #[arg(long, value_name = "COUNT", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
@@ -152,6 +158,9 @@ pub(super) fn restore(ctl: &Ctl<'_>, flags: &RestoreFlags) -> anyhow::Result<Exi
     if flags.dry_run {
         return all.print(ctl);
     }
+    if let Some(seconds) = flags.wait {
+        await_readiness(ctl, Duration::from_secs(seconds)).context("nothing was restored")?;
+    }
     let progress = || Progress::new(flags.progress.progress);
     let mut lines = archive.body()?;
     for (section, count) in archive.sections() {
@@ -175,4 +184,19 @@ pub(super) fn restore(ctl: &Ctl<'_>, flags: &RestoreFlags) -> anyhow::Result<Exi
         all.text += &outcome.text;
     }
     all.print(ctl)
+}
+
+fn await_readiness(ctl: &Ctl<'_>, within: Duration) -> anyhow::Result<()> {
+    let begun = Instant::now();
+    let mut is_reported = false;
+    while let Err(error) = ctl.ask("GET", "/readyz") {
+        if begun.elapsed() >= within {
+            return Err(error.context("the node did not become ready"));
+        }
+        if !std::mem::replace(&mut is_reported, true) {
+            eprintln!("waiting for the node: {error:#}");
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
 }
