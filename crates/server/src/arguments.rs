@@ -51,6 +51,9 @@ pub(crate) enum Command {
     /// Test a running cluster from outside: readiness, members, and message delivery between two
     /// connections. Exit code 3: a step failed.
     SmokeTest(SmokeTestArguments),
+    /// Hook of the Helm chart: check a configuration against the running pods, and make the nodes
+    /// of surplus pods leave the cluster.
+    PrepareUpgrade(PrepareUpgradeArguments),
     /// Load test: put an MQTT broker under load and measure it.
     Bench(flotilla_bench::Args),
     /// Print the shell completion script: `source <(flotilla completions bash)`.
@@ -119,6 +122,25 @@ pub(crate) struct SmokeTestArguments {
     /// the step also succeeds if authentication or access rules reject the client.
     #[arg(long, value_name = "DIR")]
     pub(crate) user_dir: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PrepareUpgradeArguments {
+    /// Configuration file of the pods after the upgrade.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: PathBuf,
+    /// Name of the StatefulSet.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) stateful_set: String,
+    /// Full DNS name of its headless service.
+    #[arg(long, value_name = "HOST")]
+    pub(crate) service: String,
+    /// Number of pods after the upgrade.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) pods: u32,
+    /// Directory whose files may be missing, since they come with the upgrade (repeatable).
+    #[arg(long, value_name = "DIR")]
+    pub(crate) pending: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -214,4 +236,7 @@ pub(crate) struct ConfigFlags {
     /// between nodes.
     #[arg(long)]
     pub(crate) insecure: bool,
+    /// Directories whose files may be missing. Only `prepare-upgrade` has any.
+    #[arg(skip)]
+    pub(crate) pending: Vec<String>,
 }

@@ -86,7 +86,10 @@ fn load_with(
     flags: &ConfigFlags,
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Loaded, Mistakes> {
-    let mut draft = Draft::default();
+    let mut draft = Draft {
+        pending: flags.pending.clone(),
+        ..Draft::default()
+    };
     let file = file_to_read(flags);
     let was_found = flags.config.is_none();
     if let Some(path) = &file {

@@ -18,6 +18,7 @@ mod man;
 mod metrics;
 mod notify;
 mod passwd;
+mod prepare_upgrade;
 mod recover;
 mod reload;
 mod smoke_test;
@@ -74,6 +75,7 @@ pub fn main() -> ExitCode {
         Command::Ctl(arguments) => ctl::run(&arguments),
         Command::Health(arguments) => health::run(&arguments),
         Command::SmokeTest(arguments) => smoke_test::run(&arguments),
+        Command::PrepareUpgrade(arguments) => prepare_upgrade::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Completions { shell } => completions::print(shell).map(|()| ExitCode::SUCCESS),
         Command::Man => man::print().map(|()| ExitCode::SUCCESS),
         Command::Pub(arguments) => Ok(flotilla_client::publish(&arguments)),

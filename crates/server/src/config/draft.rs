@@ -36,6 +36,8 @@ pub(super) struct Draft {
     pub(super) warnings: Vec<String>,
     /// Additions to the message of a mistake, by the path of its key.
     pub(super) hints: BTreeMap<String, String>,
+    /// Directories whose files may be missing.
+    pub(super) pending: Vec<String>,
 }
 
 /// The section or block that a key belongs to.

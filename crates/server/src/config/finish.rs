@@ -42,6 +42,7 @@ pub(super) fn finish(mut draft: Draft) -> Result<Loaded, Mistakes> {
         let key = if is_key { "admin.key" } else { "admin.cert" };
         problems.push(Problem::new(key, error.to_string()));
     }
+    problems.retain(|problem| !is_about_pending_file(problem, &draft.pending));
     for problem in problems {
         add_problem(problem, &mut draft);
     }
@@ -54,6 +55,12 @@ pub(super) fn finish(mut draft: Draft) -> Result<Loaded, Mistakes> {
     } else {
         Err(Mistakes::new(draft.mistakes))
     }
+}
+
+/// Whether a problem names a missing file in one of these directories.
+fn is_about_pending_file(problem: &Problem, pending: &[String]) -> bool {
+    let mut paths = problem.message.split([' ', ':', ',', '"', '`']).map(Path::new);
+    paths.any(|path| pending.iter().any(|directory| path.starts_with(directory)) && !path.exists())
 }
 
 /// Requires `bind` in every configured listener: a default port would be a surprise.
