@@ -15,6 +15,9 @@ use crate::shard::Shards;
 use crate::time::Ticks;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The file with the id of a node that was told to leave. After a crash, the meta group's state may
+/// be older than that, and a retired node cannot catch up.
+const LEAVING_FILE: &str = "LEAVING";
 
 /// The task that releases the data directory of a node that has left.
 pub(crate) struct Rejoin<'a> {
@@ -50,9 +53,13 @@ impl Rejoin<'_> {
     async fn await_recall(&self) {
         let is_orchestrated = self.local.peer_config().is_some_and(PeerConfig::has_dns_seed);
         let mut was_member = false;
+        let mut is_recorded = false;
         let mut checks = Ticks::new(CHECK_INTERVAL);
         loop {
             checks.tick().await;
+            if !is_recorded && self.is_leaving() {
+                is_recorded = self.record_leave().await;
+            }
             was_member |= self.membership.has_joined.load(Ordering::Acquire);
             let is_wanted = self.membership.planned_size.is_recalled() || (is_orchestrated && !was_member);
             if is_wanted && self.has_left_completely() {
@@ -61,17 +68,34 @@ impl Rejoin<'_> {
         }
     }
 
+    fn is_leaving(&self) -> bool {
+        self.meta.member(self.local.id).is_some_and(|me| me.leaving)
+    }
+
+    /// False: the write has failed. The disk's own check reports that.
+    async fn record_leave(&self) -> bool {
+        let identity = self.local.identity.clone();
+        let id = self.local.id.to_string();
+        let written = simulation_env::blocking(move || identity.write_text(LEAVING_FILE, &id)).await;
+        matches!(written, Ok(Ok(())))
+    }
+
     /// Whether the node was retired after a leave, and its disk has no copy of any shard.
     fn has_left_completely(&self) -> bool {
-        let was_leaving = self.meta.member(self.local.id).is_some_and(|me| me.leaving);
-        let has_left = self.meta.is_retired(self.local.id) || (was_leaving && self.membership.is_retired());
-        has_left && !self.has_copies()
+        let has_applied_it = self.meta.is_retired(self.local.id);
+        if !(has_applied_it || self.membership.is_retired()) || self.has_copies() {
+            return false;
+        }
+        let recorded = self.local.identity.data_dir.read_text(LEAVING_FILE);
+        has_applied_it || self.is_leaving() || recorded.is_ok_and(|id| id == Some(self.local.id.to_string()))
     }
 
     fn has_copies(&self) -> bool {
+        let log = &self.shards.log;
         self.shards.slots.iter().any(|slot| {
-            let has_files = self.shards.log.is_left_behind(group_of(slot.id));
-            has_files || slot.replica().is_some() || self.meta.is_placed_here(slot.id)
+            let group = group_of(slot.id);
+            let is_expected = self.meta.is_placed_here(slot.id) && !log.was_removed(group);
+            is_expected || slot.replica().is_some() || log.is_left_behind(group)
         })
     }
 }
