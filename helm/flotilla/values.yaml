@@ -225,6 +225,9 @@ minReadySeconds: 10
 updateStrategy: RollingUpdate
 ## @param updatePartition Pods with lower ordinals are not updated
 updatePartition: 0
+upgradeHook:
+  ## @param upgradeHook.enabled Runs a Job before upgrades and rollbacks that checks the values and moves data off surplus pods
+  enabled: true
 podDisruptionBudget:
   ## @param podDisruptionBudget.enabled Permits as many evictions at once as a shard can lose copies. With one or two nodes there is no budget
   enabled: true

@@ -28,24 +28,7 @@ metadata:
 spec:
   restartPolicy: Never
   serviceAccountName: {{ include "flotilla.serviceAccountName" . }}
-  automountServiceAccountToken: false
-  enableServiceLinks: false
-  {{- with .Values.image.pullSecrets }}
-  imagePullSecrets:
-    {{- range . }}
-    - name: {{ . }}
-    {{- end }}
-  {{- end }}
-  securityContext:
-    {{- include "flotilla.podSecurityContext" . | nindent 4 }}
-  {{- with .Values.nodeSelector }}
-  nodeSelector:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with .Values.tolerations }}
-  tolerations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "flotilla.jobPodSettings" . | nindent 2 }}
   containers:
     - name: {{ first $arguments }}
       image: {{ include "flotilla.image" . }}

@@ -127,7 +127,7 @@
 {{- end -}}
 {{- end -}}
 
-{{/* The same for integrations. Only a node checks their addresses, placeholders and files. */}}
+{{/* The same for integrations. The hook checks their addresses, placeholders and files. */}}
 {{- define "flotilla.checkIntegrations" -}}
 {{- range $name, $entry := .Values.config.integrations -}}
 {{- $path := printf "config.integrations.%s" $name -}}

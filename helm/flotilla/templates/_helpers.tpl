@@ -23,6 +23,11 @@
 {{ include "flotilla.headless" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
+{{/* Address of a pod for the other nodes. Kubernetes fills in the variable. */}}
+{{- define "flotilla.advertise" -}}
+$(POD_NAME).{{ include "flotilla.domain" . }}:{{ .Values.cluster.port }}
+{{- end -}}
+
 {{/* Labels that select the pods. They must never change, so they contain no version. Volume claims
      only have these labels, since claim templates cannot be changed. */}}
 {{- define "flotilla.selectorLabels" -}}
@@ -198,4 +203,47 @@ tlsConfig:
       key: {{ dig "caKey" "ca.crt" $.Values.admin.tls }}
   {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{/* Egress rules for the nodes and for DNS. */}}
+{{- define "flotilla.egress" -}}
+- to:
+    - podSelector:
+        matchLabels:
+          {{- include "flotilla.selectorLabels" . | nindent 10 }}
+  ports:
+    - port: {{ .Values.cluster.port }}
+      protocol: TCP
+# DNS, wherever it runs in the Kubernetes cluster.
+- ports:
+    - port: 53
+      protocol: UDP
+    - port: 53
+      protocol: TCP
+    - port: 5353
+      protocol: UDP
+    - port: 5353
+      protocol: TCP
+{{- end -}}
+
+{{/* Settings that the pods of all jobs share with the nodes. */}}
+{{- define "flotilla.jobPodSettings" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ . }}
+  {{- end }}
+{{- end }}
+securityContext:
+  {{- include "flotilla.podSecurityContext" . | nindent 2 }}
+{{- with .Values.nodeSelector }}
+nodeSelector:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
 {{- end -}}

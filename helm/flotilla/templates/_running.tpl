@@ -1,6 +1,6 @@
 {{/* Checks of an upgrade against the running release: refuses changes that Kubernetes or the
      running nodes would not accept. Without access to the Kubernetes cluster (`helm template`),
-     nothing is checked. */}}
+     only the hook checks it. */}}
 
 {{/* The running StatefulSet as JSON. Empty if there is none, or if it has no pods. */}}
 {{- define "flotilla.running" -}}
@@ -21,6 +21,9 @@
 {{- with include "flotilla.running" . -}}
 {{- $set := fromJson . -}}
 {{- $names := dict "namespace" $.Release.Namespace "name" (include "flotilla.fullname" $) "replicas" (int $set.spec.replicas) -}}
+{{- range $check := list "checkShards" "checkClaims" "checkAddresses" "checkShrinking" -}}
+{{- include (print "flotilla." $check) (list $ $set) -}}
+{{- end -}}
 {{- if and $.Values.persistence.enabled $set.spec.volumeClaimTemplates -}}
 {{- $from := dig "spec" "resources" "requests" "storage" "" (first $set.spec.volumeClaimTemplates) -}}
 {{- with include "flotilla.sizeRefusal" (merge (dict "from" $from "to" $.Values.persistence.size) $names) -}}{{- fail . -}}{{- end -}}

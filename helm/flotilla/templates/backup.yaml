@@ -46,7 +46,8 @@ spec:
 {{- end }}
 {{- if $backup.restore }}
 {{- $path := ternary "/backup" (printf "/backup/%s" $backup.restore) (eq $backup.restore "latest") }}
-{{- $pod := include "flotilla.backupPod" (list . (list "restore" $path)) }}
+{{- $canWait := not (include "flotilla.hasOldImage" .) }}
+{{- $pod := include "flotilla.backupPod" (list . (compact (list "restore" $path (ternary "--wait=900" "" $canWait)))) }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -59,10 +60,13 @@ metadata:
     app.kubernetes.io/component: restore
   {{- include "flotilla.annotations" (list . dict) }}
 spec:
-  # The first attempts fail while the new cluster forms. A restore can be repeated.
-  backoffLimit: 8
+  {{- /* With an image that cannot wait, the first attempts fail while the new cluster forms. */}}
+  backoffLimit: {{ ternary 0 8 $canWait }}
   podFailurePolicy:
     rules:
+      # An evicted restore is repeated.
+      - action: Ignore
+        onPodConditions: [{type: DisruptionTarget, status: "True"}]
       # The restore has ended without some data, and would do so again.
       - action: FailJob
         onExitCodes: {operator: In, values: [3]}

@@ -2,15 +2,23 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ include "flotilla.fullname" . }}
+  name: {{ include "flotilla.configMap" . }}
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
-  {{- include "flotilla.annotations" (list . dict) }}
-data:
-  flotilla.toml: |
-    {{- regexReplaceAll "(?m)^ +$" (include "flotilla.toml" . | nindent 4) "" }}
-  {{- with .Values.access.rules }}
-  rules: |
-    {{- . | nindent 4 }}
-  {{- end }}
+  {{- /* Argo CD cannot look up which ConfigMaps are still mounted, so it keeps all. */}}
+  {{- include "flotilla.annotations" (list . (dict "argocd.argoproj.io/sync-options" "Prune=false" "argocd.argoproj.io/compare-options" "IgnoreExtraneous")) }}
+{{ include "flotilla.configData" . }}
+{{- range $name, $data := include "flotilla.earlierConfigMaps" . | fromJson }}
+---
+# For pods of an earlier revision. The first upgrade after their end removes it.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  namespace: {{ $.Release.Namespace }}
+  labels:
+    {{- include "flotilla.labels" $ | nindent 4 }}
+  {{- include "flotilla.annotations" (list $ dict) }}
+data: {{ toJson $data }}
+{{- end }}

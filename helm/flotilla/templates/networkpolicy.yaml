@@ -13,11 +13,14 @@ spec:
       {{- include "flotilla.selectorLabels" . | nindent 6 }}
   policyTypes: [Ingress, Egress]
   ingress:
-    # Only other nodes.
+    # Only other nodes, and the hook of the next upgrade.
     - from:
         - podSelector:
             matchLabels:
               {{- include "flotilla.selectorLabels" . | nindent 14 }}
+        - podSelector:
+            matchLabels:
+              {{- include "flotilla.hookLabels" . | nindent 14 }}
       ports:
         - port: {{ .Values.cluster.port }}
           protocol: TCP
@@ -53,23 +56,7 @@ spec:
     {{- toYaml . | nindent 4 }}
     {{- end }}
   egress:
-    - to:
-        - podSelector:
-            matchLabels:
-              {{- include "flotilla.selectorLabels" . | nindent 14 }}
-      ports:
-        - port: {{ .Values.cluster.port }}
-          protocol: TCP
-    # DNS, wherever it runs in the Kubernetes cluster.
-    - ports:
-        - port: 53
-          protocol: UDP
-        - port: 53
-          protocol: TCP
-        - port: 5353
-          protocol: UDP
-        - port: 5353
-          protocol: TCP
+    {{- include "flotilla.egress" . | nindent 4 }}
     {{- with .Values.networkPolicy.extraEgress }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

@@ -122,7 +122,7 @@ spec:
             # The DNS name stays the same when the pod gets another address. Nodes resolve it for
             # each connection.
             - name: FLOTILLA__CLUSTER__ADVERTISE
-              value: $(POD_NAME).{{ include "flotilla.domain" . }}:{{ .Values.cluster.port }}
+              value: {{ include "flotilla.advertise" . }}
             {{- with .Values.zoneFromPodLabel }}
             - name: FLOTILLA__CLUSTER__ZONE
               valueFrom:
@@ -205,31 +205,9 @@ spec:
             - name: config
               mountPath: /etc/flotilla/config
               readOnly: true
-            {{- if ne .Values.cluster.tls.mode "none" }}
-            - name: cluster-tls
-              mountPath: /etc/flotilla/cluster-tls
-              readOnly: true
-            {{- end }}
-            {{- range $listeners }}
-            {{- if .encrypted }}
-            - name: tls-{{ .name }}
-              mountPath: /etc/flotilla/tls/{{ .name }}
-              readOnly: true
-            {{- if .tls.clientCa.existingSecret }}
-            - name: client-ca-{{ .name }}
-              mountPath: /etc/flotilla/client-ca/{{ .name }}
-              readOnly: true
-            {{- end }}
-            {{- end }}
-            {{- end }}
-            {{- range $volume, $secret := include "flotilla.secretVolumes" . | fromJson }}
-            - name: {{ $volume }}
-              mountPath: /etc/flotilla/{{ $volume }}
-              readOnly: true
-            {{- end }}
-            {{- range $volume, $secret := include "flotilla.integrationVolumes" . | fromJson }}
-            - name: {{ $volume }}
-              mountPath: /etc/flotilla/integrations/{{ $secret }}
+            {{- range include "flotilla.secretMounts" . | fromJsonArray }}
+            - name: {{ .name }}
+              mountPath: {{ .path }}
               readOnly: true
             {{- end }}
             {{- with .Values.extraVolumeMounts }}
@@ -241,37 +219,11 @@ spec:
       volumes:
         - name: config
           configMap:
-            name: {{ include "flotilla.fullname" . }}
-        {{- if ne .Values.cluster.tls.mode "none" }}
-        - name: cluster-tls
+            name: {{ include "flotilla.configMap" . }}
+        {{- range include "flotilla.secretMounts" . | fromJsonArray }}
+        - name: {{ .name }}
           secret:
-            secretName: {{ include "flotilla.clusterSecret" . }}
-            defaultMode: 0440
-        {{- end }}
-        {{- range $listeners }}
-        {{- if .encrypted }}
-        - name: tls-{{ .name }}
-          secret:
-            secretName: {{ include "flotilla.listenerSecret" (list $ .) }}
-            defaultMode: 0440
-        {{- if .tls.clientCa.existingSecret }}
-        - name: client-ca-{{ .name }}
-          secret:
-            secretName: {{ .tls.clientCa.existingSecret }}
-            defaultMode: 0440
-        {{- end }}
-        {{- end }}
-        {{- end }}
-        {{- range $volume, $secret := include "flotilla.secretVolumes" . | fromJson }}
-        - name: {{ $volume }}
-          secret:
-            secretName: {{ $secret }}
-            defaultMode: 0440
-        {{- end }}
-        {{- range $volume, $secret := include "flotilla.integrationVolumes" . | fromJson }}
-        - name: {{ $volume }}
-          secret:
-            secretName: {{ quote $secret }}
+            secretName: {{ toYaml .secret }}
             defaultMode: 0440
         {{- end }}
         {{- if not .Values.persistence.enabled }}

@@ -18,11 +18,15 @@ spec:
       app.kubernetes.io/instance: flotilla
   policyTypes: [Ingress, Egress]
   ingress:
-    # Only other nodes.
+    # Only other nodes, and the hook of the next upgrade.
     - from:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: flotilla
+              app.kubernetes.io/instance: flotilla
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: flotilla-upgrade
               app.kubernetes.io/instance: flotilla
       ports:
         - port: 7883
@@ -123,7 +127,7 @@ data:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: flotilla
+  name: flotilla-config-969b0519
   namespace: mqtt
   labels:
     app.kubernetes.io/name: flotilla
@@ -131,6 +135,9 @@ metadata:
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.3.0
+  annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false
 data:
   flotilla.toml: |
     # Generated from the values of the chart. All keys: docs/configuration.md.
@@ -269,7 +276,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.3.0
   annotations:
-    checksum/pods: 2293f05b7fcf4c53d74e904b31650ee32cb604208d685dc88bc9abd2d0c2ce3c
+    checksum/pods: d5ecd515ae2afa54a0026318702fafb01fc6bec59f87381abe4e6c52251c962b
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -413,7 +420,7 @@ spec:
       volumes:
         - name: config
           configMap:
-            name: flotilla
+            name: flotilla-config-969b0519
         - name: cluster-tls
           secret:
             secretName: flotilla-cluster-tls
@@ -432,6 +439,94 @@ spec:
         resources:
           requests:
             storage: 10Gi
+---
+# Source: flotilla/templates/upgrade-hook.yaml
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: flotilla-upgrade
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.3.0
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: "-1"
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: flotilla-upgrade
+      app.kubernetes.io/instance: flotilla
+  policyTypes: [Ingress, Egress]
+  egress:
+    - to:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: flotilla
+              app.kubernetes.io/instance: flotilla
+      ports:
+        - port: 7883
+          protocol: TCP
+    # DNS, wherever it runs in the Kubernetes cluster.
+    - ports:
+        - port: 53
+          protocol: UDP
+        - port: 53
+          protocol: TCP
+        - port: 5353
+          protocol: UDP
+        - port: 5353
+          protocol: TCP
+---
+# Source: flotilla/templates/upgrade-hook.yaml
+# The configuration that the hook checks. No node reads this copy.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: flotilla-upgrade
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.3.0
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: "-1"
+data:
+  flotilla.toml: |
+    # Generated from the values of the chart. All keys: docs/configuration.md.
+    [admin]
+    bind = "0.0.0.0:9100"
+    [cluster]
+    expect = 3
+    listen = "0.0.0.0:7883"
+    seeds = ["dns:flotilla-headless.mqtt.svc.cluster.local:7883"]
+    [log]
+    format = "json"
+    [node]
+    data_dir = "/var/lib/flotilla"
+    stop_timeout = "30s"
+    [cluster.tls]
+    ca = "/etc/flotilla/cluster-tls/ca.crt"
+    certificate = "/etc/flotilla/cluster-tls/tls.crt"
+    key = "/etc/flotilla/cluster-tls/tls.key"
+    [[listeners]]
+    bind = "0.0.0.0:1883"
+    insecure = true
+    name = "mqtt"
+    protocol = "tcp"
+    [[listeners]]
+    bind = "0.0.0.0:8083"
+    insecure = true
+    name = "ws"
+    protocol = "ws"
 ---
 # Source: flotilla/templates/tests/cluster.yaml
 # A single container that is kept until the next test: older versions of `helm test --logs` only
@@ -480,3 +575,90 @@ spec:
           drop:
           - ALL
         readOnlyRootFilesystem: true
+---
+# Source: flotilla/templates/upgrade-hook.yaml
+# Checks the new image and configuration, and moves the data off the pods that the upgrade removes.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: flotilla-upgrade
+  namespace: mqtt
+  labels:
+    app.kubernetes.io/name: flotilla
+    app.kubernetes.io/instance: flotilla
+    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: flotilla-0.3.0
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  activeDeadlineSeconds: 3600
+  ttlSecondsAfterFinished: 86400
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: flotilla-upgrade
+        app.kubernetes.io/instance: flotilla
+    spec:
+      restartPolicy: Never
+      # The hook of an abandoned upgrade must not work beside the next one.
+      terminationGracePeriodSeconds: 1
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: flotilla
+          image: flotilla:0.3.0
+          imagePullPolicy: IfNotPresent
+          args:
+            - prepare-upgrade
+            - --config=/etc/flotilla/config/flotilla.toml
+            - --stateful-set=flotilla
+            - --service=flotilla-headless.mqtt.svc.cluster.local
+            - --pods=3
+            - "--pending=/var/lib/flotilla"
+            - "--pending=/etc/flotilla/cluster-tls"
+          env:
+            # The configuration is checked as that of the first pod.
+            - name: POD_NAME
+              value: flotilla-0
+            - name: FLOTILLA__CLUSTER__ADVERTISE
+              value: $(POD_NAME).flotilla-headless.mqtt.svc.cluster.local:7883
+          resources:
+            requests:
+              cpu: 50m
+              memory: 64Mi
+            limits:
+              memory: 256Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+          volumeMounts:
+            - name: config
+              mountPath: /etc/flotilla/config
+              readOnly: true
+            - name: cluster-tls
+              mountPath: /etc/flotilla/cluster-tls
+              readOnly: true
+      volumes:
+        - name: config
+          configMap:
+            name: flotilla-upgrade
+        - name: cluster-tls
+          secret:
+            secretName: flotilla-cluster-tls
+            defaultMode: 0440
+            optional: true
