@@ -14,13 +14,13 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [variants, seeds, five-nodes, upgrade, kafka, packages, browser, hostile, fuzz]
+        part: [variants, seeds, five-nodes, upgrade, kubernetes, kafka, packages, browser, hostile, fuzz]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with:
-          # The part `upgrade` builds the last release.
+          # The parts `upgrade` and `kubernetes` build the last release.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup update stable

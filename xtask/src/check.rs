@@ -98,7 +98,8 @@ fn run_part(part: &Part) -> Result<()> {
         for job in &mut jobs {
             job.command
                 .arg("--include-ignored")
-                .env(upgrade::OLD_PROGRAM, &program);
+                .env(upgrade::OLD_PROGRAM, &program)
+                .env(upgrade::OLD_COMMIT, upgrade::LAST_RELEASE);
         }
     }
     step::all_of([installed, run(jobs, Vec::new(), true)])

@@ -132,7 +132,8 @@ fn npm_package(package: &str, folder: &Path) -> Result<()> {
 
 fn conda_package(package: &str, folder: &Path) -> Result<()> {
     let mut micromamba = Command::new("micromamba");
-    micromamba.args(["create", "--quiet", "--yes", "--channel", "conda-forge", package]);
+    micromamba.args(["create", "--quiet", "--yes", "--channel", "conda-forge"]);
+    micromamba.args(package.split(' '));
     step::run(package, micromamba.arg("--prefix").arg(folder))
         .with_context(|| format!("put {package} or micromamba into the PATH"))
 }

@@ -12,6 +12,8 @@ use crate::{check, flags, release};
 pub(crate) const LAST_RELEASE: &str = "98f98c91";
 /// Environment variable that gives the tests the program of the older version.
 pub(crate) const OLD_PROGRAM: &str = "FLOTILLA_OLD_PROGRAM";
+/// Environment variable with the commit of that version, for its chart.
+pub(crate) const OLD_COMMIT: &str = "FLOTILLA_OLD_COMMIT";
 
 /// Runs the upgrade, or writes the data.
 pub(crate) fn run(args: &[String]) -> Result<()> {

@@ -2,6 +2,9 @@
 //! chart.
 
 mod api;
+pub mod kubernetes;
+pub mod manual;
+pub mod sandbox;
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -110,7 +113,7 @@ pub fn object<'a>(rendered: &'a str, kind: &str, name: &str) -> Result<&'a str> 
 /// # Errors
 /// The ConfigMap or its text is missing.
 pub fn broker_config(rendered: &str, name: &str) -> Result<String> {
-    let map = object(rendered, "ConfigMap", name)?;
+    let map = object(rendered, "ConfigMap", mounted_config_map(rendered, name)?)?;
     let (_, text) = map.split_once("flotilla.toml: |\n").context("no flotilla.toml")?;
     // The text ends at the next key of the map.
     let lines = text
@@ -118,4 +121,19 @@ pub fn broker_config(rendered: &str, name: &str) -> Result<String> {
         .take_while(|line| line.starts_with("    ") || line.is_empty())
         .map(|line| line.strip_prefix("    ").unwrap_or(line));
     Ok(lines.collect::<Vec<_>>().join("\n") + "\n")
+}
+
+/// The name of the ConfigMap that the pods of a rendered StatefulSet mount.
+///
+/// # Errors
+/// The StatefulSet or its volume is missing.
+pub fn mounted_config_map<'a>(rendered: &'a str, name: &str) -> Result<&'a str> {
+    let set = object(rendered, "StatefulSet", name)?;
+    let (_, volume) = set
+        .split_once("configMap:\n")
+        .context("no ConfigMap is mounted")?;
+    volume
+        .split_whitespace()
+        .nth(1)
+        .context("the name of the ConfigMap")
 }

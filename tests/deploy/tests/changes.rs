@@ -41,7 +41,9 @@ fn nodes(mounted: &[(&str, &str)]) -> Value {
         "spec": {
             "replicas": 3,
             "template": {"spec": {"volumes": volumes}},
-            "volumeClaimTemplates": [{"spec": {"resources": {"requests": {"storage": "10Gi"}}}}],
+            "volumeClaimTemplates": [{"spec": {
+                "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}},
+            }}],
         },
         "status": {"replicas": 3, "currentRevision": "a", "updateRevision": "a"},
     })
@@ -284,6 +286,45 @@ fn a_manual_update_is_complete_when_every_pod_is_replaced() -> Result<()> {
     Ok(())
 }
 
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn values_that_are_fixed_while_nodes_run_are_refused() -> Result<()> {
+    let mut release = with_pods("rrr");
+    let address = "$(POD_NAME).flotilla-headless.mqtt.svc.cluster.local:7883";
+    let pod = &mut release[0]["spec"]["template"]["spec"];
+    pod["containers"] = json!([{"env": [{"name": "FLOTILLA__CLUSTER__ADVERTISE", "value": address}]}]);
+    let volumes = pod["volumes"].as_array_mut().context("volumes")?;
+    volumes.push(json!({"name": "config", "configMap": {"name": "flotilla"}}));
+    release.push(json!({
+        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "flotilla"}, "data": {"flotilla.toml": ""},
+    }));
+    for (values, reason) in [
+        ("config.storage.shards=16", ""),
+        ("config.storage.shards=64", "from 16 to 64"),
+        ("persistence.enabled=false", "persistence.enabled: is true"),
+        ("persistence.storageClass=fast", "persistence.storageClass:"),
+        (
+            "persistence.accessModes[0]=ReadWriteOncePod",
+            "persistence.accessModes:",
+        ),
+        ("persistence.annotations.a=b", "persistence.annotations:"),
+        ("clusterDomain=other", "would cut them off"),
+        ("cluster.port=7884", "would cut them off"),
+    ] {
+        upgrade(&tool("helm"), &release, values, reason)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn without_the_hook_only_pods_that_have_left_are_removed() -> Result<()> {
+    let helm = tool("helm");
+    let values = "replicaCount=3,upgradeHook.enabled=false";
+    upgrade(&helm, &with_pods("rrrru"), values, "flotilla-3 is still a member")?;
+    upgrade(&helm, &with_pods("rrruu"), values, "")
+}
+
 /// Tests the decision itself for every pair of modes.
 #[test]
 #[cfg_attr(missing = "helm", ignore = "needs helm")]
@@ -373,7 +414,8 @@ fn the_notes_suggest_to_scale_in_only_where_that_is_permitted() -> Result<()> {
             Some("--to 2\n"),
         ),
     ] {
-        let notes = notes(&helm, values)?;
+        ensure!(!notes(&helm, values)?.contains("scale-in"), "the hook scales in");
+        let notes = notes(&helm, &format!("{values},upgradeHook.enabled=false"))?;
         match suggested {
             Some(to) => ensure!(notes.contains(&format!("scale-in {to}")), "{values}: {notes}"),
             None => ensure!(!notes.contains("scale-in"), "{values}: {notes}"),

@@ -2,7 +2,9 @@
 //! the broker. Unknown and contradicting values are refused.
 
 use anyhow::{Context, Result, ensure};
-use deploy::{broker_config, names, object, read, render, render_case, root, run, run_with, tool};
+use deploy::{
+    broker_config, mounted_config_map, names, object, read, render, render_case, root, run, run_with, tool,
+};
 use harness::program;
 
 use crate::integrations::INTEGRATION;
@@ -511,7 +513,7 @@ fn configured(helm: &std::path::Path, values: &str) -> Result<(String, String)> 
     let rendered = render(helm, &["--set", values])?;
     let set = object(&rendered, "StatefulSet", "flotilla")?;
     let (_, pods) = set.split_once("\n  template:\n").context("a template")?;
-    let config = object(&rendered, "ConfigMap", "flotilla")?;
+    let config = object(&rendered, "ConfigMap", mounted_config_map(&rendered, "flotilla")?)?;
     Ok((config.to_owned(), pods.to_owned()))
 }
 

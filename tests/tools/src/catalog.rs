@@ -21,24 +21,27 @@ pub enum Source {
     Python(&'static str),
     /// An npm package.
     Npm(&'static str),
-    /// A package of conda-forge.
+    /// Packages of conda-forge, separated by spaces.
     Conda(&'static str),
 }
 
 /// All tools. Newer releases of Node-RED need a newer Node.js than Debian's.
 #[rustfmt::skip]
 pub const TOOLS: &[Tool] = &[
+    machine("container-runtime"),
     machine("docker-engine"),
     machine("ipv6"),
     machine("mount"),
     machine("namespaces"),
     debian("c++", "g++"),
     debian("chromium", "chromium"),
+    debian("containerd", "containerd runc"),
     debian("docker-compose", "docker-compose"),
     debian("dockerd", "docker.io"),
     debian("dpkg", "dpkg"),
     debian("haproxy", "haproxy"),
     debian("ip", "iproute2"),
+    debian("iptables", "iptables"),
     debian("kcat", "kcat"),
     debian("mosquitto", "mosquitto"),
     debian("mosquitto_pub", "mosquitto-clients"),
@@ -56,6 +59,7 @@ pub const TOOLS: &[Tool] = &[
     debian("python3", "python3 python3-venv"),
     debian("strace", "strace"),
     debian("systemd-analyze", "systemd"),
+    tool("cni-plugins", "/usr/lib/cni/bridge", Source::Debian("containernetworking-plugins")),
     tool("libssl", "/usr/include/openssl/ssl.h", Source::Debian("libssl-dev")),
     tool("mbedtls", "/usr/include/mbedtls/ssl.h", Source::Debian("libmbedtls-dev")),
     tool("nginx-stream", "/usr/lib/nginx/modules/ngx_stream_module.so", Source::Debian("libnginx-mod-stream")),
@@ -71,6 +75,7 @@ pub const TOOLS: &[Tool] = &[
     tool("readme-generator", "node_modules/.bin/readme-generator", Source::Npm("@bitnami/readme-generator-for-helm@2")),
     tool("actionlint", "bin/actionlint", Source::Conda("actionlint")),
     tool("helm", "bin/helm", Source::Conda("kubernetes-helm>=4,<5")),
+    tool("kubernetes", "bin/kubelet", Source::Conda("kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd coredns")),
 ];
 
 /// The tool with this name.

@@ -112,6 +112,13 @@ pub fn find(name: &str, tools: &Path) -> Option<PathBuf> {
 
 fn machine_has(name: &str) -> bool {
     match name {
+        "container-runtime" => {
+            let tools = ["containerd", "cni-plugins", "ip", "iptables", "openssl"];
+            tools
+                .iter()
+                .all(|tool| in_path(catalog::known(tool).file).is_some())
+                && may_mount()
+        }
         "docker-engine" => in_path("dockerd").is_some() && may_mount(),
         "ipv6" => TcpListener::bind("[::1]:0").is_ok(),
         "mount" => may_mount(),

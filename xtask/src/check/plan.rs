@@ -22,7 +22,7 @@ pub(crate) struct Part {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PartKind {
     Tests,
-    /// Its tests get the program of the last release, and are ignored without it.
+    /// Its tests get the program and the commit of the last release, and also run if ignored.
     Upgrade,
     /// It runs the fuzzer instead of tests.
     Fuzz,
@@ -65,7 +65,8 @@ pub(crate) static CI: Part = Part {
     name: "ci",
     tools: "cargo-deny pkg-config libssl ip ps openssl strace mbedtls haproxy nginx nginx-stream \
             mosquitto mosquitto_pub paho paho-1.6 node mqttjs node-red postgresql pgbouncer \
-            helm kubernetes-validate readme-generator prometheus promtool actionlint",
+            helm kubernetes-validate readme-generator prometheus promtool actionlint \
+            kubernetes containerd cni-plugins iptables",
     tests: &[
         "tests/clients::",
         "tests/cluster::",
@@ -90,7 +91,7 @@ pub(crate) static CI: Part = Part {
 };
 
 /// The parts of `cargo xtask full`.
-pub(crate) static FULL: [Part; 9] = [
+pub(crate) static FULL: [Part; 10] = [
     Part {
         name: "variants",
         tests: &[BROKEN_VARIANTS],
@@ -132,6 +133,13 @@ pub(crate) static FULL: [Part; 9] = [
     Part {
         name: "upgrade",
         tests: UPGRADES,
+        kind: PartKind::Upgrade,
+        ..EMPTY
+    },
+    Part {
+        name: "kubernetes",
+        tools: "helm kubernetes containerd cni-plugins iptables ip openssl",
+        tests: &["tests/deploy::kubernetes::*::"],
         kind: PartKind::Upgrade,
         ..EMPTY
     },
@@ -197,11 +205,12 @@ pub(crate) enum Load {
 }
 
 /// The load of all tests that are not light. The first pattern counts.
-const LOADS: [(&str, Load); 10] = [
+const LOADS: [(&str, Load); 11] = [
     ("tests/simulation::", Load::Background),
     ("tests/conformance::", Load::SharedBroker),
     ("tests/cluster::", Load::Cluster),
     ("tests/crash::", Load::Cluster),
+    ("tests/deploy::kubernetes::", Load::Cluster),
     ("tests/hostile::", Load::Cluster),
     ("tests/integrations::", Load::Cluster),
     ("tests/upgrade::", Load::Cluster),
@@ -285,6 +294,8 @@ mod tests {
         assert_eq!(part_of("crates/new::a"), "test");
         assert_eq!(part_of("tests/deploy::chart::a"), "ci");
         assert_eq!(part_of("tests/deploy::packages::a"), "packages");
+        assert_eq!(part_of("tests/deploy::kubernetes::a"), "ci");
+        assert_eq!(part_of("tests/deploy::kubernetes::scaling::a"), "kubernetes");
         assert_eq!(part_of("tests/simulation::new::a_is_caught"), "variants");
     }
 
