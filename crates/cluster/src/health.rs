@@ -221,7 +221,7 @@ impl Health {
         let observations = Observations {
             reports: &reports.collect(),
             live: &live.collect::<Vec<_>>(),
-            members: members.len(),
+            members: members.len() - self.meta.replaced_members().len(),
             leader: self.local.id,
         };
         if self.local.config.faults.restricts_without_majority() {

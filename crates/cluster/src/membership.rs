@@ -37,7 +37,6 @@ pub(crate) use heartbeats::{ExpiredLeases, Heartbeats};
 pub use hold::Hold;
 pub(crate) use other_cluster::OtherCluster;
 pub use planned_size::is_surplus_pod;
-pub(crate) use voters::wanted_voters;
 
 /// This node as a member, and what it knows of the other members' state.
 pub(crate) struct Membership {

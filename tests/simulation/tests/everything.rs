@@ -43,6 +43,9 @@ fn three(seed: u64) -> Options {
 /// periods of the features, so that every size meets every combination.
 const FOUNDERS: [usize; 11] = [1, 3, 5, 1, 3, 7, 3, 1, 3, 5, 3];
 
+/// The zones of the machines: none, even ones, and one that has most nodes.
+const ZONES: [&str; 3] = ["", "abcabca", "abcaaab"];
+
 fn everything(seed: u64) -> Result<()> {
     let mut random = SmallRng::seed_from_u64(seed ^ 0xe7e1);
     let founders = FOUNDERS[seed as usize % FOUNDERS.len()];
@@ -50,6 +53,7 @@ fn everything(seed: u64) -> Result<()> {
     let mut options = Options {
         nodes: machines,
         spare: machines - founders,
+        zones: ZONES[seed as usize / 2 % ZONES.len()],
         checkpoint_interval: Duration::from_secs([2, 10, 600][random.random_range(0..3)]),
         features: Features {
             workers: random.random_bool(0.6),

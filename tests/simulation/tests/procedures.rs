@@ -71,6 +71,47 @@ fn older_volumes_are_noticed_in_a_cluster_that_grew_from_a_restarted_node() {
     );
 }
 
+/// Zone a has three of five nodes, or four of seven.
+fn uneven_zones(seed: u64) -> Options {
+    Options {
+        nodes: if seed % 2 == 1 { 5 } else { 7 },
+        spare: 0,
+        zones: "abcaaab",
+        pause: Duration::from_millis(300),
+        ..one_node(seed)
+    }
+}
+
+#[test]
+fn the_cluster_survives_the_loss_of_each_zone() {
+    for_seeds("the_cluster_survives_the_loss_of_each_zone", |seed| {
+        follow(&uneven_zones(seed), &[ZoneOutages], false)
+    });
+}
+
+#[test]
+fn a_zone_with_most_votes_is_caught() {
+    is_caught("has not survived", |seed| {
+        let mut options = uneven_zones(seed);
+        options.faults.fixes_voters = true;
+        follow(&options, &[ZoneOutages], false)
+    });
+}
+
+#[test]
+fn machines_with_new_names_take_over_the_votes() {
+    for_seeds("machines_with_new_names_take_over_the_votes", |seed| {
+        follow(&one_node(seed), &[ReplaceMachines], false)
+    });
+}
+
+#[test]
+fn a_vote_that_stays_with_a_replaced_machine_is_caught() {
+    catches("has not survived", &[ReplaceMachines], |faults| {
+        faults.fixes_voters = true
+    });
+}
+
 fn catches(expected: &str, procedures: &[Procedure], disable: fn(&mut FaultInjection)) {
     is_caught(expected, |seed| {
         let mut options = one_node(seed);

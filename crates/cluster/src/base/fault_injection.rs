@@ -170,6 +170,8 @@ flags! {
     one_connect_queue,
     /// The wills of a dead node's clients enter the outbox all at once, in any order.
     wills_at_once,
+    /// The meta group's voters are chosen without zones, and dead members count for their number.
+    fixes_voters,
     /// Checkpoints keep the layout of version 0.1.0, so that a later start has data to migrate.
     keeps_layout_2,
 }

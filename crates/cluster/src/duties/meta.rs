@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use crate::base::protocol;
 use crate::health::{Health, symptom_name};
 use crate::local::LocalNode;
-use crate::membership::{Membership, wanted_voters};
+use crate::membership::Membership;
 use crate::meta::{META_TIMEOUT, MetaGroup};
 use crate::time::Ticks;
 
@@ -199,12 +199,7 @@ impl MetaDuties<'_> {
                 return;
             }
         }
-        let wanted = wanted_voters(
-            &members,
-            &raft.voters,
-            self.local.id,
-            self.meta.agreed().meta_voters_max,
-        );
+        let wanted = self.membership.wanted_voters(&raft.voters, self.local.id);
         if wanted != raft.voters
             && self
                 .meta

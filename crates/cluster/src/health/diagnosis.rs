@@ -17,7 +17,7 @@ pub(super) struct Observations<'a> {
     pub(super) reports: &'a BTreeMap<NodeId, HealthReport>,
     /// The members that are not declared down.
     pub(super) live: &'a [NodeId],
-    /// The number of all members.
+    /// The number of all members, without those that others have replaced.
     pub(super) members: usize,
     pub(super) leader: NodeId,
 }

@@ -70,7 +70,8 @@ impl Health {
                         }
                     }
                     watch.observe_renewals(self, self.meta.group.leads(), limit);
-                    let is_deaf = watch.is_deaf(limit) && !self.local.config.faults.leads_unheard();
+                    let replaced = self.meta.replaced_members().len();
+                    let is_deaf = watch.is_deaf(limit, replaced) && !self.local.config.faults.leads_unheard();
                     self.observed(watch.report(), watch.serving(), is_deaf, limit);
                 }
             }
@@ -146,7 +147,7 @@ impl Watch {
     /// Whether too many peers answer this leader, but cannot call it, as behind a firewall. It
     /// would stay the leader while they lose their leases. A peer gets more time while it looks for
     /// the new leader, or catches up between two renewals.
-    fn is_deaf(&self, limit: Duration) -> bool {
+    fn is_deaf(&self, limit: Duration, replaced: usize) -> bool {
         let is_unheard = |link: &Link| {
             if link.renewed > 0 && link.serves {
                 link.renewals.is_late()
@@ -155,7 +156,7 @@ impl Watch {
             }
         };
         let unheard = self.peers(|link| is_unheard(link) && !link.lag.is_late());
-        unheard.len() * 2 > self.links.len()
+        unheard.len() * 2 > self.links.len().saturating_sub(replaced)
     }
 
     fn record_probe(&mut self, (node, answer): Probed) {

@@ -8,7 +8,6 @@ use futures_util::future::join_all;
 use transport::Channel;
 
 use super::Membership;
-use super::voters::wanted_voters;
 use crate::base::protocol;
 use crate::shard::Slot;
 
@@ -91,8 +90,7 @@ impl Membership {
         let meta = &self.meta.group;
         let has_final_voters = |leader: NodeId| {
             let raft = meta.members();
-            !raft.is_joint
-                && wanted_voters(&members, &raft.voters, leader, agreed.meta_voters_max) == raft.voters
+            !raft.is_joint && self.wanted_voters(&raft.voters, leader) == raft.voters
         };
         (meta.is_voter() || meta.leader().is_some_and(has_final_voters))
             && self.shards.slots.iter().all(|slot| votes_in(slot))

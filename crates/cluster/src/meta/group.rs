@@ -165,6 +165,25 @@ impl MetaGroup {
         self.read(|state| state.members().filter(live).map(Member::node_id).collect())
     }
 
+    /// The members that are down, and whose votes and replicas have all gone to others. They count
+    /// for no majority, whether or not an operator forgets them.
+    pub(crate) fn replaced_members(&self) -> Vec<NodeId> {
+        let voters = self.group.members().voters;
+        self.read(|state| {
+            let has_replica = |node: &NodeId| {
+                (0..state.shards()).any(|shard| {
+                    let votes = state
+                        .voters(shard)
+                        .is_some_and(|voters| voters.nodes.contains(&node.0));
+                    votes || state.replicas(shard).contains(&node.0)
+                })
+            };
+            let down = state.members().filter(|member| member.down).map(Member::node_id);
+            down.filter(|node| !voters.contains(node) && !has_replica(node))
+                .collect()
+        })
+    }
+
     /// Whether a node is a member that is not declared down.
     pub(crate) fn is_live(&self, node: NodeId) -> bool {
         self.read(|state| state.member(node.0).is_some_and(|member| !member.down))

@@ -49,6 +49,10 @@ pub(crate) fn name(number: usize) -> String {
 pub struct Setup {
     /// The machine runs a node, and the load balancer sends clients to it.
     pub is_installed: bool,
+    /// The name of the node.
+    pub name: String,
+    /// The zone of the node; may be empty.
+    pub zone: &'static str,
     /// Port for other nodes.
     pub peer_port: u16,
     /// Addresses of the seeds.
@@ -72,6 +76,8 @@ impl Setup {
         let seeds = (1..=founders).filter(|_| options.spare == 0 || founders > 1);
         Self {
             is_installed: number <= founders,
+            name: name(number),
+            zone: options.zones.get(number - 1..number).unwrap_or_default(),
             peer_port: PEER_PORT,
             seeds: seeds.map(|seed| format!("{}:{PEER_PORT}", name(seed))).collect(),
             lease: options.lease,
@@ -283,7 +289,7 @@ impl Machine {
     async fn start(&self) -> Result<Broker, BrokerError> {
         let mut config = config::Config::default();
         config.listeners.clear();
-        config.node.name = name(self.number);
+        config.node.name = self.setup.lock().name.clone();
         config.node.data_dir = PathBuf::from(DATA_DIR);
         config.storage.shards = self.options.shards.into();
         config.durability.ack = self.options.ack;
@@ -337,6 +343,7 @@ impl Machine {
             }),
             peers: Some(PeerConfig {
                 expect: setup.seeds.len(),
+                zone: setup.zone.to_owned(),
                 seeds: setup.seeds,
                 lease: setup.lease,
                 down_after: setup.down_after,

@@ -7,6 +7,7 @@ mod resize;
 mod restore;
 mod settings;
 mod sickness;
+mod zones;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,6 +79,10 @@ pub enum Procedure {
     PowerLoss,
     /// Three short random faults in a row, without a wait for the cluster's recovery in between.
     Trouble,
+    /// Each zone fails in turn, and returns.
+    ZoneOutages,
+    /// Two machines are replaced under new names, and nobody forgets the old ones. Then a third fails.
+    ReplaceMachines,
     /// Nodes are sick for a while, and the operator does nothing.
     Suffer(Sickness),
 }
@@ -124,6 +129,7 @@ impl Procedure {
             match random.random_range(0..8) {
                 0..4 => *procedure = Self::Suffer(Sickness::ALL[random.random_range(0..Sickness::ALL.len())]),
                 4 => *procedure = [Self::PowerLoss, Self::Trouble][random.random_range(0..2)],
+                5 => *procedure = [Self::ZoneOutages, Self::ReplaceMachines][random.random_range(0..2)],
                 _ => {}
             }
         }
@@ -214,6 +220,8 @@ impl Operator {
             Procedure::RestoreAll => self.restore_all().await,
             Procedure::Recover => self.lose_majority().await,
             Procedure::PowerLoss => self.lose_power().await,
+            Procedure::ZoneOutages => self.lose_each_zone().await,
+            Procedure::ReplaceMachines => self.replace_machines().await,
             Procedure::Trouble => {
                 self.settle().await?;
                 trouble(&self.world, 3).await?;
@@ -340,8 +348,7 @@ impl Operator {
         let (nodes, copies) = (self.world.installed(), self.copies());
         let is_complete = |node: &usize| {
             let status = self.status(*node);
-            let held = status.members.iter().map(|member| member.replicas);
-            let is_even = held.clone().max() <= held.min().map(|least| least + 1);
+            let is_even = zones::is_spread(&status, copies);
             let has_copies = status.shards.iter().all(|shard| shard.voters.len() == copies);
             self.world.is_ready(*node)
                 && status.is_settled()

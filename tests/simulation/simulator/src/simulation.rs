@@ -38,6 +38,8 @@ pub struct Options {
     pub nodes: usize,
     /// Number of machines that start without a node. They have the highest numbers.
     pub spare: usize,
+    /// The zone of each machine, as one letter. Machines beyond its end have none.
+    pub zones: &'static str,
     /// Number of shards.
     pub shards: u16,
     /// Simulated time of one step. With more than a millisecond, every message takes one step.
@@ -82,6 +84,7 @@ impl Options {
             // first two seeds has five.
             nodes: if seed % 4 == 2 { 5 } else { 3 },
             spare: 0,
+            zones: "",
             shards: 4,
             step: STEP,
             ack: AckLevel::QuorumSynced,

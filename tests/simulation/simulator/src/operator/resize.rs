@@ -24,7 +24,14 @@ impl Operator {
             ..self.world.setup(present[0])
         };
         for node in &new {
-            self.world.configure(*node, |setup| *setup = model.clone());
+            let Setup { name, zone, .. } = self.world.setup(*node);
+            self.world.configure(*node, |setup| {
+                *setup = Setup {
+                    name,
+                    zone,
+                    ..model.clone()
+                }
+            });
         }
         self.inject(&new, Fault::Restart).await;
         self.crash_during().await;

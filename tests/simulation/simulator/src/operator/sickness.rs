@@ -135,7 +135,7 @@ impl Operator {
         (nodes[0], nodes[1])
     }
 
-    fn all_but(&self, nodes: &[usize]) -> Vec<usize> {
+    pub(super) fn all_but(&self, nodes: &[usize]) -> Vec<usize> {
         let mut all = self.world.installed();
         all.retain(|node| !nodes.contains(node));
         all
