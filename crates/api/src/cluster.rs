@@ -100,6 +100,10 @@ pub struct ScaleIn {
     pub state: ScaleInState,
     /// The nodes that will leave, in this order.
     pub going: Vec<MemberStatus>,
+    /// The protection that the cluster gives up without these nodes. `None` if it keeps all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub warning: Option<String>,
 }
 
 /// Step of shrinking a cluster.

@@ -20,7 +20,7 @@ pub(super) fn preview(ctl: &Ctl<'_>, to: u32, fewer_copies: bool) -> anyhow::Res
         .going
         .iter()
         .map(|member| format!("would leave: {}\n", describe(member)));
-    let lines: String = lines.collect();
+    let lines = warning(&found) + &lines.collect::<String>();
     ctl.write(&format!(
         "{lines}{} of {} nodes would stay\n",
         found.to, found.members
@@ -62,6 +62,9 @@ fn ask(ctl: &Ctl<'_>, method: &str, to: u32, fewer_copies: bool) -> anyhow::Resu
 /// The lines to print for the changes between two states.
 fn changes(before: Option<&ScaleIn>, now: &ScaleIn) -> String {
     let mut lines = String::new();
+    if before.is_none() {
+        lines += &warning(now);
+    }
     let still = |node_id: &str| now.going.iter().any(|member| member.node_id == node_id);
     for gone in before.iter().flat_map(|before| &before.going) {
         if !still(&gone.node_id) {
@@ -82,6 +85,14 @@ fn changes(before: Option<&ScaleIn>, now: &ScaleIn) -> String {
         }
     }
     lines
+}
+
+fn warning(plan: &ScaleIn) -> String {
+    let line = plan
+        .warning
+        .as_ref()
+        .map(|warning| format!("warning: {warning}\n"));
+    line.unwrap_or_default()
 }
 
 fn describe(member: &MemberStatus) -> String {

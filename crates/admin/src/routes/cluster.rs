@@ -230,6 +230,7 @@ fn scale_in_view(to: u32, found: cluster::ScaleIn, status: &cluster::Status) -> 
     ScaleIn {
         to,
         members: found.members as u32,
+        warning: found.warning,
         state: match found.state {
             cluster::ScaleInState::Ready => ScaleInState::Ready,
             cluster::ScaleInState::Leaving => ScaleInState::Leaving,

@@ -1,7 +1,7 @@
 //! Reducing the number of nodes: chooses the nodes that leave, one after the other. The only state
 //! is that a node is leaving, so an interrupted operation continues with the next call.
 
-use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use super::Ops;
 use super::status::{MemberStatus, Status};
@@ -31,6 +31,8 @@ pub struct ScaleIn {
     pub going: Vec<MemberStatus>,
     /// Present number of members.
     pub members: usize,
+    /// The protection that the cluster gives up, for the operator.
+    pub warning: Option<String>,
 }
 
 impl Ops {
@@ -47,6 +49,7 @@ impl Ops {
         }
         let status = self.status();
         let mut found = plan(&status, to, copies)?;
+        found.warning = lost_protection(&status, &found.going, factor);
         if found.state == ScaleInState::Done && !has_copies(&status, factor) {
             found.state = ScaleInState::Settling;
         }
@@ -127,6 +130,7 @@ fn plan(status: &Status, to: usize, copies: usize) -> Result<ScaleIn, String> {
         state,
         going,
         members,
+        warning: None,
     })
 }
 
@@ -138,26 +142,61 @@ pub(crate) fn too_few_copies(copies: usize, nodes: usize) -> String {
     )
 }
 
-/// Nodes that are already leaving come first, then the highest ordinals, as in a StatefulSet, or
-/// the last names in natural order. The node that is asked comes last, because it learns nothing
-/// about the cluster after it has left.
+/// Says so if the cluster survives the loss of any zone now, but not without these members.
+fn lost_protection(status: &Status, going: &[MemberStatus], factor: usize) -> Option<String> {
+    let mut staying = status.members.clone();
+    staying.retain(|member| going.iter().all(|gone| gone.node != member.node));
+    let zones: BTreeSet<&str> = staying.iter().map(|member| member.zone.as_str()).collect();
+    if zones.contains("") || !survives_zones(&status.members, factor) || survives_zones(&staying, factor) {
+        return None;
+    }
+    let sizes = zones
+        .iter()
+        .map(|zone| format!("{} in {zone}", zone_size(&staying, zone)));
+    Some(format!(
+        "the cluster will no longer survive the loss of every zone: of the nodes that stay, there are {}. \
+         To choose other nodes, run `flotilla ctl cluster leave` on each",
+        sizes.collect::<Vec<_>>().join(", ")
+    ))
+}
+
+/// Whether the copies of a shard can be placed so that each zone has a minority of them.
+fn survives_zones(members: &[MemberStatus], factor: usize) -> bool {
+    let copies = factor.min(members.len());
+    let minority = copies.saturating_sub(1) / 2;
+    let zones: BTreeSet<&str> = members.iter().map(|member| member.zone.as_str()).collect();
+    let room = zones.iter().map(|zone| zone_size(members, zone).min(minority));
+    room.sum::<usize>() >= copies
+}
+
+fn zone_size(members: &[MemberStatus], zone: &str) -> usize {
+    members.iter().filter(|member| member.zone == zone).count()
+}
+
+/// Nodes that are already leaving come first. If all names have ordinals, the highest follow,
+/// because a StatefulSet removes no other pods. Otherwise the largest zone gives up its last name in
+/// natural order. The node that is asked comes last, because it learns nothing about the cluster
+/// after it has left.
 fn leave_order(status: &Status, to: usize) -> Vec<MemberStatus> {
     let ordinals = status
         .members
         .iter()
         .all(|member| ordinal(&member.name).is_some());
-    let place = |member: &MemberStatus| {
-        let ordinal = if ordinals { ordinal(&member.name) } else { None };
-        (
-            !member.leaving,
-            Reverse((ordinal, natural_order(&member.name), member.node)),
-        )
-    };
-    let mut all = status.members.clone();
-    all.sort_by_cached_key(place);
-    all.truncate(status.members.len() - to);
-    all.sort_by_key(|member| !member.leaving && member.node == status.node);
-    all
+    let mut staying = status.members.clone();
+    let mut going = Vec::new();
+    while staying.len() > to {
+        let present = staying.clone();
+        staying.sort_by_cached_key(|member| {
+            let rank = match ordinal(&member.name) {
+                Some(ordinal) if ordinals => ordinal as usize,
+                _ => zone_size(&present, &member.zone),
+            };
+            (member.leaving, rank, natural_order(&member.name), member.node)
+        });
+        going.extend(staying.pop());
+    }
+    going.sort_by_key(|member| !member.leaving && member.node == status.node);
+    going
 }
 
 /// A key that sorts names by the values of their numbers, so that `n10` follows `n9`.
@@ -249,6 +288,34 @@ mod tests {
     fn without_ordinals_the_last_names_go() {
         let status = cluster(&["amsterdam", "berlin-2", "oslo", "lima"]);
         assert_eq!(names(&plan(&status, 2, 1).unwrap()), ["oslo", "lima"]);
+    }
+
+    fn in_zones(names: &[&str], zones: &str) -> Status {
+        let mut status = cluster(names);
+        for (member, zone) in status.members.iter_mut().zip(zones.chars()) {
+            member.zone = zone.to_string();
+        }
+        status
+    }
+
+    #[test]
+    fn the_largest_zones_give_up_nodes() {
+        let status = in_zones(&["n1", "n2", "n3", "n4", "n5", "n6"], "aaabbc");
+        let found = plan(&status, 3, 3).unwrap();
+        assert_eq!(names(&found), ["n3", "n5", "n2"]);
+        assert_eq!(lost_protection(&status, &found.going, 3), None);
+    }
+
+    #[test]
+    fn a_plan_that_gives_up_a_zone_says_so() {
+        let warning = |zones| {
+            let status = in_zones(&["n-0", "n-1", "n-2", "n-3"], zones);
+            lost_protection(&status, &plan(&status, 3, 3).unwrap().going, 3)
+        };
+        assert!(warning("aabc").unwrap().contains("2 in a, 1 in b"));
+        for zones in ["abca", "aabb", ""] {
+            assert_eq!(warning(zones), None, "{zones}");
+        }
     }
 
     #[test]
