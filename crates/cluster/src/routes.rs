@@ -44,6 +44,8 @@ use table::Table;
 
 /// Time limit for announcing a subscription. Longer than it takes to declare a silent node down.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time for which a resumed session waits for its routes. A dead node must not delay it for long.
+const RESUME_TIMEOUT: Duration = Duration::from_millis(250);
 /// Filters in one command or call. Even the longest ones stay below the limit for a message.
 const CHANGES_MAX: usize = 512;
 /// Pause between two comparisons of the shards' routes, and two samples for patterns.
@@ -119,6 +121,15 @@ impl Routes {
         .await?;
         self.mark_announced(shard);
         Ok(())
+    }
+
+    /// Waits for a moment until every live node routes by the filters of a resumed session. Until
+    /// then it misses QoS 0 messages. The others reach it through its shard.
+    pub async fn resumed(&self, filters: &[&str]) {
+        if !self.local.config.faults.resumes_at_once() {
+            // The announcement goes on after the time limit.
+            let _ = within(RESUME_TIMEOUT, self.announced(filters, None)).await;
+        }
     }
 
     /// Waits until all live nodes route by the changes that were sent for keyed filters, and by the

@@ -192,3 +192,44 @@ fn qos_0_commands_flow_while_a_shard_elects_a_leader() {
         })
     });
 }
+
+/// A session with plain and keyed filters moves from node to node. Each gets a QoS 0 message at once.
+async fn resumed_sessions(world: &World) -> Result<()> {
+    let mut publisher = gateways(world).await?;
+    let (mut device, _) = connect(1, persistent()).await?;
+    device.subscribe("plain", 1).await?;
+    for node in 2..=5 {
+        world.fault(Fault::FarLink(1, node, Duration::from_millis(15)));
+    }
+    for node in 2..=5 {
+        device.disconnect().await?;
+        (device, _) = connect(node, persistent()).await?;
+        let topics = ["plain", "devices/kept 7/command"];
+        for topic in topics {
+            publisher.send_publish(Message::new(topic, "now")).await?;
+        }
+        for _ in topics {
+            device
+                .receive()
+                .await
+                .context("a message after the CONNACK is missed")?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_resumed_session_gets_qos_0_from_its_connack_on() {
+    for_seeds("a_resumed_session_gets_qos_0_from_its_connack_on", |seed| {
+        run(&five(seed), async |world| resumed_sessions(&world).await)
+    });
+}
+
+#[test]
+fn a_connack_before_the_routes_is_caught() {
+    is_caught("after the CONNACK is missed", |seed| {
+        let mut options = five(seed);
+        options.faults.resumes_at_once = true;
+        run(&options, async |world| resumed_sessions(&world).await)
+    });
+}

@@ -71,6 +71,23 @@ fn older_volumes_are_noticed_in_a_cluster_that_grew_from_a_restarted_node() {
     );
 }
 
+#[test]
+fn clients_do_not_notice_that_the_cluster_grows_and_shrinks() {
+    for_seeds(
+        "clients_do_not_notice_that_the_cluster_grows_and_shrinks",
+        |seed| follow(&one_node(seed), &[GrowInTurn(MACHINES), Drain, ScaleIn(3)], false),
+    );
+}
+
+#[test]
+fn a_read_that_fails_on_a_moving_replica_is_caught() {
+    catches(
+        "has noticed the change",
+        &[GrowInTurn(MACHINES), ScaleIn(3)],
+        |faults| faults.reads_only_here = true,
+    );
+}
+
 /// Zone a has three of five nodes, or four of seven.
 fn uneven_zones(seed: u64) -> Options {
     Options {

@@ -172,6 +172,10 @@ flags! {
     wills_at_once,
     /// The meta group's voters are chosen without zones, and dead members count for their number.
     fixes_voters,
+    /// A read fails if this node's replica does not catch up, although the leader could answer it.
+    reads_only_here,
+    /// The CONNACK of a resumed session does not wait for its routes.
+    resumes_at_once,
     /// Checkpoints keep the layout of version 0.1.0, so that a later start has data to migrate.
     keeps_layout_2,
 }

@@ -23,13 +23,10 @@ impl Ops {
         from: SessionPlace,
     ) -> Result<SessionCopies, ProposeError> {
         let slot = self.shards.slot(shard).ok_or(ProposeError::NoQuorum)?;
-        let Some(replica) = slot.replica() else {
+        let index = self.shards.read_index(shard, READ_TIMEOUT).await?;
+        let Some(replica) = self.shards.replica_at(slot, index).await else {
             return self.read_sessions_remote(slot, from).await;
         };
-        let index = self.shards.read_index(shard, READ_TIMEOUT).await?;
-        if !replica.wait_applied(index, READ_TIMEOUT).await {
-            return Err(ProposeError::NoQuorum);
-        }
         let now_ms = self.local.clock.now_ms();
         let copies = simulation_env::blocking(move || replica.machine.session_copies(from, now_ms));
         let copies = copies.await.map_err(|_| ProposeError::Stopping)?;

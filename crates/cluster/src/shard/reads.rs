@@ -32,6 +32,8 @@ pub(crate) const READ: Delivery = Delivery {
     channel: Channel::Data,
     within: READ_TIMEOUT,
 };
+/// Time for this node's replica to catch up before a read goes to the leader.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 /// Pause between two requests to a leader.
 pub(crate) const PAUSE: Duration = Duration::from_millis(30);
 
@@ -45,6 +47,18 @@ impl Shards {
         let slot = self.slot(shard).ok_or(ProposeError::NoQuorum)?;
         let answer = retry(within, PAUSE, || self.ask_read_index(slot, false)).await?;
         Ok(LogIndex(answer.index))
+    }
+
+    /// This node's replica of a shard, once it has applied a read index. `None`: ask the leader. A
+    /// replica that is being filled may take minutes, and one that is being removed gets no entries.
+    pub(crate) async fn replica_at(&self, slot: &Slot, index: LogIndex) -> Option<Arc<RaftGroup<Shard>>> {
+        let replica = slot.replica()?;
+        let within = if replica.leads() {
+            READ_TIMEOUT
+        } else {
+            CATCH_UP_TIMEOUT
+        };
+        replica.wait_applied(index, within).await.then_some(replica)
     }
 
     async fn ask_read_index(&self, slot: &Slot, with_membership: bool) -> Option<ReadIndexAnswer> {

@@ -86,12 +86,9 @@ impl Shards {
     ) -> Result<Vec<Publication>, ProposeError> {
         let slot = self.slot(shard).ok_or(ProposeError::NoQuorum)?;
         let index = self.read_index(shard, READ_TIMEOUT).await?;
-        let Some(replica) = slot.replica() else {
+        let Some(replica) = self.replica_at(slot, index).await else {
             return self.read_retained_remote(slot, filter, behind, limit).await;
         };
-        if !replica.wait_applied(index, READ_TIMEOUT).await {
-            return Err(ProposeError::NoQuorum);
-        }
         let mut found: Vec<Publication> = Vec::new();
         let now_ms = self.local.clock.now_ms();
         let mut next = Some(topic_after(behind));

@@ -95,7 +95,7 @@ impl RetainedBarrier {
 
 impl Shards {
     /// Waits until this node's replicas have the retained messages that were acknowledged so far,
-    /// as far as they match these reads.
+    /// as far as they match these reads. Shards whose replica stays behind are read from their leader.
     pub async fn retained_barrier(self: &Arc<Self>, reads: &[RetainedRead]) -> RetainedBarrier {
         if self.local.is_alone() || reads.is_empty() {
             return RetainedBarrier::default();
@@ -116,9 +116,11 @@ impl Shards {
         let to_read =
             to_read.filter(|(_, answer)| !are_all_searched || answer.is_some_and(|a| a.matching != 0));
         let applying = to_read.map(|(slot, answer)| async move {
-            if let (Some(replica), Some(Surveyed { index, .. })) = (slot.replica(), *answer)
-                && !replica.wait_applied(index, READ_TIMEOUT).await
-            {
+            let Some(Surveyed { index, .. }) = *answer else {
+                return;
+            };
+            let is_behind = slot.replica().is_some() && self.replica_at(slot, index).await.is_none();
+            if self.local.config.faults.reads_only_here() && is_behind {
                 *answer = None;
             }
         });

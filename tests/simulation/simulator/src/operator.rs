@@ -1,6 +1,7 @@
 //! An operator who follows the manual. Each procedure waits only for what the manual says, and the
 //! next one begins at once. Machines crash during and between the procedures.
 
+mod bystanders;
 mod invariants;
 mod repair;
 mod resize;
@@ -41,6 +42,8 @@ pub enum Procedure {
     Upgrade,
     /// Starts nodes until there are this many.
     Grow(usize),
+    /// Starts one node after the other, and waits until each has its share of the replicas.
+    GrowInTurn(usize),
     /// `scale-in` to this many nodes.
     ScaleIn(usize),
     /// `leave` on a random node.
@@ -136,10 +139,19 @@ impl Procedure {
         procedures
     }
 
+    /// Whether the procedure only moves data and leaders, and stops no member.
+    fn is_planned(self) -> bool {
+        matches!(
+            self,
+            Self::Grow(_) | Self::GrowInTurn(_) | Self::ScaleIn(_) | Self::Leave | Self::Drain
+        )
+    }
+
     /// The nodes that the procedure needs. A smaller cluster grows first.
     fn nodes_min(self) -> usize {
         match self {
             Self::Grow(_)
+            | Self::GrowInTurn(_)
             | Self::MoveAll
             | Self::TryTenants
             | Self::ChangeFactor
@@ -170,7 +182,7 @@ pub async fn operate(world: Arc<World>, procedures: Vec<Procedure>, crashes: boo
             operator.pause(500..6000).await;
             operator.grow(procedure.nodes_min()).await?;
             world.note(format_args!("{procedure:?} on {:?}", world.installed()));
-            let applied = operator.apply(procedure).await;
+            let applied = operator.apply_unnoticed(procedure).await;
             applied.with_context(|| format!("{procedure:?}; {}", describe(&world)))?;
             if world.options.features.visits {
                 let served = operator.visit_all().await;
@@ -198,10 +210,24 @@ struct Operator {
 }
 
 impl Operator {
+    /// Applies a procedure. Clients must not notice a planned one if the cluster is healthy.
+    async fn apply_unnoticed(&mut self, procedure: Procedure) -> Result<()> {
+        if !procedure.is_planned() || self.crashes || !self.is_healthy() {
+            return self.apply(procedure).await;
+        }
+        let world = self.world.clone();
+        tokio::select! {
+            biased;
+            refusal = bystanders::watch(&world) => Err(refusal),
+            applied = self.apply(procedure) => applied,
+        }
+    }
+
     async fn apply(&mut self, procedure: Procedure) -> Result<()> {
         match procedure {
             Procedure::Upgrade => self.upgrade().await,
             Procedure::Grow(nodes) => self.grow(nodes).await,
+            Procedure::GrowInTurn(nodes) => self.grow_in_turn(nodes).await,
             Procedure::ScaleIn(nodes) => self.scale_in(nodes).await,
             Procedure::Leave => self.leave().await,
             Procedure::Forget => self.forget(1).await,

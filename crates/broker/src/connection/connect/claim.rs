@@ -82,6 +82,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             node.cluster
                 .shards()
                 .attach(client, Epoch(connected.epoch), mailbox);
+            await_routes(node, &connected).await;
         }
         // Users, rules or limits that were reloaded in the meantime are not applied to this
         // connection yet.
@@ -506,6 +507,17 @@ impl<S: Stream> PendingConnection<'_, S> {
             connected_at_ms: 0,
         }))
     }
+}
+
+/// Delays the CONNACK of a resumed session until the other nodes send its messages here.
+async fn await_routes(node: &Node, connected: &Connected) {
+    if node.cluster.is_alone() || connected.subscriptions.is_empty() {
+        return;
+    }
+    let stored = connected.subscriptions.iter();
+    let filters: Vec<&str> = stored.map(|subscription| subscription.filter.as_str()).collect();
+    // Boxed, so that other CONNECTs do not carry its state.
+    Box::pin(node.cluster.routes().resumed(&filters)).await;
 }
 
 /// Checks whether the quotas have room for a new session of this client.

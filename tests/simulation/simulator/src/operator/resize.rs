@@ -38,6 +38,14 @@ impl Operator {
         self.wait_ready().await.context("growing")
     }
 
+    pub(super) async fn grow_in_turn(&mut self, nodes: usize) -> Result<()> {
+        for count in self.world.installed().len() + 1..=nodes {
+            self.grow(count).await?;
+            self.settle().await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn scale_in(&mut self, to: usize) -> Result<()> {
         let nodes = self.world.installed();
         let step = move |cluster: Cluster| async move {

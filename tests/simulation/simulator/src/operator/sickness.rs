@@ -242,14 +242,20 @@ impl Operator {
         }
     }
 
-    /// Waits until all nodes are ready, and none is named as sick.
     pub(super) async fn wait_healthy(&self) -> Result<()> {
+        wait_until("all nodes are healthy again", RETURN_TIMEOUT, || {
+            self.is_healthy()
+        })
+        .await
+    }
+
+    /// Whether all nodes are ready, and none is named as sick.
+    pub(super) fn is_healthy(&self) -> bool {
         let is_healthy = |node: usize| {
             let mut members = self.status(node).members.into_iter();
             self.world.is_ready(node) && members.all(|member| !member.down && member.finding.is_none())
         };
-        let are_healthy = || self.world.installed().into_iter().all(is_healthy);
-        wait_until("all nodes are healthy again", RETURN_TIMEOUT, are_healthy).await
+        self.world.installed().into_iter().all(is_healthy)
     }
 
     async fn starve(&self, node: usize) {
