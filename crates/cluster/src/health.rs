@@ -45,6 +45,8 @@ struct State {
     observed: HealthReport,
     /// The peers that answer promptly and serve clients.
     serving: Vec<NodeId>,
+    /// The peers that have not answered for most of a lease.
+    silent: Vec<NodeId>,
     /// This node leads the meta group, but the renewals of a majority do not reach it.
     is_deaf: bool,
     probation: Probation,
@@ -188,6 +190,18 @@ impl Health {
         state.findings.iter().any(restricts)
             || state.observed.late_peers.contains(&node.0)
             || state.is_deaf && node == self.local.id
+    }
+
+    /// The peers that have not answered for most of a lease.
+    pub(crate) fn silent_peers(&self) -> Vec<NodeId> {
+        self.state.lock().silent.clone()
+    }
+
+    /// Whether the meta group's voters that answer this node are no majority.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let silent = self.silent_peers();
+        let voters = self.meta.group.members().voters;
+        voters.iter().filter(|voter| silent.contains(voter)).count() * 2 >= voters.len()
     }
 
     /// The peers that answer promptly and serve clients.

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod drain;
+mod fence;
 mod formation;
 mod grants;
 mod greetings;
@@ -21,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use cluster_proto::{Incarnation, NodeId};
 use cluster_state::MetaState;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tracing::info;
 use transport::Peers;
 
@@ -47,6 +49,8 @@ pub(crate) struct Membership {
     health: Arc<Health>,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) expired: ExpiredLeases,
+    /// Notified when this node leads the meta group, but its quorum is too old for a lease.
+    pub(crate) missed_grant: Notify,
     pub(crate) draining: Draining,
     pub(crate) other_cluster: OtherCluster,
     outdated: outdated::OutdatedPeers,
@@ -81,6 +85,7 @@ impl Membership {
             health: health.clone(),
             heartbeats: Heartbeats::default(),
             expired: ExpiredLeases::default(),
+            missed_grant: Notify::new(),
             draining: Draining::default(),
             other_cluster,
             outdated: outdated::OutdatedPeers::default(),

@@ -112,6 +112,7 @@ impl Routes {
         }
         let shard = shard.unwrap_or_default();
         within(ANNOUNCE_TIMEOUT, async {
+            self.local.lease.outlast_pause().await;
             let index = self.add_shard_routes(&shard).await?;
             let index = index.max(self.announcer.announced().await);
             let stored = shard.filters.iter().map(String::as_str);

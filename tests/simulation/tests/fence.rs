@@ -242,10 +242,14 @@ async fn takeover_without_answer(world: &World) -> Result<()> {
     tokio::try_join!(connect(new, mover), stands_still)?;
     let lines = log.count(&["event=\"takeover\"", "mover", "previous_node="]);
     ensure!(lines == 1, "{lines} lines about the takeover");
+    ensure!(
+        is_down(world, new, world.id(old)),
+        "the first node may resume its connections"
+    );
     Ok(())
 }
 
-/// The wait ends with the node's lease, or when it is declared down.
+/// The node is declared down because the takeover waits for it, or because of its silence.
 #[test]
 fn a_takeover_whose_answer_is_lost_is_audited_once() {
     for_seeds("a_takeover_whose_answer_is_lost_is_audited_once", |seed| {

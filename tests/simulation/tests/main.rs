@@ -12,6 +12,7 @@ mod full_disk;
 mod idle_groups;
 mod joint_changes;
 mod keyed_routes;
+mod lapses;
 mod lost_entries;
 mod one_owner;
 mod procedures;

@@ -624,7 +624,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         let (client_id, user) = &self.unverified;
         // Failed logins are logged by the authenticator.
         if why != Rejected::Credentials
-            && let Some(left_out) = self.node.audit.connect_refusals.line()
+            && let Some(left_out) = self.node.audit.connect_refusals(why).line()
         {
             info!(target: "audit", event = "connect refused", reason = why.as_str(), reason_code = ?error.reason_code,
                 ?client_id, ?user, address = %self.origin.peer, listener = %self.origin.listener, left_out);

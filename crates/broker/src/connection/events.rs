@@ -3,7 +3,7 @@
 use std::task::Context;
 
 use super::{Connection, End, Stream};
-use crate::routing::mailbox::{Event, Flags};
+use crate::routing::mailbox::{Close, Event, Flags};
 
 impl<S: Stream> Connection<S> {
     /// Handles events from the mailbox, as long as the socket has room for messages.
@@ -38,6 +38,20 @@ impl<S: Stream> Connection<S> {
             self.delivering.queue_grew();
         }
         Ok(any)
+    }
+
+    /// Waits for the node's lease without reading or writing. The connection can still be closed.
+    pub(super) fn pause(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
+        let flags = self.client.handle.mailbox.peek(cx.waker());
+        let cluster = &self.client.node.cluster;
+        if !cluster.keeps_clients() {
+            return Err(End::Closed(Close::Fenced));
+        }
+        // The lease may have returned before the mailbox had the waker.
+        if cluster.may_acknowledge() {
+            cx.waker().wake_by_ref();
+        }
+        self.follow(flags)
     }
 
     fn follow(&mut self, flags: Flags) -> Result<(), End> {

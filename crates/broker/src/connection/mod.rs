@@ -162,6 +162,9 @@ impl<S: Stream> Connection<S> {
         if self.client.has_expired() {
             return Err(End::Expired);
         }
+        if self.client.node.cluster.is_paused_at(began) {
+            return self.pause(cx);
+        }
         loop {
             if self.access.is_outdated(&self.client.node) {
                 self.access_handler().follow_stored()?;
@@ -181,7 +184,7 @@ impl<S: Stream> Connection<S> {
             self.settle();
             progress |= read?;
             if self.client.is_fenced() {
-                return Err(End::Closed(Close::Fenced));
+                return self.pause(cx);
             }
             progress |= self.socket.poll_write(&mut self.client, cx)?;
             // A change during this turn may have come before the mailbox had a waker.

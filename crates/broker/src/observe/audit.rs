@@ -10,6 +10,7 @@ use tracing::info;
 
 use crate::auth::client_access::{ClientAccess, Denied};
 use crate::limits::log_limit::LogLimit;
+use crate::limits::refusal::Rejected;
 use crate::observe::cause::{CHECK_RULES, Cause};
 use crate::observe::metrics::Metrics;
 use crate::observe::refusals::{Refusals, Refused};
@@ -17,6 +18,8 @@ use crate::observe::trace::Traces;
 
 /// Average interval between log lines about denials, and between those about refused connections.
 const REFUSALS_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between log lines about connections that are refused because of the node's state.
+const UNAVAILABLE_INTERVAL: Duration = Duration::from_secs(10);
 /// Average interval between log lines about takeovers, and between those about protocol errors.
 const TAKEOVERS_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of these log lines that may be written at once.
@@ -29,7 +32,9 @@ pub(crate) struct Audit {
     pub(crate) traces: Traces,
     pub(crate) denials: LogLimit,
     /// Limits log lines about refused connections. The authenticator logs wrong credentials itself.
-    pub(crate) connect_refusals: LogLimit,
+    connect_refusals: LogLimit,
+    /// Limits log lines about refusals that have nothing to do with their client.
+    unavailable: LogLimit,
     /// Limits log lines about protocol errors and exceeded limits.
     pub(crate) protocol_errors: LogLimit,
     /// Limits log lines about connections that take over a client id, and about those that lose it.
@@ -47,9 +52,22 @@ impl Audit {
             metrics,
             denials: LogLimit::new(REFUSALS_INTERVAL),
             connect_refusals: LogLimit::new(REFUSALS_INTERVAL),
+            unavailable: LogLimit::new(UNAVAILABLE_INTERVAL),
             protocol_errors: LogLimit::with_burst(TAKEOVERS_INTERVAL, TAKEOVERS_BURST),
             takeovers: std::array::from_fn(|_| LogLimit::with_burst(TAKEOVERS_INTERVAL, TAKEOVERS_BURST)),
             dead_letters: LogLimit::with_burst(TAKEOVERS_INTERVAL, TAKEOVERS_BURST),
+        }
+    }
+
+    /// The limit for log lines about connections that are refused for this reason.
+    pub(crate) fn connect_refusals(&self, why: Rejected) -> &LogLimit {
+        match why {
+            Rejected::NotReady
+            | Rejected::Unavailable
+            | Rejected::Busy
+            | Rejected::Overload
+            | Rejected::Draining => &self.unavailable,
+            _ => &self.connect_refusals,
         }
     }
 

@@ -167,6 +167,12 @@ impl Observer for NodeObserver {
         self.registry.close_all(Close::Fenced);
     }
 
+    fn resumed(&self) {
+        for mailbox in self.registry.newest_first() {
+            mailbox.wake();
+        }
+    }
+
     fn leaving(&self) -> bool {
         let node = self.node.get().and_then(Weak::upgrade);
         node.is_none_or(|node| node.drain.to_leave(node.config.drain.connections_per_second))

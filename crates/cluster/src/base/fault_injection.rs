@@ -176,6 +176,10 @@ flags! {
     reads_only_here,
     /// The CONNACK of a resumed session does not wait for its routes.
     resumes_at_once,
+    /// A node closes its connections as soon as its lease lapses.
+    closes_at_lapse,
+    /// The meta group's leader goes on leading after it was too slow to grant a lease.
+    leads_slowly,
     /// Checkpoints keep the layout of version 0.1.0, so that a later start has data to migrate.
     keeps_layout_2,
 }

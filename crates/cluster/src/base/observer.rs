@@ -102,6 +102,8 @@ pub trait Observer: Send + Sync + 'static {
 
     /// The node has lost its lease. Close all connections.
     fn fenced(&self);
+    /// The lease is renewed after a lapse. Wake the connections, which have paused.
+    fn resumed(&self) {}
     /// The node is leaving the cluster for good. Ask its clients to reconnect to other nodes.
     /// Called repeatedly until it returns true: no client is left.
     fn leaving(&self) -> bool {

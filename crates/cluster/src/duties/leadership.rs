@@ -1,5 +1,5 @@
 //! Transfers of leaderships: to the preferred replica of a shard, and away from a node that stops,
-//! is out of service or is sick.
+//! is out of service, is sick, or is too slow to grant leases.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,9 +7,10 @@ use std::time::Duration;
 use cluster_proto::{NodeId, ShardId};
 use foldhash::HashMap;
 use tokio::time::{Instant, sleep, sleep_until};
+use tracing::warn;
 
 use crate::health::Health;
-use crate::local::LocalNode;
+use crate::local::{LocalNode, retry};
 use crate::membership::Membership;
 use crate::meta::MetaGroup;
 use crate::raft::{Machine, RaftGroup};
@@ -21,6 +22,8 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 /// Time limit for a node to transfer everything that it leads.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(4);
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(200);
+/// Interval at which a slow leader checks for its quorum. A starved process runs only briefly.
+const QUORUM_PAUSE: Duration = Duration::from_millis(5);
 /// Interval at which a node checks whether it should lead.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -80,7 +83,28 @@ impl Leadership {
                 sleep_until(next_tick(CHECK_INTERVAL)).await;
             }
         };
-        self.local.lifecycle.stop.run_until_cancelled(handing_over).await;
+        let both = futures_util::future::join(handing_over, self.step_down_when_slow());
+        self.local.lifecycle.stop.run_until_cancelled(both).await;
+    }
+
+    /// Transfers the meta group after this leader had no recent quorum for a lease. Its heartbeats may
+    /// be frequent enough to prevent an election, and all leases would lapse.
+    async fn step_down_when_slow(&self) {
+        if self.local.config.faults.leads_slowly() {
+            return;
+        }
+        let group = &self.meta.group;
+        loop {
+            self.membership.missed_grant.notified().await;
+            let term = group.term();
+            let has_quorum = || async { group.has_quorum().then_some(()) };
+            let is_heard = retry(CHECK_INTERVAL, QUORUM_PAUSE, has_quorum).await.is_ok();
+            if is_heard && group.term() == term && transfer_to_successor(group, &self.successors()).await {
+                warn!("this node was too slow to renew leases: another one takes over the meta group");
+                // If all nodes are slow, they must not pass the group around without a break.
+                sleep(TRANSFER_INTERVAL).await;
+            }
+        }
     }
 
     /// Begins to transfer every leadership. False: there is none that a successor can take.

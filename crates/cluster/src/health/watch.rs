@@ -72,6 +72,7 @@ impl Health {
                     watch.observe_renewals(self, self.meta.group.leads(), limit);
                     let replaced = self.meta.replaced_members().len();
                     let is_deaf = watch.is_deaf(limit, replaced) && !self.local.config.faults.leads_unheard();
+                    self.state.lock().silent = watch.silent(limit);
                     self.observed(watch.report(), watch.serving(), is_deaf, limit);
                 }
             }
@@ -180,6 +181,12 @@ impl Watch {
     fn peers(&self, is_chosen: impl Fn(&Link) -> bool) -> Vec<NodeId> {
         let links = self.links.iter().filter(|(_, link)| is_chosen(link));
         links.map(|(node, _)| *node).collect()
+    }
+
+    /// A link that breaks counts as silent by the time that the lease lapses. The last renewal may
+    /// be an interval older than the break, and the first lost probe an interval newer.
+    fn silent(&self, lease: Duration) -> Vec<NodeId> {
+        self.peers(|link| link.lag.is_late() && link.lag.waited() + 2 * INTERVAL >= lease)
     }
 
     fn serving(&self) -> Vec<NodeId> {

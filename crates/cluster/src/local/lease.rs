@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_proto::LogIndex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// This node's own lease.
 pub(crate) struct Lease {
@@ -21,6 +23,8 @@ pub(crate) struct Lease {
     growing: AtomicBool,
     /// The node has caught up since it joined.
     ready: AtomicBool,
+    /// Connections pause while the lease has lapsed, and are not closed at once.
+    pauses: AtomicBool,
     /// The node must not serve, whatever its cluster grants.
     barred: AtomicBool,
     /// Other nodes have been told that this node applies the meta group's log up to this index
@@ -36,6 +40,7 @@ impl Default for Lease {
             alone: AtomicBool::new(false),
             growing: AtomicBool::new(false),
             ready: AtomicBool::new(false),
+            pauses: AtomicBool::new(false),
             barred: AtomicBool::new(false),
             barrier_floor: AtomicU64::new(0),
         }
@@ -46,6 +51,31 @@ impl Lease {
     /// Whether the node may acknowledge messages.
     pub(crate) fn is_held(&self) -> bool {
         !self.is_barred() && (self.is_alone() || self.is_held_at(Instant::now()))
+    }
+
+    /// Whether the node keeps its connections through a lapse of the lease.
+    pub(crate) fn keeps_clients(&self) -> bool {
+        self.pauses.load(Ordering::Acquire) && self.is_ready() && !self.is_barred()
+    }
+
+    pub(crate) fn set_pauses(&self, pauses: bool) {
+        self.pauses.store(pauses, Ordering::Release);
+    }
+
+    /// Whether the lease has lapsed, and the connections wait for its renewal.
+    pub(crate) fn is_paused_at(&self, now: Instant) -> bool {
+        !self.is_alone() && !self.is_held_at(now) && self.keeps_clients()
+    }
+
+    /// Waits for the end of a pause, which has a time limit. Returns whether the lease is held.
+    pub(crate) async fn outlast_pause(&self) -> bool {
+        while !self.is_held() {
+            if !self.keeps_clients() {
+                return false;
+            }
+            sleep(PAUSE_CHECK_INTERVAL).await;
+        }
+        true
     }
 
     pub(crate) fn is_barred(&self) -> bool {
@@ -106,10 +136,11 @@ impl Lease {
         LogIndex(self.barrier_floor.load(Ordering::SeqCst))
     }
 
-    /// Extends the lease by `length`, counted from when it was requested.
-    pub(crate) fn renew(&self, asked: Instant, length: Duration) {
+    /// Extends the lease by `length`, counted from when it was requested. True: it had lapsed.
+    pub(crate) fn renew(&self, asked: Instant, length: Duration) -> bool {
         let until = self.elapsed_ms(asked) + length.as_millis() as u64;
-        self.until_ms.fetch_max(until, Ordering::AcqRel);
+        let before = self.until_ms.fetch_max(until, Ordering::AcqRel);
+        before <= self.elapsed_ms(Instant::now())
     }
 
     /// Ends the lease now.

@@ -26,7 +26,11 @@ impl Membership {
     /// not lead with a quorum.
     pub(crate) fn decide_lease(&self, request: &RenewLease) -> Option<Granted> {
         // A new leader may not have applied the last verdicts of the old one yet.
-        if !self.meta.group.has_quorum() || !self.meta.group.is_established_leader() {
+        if !self.meta.group.is_established_leader() {
+            return None;
+        }
+        if !self.meta.group.has_quorum() {
+            self.missed_grant.notify_waiters();
             return None;
         }
         let known = self.meta.read(|state| {
@@ -52,9 +56,7 @@ impl Membership {
             };
             self.compare_volumes(self.local.id, &[mark]);
         }
-        let lease_length = self.meta.agreed().lease;
-        let mut expired = self.meta.live_members();
-        expired.retain(|node| heartbeats.has_expired(*node, lease_length));
+        let expired = self.end_expired_leases(&request.awaited);
         let mut lease = Granted {
             granted,
             expired: NodeId::encode_all(&expired),
@@ -68,6 +70,23 @@ impl Membership {
         self.local.clock.add_time(&self.nodes_with_clocks(), &mut lease);
         self.inject_clock_fault();
         Some(lease)
+    }
+
+    /// Returns the members whose expired lease has closed their connections. A member that only
+    /// pauses them is declared down instead, if a takeover waits for it.
+    fn end_expired_leases(&self, awaited: &[u64]) -> Vec<NodeId> {
+        let length = self.meta.agreed().lease;
+        let mut expired = self.meta.live_members();
+        expired.retain(|node| self.heartbeats.has_expired(*node, length));
+        if !self.pauses_connections() {
+            return expired;
+        }
+        expired.retain(|node| awaited.contains(&node.0));
+        for member in expired.into_iter().filter_map(|node| self.meta.member(node)) {
+            self.heartbeats
+                .note_out(member.node_id(), Incarnation(member.incarnation));
+        }
+        Vec::new()
     }
 
     /// Whether a member is to be declared down. A node without peers has no timeouts.

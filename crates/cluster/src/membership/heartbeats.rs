@@ -18,19 +18,33 @@ const RUNNING_SILENCE_MAX: Duration = Duration::from_millis(1500);
 /// a second. A leader that transfers its leadership grants none from then on.
 const OVERLAP: Duration = Duration::from_millis(400);
 
-/// The members without a lease, as the leader of the meta group has last named them.
+/// The leases of other members whose end takeovers wait for.
 #[derive(Default)]
-pub(crate) struct ExpiredLeases(Mutex<Option<(Instant, Vec<NodeId>)>>);
+pub(crate) struct ExpiredLeases {
+    /// The members that have closed their connections, as the leader has last named them.
+    named: Mutex<Option<(Instant, Vec<NodeId>)>>,
+    /// The members that have not answered a takeover since the last renewal.
+    awaited: Mutex<BTreeSet<NodeId>>,
+}
 
 impl ExpiredLeases {
+    /// Records that a takeover waits for a member.
+    pub(crate) fn note_awaited(&self, node: NodeId) {
+        self.awaited.lock().insert(node);
+    }
+
+    pub(super) fn take_awaited(&self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.awaited.lock())
+    }
+
     /// Takes in the answer to a renewal that was requested at `asked`.
     pub(crate) fn apply_lease(&self, asked: Instant, nodes: Vec<NodeId>) {
-        *self.0.lock() = Some((asked, nodes));
+        *self.named.lock() = Some((asked, nodes));
     }
 
     /// Whether a member was without a lease at some time after `begun`.
     pub(crate) fn since(&self, node: NodeId, begun: Instant) -> bool {
-        let heard = self.0.lock();
+        let heard = self.named.lock();
         heard
             .as_ref()
             .is_some_and(|(asked, nodes)| *asked >= begun && nodes.contains(&node))
@@ -51,7 +65,7 @@ struct MemberReports {
     heard: HashMap<NodeId, Instant>,
     draining: BTreeSet<NodeId>,
     unready: BTreeSet<NodeId>,
-    /// The incarnations of sick nodes that have stopped serving.
+    /// The incarnations that have stopped serving, and get no further lease.
     out: HashMap<NodeId, Incarnation>,
     /// The latest version of the cluster protocol that each node supports.
     protocols: HashMap<NodeId, u32>,
@@ -69,7 +83,7 @@ impl Heartbeats {
         }
     }
 
-    /// Records that a sick member has stopped serving for the rest of an incarnation.
+    /// Records that a member has stopped serving for the rest of an incarnation.
     pub(crate) fn note_out(&self, node: NodeId, incarnation: Incarnation) {
         self.reports.lock().out.insert(node, incarnation);
     }

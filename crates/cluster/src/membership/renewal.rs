@@ -1,6 +1,6 @@
 //! This node's lease. The node renews its lease twice a second, joins when the cluster does not
-//! know it or has declared it down, and is ready once it has caught up. When the lease expires, it
-//! stops serving clients.
+//! know it or has declared it down, and is ready once it has caught up. `fence` handles a lease that
+//! is not renewed in time.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -11,20 +11,19 @@ use cluster_proto::{
     call_request, call_response, failed::Reason,
 };
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use tracing::{error, info, warn};
 use transport::Channel;
 
 use super::Membership;
 use crate::base::simulation_env;
 use crate::local::{Delivery, KnowsLeader, first_series};
-use crate::time::{Ticks, next_tick};
+use crate::time::Ticks;
 
-const RENEW_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after a failed renewal. Short, so that a new leader is found before the lease expires.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const RENEW_TIMEOUT: Duration = Duration::from_secs(1);
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The latest lease that this node was granted before it became ready.
@@ -101,6 +100,9 @@ impl Membership {
                 warn!("the data directory is an older copy of this node's: starting another incarnation");
                 self.begin_incarnation().await;
             } else {
+                if !self.local.lease.is_held() {
+                    self.fence("this node was declared down");
+                }
                 self.join().await;
             }
         }
@@ -109,9 +111,7 @@ impl Membership {
     /// Stops serving for the rest of this incarnation. False: it has done so before.
     fn withdraw_from_service(&self) -> bool {
         self.local.lease.give_up();
-        if self.local.lease.set_ready(false) {
-            self.fence("this node is sick");
-        }
+        self.fence("this node is sick");
         !self.health.set_out(true)
     }
 
@@ -125,7 +125,11 @@ impl Membership {
         };
         let peers = self.local.peer_config();
         let length = peers.map_or(Duration::from_secs(3), |peers| peers.lease);
-        self.local.lease.renew(asked, length);
+        let had_lapsed = self.local.lease.renew(asked, length);
+        if had_lapsed && self.local.lease.keeps_clients() {
+            self.end_pause();
+        }
+        self.local.lease.set_pauses(self.pauses_connections());
         let has_caught_up = self.local.lease.is_ready() && !self.local.volume.is_older_copy();
         // A node that started alone was ready without catching up.
         if has_caught_up && !self.local.is_alone() {
@@ -185,39 +189,10 @@ impl Membership {
 
     /// Resumes delivery from the outboxes of the shards led here. It paused while this node was not
     /// ready.
-    fn wake_outboxes(&self) {
+    pub(super) fn wake_outboxes(&self) {
         for group in self.shards.led_here() {
             group.machine.set_leads(true);
         }
-    }
-
-    /// Stops serving clients when the lease expires. A task of its own, so that nothing can delay
-    /// it.
-    pub(crate) async fn run_fence(&self) {
-        loop {
-            let expiry = Instant::now() + self.local.lease.left().clamp(CHECK_INTERVAL, 2 * RENEW_INTERVAL);
-            tokio::select! {
-                biased;
-                () = self.local.lifecycle.stop.cancelled() => return,
-                () = sleep_until(expiry.min(next_tick(RENEW_INTERVAL))) => {}
-            }
-            if !self.local.lease.is_held() && self.local.lease.set_ready(false) {
-                self.fence(if self.local.lease.is_barred() {
-                    "another node contradicts this node's data directory"
-                } else {
-                    "lease expired: no answer from a meta group leader with a quorum"
-                });
-            }
-        }
-    }
-
-    fn fence(&self, reason: &'static str) {
-        warn!(
-            reason,
-            "closing all client connections until this node is a member with a lease again"
-        );
-        self.shards.slots.iter().for_each(|slot| slot.proposer.give_up());
-        self.local.observer.fenced();
     }
 
     async fn ask_lease(&self) -> Option<Granted> {
@@ -229,6 +204,7 @@ impl Membership {
             unready: !self.local.lease.is_ready(),
             volume_count: self.local.volume.count(),
             health: Some(self.health.report()),
+            awaited: NodeId::encode_all(&self.expired.take_awaited()),
             ..RenewLease::default()
         };
         self.local.clock.add_own_clocks(&mut request);
@@ -306,18 +282,14 @@ impl Membership {
             name = self.local.config.name,
             "this node has left the cluster for good: stop it and delete its data directory"
         );
-        if self.local.lease.set_ready(false) {
-            self.fence("this node has left the cluster");
-        }
+        self.fence("this node has left the cluster");
     }
 
     /// Begins another incarnation. The cluster has ended the connections of the present one.
     async fn begin_incarnation(&self) {
         // If the disk hangs or fails, no lease of the present incarnation may be used meanwhile.
         self.has_joined.store(false, Ordering::Release);
-        if self.local.lease.set_ready(false) {
-            self.fence("this node was declared down");
-        }
+        self.fence("this node was declared down");
         let identity = self.local.identity.clone();
         let begun = simulation_env::blocking(move || identity.begin_incarnation()).await;
         match begun.map_err(io::Error::other).and_then(|begun| Ok(begun?)) {

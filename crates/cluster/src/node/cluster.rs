@@ -90,6 +90,17 @@ impl Cluster {
         self.0.local.lease.is_held()
     }
 
+    /// Whether the lease has lapsed, and connections have to wait. [`Observer::resumed`] or
+    /// [`Observer::fenced`] follows.
+    pub fn is_paused_at(&self, now: tokio::time::Instant) -> bool {
+        self.0.local.lease.is_paused_at(now)
+    }
+
+    /// Whether connections stay open while the lease has lapsed.
+    pub fn keeps_clients(&self) -> bool {
+        self.0.local.lease.keeps_clients()
+    }
+
     /// Whether this node is its cluster's only member. Then nothing needs to be announced or
     /// forwarded.
     pub fn is_alone(&self) -> bool {

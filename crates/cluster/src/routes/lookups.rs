@@ -88,7 +88,8 @@ impl Routes {
             open.retain(|filter| {
                 !found.contains_key(filter) && !self.holders_in_turn(self.shard_of_filter(filter)).is_empty()
             });
-            if open.is_empty() || begun.elapsed() > LOOKUP_TIMEOUT || !self.local.lease.is_held() {
+            if open.is_empty() || begun.elapsed() > LOOKUP_TIMEOUT || !self.local.lease.outlast_pause().await
+            {
                 break;
             }
             patience = PATIENCE_MAX.min(2 * patience);

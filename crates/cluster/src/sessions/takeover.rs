@@ -22,7 +22,7 @@ pub enum PreviousConnection {
     Closed(String),
     /// The node has not answered, and is declared down. The shards end its connections.
     NodeDown,
-    /// The node has not answered, and has lost its lease. That closes all its connections.
+    /// The node has not answered, and has lost its lease. With protocol 4, that closes its connections.
     LeaseExpired,
     /// The node cannot be reached from here, but may still serve the client.
     MayBeOpen,
@@ -72,6 +72,9 @@ impl Sessions {
                 return PreviousConnection::MayBeOpen;
             }
             sleep(RETRY_DELAY).await;
+            if begun.elapsed() >= REQUEST_TIMEOUT {
+                self.membership.expired.note_awaited(node);
+            }
         }
     }
 

@@ -390,4 +390,8 @@ impl Observer for Deaf {
     fn fenced(&self) {
         self.0.fenced();
     }
+
+    fn resumed(&self) {
+        self.0.resumed();
+    }
 }
