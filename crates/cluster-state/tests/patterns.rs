@@ -1,16 +1,24 @@
 //! Route patterns: which are found, and which filters they cover.
 
-use cluster_proto::RoutePattern;
 use cluster_proto::meta_command::Command;
-use cluster_state::meta::{FILTERS_MIN, SAMPLE_MAX};
+use cluster_proto::route_change::Destination;
+use cluster_proto::{ChangeRoutes, RaiseProtocol, RouteChange, RoutePattern};
+use cluster_state::meta::{FILTERS_MIN, RETIREMENT_PROTOCOL, SAMPLE_MAX};
 use mqtt_topic::{TopicFilter, TopicName};
 use proptest::prelude::*;
 
 use crate::common::meta::Meta;
 
+fn pattern(filter: &str, keys: u32) -> RoutePattern {
+    RoutePattern {
+        filter: filter.to_owned(),
+        keys,
+        is_retiring: false,
+    }
+}
+
 fn add(meta: &mut Meta, filter: &str, keys: u32) -> bool {
-    let filter = filter.to_owned();
-    meta.apply(Command::AddPattern(RoutePattern { filter, keys }))
+    meta.apply(Command::AddPattern(pattern(filter, keys)))
 }
 
 /// Adds the patterns of some filters. Returns all patterns.
@@ -84,6 +92,53 @@ fn a_fleet_that_comes_online_site_by_site_needs_few_patterns() {
     let patterns = meta.state.patterns().all();
     assert_eq!(patterns.len(), 16);
     assert_eq!(patterns[15].to_string(), "sites/{key}/{key}/set");
+}
+
+#[test]
+fn patterns_get_wider_at_their_limit_and_spare_the_reports() {
+    for (site, kinds) in [("site-N", 5), ("site-N", 12), ("city-N/street-N", 5)] {
+        let mut meta = Meta::new();
+        let version = RETIREMENT_PROTOCOL;
+        assert!(meta.apply(Command::RaiseProtocol(RaiseProtocol { version })));
+        let mut all = Vec::new();
+        for number in 0..40 {
+            let site = site.replace('N', &number.to_string());
+            let filter = |at: usize| format!("acme/{site}/meter-{}/kind-{}", at / kinds, at % kinds);
+            discover(&mut meta, (0..70 * kinds).map(filter));
+            all.extend((0..kinds).map(filter));
+            let patterns = meta.state.patterns();
+            assert!(all.iter().all(|filter| patterns.is_keyed(filter)), "{site}");
+            assert!(
+                patterns
+                    .filters_for(&format!("acme/{site}/meter-1/report"))
+                    .is_empty()
+            );
+        }
+    }
+}
+
+#[test]
+fn a_pattern_retires_before_it_is_removed_and_a_late_move_takes_no_route() {
+    let route = |added, version| ChangeRoutes {
+        changes: vec![RouteChange {
+            filter: "a/b".to_owned(),
+            destination: Some(Destination::Shard(0)),
+            added,
+            version,
+            qos_0_only: false,
+        }],
+        ..ChangeRoutes::default()
+    };
+    let mut meta = Meta::new();
+    assert!(add(&mut meta, "a/+", 0b10));
+    assert!(!meta.apply(Command::RemovePattern(pattern("a/+", 0b10))));
+    assert!(meta.apply(Command::RetirePattern(pattern("a/+", 0b10))));
+    meta.restart();
+    assert!(meta.state.patterns().is_keyed("a/b") && meta.state.patterns().is_in_meta("a/b"));
+    assert!(meta.apply(Command::ChangeRoutes(route(true, 1))));
+    assert!(meta.apply(Command::RemoveMovedRoutes(route(false, 2))));
+    assert!(meta.apply(Command::RemovePattern(pattern("a/+", 0b10))));
+    assert!(!meta.state.patterns().is_keyed("a/b") && meta.state.destinations("a/b").is_some());
 }
 
 /// Each of the 100 groups is too small in any one sample.

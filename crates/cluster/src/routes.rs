@@ -12,6 +12,7 @@ mod lookups;
 mod node_routes;
 mod page;
 mod pushes;
+mod retirement;
 mod shard_routes;
 mod table;
 
@@ -150,7 +151,7 @@ impl Routes {
     }
 
     /// Removes the routes of dead nodes, fills the tables of keyed routes, corrects the routes to
-    /// the shards led here, and looks for patterns, until this node stops.
+    /// the shards led here, and adds and removes patterns, until this node stops.
     pub(crate) async fn run_upkeep(&self) {
         let corrections = async {
             let mut comparisons: Vec<_> = self.tables.iter().map(|_| Comparison::default()).collect();
@@ -166,7 +167,8 @@ impl Routes {
             }
         };
         let removals = self.meta.group.machine.run_removals();
-        let all = futures_util::future::join3(removals, self.run_tables(), corrections);
+        let all =
+            futures_util::future::join4(removals, self.run_tables(), corrections, self.run_retirement());
         self.local.lifecycle.stop.run_until_cancelled(all).await;
     }
 }

@@ -233,3 +233,71 @@ fn a_connack_before_the_routes_is_caught() {
         run(&options, async |world| resumed_sessions(&world).await)
     });
 }
+
+/// A passing client leaves a pattern that three devices' filters fit, too. It goes and comes again,
+/// while every node sends commands to the devices.
+async fn passing_client(world: &World) -> Result<()> {
+    let _fleet = gateways(world).await?;
+    let mut publishers = Vec::new();
+    for node in world.nodes() {
+        publishers.push(
+            connect(node, ConnectOptions::v5(format!("back end {node}")))
+                .await?
+                .0,
+        );
+    }
+    let mut devices = Vec::new();
+    for (node, expiry, qos) in [(1, 0, 1), (2, 600, 1), (3, 600, 0)] {
+        let topic = format!("door/{node}/open");
+        let (mut device, _) = connect(node, ConnectOptions::v5(&topic).session_expiry(expiry)).await?;
+        device.subscribe(&topic, 1).await?;
+        devices.push((device, Message::new(&topic, "now").qos(qos)));
+    }
+    let patterns = || {
+        world
+            .cluster(1)
+            .map(|cluster| cluster.routes().patterns().all().len())
+    };
+    let mut command_until = async |count: usize| {
+        let mut rounds_after = 0;
+        while rounds_after < 20 {
+            for publisher in &mut publishers {
+                for (device, command) in &mut devices {
+                    publisher.publish(command.clone()).await?;
+                    device.receive().await.context("a command is lost")?;
+                }
+            }
+            rounds_after += usize::from(patterns() == Some(count));
+            sleep(PROMPT / 2).await;
+        }
+        anyhow::Ok(())
+    };
+    for _ in 0..2 {
+        let (mut passing, _) = connect(4, ConnectOptions::v5("passing")).await?;
+        subscribe_to_many(&mut passing, "N/N/N").await?;
+        timeout(START, command_until(2))
+            .await
+            .context("no pattern is found")??;
+        passing.disconnect().await?;
+        timeout(2 * START, command_until(1))
+            .await
+            .context("the pattern stays")??;
+    }
+    Ok(())
+}
+
+#[test]
+fn an_unused_pattern_goes_without_a_gap() {
+    for_seeds("an_unused_pattern_goes_without_a_gap", |seed| {
+        run(&five(seed), async |world| passing_client(&world).await)
+    });
+}
+
+#[test]
+fn removing_a_pattern_before_its_routes_are_copied_is_caught() {
+    is_caught("a command is lost", |seed| {
+        let mut options = five(seed);
+        options.faults.removes_patterns_early = true;
+        run(&options, async |world| passing_client(&world).await)
+    });
+}

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::patterns::{LEVELS_MAX, Pattern, Patterns, is_wildcard};
+use super::patterns::{LEVELS_MAX, Pattern, Patterns, may_be_key};
 
 /// Filters of one form that make a pattern.
 pub const FILTERS_MIN: usize = 64;
@@ -34,14 +34,29 @@ impl Patterns {
             for filters in shapes.values() {
                 descend(filters, &[], texts_min, &mut found);
             }
-            let mut patterns = found
+            found
                 .into_iter()
-                .filter_map(|levels| Pattern::of(&self.widen(levels)));
-            patterns.find(|pattern| self.admits(pattern))
+                .find_map(|levels| self.fit_in(self.widen(levels)))
         };
         // Several levels with few texts each can divide a full sample into sets that are too
         // small.
         find(TEXTS_MIN).or_else(|| (sample.len() >= SAMPLE_MAX).then(|| find(2))?)
+    }
+
+    /// A pattern for these levels that is within the limits. If they are used up, constants become
+    /// keys until it replaces other patterns. Earlier levels go first: later ones tend to tell commands
+    /// from reports. The first level stays, since it may be a tenant.
+    fn fit_in(&self, levels: Vec<Option<&str>>) -> Option<Pattern> {
+        let is_constant = |place: &usize| levels[*place].is_some_and(|text| may_be_key(*place, text));
+        let constants: Vec<usize> = (1..levels.len()).filter(is_constant).collect();
+        let with_keys = |places: &[usize]| {
+            let mut wider = levels.clone();
+            places.iter().for_each(|place| wider[*place] = None);
+            Pattern::of(&wider).filter(|pattern| self.with(pattern).is_some())
+        };
+        Pattern::of(&levels)?;
+        let mut runs = (1..=constants.len()).flat_map(|count| constants.windows(count));
+        with_keys(&[]).or_else(|| runs.find_map(with_keys))
     }
 
     /// Turns a constant into a key if many patterns differ only there. A fleet may come online site
@@ -62,11 +77,6 @@ impl Patterns {
         }
         levels
     }
-}
-
-/// A leading key is like a leading wildcard: it matches no topic that begins with `$`.
-fn may_be_key(place: usize, text: &str) -> bool {
-    !(is_wildcard(text) || place == 0 && text.starts_with('$'))
 }
 
 /// The levels that cannot be keys. The others are empty.

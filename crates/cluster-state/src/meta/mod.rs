@@ -25,7 +25,7 @@ use cluster_proto::{
 pub use declaration::{PARTITIONS_MAX, declaration_problems};
 pub use discovery::{FILTERS_MIN, SAMPLE_MAX};
 pub use group_room::{GroupLimit, GroupRoom, tenant_of};
-pub use patterns::{Pattern, Patterns};
+pub use patterns::{Pattern, Patterns, RETIREMENT_PROTOCOL};
 pub use routes::{Destination, Destinations, RouteTarget};
 pub use settings::SettingDifference;
 pub use streams::{Catalog, NO_SUCH_STREAM, STREAMS_MAX};
@@ -146,6 +146,14 @@ impl MetaState {
             Some(Command::RaiseProtocol(raise)) => self.raise_protocol(&raise),
             Some(Command::ChangeRoutes(change)) => self.change_routes(change, effects),
             Some(Command::AddPattern(pattern)) => self.add_pattern(pattern),
+            Some(Command::RetirePattern(pattern)) => self.retire_pattern(&pattern),
+            Some(Command::RemovePattern(pattern)) => self.remove_pattern(&pattern),
+            Some(Command::RemoveMovedRoutes(mut moved)) => {
+                moved
+                    .changes
+                    .retain(|change| !self.patterns.is_in_meta(&change.filter));
+                self.change_routes(moved, effects)
+            }
             Some(Command::ChangeStream(change)) => self.change_stream(change, effects),
             Some(Command::ChangeAccess(change)) => self
                 .access

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use cluster_proto::RoutePattern;
@@ -13,6 +14,8 @@ use mqtt_topic::{FilterTree, TopicFilter};
 
 use super::MetaState;
 
+/// The protocol from which on patterns are replaced and removed.
+pub const RETIREMENT_PROTOCOL: u32 = 5;
 /// Patterns in a cluster.
 const PATTERNS_MAX: usize = 1024;
 /// Patterns with the same first level. That level is the name of a tenant, if there are tenants.
@@ -29,10 +32,17 @@ pub struct Pattern {
     filter: TopicFilter,
     /// Bit n is set if level n is a key.
     keys: u32,
+    /// The pattern is about to be removed.
+    is_retiring: bool,
 }
 
-pub(super) fn is_wildcard(level: &str) -> bool {
+fn is_wildcard(level: &str) -> bool {
     matches!(level, "+" | "#")
+}
+
+/// A leading key is like a leading wildcard: it matches no topic that begins with `$`.
+pub(super) fn may_be_key(place: usize, text: &str) -> bool {
+    !(is_wildcard(text) || place == 0 && text.starts_with('$'))
 }
 
 impl Pattern {
@@ -43,11 +53,18 @@ impl Pattern {
         Self::decode(RoutePattern {
             filter: texts.join("/"),
             keys: keys.fold(0, |keys, level| keys << 1 | u32::from(level.is_none())),
+            is_retiring: false,
         })
     }
 
     /// Checks a pattern. Each node publishes its own `$SYS` topics, so these have none.
-    pub(super) fn decode(RoutePattern { filter, keys }: RoutePattern) -> Option<Self> {
+    pub(super) fn decode(
+        RoutePattern {
+            filter,
+            keys,
+            is_retiring,
+        }: RoutePattern,
+    ) -> Option<Self> {
         let levels = filter.split('/');
         if keys == 0 || filter.len() > BYTES_MAX || levels.clone().count() > LEVELS_MAX {
             return None;
@@ -56,7 +73,11 @@ impl Pattern {
             .rev()
             .fold(0, |pluses, level| pluses << 1 | u32::from(level == "+"));
         let filter = TopicFilter::parse(filter.into()).ok()?;
-        (keys & !pluses == 0 && !filter.is_reserved()).then_some(Self { filter, keys })
+        (keys & !pluses == 0 && !filter.is_reserved()).then_some(Self {
+            filter,
+            keys,
+            is_retiring,
+        })
     }
 
     /// The pattern as the log and checkpoints have it.
@@ -64,6 +85,7 @@ impl Pattern {
         RoutePattern {
             filter: self.filter.as_str().to_owned(),
             keys: self.keys,
+            is_retiring: self.is_retiring,
         }
     }
 
@@ -71,6 +93,34 @@ impl Pattern {
     pub(super) fn levels(&self) -> impl Iterator<Item = Option<&str>> {
         let levels = self.filter.as_str().split('/').enumerate();
         levels.map(|(place, level)| (self.keys >> place & 1 == 0).then_some(level))
+    }
+
+    /// Whether the pattern is about to be removed.
+    pub fn is_retiring(&self) -> bool {
+        self.is_retiring
+    }
+
+    /// The text with which all filters of this form begin.
+    pub fn prefix(&self) -> String {
+        self.levels()
+            .map_while(|level| level)
+            .collect::<Vec<_>>()
+            .join("/")
+    }
+
+    /// Whether an encoded pattern has the same form.
+    pub fn is(&self, other: &RoutePattern) -> bool {
+        self.filter.as_str() == other.filter && self.keys == other.keys
+    }
+
+    /// Whether every filter of another pattern fits this one.
+    fn covers(&self, other: &Self) -> bool {
+        let mut pairs = self.levels().zip(other.levels()).enumerate();
+        self.levels().count() == other.levels().count()
+            && pairs.all(|(place, pair)| match pair {
+                (None, Some(text)) => may_be_key(place, text),
+                (own, theirs) => own == theirs,
+            })
     }
 
     fn fits(&self, filter: &str) -> bool {
@@ -103,21 +153,33 @@ impl fmt::Display for Pattern {
     }
 }
 
-/// The patterns of a cluster. None is ever removed.
+/// The patterns of a cluster.
 #[derive(Default, Debug)]
 pub struct Patterns {
     list: Vec<Pattern>,
     /// Places in `list`.
     tree: FilterTree<Vec<usize>>,
+    digest: u64,
 }
 
 impl Patterns {
     pub(super) fn new(list: Vec<Pattern>) -> Self {
         let mut tree = FilterTree::new();
+        let mut hasher = DefaultHasher::new();
         for (place, pattern) in list.iter().enumerate() {
             tree.get_or_insert_with(&pattern.filter, Vec::new).push(place);
+            (pattern.filter.as_str(), pattern.keys, pattern.is_retiring).hash(&mut hasher);
         }
-        Self { list, tree }
+        Self {
+            list,
+            tree,
+            digest: hasher.finish(),
+        }
+    }
+
+    /// A number that changes with the patterns.
+    pub fn digest(&self) -> u64 {
+        self.digest
     }
 
     /// All patterns, oldest first.
@@ -132,13 +194,23 @@ impl Patterns {
         }
     }
 
-    /// A pattern that a filter fits. With one, the filter's routes are keyed.
+    /// The closest pattern that a filter fits: one that stays, with the fewest keys. With a pattern,
+    /// the filter's routes are keyed.
     pub fn of_filter(&self, filter: &str) -> Option<&Pattern> {
-        let mut found = None;
+        let distance = |pattern: &Pattern| (pattern.is_retiring, pattern.keys.count_ones(), pattern.keys);
+        let mut found: Option<&Pattern> = None;
         self.for_each_match(filter, |pattern| {
-            found = found.or_else(|| pattern.fits(filter).then_some(pattern));
+            if pattern.fits(filter) && found.is_none_or(|known| distance(pattern) < distance(known)) {
+                found = Some(pattern);
+            }
         });
         found
+    }
+
+    /// Whether a filter's routes belong in the meta group. While its pattern retires, they are also
+    /// keyed.
+    pub fn is_in_meta(&self, filter: &str) -> bool {
+        self.of_filter(filter).is_none_or(Pattern::is_retiring)
     }
 
     /// Whether a filter's routes are keyed.
@@ -155,27 +227,66 @@ impl Patterns {
         filters
     }
 
-    /// Whether a pattern is new, and within the limits.
-    pub(super) fn admits(&self, pattern: &Pattern) -> bool {
-        let root = pattern.levels().next();
-        let same_root = self.list.iter().filter(|known| known.levels().next() == root);
-        self.list.len() < PATTERNS_MAX
-            && same_root.count() < PATTERNS_PER_ROOT_MAX
-            && !self.list.contains(pattern)
+    /// The list with a further pattern. At a limit, that replaces the patterns which it covers.
+    /// `None`: it exists, or there is no room.
+    pub(super) fn with(&self, pattern: &Pattern) -> Option<Vec<Pattern>> {
+        if self.place_of(&pattern.encode()).is_some() {
+            return None;
+        }
+        let mut list = self.list.clone();
+        if !has_room(&list, pattern) {
+            list.retain(|known| !pattern.covers(known));
+        }
+        if !has_room(&list, pattern) {
+            return None;
+        }
+        list.push(pattern.clone());
+        Some(list)
     }
+
+    fn place_of(&self, pattern: &RoutePattern) -> Option<usize> {
+        self.list.iter().position(|known| known.is(pattern))
+    }
+}
+
+fn has_room(list: &[Pattern], pattern: &Pattern) -> bool {
+    let root = pattern.levels().next();
+    let same_root = list.iter().filter(|known| known.levels().next() == root);
+    list.len() < PATTERNS_MAX && same_root.count() < PATTERNS_PER_ROOT_MAX
 }
 
 impl MetaState {
     pub(super) fn add_pattern(&mut self, pattern: RoutePattern) -> Result<(), &'static str> {
+        const NO_ROOM: &str = "the route pattern exists, or there are too many";
         let pattern = Pattern::decode(pattern).ok_or("invalid route pattern")?;
-        if !self.patterns.admits(&pattern) {
-            return Err("the route pattern exists, or there are too many");
+        if self.protocol() < RETIREMENT_PROTOCOL && !has_room(&self.patterns.list, &pattern) {
+            return Err(NO_ROOM);
         }
+        self.set_patterns(self.patterns.with(&pattern).ok_or(NO_ROOM)?);
+        Ok(())
+    }
+
+    pub(super) fn retire_pattern(&mut self, pattern: &RoutePattern) -> Result<(), &'static str> {
+        let place = self.patterns.place_of(pattern).ok_or("unknown route pattern")?;
         let mut list = self.patterns.list.clone();
-        list.push(pattern);
+        list[place].is_retiring = true;
+        self.set_patterns(list);
+        Ok(())
+    }
+
+    pub(super) fn remove_pattern(&mut self, pattern: &RoutePattern) -> Result<(), &'static str> {
+        let place = self.patterns.place_of(pattern).ok_or("unknown route pattern")?;
+        let mut list = self.patterns.list.clone();
+        if !list.remove(place).is_retiring {
+            return Err("the route pattern is in use");
+        }
+        self.set_patterns(list);
+        Ok(())
+    }
+
+    fn set_patterns(&mut self, list: Vec<Pattern>) {
         self.patterns = Arc::new(Patterns::new(list));
         self.routes.note_pattern();
-        Ok(())
     }
 
     /// The route patterns.

@@ -114,7 +114,7 @@ impl Routes {
         self.generation
     }
 
-    /// Records that a new pattern changes how the destinations of some topics are found.
+    /// Records that a change of the patterns changes how the destinations of some topics are found.
     pub(crate) fn note_pattern(&mut self) {
         self.generation += 1;
     }

@@ -180,6 +180,8 @@ flags! {
     closes_at_lapse,
     /// The meta group's leader goes on leading after it was too slow to grant a lease.
     leads_slowly,
+    /// A pattern is removed before the meta group has the routes of its last filters.
+    removes_patterns_early,
     /// Checkpoints keep the layout of version 0.1.0, so that a later start has data to migrate.
     keeps_layout_2,
 }

@@ -70,8 +70,8 @@ struct State {
     keyed: BTreeMap<String, Route>,
     /// The version of the latest changes of keyed routes.
     version: u64,
-    /// Number of patterns when the search in `announced` for keyed filters last began.
-    patterns: usize,
+    /// Digest of the patterns when the search in `announced` for keyed filters last began.
+    patterns: u64,
     /// Progress of that search. `None`: it is over.
     search_behind: Option<String>,
     /// Number of calls of `announce_all`. The table may have lost the routes of a batch that was
@@ -105,7 +105,7 @@ impl State {
     /// Marks the next routes in the meta group that a new pattern has made keyed. Other changes go
     /// first, since clients wait for them.
     fn mark_keyed(&mut self, patterns: &Patterns) {
-        if std::mem::replace(&mut self.patterns, patterns.all().len()) != self.patterns {
+        if std::mem::replace(&mut self.patterns, patterns.digest()) != self.patterns {
             self.search_behind = Some(String::new());
         }
         if !self.changed.is_empty() {
@@ -117,24 +117,33 @@ impl State {
         let rest = self
             .announced
             .range::<str, _>((Bound::Excluded(behind), Bound::Unbounded));
-        let keyed = |filter: &str| patterns.is_keyed(filter).then(|| filter.to_owned());
+        let keyed = |filter: &str| (!patterns.is_in_meta(filter)).then(|| filter.to_owned());
         let (keyed, next) = page_of(rest.map(|(filter, _)| filter.as_str()), CHANGES_MAX / 2, keyed);
         self.changed.extend(keyed);
         self.search_behind = next;
     }
 
     /// Adds the changes of a filter's route to a batch.
-    fn add_changes(&mut self, node: NodeId, filter: String, is_keyed: bool, batch: &mut Batch) {
+    fn add_changes(&mut self, node: NodeId, filter: String, patterns: &Patterns, batch: &mut Batch) {
         let wanted = self.wanted.get(&filter).and_then(|wanted| wanted.route());
-        if is_keyed && wanted != self.keyed.get(&filter).copied() {
-            batch.keyed.push(node_route(node, &filter, wanted, self.version));
-            set_route(&mut self.keyed, filter.clone(), wanted);
+        let pattern = patterns.of_filter(&filter);
+        let (at_holders, in_meta) = match pattern {
+            None => (None, wanted),
+            Some(pattern) if pattern.is_retiring() => (wanted, wanted),
+            Some(_) => (wanted, None),
+        };
+        // `keyed` may have the route from an earlier pattern, which the holders have forgotten.
+        let is_moving = in_meta != wanted && self.announced.contains_key(&filter);
+        if is_moving || at_holders != self.keyed.get(&filter).copied() {
+            batch
+                .keyed
+                .push(node_route(node, &filter, at_holders, self.version));
+            set_route(&mut self.keyed, filter.clone(), at_holders);
         }
-        let in_meta = if is_keyed { None } else { wanted };
         if in_meta == self.announced.get(&filter).copied() {
             return;
         }
-        if in_meta != wanted {
+        if is_moving {
             batch.moved.push(filter.clone());
         }
         batch.changes.push(node_route(node, &filter, in_meta, 0));
@@ -365,8 +374,7 @@ impl Announcer {
             && let Some(filter) = state.next_changed()
         {
             checked += 1;
-            let is_keyed = patterns.is_keyed(&filter);
-            state.add_changes(self.node, filter, is_keyed, &mut batch);
+            state.add_changes(self.node, filter, patterns, &mut batch);
         }
         let room = CHANGES_MAX
             .saturating_sub(batch.changes.len())
@@ -462,6 +470,17 @@ impl Announcer {
         // The maps may be large. Drop them without the lock, which subscribing clients wait for.
         drop(before);
         self.changed.notify_one();
+    }
+
+    /// Brings the routes of some filters up to date, and waits until that is committed.
+    pub(super) async fn check_again(&self, filters: Vec<String>) {
+        {
+            let mut state = self.state.lock();
+            state.changed.extend(filters);
+            state.requested += 1;
+        }
+        self.changed.notify_one();
+        self.announced().await;
     }
 
     /// Stops announcing because this node has no peers. `announce_all` resumes it.

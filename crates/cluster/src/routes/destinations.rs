@@ -102,7 +102,10 @@ impl Routes {
         let unknown: BTreeSet<String> = all.iter().flat_map(|one| one.unknown.clone()).collect();
         if !unknown.is_empty() {
             let found = self.find(unknown).await;
-            for one in &mut all {
+            for (topic, one) in topics.iter().zip(&mut all) {
+                // The pattern may have been removed meanwhile. Its routes are then in the meta group.
+                self.meta
+                    .read(|state| state.for_each_destination(topic, |destination| one.add(destination)));
                 one.complete(self.local.id, |filter| found.get(filter).cloned());
             }
         }

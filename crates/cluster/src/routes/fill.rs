@@ -13,7 +13,7 @@ use cluster_proto::{
     ChangeRoutes, LogIndex, NodeId, OwnRoutes, ReadOwnRoutes, ShardId, call_response, failed::Reason,
 };
 use cluster_state::MetaState;
-use cluster_state::meta::RouteTarget;
+use cluster_state::meta::{Pattern, RouteTarget};
 use futures_util::stream::{self, StreamExt};
 use tokio::time::sleep;
 use transport::Channel;
@@ -145,7 +145,7 @@ impl Routes {
         }
     }
 
-    async fn read_page(&self, source: RouteTarget, mut read: ReadOwnRoutes) -> Option<OwnRoutes> {
+    pub(super) async fn read_page(&self, source: RouteTarget, mut read: ReadOwnRoutes) -> Option<OwnRoutes> {
         let page_in = |answer| match answer {
             call_response::Body::OwnRoutes(page) => Some(page),
             _ => None,
@@ -185,9 +185,20 @@ impl Routes {
             return failed(Reason::Unknown, None);
         }
         let held_by: BTreeSet<u32> = read.held_by.into_iter().collect();
-        let is_wanted = |filter: &str| held_by.contains(&self.shard_of_filter(filter).into());
+        let patterns = self.patterns();
+        let is_wanted = |filter: &str| {
+            if read.of_retiring {
+                patterns.of_filter(filter).is_some_and(Pattern::is_retiring)
+            } else {
+                held_by.contains(&self.shard_of_filter(filter).into())
+            }
+        };
         let incarnation = self.local.identity.incarnation().0;
         let (changes, next) = match read.of_shard {
+            None if read.of_retiring => match self.announce_retiring(&read.behind, is_wanted).await {
+                Ok(next) => (Vec::new(), next),
+                Err(_) => return failed(Reason::NoQuorum, None),
+            },
             None => self.announcer.keyed_after(&read.behind, is_wanted),
             Some(shard) => {
                 let group = match self.shards.readable_leader(shard).await {
@@ -233,7 +244,7 @@ impl Routes {
 
 /// The nodes and shards that a new holder reads. There are none before the first pattern: a node
 /// that has applied that also knows the holder.
-fn sources(state: &MetaState) -> BTreeSet<RouteTarget> {
+pub(super) fn sources(state: &MetaState) -> BTreeSet<RouteTarget> {
     if state.patterns().all().is_empty() {
         return BTreeSet::new();
     }

@@ -74,11 +74,17 @@ impl Routes {
 
     /// A page of a table. `None`: this node does not hold all of it.
     pub(super) fn list_here(&self, list: &ListRoutes) -> Option<FoundRoutes> {
+        let patterns = self.patterns();
         let table = self.tables.get(list.shard as usize)?.read();
         if table.tenure.is_none() || !table.unread.is_empty() {
             return None;
         }
-        let wanted = |filter: &str| filter.contains(&list.part).then(|| filter.to_owned());
+        let wanted = |filter: &str| {
+            // A table may still have the last routes of a pattern that was removed.
+            let pattern = patterns.of_filter(filter)?;
+            let has_pattern = list.pattern.as_ref().is_none_or(|wanted| pattern.is(wanted));
+            (has_pattern && filter.contains(&list.part)).then(|| filter.to_owned())
+        };
         let (filters, next) = page_of(table.filters_after(&list.behind), list.limit as usize, wanted);
         drop(table);
         let route = |filter: String| {

@@ -7,7 +7,7 @@ use cluster_proto::{
     Announce, ChangeRoutes, LogIndex, RouteChange, ShardId, ShareMember, Unannounce, meta_command,
     route_change::Destination, shard_command::Command, shard_response::Response,
 };
-use cluster_state::meta::RouteTarget;
+use cluster_state::meta::{RETIREMENT_PROTOCOL, RouteTarget};
 
 use super::{CHANGES_MAX, Routes, Unannounced, within};
 use crate::base::ProposeError;
@@ -120,7 +120,7 @@ impl Routes {
         let patterns = self.patterns();
         let mut filters: Vec<String> = routed
             .iter()
-            .filter(|filter| patterns.is_keyed(filter))
+            .filter(|filter| !patterns.is_in_meta(filter))
             .cloned()
             .collect();
         let version = group.machine.read_applied(|state, index| {
@@ -140,7 +140,12 @@ impl Routes {
                 .is_ok()
         {
             // A later round tries again.
-            let _ = self.change_routes(removals).await;
+            let _ = if self.meta.uses_protocol(RETIREMENT_PROTOCOL) {
+                self.commit_routes(meta_command::Command::RemoveMovedRoutes, removals)
+                    .await
+            } else {
+                self.change_routes(removals).await
+            };
         }
     }
 
@@ -184,11 +189,16 @@ impl Routes {
     pub(super) async fn add_shard_routes(&self, routes: &Unannounced) -> Result<LogIndex, ProposeError> {
         let patterns = self.patterns();
         let added = |filter: &String| shard_route(routes.shard.into(), filter, true, routes.version);
-        let (keyed, plain): (Vec<_>, Vec<_>) = routes
-            .filters
-            .iter()
+        let filters = routes.filters.iter();
+        let keyed: Vec<_> = filters
+            .clone()
+            .filter(|filter| patterns.is_keyed(filter))
             .map(added)
-            .partition(|route| patterns.is_keyed(&route.filter));
+            .collect();
+        let plain: Vec<_> = filters
+            .filter(|filter| patterns.is_in_meta(filter))
+            .map(added)
+            .collect();
         if self.push(&keyed) {
             self.change_routes(plain).await
         } else {
@@ -276,7 +286,16 @@ impl Routes {
 
     /// Changes routes in the meta group that belong to shards, not to a node's connections. Returns
     /// the index of the entry, or 0 without changes.
-    async fn change_routes(&self, changes: Vec<RouteChange>) -> Result<LogIndex, ProposeError> {
+    pub(super) async fn change_routes(&self, changes: Vec<RouteChange>) -> Result<LogIndex, ProposeError> {
+        self.commit_routes(meta_command::Command::ChangeRoutes, changes)
+            .await
+    }
+
+    async fn commit_routes(
+        &self,
+        command: fn(ChangeRoutes) -> meta_command::Command,
+        changes: Vec<RouteChange>,
+    ) -> Result<LogIndex, ProposeError> {
         if changes.is_empty() {
             return Ok(LogIndex(0));
         }
@@ -285,8 +304,7 @@ impl Routes {
             node: 0,
             incarnation: 0,
         };
-        let change = meta_command::Command::ChangeRoutes(change);
-        let (index, response) = self.meta.propose(change, CHANGE_TIMEOUT).await?;
+        let (index, response) = self.meta.propose(command(change), CHANGE_TIMEOUT).await?;
         response.accepted.then_some(index).ok_or(ProposeError::NoQuorum)
     }
 }

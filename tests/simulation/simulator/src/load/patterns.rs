@@ -1,6 +1,7 @@
 //! A gateway subscribes to many filters of a few forms, and leaves. The cluster finds patterns that
 //! cover nearly all filters of the other features, whose routes move while they run. At the end, a
-//! message for the gateway must still find its session from every node.
+//! message for the gateway must still find its session from every node. One pattern is made by a
+//! passing client, and is removed again in a long run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,8 @@ use crate::{World, connect_at_last, wait_until};
 
 /// `N` stands for a text that differs between the filters.
 const FORMS: [&str; 5] = ["N", "N/#", "N/N", "N/N/#", "N/N/N"];
+/// The form of the passing client. The gateway has one such filter.
+const PASSING_FORM: &str = "passing/N/with/four levels";
 /// Enough filters for a pattern.
 const FILTERS: usize = 64;
 const FOUND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,7 +31,12 @@ impl Patterns {
         for form in FORMS {
             subscribe_to_many(&mut client, &form.replace('N', &format!("{gateway} N"))).await?;
         }
+        client.subscribe(&PASSING_FORM.replace('N', &gateway), 1).await?;
         client.disconnect().await?;
+        let options = ConnectOptions::v5(format!("{gateway} passing")).session_expiry(5);
+        let mut passing = connect_at_last(world.any_node(), options).await?;
+        subscribe_to_many(&mut passing, PASSING_FORM).await?;
+        passing.disconnect().await?;
         Ok(Self { world, gateway })
     }
 
@@ -43,8 +51,8 @@ impl Patterns {
         for node in nodes {
             let mut publisher =
                 connect_at_last(node, ConnectOptions::v5(format!("{gateway} calling"))).await?;
-            for number in 0..8 {
-                let topic = format!("{gateway} {}", 8 * node + number - 8);
+            let topics = (0..8).map(|number| format!("{gateway} {}", 8 * node + number - 8));
+            for topic in topics.chain([PASSING_FORM.replace('N', gateway)]) {
                 let reason = publisher.publish(Message::new(&topic, "hello").qos(1)).await?;
                 ensure!(
                     reason as u8 == 0,
