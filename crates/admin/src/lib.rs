@@ -10,6 +10,7 @@ mod error;
 mod health;
 mod history;
 mod http;
+mod member_metrics;
 mod node;
 mod openapi;
 mod process;
@@ -236,6 +237,7 @@ async fn metrics(State(shared): State<Shared>) -> impl IntoResponse {
     }
     let mut text = shared.metrics.render();
     if let Some(operator) = &operator {
+        member_metrics::write(&mut text, operator.cluster().ops());
         stream_metrics::write(&mut text, operator);
     }
     process::write_build_info(&mut text, &shared.build);

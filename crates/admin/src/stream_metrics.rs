@@ -283,7 +283,7 @@ impl Partition<'_> {
 }
 
 /// Escapes a label value for the text format of Prometheus.
-fn escaped(value: &str) -> String {
+pub(crate) fn escaped(value: &str) -> String {
     value
         .replace('\\', "\\\\")
         .replace('"', "\\\"")

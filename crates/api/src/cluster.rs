@@ -19,6 +19,9 @@ pub struct ClusterStatus {
     pub shards: u32,
     /// All members, sorted by name.
     pub members: Vec<MemberStatus>,
+    /// The faults of the cluster with their remedies, the gravest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<String>,
 }
 
 /// A member of the cluster.

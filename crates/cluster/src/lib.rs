@@ -63,3 +63,4 @@ pub use streams::{
 };
 pub use ticket_keys::TicketKeys;
 pub use time::{BEAT, Clock, ClusterClock, SinceBoot, SystemClock, next_tick};
+pub use transport::PeerStats;

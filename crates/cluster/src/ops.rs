@@ -8,6 +8,7 @@ mod drain;
 mod inspect;
 mod leave;
 mod measure;
+mod problems;
 mod quorums;
 mod recover;
 mod resize;

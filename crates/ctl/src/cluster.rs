@@ -104,14 +104,15 @@ fn shown(status: &ClusterStatus) -> String {
         .members
         .iter()
         .filter_map(|member| Some(format!("{} is sick: {}\n", member.name, member.symptom.as_ref()?)));
-    let notes: String = sick.chain(clocks).collect();
+    let problems = status.problems.iter().map(|problem| format!("{problem}\n"));
+    let notes: String = problems.chain(sick).chain(clocks).collect();
     let notes = if notes.is_empty() {
         notes
     } else {
-        format!("\n{notes}")
+        format!("{notes}\n")
     };
     format!(
-        "cluster {}, {} shards; {} is {ready}\n\n{}{notes}",
+        "{notes}cluster {}, {} shards; {} is {ready}\n\n{}",
         or_dash(&status.cluster_id),
         status.shards,
         status.node,

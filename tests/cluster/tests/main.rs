@@ -26,6 +26,7 @@ mod shared;
 mod sick;
 mod snapshots;
 mod standing_still;
+mod status;
 mod stored_access;
 mod strangers;
 mod takeover;

@@ -77,6 +77,7 @@ async fn a_cluster_grows_and_shrinks_under_load() -> Result<()> {
 
     scale_in_to_three(&cluster, &load).await?;
     for gone in [3, 4] {
+        expect_no_trace(&cluster, gone).await?;
         let status = block_in_place(|| cluster.stop(gone))?;
         ensure!(status.success(), "node {gone}: {status}");
     }
@@ -93,6 +94,21 @@ async fn a_cluster_grows_and_shrinks_under_load() -> Result<()> {
     publish(&mut there, "up/again", "welcome", 1).await?;
     expect_text(&mut here, "welcome").await?;
     load.judge(&cluster).await
+}
+
+/// A node that has left is in no metric of the others, and says farewell at most once.
+async fn expect_no_trace(cluster: &Cluster, gone: usize) -> Result<()> {
+    let names = |node: usize| {
+        let label = format!("=\"{}\"", cluster.name(node));
+        cluster
+            .admin_get(0, "/metrics")
+            .is_ok_and(|metrics| metrics.contains(&label))
+    };
+    let is_gone = wait_for(async || names(1) && !names(gone), RECOVERY).await;
+    is_gone.context("a former member stays in the metrics")?;
+    let farewells = cluster.log(gone).matches("holds no more data").count();
+    ensure!(farewells <= 1, "{farewells} farewells");
+    Ok(())
 }
 
 /// Disconnects the client through the API, so that it reconnects to its new node.

@@ -51,6 +51,7 @@ pub(super) fn status(this: &Node) -> ClusterStatus {
     let mut members: Vec<_> = members.collect();
     members.sort_by(|a, b| (&a.name, &a.node_id).cmp(&(&b.name, &b.node_id)));
     ClusterStatus {
+        problems: status.problems(),
         cluster_id: status.cluster_id,
         node: this.name(),
         ready,
@@ -210,7 +211,7 @@ fn member_view(member: &cluster::MemberStatus, status: &cluster::Status) -> Memb
         address: member.address.clone(),
         zone: member.zone.clone(),
         state: match member {
-            member if member.down => MemberState::Down,
+            member if status.is_down(member) => MemberState::Down,
             member if member.leaving => MemberState::Leaving,
             member if member.draining => MemberState::Draining,
             _ => MemberState::Up,

@@ -38,6 +38,8 @@ struct RoundState {
     removals: Removals,
     led: BTreeSet<ShardId>,
     first_ready: Option<Instant>,
+    /// This node has retired. It may never get the entry that says so.
+    has_left: bool,
 }
 
 /// The shard's group if this node leads it. Tells the replica when its leadership begins or ends.
@@ -108,8 +110,8 @@ impl ShardDuties<'_> {
             if is_behind {
                 look.reset_after(CATCH_UP_INTERVAL);
             }
-            if memory.removals.are_complete() {
-                self.retire_when_empty().await;
+            if memory.removals.are_complete() && !memory.has_left {
+                memory.has_left = self.retire_when_empty().await;
             }
         }
     }
@@ -134,8 +136,8 @@ impl ShardDuties<'_> {
     }
 
     /// Ends this node's membership once it is told to leave and has nothing left: no clients, no
-    /// replicas, and no vote in the meta group.
-    async fn retire_when_empty(&self) {
+    /// replicas, and no vote in the meta group. True: it has left.
+    async fn retire_when_empty(&self) -> bool {
         let leaving = self.meta.read(|state| {
             let me = state.member(self.local.id.0);
             me.is_some_and(|member| member.leaving)
@@ -147,17 +149,20 @@ impl ShardDuties<'_> {
             || self.shards.slots.iter().any(has_some)
             || self.meta.group.members().voters.contains(&self.local.id)
         {
-            return;
+            return false;
         }
         let retire = meta_command::Command::Retire(Retire {
             node: self.local.id.0,
         });
-        if self.meta.propose(retire, RETIRE_TIMEOUT).await.is_ok() {
-            info!("this node has left the cluster and holds no more data");
-            if self.local.lease.set_ready(false) {
-                self.local.observer.fenced();
-            }
+        let answer = self.meta.propose(retire, RETIRE_TIMEOUT).await;
+        if !answer.is_ok_and(|(_, response)| response.accepted) {
+            return false;
         }
+        info!("this node has left the cluster and holds no more data");
+        if self.local.lease.set_ready(false) {
+            self.local.observer.fenced();
+        }
+        true
     }
 
     /// Takes one step from the group's membership to the shard's placement. Replicas are added

@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_proto::{NodeId, Symptom};
+use cluster_proto::NodeId;
 use metrics::{
     Counter, Gauge, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
 };
-use transport::PeerStats;
+use transport::{PeerStats, Peers};
 
 use super::Ops;
-use super::status::{MemberStatus, Status};
+use super::status::Status;
 use crate::base::simulation_env;
-use crate::health::symptom_name;
 
 /// Interval at which the gauges are updated.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
@@ -74,45 +73,21 @@ impl Handles {
     }
 }
 
-/// Metrics of the connections to one peer.
-struct Link {
-    connected: Gauge,
-    rtt: Gauge,
-    queue_bytes: Gauge,
-    clock_skew: Gauge,
-}
-
-impl Link {
-    fn new(name: &str) -> Self {
-        let of = |metric: &'static str| gauge!(metric, "peer" => name.to_owned());
-        Self {
-            connected: of("flotilla_cluster_peer_connected"),
-            rtt: of("flotilla_cluster_peer_rtt_seconds"),
-            queue_bytes: of("flotilla_cluster_peer_queue_bytes"),
-            clock_skew: of("flotilla_cluster_peer_clock_skew_seconds"),
-        }
-    }
-
-    fn set(&self, stats: Option<&PeerStats>) {
-        let connected = stats.is_some_and(|stats| stats.raft.connected);
-        self.connected.set(f64::from(u8::from(connected)));
-        let rtt = stats.and_then(|stats| stats.raft.rtt).unwrap_or_default();
-        self.rtt.set(rtt.as_secs_f64());
-        let queued = stats.map_or(0, |stats| {
-            let lanes = stats.lanes.iter().map(|lane| lane.bytes).sum::<usize>();
-            stats.raft.bytes + stats.data.bytes + stats.bulk.bytes + lanes
-        });
-        self.queue_bytes.set(queued as f64);
-    }
-}
-
 impl Ops {
+    /// The state of the connections to each peer.
+    pub fn links(&self) -> Vec<PeerStats> {
+        self.local
+            .links
+            .peers
+            .as_ref()
+            .map(Peers::stats)
+            .unwrap_or_default()
+    }
+
     /// Updates the gauges until the node stops.
     pub(crate) async fn run_measure(&self) {
         let handles = Handles::new();
         let mut leaders = BTreeMap::new();
-        let mut links = BTreeMap::new();
-        let mut symptoms = BTreeMap::new();
         for look in 0_u64.. {
             let status = self.status();
             self.measure(&status, &handles, &mut leaders);
@@ -125,8 +100,6 @@ impl Ops {
             if look % UPDATES_PER_STORE_SIZE == 0 {
                 self.measure_store(&handles).await;
             }
-            self.measure_links(&status.members, &mut links);
-            measure_health(&status.members, &mut symptoms);
             tokio::select! {
                 () = self.local.lifecycle.stop.cancelled() => return,
                 () = tokio::time::sleep_until(crate::time::next_tick(UPDATE_INTERVAL)) => {}
@@ -155,33 +128,13 @@ impl Ops {
         }
     }
 
-    /// Updates the metrics of the connections to other members. A node that is no longer a member
-    /// is shown as not connected.
-    fn measure_links(&self, members: &[MemberStatus], links: &mut BTreeMap<String, Link>) {
-        let Some(peers) = &self.local.links.peers else {
-            return;
-        };
-        let stats = peers.stats();
-        for member in members.iter().filter(|member| member.node != self.local.id) {
-            links
-                .entry(member.name.clone())
-                .or_insert_with(|| Link::new(&member.name));
-        }
-        for (name, link) in links {
-            let member = members.iter().find(|member| member.name == *name);
-            link.set(member.and_then(|member| stats.iter().find(|stats| stats.node == member.node)));
-            let ahead_ms = member.and_then(|member| member.clock_ahead_ms).unwrap_or(0);
-            link.clock_skew.set(ahead_ms as f64 / 1000.0);
-        }
-    }
-
     fn measure(&self, status: &Status, handles: &Handles, leaders: &mut BTreeMap<u64, NodeId>) {
         if !status.cluster_id.is_empty() {
             gauge!("flotilla_cluster_info", "cluster_id" => status.cluster_id.clone()).set(1.0);
         }
         for (state, gauge) in &handles.members {
             let own = status.members.iter().map(|member| {
-                if member.down {
+                if status.is_down(member) {
                     "down"
                 } else if member.leaving {
                     "leaving"
@@ -233,34 +186,8 @@ impl Ops {
     }
 }
 
-/// Updates the gauges of the members' symptoms. `shown` has every gauge that was ever set.
-fn measure_health(members: &[MemberStatus], shown: &mut BTreeMap<(String, Symptom), Gauge>) {
-    for member in members {
-        for symptom in [
-            Symptom::Disk,
-            Symptom::Apply,
-            Symptom::Unreachable,
-            Symptom::SlowLinks,
-            Symptom::Damage,
-        ] {
-            shown.entry((member.name.clone(), symptom)).or_insert_with(|| {
-                gauge!("flotilla_cluster_member_sick", "member" => member.name.clone(), "symptom" => symptom_name(symptom))
-            });
-        }
-    }
-    for ((name, symptom), gauge) in shown {
-        let member = members.iter().find(|member| member.name == *name);
-        let found = member.and_then(|member| Some(member.finding?.symptom()));
-        gauge.set(f64::from(u8::from(found == Some(*symptom))));
-    }
-}
-
 fn describe() {
     describe_cluster();
-    describe_gauge!(
-        "flotilla_cluster_member_sick",
-        "1 while the member has the symptom (disk, apply, unreachable, slow_links, damage), or has not been free of it for long enough"
-    );
     describe_gauge!(
         "flotilla_cluster_shards_without_leader",
         "Shards without a known leader, or without a majority of voters that are up"
@@ -281,22 +208,6 @@ fn describe_cluster() {
     describe_gauge!(
         "flotilla_cluster_is_leader",
         "1 while this node leads the meta group"
-    );
-    describe_gauge!(
-        "flotilla_cluster_peer_connected",
-        "1 while the stream of Raft calls to the peer is open"
-    );
-    describe_gauge!(
-        "flotilla_cluster_peer_rtt_seconds",
-        "Round-trip time of the last Raft call to the peer, including the peer's disk sync"
-    );
-    describe_gauge!(
-        "flotilla_cluster_peer_queue_bytes",
-        "Bytes of calls and messages sent to the peer and not yet answered"
-    );
-    describe_gauge!(
-        "flotilla_cluster_peer_clock_skew_seconds",
-        "Difference between the peer's clock and the time of most nodes. Positive if the peer's clock is ahead"
     );
     describe_gauge!(
         "flotilla_cluster_info",

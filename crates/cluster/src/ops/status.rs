@@ -34,6 +34,9 @@ pub struct Status {
     pub meta_applied: LogIndex,
     /// All members.
     pub members: Vec<MemberStatus>,
+    /// The members that do not answer this node while it reaches no majority, which alone could
+    /// declare them down.
+    pub silent: Vec<NodeId>,
     /// All shards.
     pub shards: Vec<ShardStatus>,
 }
@@ -66,6 +69,11 @@ pub struct MemberStatus {
 }
 
 impl Status {
+    /// Whether a member is declared down, or is silent while nobody can declare that.
+    pub fn is_down(&self, member: &MemberStatus) -> bool {
+        member.down || self.silent.contains(&member.node)
+    }
+
     /// Whether every shard has a leader, and its voters match its placement.
     pub fn is_settled(&self) -> bool {
         self.shards
@@ -75,7 +83,7 @@ impl Status {
 
     /// Whether a shard's voters match its placement, and none of them is down.
     pub fn is_complete(&self, shard: &ShardStatus) -> bool {
-        let mut down = self.members.iter().filter(|member| member.down);
+        let mut down = self.members.iter().filter(|member| self.is_down(member));
         shard.is_in_place() && down.all(|member| !shard.voters.contains(&member.node))
     }
 }
@@ -107,7 +115,7 @@ impl ShardStatus {
 }
 
 impl Ops {
-    fn shard_status(&self, slot: &Slot) -> ShardStatus {
+    fn shard_status(&self, slot: &Slot, silent: &[NodeId]) -> ShardStatus {
         let placed = self.meta.placement(slot.id);
         let recorded = self.meta.read(|state| state.voters(slot.id.0).cloned());
         let replica = slot.replica();
@@ -129,7 +137,7 @@ impl Ops {
             let is_gone = |state: &MetaState| {
                 state.is_retired(node.0) || state.member(node.0).is_some_and(|member| member.down)
             };
-            !self.meta.read(is_gone)
+            !self.meta.read(is_gone) && !silent.contains(node)
         };
         let has_majority = voters.iter().filter(is_up).count() * 2 > voters.len();
         // A node without a replica only guesses the leader, unless it has sent a request lately.
@@ -152,11 +160,17 @@ impl Ops {
 
     /// State of the cluster as this node sees it.
     pub fn status(&self) -> Status {
+        let has_no_leader = !self.local.lease.is_held() && self.health.is_cut_off();
+        let silent = if has_no_leader && !self.membership.is_retired() {
+            self.health.silent_peers()
+        } else {
+            Vec::new()
+        };
         let shards: Vec<_> = self
             .shards
             .slots
             .iter()
-            .map(|slot| self.shard_status(slot))
+            .map(|slot| self.shard_status(slot, &silent))
             .collect();
         let (cluster_id, members) = self.meta.read(|state| {
             let left = |node: u64| NodeId(node) == self.local.id && self.membership.is_retired();
@@ -187,10 +201,11 @@ impl Ops {
             node: self.local.id,
             is_ready: self.local.is_ready(),
             hold: self.membership.hold(),
-            meta_leader: self.meta.leader(),
+            meta_leader: if has_no_leader { None } else { self.meta.leader() },
             meta_voters: self.meta.group.members().voters.into_iter().collect(),
             meta_applied: self.meta.applied_index(),
             members,
+            silent,
             shards,
         }
     }
