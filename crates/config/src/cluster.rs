@@ -46,8 +46,8 @@ section! {
         /// Maximum number of voters in the Raft group for the cluster's membership; an odd number.
         /// Further nodes are learners.
         meta_voters_max: u16 = 5, 1 => 9;
-        /// Time without contact with a majority after which a node closes its client connections
-        /// and stops acknowledging messages.
+        /// Time without contact with a majority after which a node stops serving. Its client
+        /// connections pause, and are closed if it is cut off or declared down.
         lease_timeout: TimeSpan = TimeSpan::from_secs(3), TimeSpan::from_secs(1) => TimeSpan::from_secs(60);
         /// Time without contact after which a node is declared down: others can take over its
         /// sessions, and the cluster no longer waits for it. At least one second more than

@@ -153,6 +153,7 @@ mod tests {
             node: "first".to_owned(),
             ready: true,
             shards: 16,
+            problems: Vec::new(),
             members: vec![
                 member("first", MemberState::Up, true),
                 member("second-one", MemberState::Leaving, false),
@@ -169,7 +170,7 @@ second-one  leaving  follower  16    5    -        east  00000000000000aa
     }
 
     #[test]
-    fn wrong_clocks_are_reported_below_the_table() {
+    fn wrong_clocks_are_reported_above_the_table() {
         let member = |name: &str, clock_ahead_ms| MemberStatus {
             clock_ahead_ms,
             ..member(name, MemberState::Up, false)
@@ -183,11 +184,11 @@ second-one  leaving  follower  16    5    -        east  00000000000000aa
             ],
             ..ClusterStatus::default()
         });
-        let (_, below) = shown.rsplit_once("\n\n").unwrap();
+        let (above, _) = shown.split_once("\n\n").unwrap();
         let expected = "\
 the clock of fast is 3600 s ahead of the cluster's time: correct it, and check NTP on that node
 the clock of slow is 7 s behind the cluster's time: correct it, and check NTP on that node
 ";
-        assert_eq!(below, expected);
+        assert_eq!(above, expected.trim_end());
     }
 }

@@ -120,6 +120,7 @@ mod tests {
             symptom: None,
         };
         ScaleIn {
+            warning: None,
             to: 3,
             members: 3 + members.len() as u32,
             state,

@@ -343,7 +343,7 @@ impl Machine {
             }),
             peers: Some(PeerConfig {
                 expect: setup.seeds.len(),
-                zone: setup.zone.to_owned(),
+
                 seeds: setup.seeds,
                 lease: setup.lease,
                 down_after: setup.down_after,
@@ -355,6 +355,7 @@ impl Machine {
                 keeps_layout_2: setup.keeps_layout_2,
                 ..self.options.faults
             },
+            zone: setup.zone.to_owned(),
             // Small, so that segments fill up and are compacted.
             segment_bytes: 4 << 10,
             checkpoint_interval: self.options.checkpoint_interval,

@@ -142,6 +142,7 @@ impl Ops {
                 behind,
                 part: page.part.to_owned(),
                 limit: (page.limit - found.len()) as u32,
+                pattern: None,
             };
             let listed = self.routes.list(&list).await?;
             found.extend(listed.routes);
