@@ -612,7 +612,7 @@ impl SizeLimit {
 pub struct MetaCommand {
     #[prost(
         oneof = "meta_command::Command",
-        tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+        tags = "1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
     )]
     pub command: ::core::option::Option<meta_command::Command>,
 }
@@ -649,6 +649,16 @@ pub mod meta_command {
         ChangeStream(super::ChangeStream),
         #[prost(message, tag = "15")]
         AddPattern(super::RoutePattern),
+        /// From protocol 5 on. The routes of the pattern's filters are also kept in the meta group.
+        #[prost(message, tag = "16")]
+        RetirePattern(super::RoutePattern),
+        /// From protocol 5 on. Removes a retiring pattern.
+        #[prost(message, tag = "17")]
+        RemovePattern(super::RoutePattern),
+        /// From protocol 5 on. Removes routes that have moved to their holders, unless their pattern has
+        /// begun to retire since.
+        #[prost(message, tag = "18")]
+        RemoveMovedRoutes(super::ChangeRoutes),
     }
 }
 /// Raises the version of the peer protocol that the cluster may use. All members support it; older
@@ -798,6 +808,8 @@ pub struct RoutePattern {
     /// Bit n is set if level n is a key.
     #[prost(uint32, tag = "2")]
     pub keys: u32,
+    #[prost(bool, tag = "3")]
+    pub is_retiring: bool,
 }
 /// Changes the routes of one node or one shard.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1713,17 +1725,7 @@ pub struct Rejected {
 }
 /// Nested message and enum types in `Rejected`.
 pub mod rejected {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Reason {
         Unknown = 0,
@@ -1846,10 +1848,7 @@ impl DisconnectReason {
 pub struct Inspect {
     #[prost(uint32, tag = "1")]
     pub shard: u32,
-    #[prost(
-        oneof = "inspect::Question",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 15, 10, 11, 12"
-    )]
+    #[prost(oneof = "inspect::Question", tags = "2, 3, 4, 5, 6, 7, 8, 9, 15, 10, 11, 12")]
     pub question: ::core::option::Option<inspect::Question>,
 }
 /// Nested message and enum types in `Inspect`.
@@ -2029,17 +2028,7 @@ pub struct Measure {
 }
 /// Nested message and enum types in `Measure`.
 pub mod measure {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Kind {
         Sessions = 0,
@@ -2298,6 +2287,10 @@ pub struct ReadOwnRoutes {
     /// The page starts after this filter.
     #[prost(string, tag = "4")]
     pub behind: ::prost::alloc::string::String,
+    /// Only filters of retiring patterns are wanted, of all holders. A node commits the routes to itself
+    /// in the meta group before it answers.
+    #[prost(bool, tag = "5")]
+    pub of_retiring: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OwnRoutes {
@@ -2325,6 +2318,9 @@ pub struct ListRoutes {
     pub part: ::prost::alloc::string::String,
     #[prost(uint32, tag = "4")]
     pub limit: u32,
+    /// Only filters for which this is the closest pattern are wanted.
+    #[prost(message, optional, tag = "5")]
+    pub pattern: ::core::option::Option<RoutePattern>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FoundRoutes {
@@ -2351,17 +2347,7 @@ pub struct FoundRoute {
 }
 /// Nested message and enum types in `FoundRoute`.
 pub mod found_route {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Certainty {
         /// The node does not hold the filter, or has not heard from all nodes yet.
@@ -3130,17 +3116,7 @@ pub struct Failed {
 }
 /// Nested message and enum types in `Failed`.
 pub mod failed {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Reason {
         Unknown = 0,
@@ -3639,6 +3615,9 @@ pub struct RenewLease {
     pub volume_count: u64,
     #[prost(message, optional, tag = "9")]
     pub health: ::core::option::Option<HealthReport>,
+    /// Nodes that do not answer a takeover. The leader declares them down once their lease has expired.
+    #[prost(uint64, repeated, tag = "10")]
+    pub awaited: ::prost::alloc::vec::Vec<u64>,
 }
 /// A node's view of itself and of its peers. "Late" means a second behind; a lasting symptom
 /// has been late for most of a lease.
@@ -3704,7 +3683,8 @@ pub struct Lease {
     /// The sick nodes.
     #[prost(message, repeated, tag = "8")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
-    /// Live members whose lease has certainly expired, so that their connections are closed.
+    /// Live members whose lease has certainly expired, so that their connections are closed. Empty from
+    /// protocol 5 on, with which a node may resume its connections.
     #[prost(uint64, repeated, tag = "9")]
     pub expired: ::prost::alloc::vec::Vec<u64>,
 }

@@ -19,7 +19,7 @@ use tracing::{info, warn};
 
 use super::Membership;
 use super::outdated::runs_first_version;
-use super::voters::voter_count;
+use super::voters::founding_voters;
 use crate::base::{Config, PeerConfig, StartError, StatusLog, protocol, simulation_env};
 use crate::local::KnowsLeader;
 
@@ -271,7 +271,7 @@ impl Membership {
                 Err(error) => return Err(format!("{}: {error}", other.address)),
             }
         }
-        let voters = voter_count(
+        let voters = founding_voters(
             everybody.len(),
             self.local.peer_config().map_or(5, |peers| peers.meta_voters_max),
         );

@@ -80,6 +80,11 @@ fn choose(
     best.map_or_else(|| voting.clone(), |choice| ids(choice))
 }
 
+/// The number of voters of a new cluster. Further ones follow once its protocol is raised.
+pub(super) fn founding_voters(nodes: usize, voters_max: usize) -> usize {
+    largest_odd(nodes.min(voters_max).min(EARLIER_VOTERS_MAX))
+}
+
 fn largest_odd(limit: usize) -> usize {
     limit.saturating_sub(1) / 2 * 2 + 1
 }

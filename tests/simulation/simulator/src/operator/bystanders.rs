@@ -19,7 +19,7 @@ const TOPICS: u64 = 16;
 /// Runs a client on each node. Returns the first refusal by a node that stays in service.
 pub(super) async fn watch(world: &World) -> Error {
     let watch_one = async |node: usize| {
-        let Err(error) = use_node(world, node).await;
+        let Err(error) = use_node(node).await;
         if is_going(world, node) {
             std::future::pending::<()>().await;
         }
@@ -34,7 +34,7 @@ fn is_going(world: &World, node: usize) -> bool {
     cluster.is_none_or(|cluster| cluster.ops().leaving() != LeaveState::Staying)
 }
 
-async fn use_node(world: &World, node: usize) -> Result<Infallible> {
+async fn use_node(node: usize) -> Result<Infallible> {
     let name = format!("bystander {node}");
     let filter = format!("{name}/#");
     let (mut client, _) = connect(node, ConnectOptions::v5(&name)).await?;
