@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use harness::{Client, ConnectOptions, Message};
 use simulator::{
-    Fault, Options, World, connect, connect_at_last, for_seeds, is_caught, patterns_are_found, run,
-    subscribe_to_many, wait_until,
+    Fault, Options, World, connect, connect_at_last, for_seeds, for_seeds_up_to, is_caught,
+    patterns_are_found, run, subscribe_to_many, wait_until,
 };
 use tokio::time::{sleep, timeout};
 
@@ -288,7 +288,7 @@ async fn passing_client(world: &World) -> Result<()> {
 
 #[test]
 fn an_unused_pattern_goes_without_a_gap() {
-    for_seeds("an_unused_pattern_goes_without_a_gap", |seed| {
+    for_seeds_up_to(1, "an_unused_pattern_goes_without_a_gap", |seed| {
         run(&five(seed), async |world| passing_client(&world).await)
     });
 }

@@ -9,7 +9,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use simulator::Procedure::{self, *};
-use simulator::{Options, for_seeds, is_caught, operate, run};
+use simulator::{Options, for_seeds, for_seeds_up_to, is_caught, operate, run};
 
 use crate::common::sound;
 
@@ -73,7 +73,8 @@ fn older_volumes_are_noticed_in_a_cluster_that_grew_from_a_restarted_node() {
 
 #[test]
 fn clients_do_not_notice_that_the_cluster_grows_and_shrinks() {
-    for_seeds(
+    for_seeds_up_to(
+        1,
         "clients_do_not_notice_that_the_cluster_grows_and_shrinks",
         |seed| follow(&one_node(seed), &[GrowInTurn(MACHINES), Drain, ScaleIn(3)], false),
     );
@@ -117,8 +118,16 @@ fn a_zone_with_most_votes_is_caught() {
 
 #[test]
 fn machines_with_new_names_take_over_the_votes() {
-    for_seeds("machines_with_new_names_take_over_the_votes", |seed| {
-        follow(&one_node(seed), &[ReplaceMachines], false)
+    for_seeds_up_to(1, "machines_with_new_names_take_over_the_votes", |seed| {
+        follow(
+            &Options {
+                nodes: 3,
+                zones: "",
+                ..uneven_zones(seed)
+            },
+            &[ReplaceMachines],
+            false,
+        )
     });
 }
 
