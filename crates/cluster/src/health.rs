@@ -8,6 +8,7 @@
 mod diagnosis;
 mod lag;
 mod probation;
+mod stalls;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use crate::meta::MetaGroup;
 
 use diagnosis::{Observations, finding};
 use probation::Probation;
+use stalls::Stalls;
 
 /// Time in which all members have reported to a new leader. Until then its findings are incomplete,
 /// and sick nodes would pass their leaderships to each other.
@@ -49,6 +51,7 @@ struct State {
     silent: Vec<NodeId>,
     /// This node leads the meta group, but the renewals of a majority do not reach it.
     is_deaf: bool,
+    stalls: Stalls,
     probation: Probation,
     /// This incarnation has stopped serving for good.
     is_out: bool,
@@ -125,6 +128,10 @@ impl Health {
             is_out: state.is_out,
             ..state.observed.clone()
         };
+        report.is_late |= state.stalls.are_recent();
+        if state.stalls.are_lasting() && report.symptom() == Symptom::None {
+            report.set_symptom(Symptom::Unreachable);
+        }
         if is_catching_up && report.symptom() != Symptom::Damage {
             report.set_symptom(Symptom::None);
         }

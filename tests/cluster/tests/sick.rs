@@ -188,3 +188,36 @@ async fn one_end_of_a_broken_link_is_taken_out_and_returns() -> Result<()> {
     cluster.heal_all();
     wait_for(async || !ends.iter().any(is_out), RECOVERY).await
 }
+
+/// Each stall is too short for an election, and for the others' probes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_starved_leader_is_taken_out_and_the_others_keep_their_clients() -> Result<()> {
+    let cluster = three()?;
+    let leads =
+        |node: &usize| metric(&cluster, *node, "flotilla_cluster_is_leader").is_ok_and(|leads| leads > 0.0);
+    let mut leader = None;
+    let is_known = async || {
+        leader = cluster.all().into_iter().find(leads);
+        leader.is_some()
+    };
+    wait_for(is_known, RECOVERY).await?;
+    let leader = leader.context("no node leads")?;
+    let others = cluster.others(leader);
+    let mut subscriber = client(&cluster, others[0], "subscriber").await?;
+    subscribe(&mut subscriber, "t", 1).await?;
+    let mut publisher = client(&cluster, others[1], "publisher").await?;
+
+    let down = || metric(&cluster, others[0], "flotilla_cluster_members{state=\"down\"}");
+    let begun = std::time::Instant::now();
+    cluster.pause(leader)?;
+    while down()? == 0.0 {
+        ensure!(begun.elapsed() < RECOVERY, "the starved node stays in service");
+        tokio::time::sleep(Duration::from_millis(900)).await;
+        cluster.resume(leader)?;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        cluster.pause(leader)?;
+    }
+    cluster.resume(leader)?;
+    publish(&mut publisher, "t", "still here", 1).await?;
+    expect_text(&mut subscriber, "still here").await
+}

@@ -37,6 +37,7 @@ impl Node {
             self.membership.refresh_members();
             self.spawn(async |node| node.membership.run_greetings().await);
             self.spawn(async |node| node.leadership.run_hand_over().await);
+            self.spawn(async |node| node.health.run_stall_watch().await);
             self.spawn(async |node| node.rejoin().run().await);
         }
         self.spawn(async |node| pulse::run(&node.meta, &node.shards, &node.local.lifecycle.stop).await);

@@ -1,0 +1,84 @@
+//! Measurement of the time for which this process stands still, as under a tight CPU limit. Other
+//! nodes may not notice that: each stall can be shorter than their time limits.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use super::Health;
+use super::lag::INTERVAL;
+use crate::time::next_tick;
+
+/// A timer that fires this late shows a stall.
+const STALL_MIN: Duration = Duration::from_millis(500);
+/// A single stall counts for at most this long, so that it makes no node sick.
+const STALL_MAX: Duration = Duration::from_secs(1);
+/// The next timer after a late one. A longer one would sleep through most of a stall.
+const SHORT_TIMER: Duration = Duration::from_millis(100);
+
+/// Recent stalls of this process.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Stalls {
+    lost: Duration,
+    is_lasting: bool,
+}
+
+impl Stalls {
+    /// Takes the delay of a timer. Stalls are lasting once they add up to about a lease.
+    fn observe(&mut self, delay: Duration, lease: Duration) {
+        let limit = lease.saturating_sub(STALL_MIN).max(2 * STALL_MAX);
+        self.lost = if delay >= STALL_MIN {
+            (self.lost + delay.min(STALL_MAX)).min(limit)
+        } else {
+            self.lost.saturating_sub(STALL_MIN / 2)
+        };
+        self.is_lasting = self.lost >= limit;
+    }
+
+    pub(super) fn are_recent(self) -> bool {
+        !self.lost.is_zero()
+    }
+
+    pub(super) fn are_lasting(self) -> bool {
+        self.is_lasting
+    }
+}
+
+impl Health {
+    /// Measures stalls until the node stops.
+    pub(crate) async fn run_stall_watch(&self) {
+        let stop = &self.local.lifecycle.stop;
+        let mut due = next_tick(INTERVAL);
+        while stop.run_until_cancelled(sleep_until(due)).await.is_some() {
+            let delay = due.elapsed();
+            let lease = self.meta.agreed().lease;
+            self.state.lock().stalls.observe(delay, lease);
+            due = if delay > SHORT_TIMER {
+                Instant::now() + SHORT_TIMER
+            } else {
+                next_tick(INTERVAL)
+            };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn are_lasting(delays_ms: &[u64]) -> bool {
+        let mut stalls = Stalls::default();
+        for delay in delays_ms {
+            stalls.observe(Duration::from_millis(*delay), Duration::from_secs(3));
+        }
+        stalls.are_lasting()
+    }
+
+    #[test]
+    fn only_repeated_stalls_are_lasting() {
+        assert!(are_lasting(&[900; 3]));
+        assert!(!are_lasting(&[60_000]), "one pause");
+        assert!(!are_lasting(&[300; 100]), "a busy node");
+        assert!(!are_lasting(&[900, 900, 900, 0]), "it has recovered");
+    }
+}
