@@ -106,7 +106,8 @@ impl MetaDuties<'_> {
         others.try_fold(self.local.config.protocol, |known, other| Some(known.min(other?)))
     }
 
-    /// The latest version of each other member. `None`: it is not running.
+    /// The latest version of each other member. `None`: it is not running. Members that were replaced
+    /// long ago have no say, because an auto-scaling group never forgets them.
     fn other_protocols(&self) -> Vec<Option<u32>> {
         let voters = self.meta.group.members().voters;
         let all: Vec<NodeId> = self.meta.read(|state| {
@@ -115,7 +116,12 @@ impl MetaDuties<'_> {
             let voters = voters.into_iter().filter(|node| !state.is_retired(node.0));
             members.chain(voters).collect()
         });
-        let others = all.into_iter().filter(|node| *node != self.local.id);
+        let replace_after = self.meta.agreed().replace_after;
+        let mut gone = self.meta.replaced_members();
+        gone.retain(|node| self.membership.heartbeats.silent_for(*node) >= replace_after);
+        let others = all
+            .into_iter()
+            .filter(|node| *node != self.local.id && !gone.contains(node));
         others
             .map(|node| self.membership.heartbeats.protocol_of(node))
             .collect()
