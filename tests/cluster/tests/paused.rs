@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use cluster_tests::*;
 use harness::Message;
-use mqtt_codec::Packet;
+use mqtt_codec::{Packet, ReasonCode};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paused_node_is_declared_down_and_rejoins() -> Result<()> {
@@ -30,4 +30,35 @@ async fn a_paused_node_is_declared_down_and_rejoins() -> Result<()> {
     load.move_clients(&cluster, 0, 0);
     load.progress(300, RECOVERY).await?;
     load.judge(&cluster).await
+}
+
+/// The node is back at once after a takeover, so that it soon hears that it is out.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_lease_reads_nothing_from_clients_that_have_moved() -> Result<()> {
+    let cluster = three()?;
+    let mut watcher = client(&cluster, 2, "watcher").await?;
+    subscribe(&mut watcher, "state", 1).await?;
+    let mut devices = Vec::new();
+    for number in 0..60 {
+        devices.push(client(&cluster, 0, &format!("device-{number}")).await?);
+    }
+    cluster.pause(0)?;
+    for device in &mut devices {
+        device.send_publish(Message::new("state", "old")).await?;
+    }
+    wait_member(&cluster, 1, 0, RECOVERY, |member| member.state == "down").await?;
+    let _moved = client(&cluster, 1, "device-0").await?;
+    cluster.resume(0)?;
+    for device in &mut devices[1..] {
+        if let Ok(Packet::Disconnect(last)) = device.receive_packet().await {
+            ensure!(
+                last.reason_code != ReasonCode::SessionTakenOver,
+                "nobody has taken over"
+            );
+        }
+    }
+    wait_ready(&cluster, 0, true, RECOVERY).await?;
+    let mut publisher = client(&cluster, 0, "publisher").await?;
+    publish(&mut publisher, "state", "new", 1).await?;
+    expect_text(&mut watcher, "new").await
 }

@@ -44,7 +44,10 @@ impl<S: Stream> Connection<S> {
     pub(super) fn pause(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
         let flags = self.client.handle.mailbox.peek(cx.waker());
         let cluster = &self.client.node.cluster;
-        if !cluster.keeps_clients() {
+        // The shards also take the sessions from a node that is declared down. That is no takeover.
+        let is_down =
+            matches!(flags.close, Some(Close::TakenOver)) && self.client.handle.mailbox.taken_by().is_none();
+        if is_down || !cluster.keeps_clients() {
             return Err(End::Closed(Close::Fenced));
         }
         // The lease may have returned before the mailbox had the waker.

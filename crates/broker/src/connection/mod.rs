@@ -162,7 +162,8 @@ impl<S: Stream> Connection<S> {
         if self.client.has_expired() {
             return Err(End::Expired);
         }
-        if self.client.node.cluster.is_paused_at(began) {
+        // The client may be connected to another node by now. Its old packets must stay unread.
+        if self.client.node.cluster.has_lapsed_at(began) {
             return self.pause(cx);
         }
         loop {

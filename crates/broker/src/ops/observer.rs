@@ -161,7 +161,7 @@ impl Observer for NodeObserver {
         let connections = self.registry.len();
         warn!(
             connections,
-            "lost contact with a majority of the cluster: closing all client connections"
+            "this node is out of service: closing all client connections"
         );
         self.metrics.fences.increment(1);
         self.registry.close_all(Close::Fenced);

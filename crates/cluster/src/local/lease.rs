@@ -62,9 +62,9 @@ impl Lease {
         self.pauses.store(pauses, Ordering::Release);
     }
 
-    /// Whether the lease has lapsed, and the connections wait for its renewal.
-    pub(crate) fn is_paused_at(&self, now: Instant) -> bool {
-        !self.is_alone() && !self.is_held_at(now) && self.keeps_clients()
+    /// Whether the lease is over at a time that the caller has read already.
+    pub(crate) fn has_lapsed_at(&self, now: Instant) -> bool {
+        !self.is_alone() && !self.is_held_at(now)
     }
 
     /// Waits for the end of a pause, which has a time limit. Returns whether the lease is held.

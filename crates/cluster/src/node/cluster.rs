@@ -90,10 +90,10 @@ impl Cluster {
         self.0.local.lease.is_held()
     }
 
-    /// Whether the lease has lapsed, and connections have to wait. [`Observer::resumed`] or
-    /// [`Observer::fenced`] follows.
-    pub fn is_paused_at(&self, now: tokio::time::Instant) -> bool {
-        self.0.local.lease.is_paused_at(now)
+    /// Whether the lease has lapsed, so that nothing may be read from clients.
+    /// [`Observer::resumed`] or [`Observer::fenced`] follows.
+    pub fn has_lapsed_at(&self, now: tokio::time::Instant) -> bool {
+        self.0.local.lease.has_lapsed_at(now)
     }
 
     /// Whether connections stay open while the lease has lapsed.

@@ -6,11 +6,14 @@ impl Status {
     /// The present faults, the gravest first. Empty if the cluster is complete.
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::from_iter(self.hold.as_ref().map(|hold| hold.reason().to_owned()));
-        let down: Vec<&MemberStatus> = self
+        let mut down: Vec<&MemberStatus> = self
             .members
             .iter()
             .filter(|member| self.is_down(member))
             .collect();
+        if !self.silent.is_empty() {
+            down.retain(|member| self.silent.contains(&member.node));
+        }
         let mut names: Vec<&str> = down.iter().map(|member| member.name.as_str()).collect();
         names.sort_unstable();
         let names = names.join(", ");
