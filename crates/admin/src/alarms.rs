@@ -208,7 +208,7 @@ fn leader_alarms(cluster: &ClusterStatus, shards: &[ShardView]) -> Vec<Alarm> {
             format!("{count} of {} shards have no leader", shards.len()),
             format!(
                 "Operations on the sessions and retained messages of {list} wait. This is normal for a \
-                 moment, during an election."
+                 moment, during an election. If it lasts, start the nodes that are down."
             ),
         ));
     }
@@ -243,8 +243,8 @@ fn member_alarms(cluster: &ClusterStatus, numbers: &[NodeNumbers]) -> Vec<Alarm>
             "FlotillaNodeDown",
             format!("{} is down", member.name),
             format!(
-                "It has not been heard from for longer than cluster.down_after. Other nodes have taken \
-                 over its work.{what_to_do}"
+                "It has not been heard from for longer than cluster.down_after. Other nodes serve its \
+                 shards, as far as those have a majority.{what_to_do}"
             ),
         ));
     }

@@ -36,6 +36,8 @@ pub enum Action {
     Release(PacketId),
     /// PUBREC was received for this delivery: store that, then call `pubrec_stored`.
     StorePubRec(u64),
+    /// The client has refused a QoS 2 message with this code. It is not sent again.
+    Refused(ReasonCode),
     /// Add the subscriptions, then call `subscribed`.
     Subscribe(SubscribeRequest),
     /// Remove the subscriptions, then call `unsubscribed`.
@@ -335,6 +337,7 @@ impl Session {
             // A PUBREC with an error ends the delivery. [MQTT-4.3.3-4]
             Some((sequence, DeliveryStage::AwaitsPubRec)) if ack.reason_code as u8 >= 0x80 => {
                 self.outbound.advance_to(sequence, DeliveryStage::Done);
+                return Ok(Some(Action::Refused(ack.reason_code)));
             }
             // The send quota is returned with PUBCOMP, not with PUBREC. [MQTT-4.9.0-2]
             Some((sequence, DeliveryStage::AwaitsPubRec)) => {

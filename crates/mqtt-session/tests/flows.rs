@@ -209,7 +209,10 @@ fn a_refused_pubrec_ends_the_delivery() {
             ReasonCode::QuotaExceeded,
         )))
         .unwrap();
-    assert!(server.actions.is_empty());
+    assert!(matches!(
+        server.actions[..],
+        [Action::Refused(ReasonCode::QuotaExceeded)]
+    ));
     assert_eq!(server.session.in_flight(), 0);
 }
 

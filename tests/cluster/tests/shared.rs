@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::*;
 use harness::{Client, Cluster};
+use mqtt_codec::{Acknowledgement, Packet, ReasonCode};
 use tokio::task::block_in_place;
 use tokio::time::timeout;
 
@@ -127,5 +128,25 @@ async fn members_without_a_session_get_no_messages_after_their_node_died() -> Re
         publish(&mut publisher, "jobs", &number.to_string(), 1).await?;
         expect_text(&mut stays, &number.to_string()).await?;
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_qos_2_message_that_a_member_refuses_is_counted() -> Result<()> {
+    let cluster = three()?;
+    let mut member = persistent(&cluster, 0, "member").await?;
+    subscribe(&mut member, "$share/picky/jobs", 2).await?;
+    publish(&mut client(&cluster, 1, "publisher").await?, "jobs", "bad", 2).await?;
+    let packet_id = member.expect_publish().await?.packet_id.expect("it has QoS 2");
+    let refusal = Acknowledgement::new(packet_id, ReasonCode::UnspecifiedError);
+    member.send(&Packet::PubRec(refusal)).await?;
+    member.ping().await?;
+    ensure!(
+        metric(
+            &cluster,
+            0,
+            "flotilla_messages_dropped_total{reason=\"declined\"}"
+        )? == 1.0
+    );
     Ok(())
 }

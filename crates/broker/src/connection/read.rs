@@ -147,6 +147,7 @@ impl<S: Stream> Connection<S> {
                 .publish(client, &mut self.operation, publication, qos, retain, packet_id)?,
             Action::Release(packet_id) => self.publishing.release(client, packet_id),
             Action::StorePubRec(sequence) => self.delivering.store_pubrec(client, sequence),
+            Action::Refused(reason_code) => client.node.audit.declined(client.id(), reason_code),
             Action::Subscribe(request) => self.subscribe_handler().subscribe(request),
             Action::Unsubscribe(packet) => self.subscribe_handler().unsubscribe(packet)?,
             Action::Authenticate(packet) => self.access_handler().authenticate(packet)?,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cluster::{Clock, RefusalKind};
 use mqtt_codec::ReasonCode;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::auth::client_access::{ClientAccess, Denied};
 use crate::limits::log_limit::LogLimit;
@@ -39,7 +39,7 @@ pub(crate) struct Audit {
     pub(crate) protocol_errors: LogLimit,
     /// Limits log lines about connections that take over a client id, and about those that lose it.
     pub(crate) takeovers: [LogLimit; 2],
-    /// Limits log lines about dead letters of groups.
+    /// Limits log lines about dead letters of groups, and about refused QoS 2 messages.
     pub(crate) dead_letters: LogLimit,
 }
 
@@ -75,6 +75,19 @@ impl Audit {
     pub(crate) fn refused(&self, refused: Refused) {
         self.traces.refused(&refused, self.clock.now_ms());
         self.refusals.note(refused);
+    }
+
+    /// Counts and logs a QoS 2 message that its receiver has refused.
+    pub(crate) fn declined(&self, client_id: &str, reason_code: ReasonCode) {
+        self.metrics.dropped_declined.increment(1);
+        if let Some(left_out) = self.dead_letters.line() {
+            warn!(
+                ?client_id,
+                ?reason_code,
+                left_out,
+                "QoS 2 message dropped: its receiver has refused it"
+            );
+        }
     }
 
     /// Counts, stores and logs an action that the access rules denied.
