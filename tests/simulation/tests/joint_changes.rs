@@ -40,8 +40,7 @@ async fn await_change(world: &World, leader_in: fn(&Status) -> Option<NodeId>) -
 async fn crash_in_change(world: &World) -> Result<()> {
     world.settled(START).await?;
     for node in FOUNDERS + 1..=world.options.nodes {
-        let model = world.setup(1);
-        world.configure(node, |setup| *setup = model);
+        world.configure(node, |setup| setup.is_installed = true);
         world.fault(Fault::Restart(node));
     }
     let is_odd = world.options.seed % 2 == 1;

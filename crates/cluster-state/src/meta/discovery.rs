@@ -55,7 +55,8 @@ impl Patterns {
             Pattern::of(&wider).filter(|pattern| self.with(pattern).is_some())
         };
         Pattern::of(&levels)?;
-        let mut runs = (1..=constants.len()).flat_map(|count| constants.windows(count));
+        let runs = (1..=constants.len()).flat_map(|end| (0..end).rev().map(move |start| start..end));
+        let mut runs = runs.map(|run| &constants[run]);
         with_keys(&[]).or_else(|| runs.find_map(with_keys))
     }
 

@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     /// Whether the lease has lapsed, so that nothing may be read from clients.
-    /// [`Observer::resumed`] or [`Observer::fenced`] follows.
+    /// `Observer::resumed` or `Observer::fenced` follows.
     pub fn has_lapsed_at(&self, now: tokio::time::Instant) -> bool {
         self.0.local.lease.has_lapsed_at(now)
     }
