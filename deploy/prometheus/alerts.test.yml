@@ -871,6 +871,11 @@ tests:
         values: 0x4 3x10 0x10
       - series: flotilla_stream_groups_without_backlog{job="flotilla",instance="b"}
         values: 0x4 3x10 0x10
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="FlotillaGroupWithoutBacklog",alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - {labels: "{}", value: 1}
     alert_rule_test:
       - alertname: FlotillaGroupWithoutBacklog
         eval_time: 8m
