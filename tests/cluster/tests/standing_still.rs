@@ -163,15 +163,8 @@ async fn a_paused_node_slows_its_publishers_and_loses_no_acknowledged_message() 
     cluster.pause(0)?;
     // Before MQTT 5.0 there is no receive maximum: only the socket slows this client.
     let old = |name: &str| Client::connect(cluster.mqtt_addr(1), ConnectOptions::v311(name));
-    let sure_writer = write(old("writes sure").await?, "sure", 1, SURE_BYTES, SURE);
     let fast_writer = write(old("writes fast").await?, "fast", 0, FAST_BYTES, u64::MAX);
     let kept_task = tokio::spawn(publish_kept(client(&cluster, 1, "writes kept").await?));
-    sure_writer
-        .held_back()
-        .await
-        .context("the QoS 1 publisher was not slowed")?;
-    let sure_sent = sure_writer.sent();
-    ensure!(sure_sent < SURE, "the QoS 1 publisher sent everything");
     let enough = async || {
         let fast_bytes = fast_writer.sent() * FAST_BYTES as u64;
         fast_bytes >= FAST_BYTES_MIN && metric(&cluster, 1, dropped).unwrap_or(0.0) > 0.0
@@ -179,6 +172,14 @@ async fn a_paused_node_slows_its_publishers_and_loses_no_acknowledged_message() 
     wait_for(enough, RECOVERY)
         .await
         .context("QoS 0 messages were neither accepted nor dropped")?;
+    // It starts late: on a busy machine, the flood outlasts the time limit of a blocked write.
+    let sure_writer = write(old("writes sure").await?, "sure", 1, SURE_BYTES, SURE);
+    sure_writer
+        .held_back()
+        .await
+        .context("the QoS 1 publisher was not slowed")?;
+    let sure_sent = sure_writer.sent();
+    ensure!(sure_sent < SURE, "the QoS 1 publisher sent everything");
     // Other clients are not delayed.
     let mut other = client(&cluster, 1, "writes elsewhere").await?;
     publish(&mut other, "elsewhere", "goes on", 1).await?;
