@@ -111,8 +111,8 @@ fn of_certificate(error: &CertificateError) -> String {
                 .to_owned()
         }
         Other(other) if other.0.downcast_ref() == Some(&webpki::Error::UnsupportedCertVersion) => {
-            "the broker's certificate has X.509 version 1, which is not supported. \
-             Issue it again with a subject alternative name"
+            "a certificate in the broker's chain has an X.509 version that is not supported there. \
+             Issue it again as version 3"
                 .to_owned()
         }
         NotValidForNameContext { .. } => {

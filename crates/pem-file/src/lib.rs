@@ -7,6 +7,7 @@ mod fields;
 mod other_format;
 mod pair;
 mod validity;
+pub mod version_1;
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -8,7 +8,6 @@ mod revocation;
 mod revocation_list;
 mod signature;
 mod trust;
-mod version_1;
 
 use std::io;
 use std::path::Path;

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use pem_file::PemFile;
+use pem_file::version_1::{Version1, readable};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::server::ParsedCertificate;
 use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
 
 /// TLS settings. The default trusts the authorities of the operating system.
 #[derive(Debug, Default, PartialEq, clap::Args)]
@@ -145,14 +146,18 @@ impl ServerCertVerifier for Verifier {
         let Some(Trusted { roots, pinned }) = &self.trusted else {
             return Ok(ServerCertVerified::assertion());
         };
-        let parsed = ParsedCertificate::try_from(end_entity)?;
-        match verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            roots,
-            intermediates,
-            now,
-            self.algorithms.all,
-        ) {
+        let certificate = readable(end_entity);
+        let parsed = ParsedCertificate::try_from(&certificate)?;
+        let version_1 = Version1::parse(end_entity);
+        let over_original: Vec<_> = version_1
+            .iter()
+            .flat_map(|old| old.algorithms(self.algorithms.all))
+            .collect();
+        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> = match version_1 {
+            Some(_) => over_original.iter().map(|algorithm| algorithm as _).collect(),
+            None => self.algorithms.all.to_vec(),
+        };
+        match verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, &algorithms) {
             // The dates are checked before this error arises.
             Err(rustls::Error::InvalidCertificate(CertificateError::Other(other)))
                 if other.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity) =>
@@ -175,7 +180,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        verify_tls12_signature(message, &readable(certificate), signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -184,7 +189,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        verify_tls13_signature(message, &readable(certificate), signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut};
 use cluster::TicketKeys;
 use parking_lot::Mutex;
+use pem_file::version_1::readable;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::server::ProducesTickets;
@@ -22,7 +23,6 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::trust::{Chain, Trust};
-use super::version_1::readable;
 
 /// Largest ticket. Tickets contain the client's certificates, and return in its ClientHello.
 const TICKET_BYTES_MAX: usize = 8 * 1024;

@@ -5,6 +5,7 @@ use std::iter;
 use std::path::Path;
 use std::sync::Arc;
 
+use pem_file::version_1::Version1;
 use pem_file::{PemError, PemFile};
 use rustls::DistinguishedName;
 use rustls_pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime};
@@ -13,7 +14,6 @@ use x509_parser::prelude::X509Certificate;
 
 use super::revocation::Revocations;
 use super::signature::{Algorithms, Signed};
-use super::version_1::Version1;
 
 /// The CAs and revocation lists of a listener.
 #[derive(Debug)]

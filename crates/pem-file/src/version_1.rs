@@ -1,4 +1,4 @@
-//! Client certificates of X.509 version 1, which `openssl x509 -req` creates if no extensions are
+//! Certificates of X.509 version 1, which `openssl x509 -req` creates if no extensions are
 //! given. rustls and webpki support version 3 only, so they get the certificate re-encoded as
 //! version 3 without extensions. The signature is verified over the original. Intermediate
 //! certificates must have version 3.
@@ -8,15 +8,14 @@ use rustls_pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
 };
 
-use super::signature::Algorithms;
-
 /// `[0] INTEGER 2`, which denotes version 3. Certificates of version 1 have no such field.
 const VERSION_3: &[u8] = &[0xA0, 0x03, 0x02, 0x01, 0x02];
 
 /// A certificate of version 1 with its re-encoded form.
 #[derive(Debug)]
-pub(super) struct Version1 {
-    pub(super) as_version_3: CertificateDer<'static>,
+pub struct Version1 {
+    /// The form that rustls can parse.
+    pub as_version_3: CertificateDer<'static>,
     /// The signed part (`tbsCertificate`) of the original.
     signed: Vec<u8>,
     /// The same part of the re-encoded form.
@@ -25,7 +24,7 @@ pub(super) struct Version1 {
 
 impl Version1 {
     /// `None` if the certificate has another version or is malformed.
-    pub(super) fn parse(der: &[u8]) -> Option<Self> {
+    pub fn parse(der: &[u8]) -> Option<Self> {
         let content = Elements::new(der).expect(SEQUENCE)?;
         let mut parts = Elements::new(content);
         let fields = parts.expect(SEQUENCE)?;
@@ -44,7 +43,10 @@ impl Version1 {
     }
 
     /// The algorithms with which webpki can verify the re-encoded form.
-    pub(super) fn algorithms(&self, usual: Algorithms) -> impl Iterator<Item = OverOriginal<'_>> {
+    pub fn algorithms(
+        &self,
+        usual: &'static [&'static dyn SignatureVerificationAlgorithm],
+    ) -> impl Iterator<Item = OverOriginal<'_>> {
         usual.iter().map(|algorithm| OverOriginal {
             algorithm: *algorithm,
             certificate: self,
@@ -53,7 +55,7 @@ impl Version1 {
 }
 
 /// The certificate in a form that rustls can parse, whatever its version.
-pub(super) fn readable<'a>(certificate: &'a CertificateDer<'a>) -> CertificateDer<'a> {
+pub fn readable<'a>(certificate: &'a CertificateDer<'a>) -> CertificateDer<'a> {
     match Version1::parse(certificate) {
         Some(version_1) => version_1.as_version_3,
         None => CertificateDer::from(certificate.as_ref()),
@@ -63,7 +65,7 @@ pub(super) fn readable<'a>(certificate: &'a CertificateDer<'a>) -> CertificateDe
 /// A signature algorithm that verifies the original certificate when webpki passes the re-encoded
 /// one.
 #[derive(Debug)]
-pub(super) struct OverOriginal<'a> {
+pub struct OverOriginal<'a> {
     algorithm: &'a dyn SignatureVerificationAlgorithm,
     certificate: &'a Version1,
 }
