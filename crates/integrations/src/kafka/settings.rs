@@ -24,6 +24,25 @@ const FIXED: [&str; 8] = [
     "plugin.library.paths",
 ];
 
+/// Pairs of names for one setting. rdkafka applies settings in a random order, so only the first name
+/// of a pair is used.
+const ALIASES: [[&str; 2]; 8] = [
+    ["bootstrap.servers", "metadata.broker.list"],
+    ["compression.codec", "compression.type"],
+    ["linger.ms", "queue.buffering.max.ms"],
+    ["max.in.flight", "max.in.flight.requests.per.connection"],
+    ["retries", "message.send.max.retries"],
+    ["sasl.mechanism", "sasl.mechanisms"],
+    [
+        "sasl.oauthbearer.client.id",
+        "sasl.oauthbearer.client.credentials.client.id",
+    ],
+    [
+        "sasl.oauthbearer.client.secret",
+        "sasl.oauthbearer.client.credentials.client.secret",
+    ],
+];
+
 pub(super) struct Settings {
     pub(super) client: ClientConfig,
     pub(super) topic: Template,
@@ -43,10 +62,27 @@ impl Settings {
         let topic = parse_topic(entry.topic.as_deref()).map_err(|message| ("topic", message))?;
         let mut client = client_config(entry, !topic.has_placeholders());
         add_security(entry, &mut client)?;
+        let mut given = Vec::new();
         for (name, value) in &entry.options {
-            if FIXED.contains(&name.as_str()) || name == CREATES_TOPICS && topic.has_placeholders() {
+            // librdkafka also takes the settings of topics with this prefix.
+            let name = match name.strip_prefix("topic.") {
+                Some(rest) if !rest.starts_with("metadata.") && rest != "blacklist" => rest,
+                _ => name,
+            };
+            if FIXED.contains(&name) || name == CREATES_TOPICS && topic.has_placeholders() {
                 return Err(("options", format!("{name:?} cannot be changed")));
             }
+            let name = ALIASES
+                .iter()
+                .find(|pair| pair.contains(&name))
+                .map_or(name, |pair| pair[0]);
+            if given.contains(&name) {
+                return Err((
+                    "options",
+                    format!("{name:?} is also set under another name: remove one of them"),
+                ));
+            }
+            given.push(name);
             client.set(name, value);
         }
         client.create_native_config().map_err(mistake_of)?;
@@ -104,7 +140,7 @@ fn client_config(entry: &Integration, may_create_topics: bool) -> ClientConfig {
 
 /// Makes a producer without servers. Only that finds settings that contradict each other.
 fn check_options(mut client: ClientConfig) -> Result<(), Mistake> {
-    client.remove("bootstrap.servers").remove("metadata.broker.list");
+    client.remove("bootstrap.servers");
     Producer::new(&client).map(drop).map_err(mistake_of)
 }
 
@@ -172,6 +208,26 @@ mod tests {
 
     fn settings(text: &str) -> Result<Settings, Mistake> {
         Settings::of(&entry(&format!("servers = ['h:1']\n{text}")))
+    }
+
+    #[test]
+    fn an_alias_replaces_the_default() {
+        let client = settings("topic = 't'\noptions = { 'queue.buffering.max.ms' = '50' }")
+            .unwrap()
+            .client;
+        assert_eq!(
+            [client.get("linger.ms"), client.get("queue.buffering.max.ms")],
+            [Some("50"), None]
+        );
+        for options in [
+            "'linger.ms' = '5', 'queue.buffering.max.ms' = '6'",
+            "'topic.acks' = '0'",
+        ] {
+            assert!(
+                settings(&format!("topic = 't'\noptions = {{ {options} }}")).is_err(),
+                "{options}"
+            );
+        }
     }
 
     #[test]
