@@ -2464,6 +2464,27 @@ pub struct Candidate {
     pub error: ::prost::alloc::string::String,
     #[prost(uint64, tag = "10")]
     pub error_at_ms: u64,
+    /// The failing message that has waited longest. Since protocol 5.
+    #[prost(message, optional, tag = "11")]
+    pub retried: ::core::option::Option<RetriedMessage>,
+}
+/// A message that an integration repeats while the later ones of its publisher wait.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RetriedMessage {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(string, tag = "3")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub answer: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "7")]
+    pub attempts: u32,
 }
 /// The node that runs an integration, as the leader of its first partition has chosen it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -2,6 +2,10 @@
 
 fn main() {
     test_tools::ignore_missing(&[
+        "clickhouse-server",
+        "curl",
+        "influxd",
+        "victoria-metrics",
         "haproxy",
         "ipv6",
         "kcat",

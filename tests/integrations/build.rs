@@ -1,5 +1,5 @@
 //! Has tests ignored that need a missing tool.
 
 fn main() {
-    test_tools::ignore_missing(&["kcat", "mosquitto", "pgbouncer", "postgresql"]);
+    test_tools::ignore_missing(&["kcat", "mosquitto", "openssl", "pgbouncer", "postgresql"]);
 }

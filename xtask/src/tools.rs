@@ -9,14 +9,17 @@ use test_tools::catalog::{self, Source, TOOLS};
 use crate::step;
 
 /// Servers that Debian starts when it installs them. They would occupy their ports.
-const SERVICES: [&str; 7] = [
+const SERVICES: [&str; 10] = [
+    "clickhouse-server",
     "haproxy",
+    "influxdb",
     "mosquitto",
     "nats-server",
     "nginx",
     "pgbouncer",
     "postgresql",
     "prometheus",
+    "victoria-metrics",
 ];
 
 /// `cargo xtask tools`: installs the named tools, or all of them.
@@ -86,7 +89,10 @@ fn debian_packages(names: &[&str]) -> Result<()> {
         apt_get.env("DEBIAN_FRONTEND", "noninteractive");
         step::run("apt-get", apt_get.args(["-y", "-qq"]).args(arguments)).with_context(|| advice.clone())?;
     }
-    for service in SERVICES.into_iter().filter(|service| missing.contains(service)) {
+    for service in SERVICES
+        .into_iter()
+        .filter(|service| packages.contains(service) || missing.contains(service))
+    {
         // These commands fail without a service manager. Then there is nothing to stop.
         Command::new("service").args([service, "stop"]).output().ok();
         Command::new("systemctl").args(["disable", service]).output().ok();

@@ -59,9 +59,38 @@ pub struct IntegrationView {
     /// Time of `last_error`, in milliseconds since the Unix epoch.
     #[schema(required)]
     pub last_error_at_ms: Option<u64>,
+    /// The failing message that has waited longest.
+    #[serde(default)]
+    #[schema(required)]
+    pub retried: Option<RetriedMessage>,
     /// The group `$integration/NAME`, which has its backlog. The routes of streams rewind and
     /// delete it, and have its dead letters.
     pub stream: StreamView,
+}
+
+/// A message that an integration repeats. The later messages of its publisher wait for it.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct RetriedMessage {
+    /// The value of `${id}`.
+    pub id: String,
+    /// Topic.
+    pub topic: String,
+    /// Client id of its publisher.
+    pub client_id: String,
+    /// The target's last answer.
+    pub answer: String,
+    /// Failed attempts of the node that runs the integration.
+    pub attempts: u32,
+}
+
+/// Selects the message that an integration repeats.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SkipRequest {
+    /// Name of the integration.
+    pub name: String,
+    /// Skips the message only if it has this id.
+    pub id: Option<String>,
 }
 
 /// Names one integration.
@@ -101,4 +130,7 @@ pub struct TrialResult {
     /// The target's answer, if it has not.
     #[schema(required)]
     pub error: Option<String>,
+    /// The request, rows or packet for the message, without secrets. Empty if it does not fit.
+    #[serde(default)]
+    pub sent: String,
 }

@@ -293,6 +293,22 @@ choice! {
         Json = "json",
         /// The payload.
         Raw = "raw",
+        /// One line of JSON for each message.
+        Ndjson = "ndjson",
+        /// One line of InfluxDB's line protocol for each message, as `body` describes it.
+        Influx = "influx",
+    }
+}
+
+choice! {
+    /// The treatment of a row that conflicts with a unique key.
+    pub enum OnConflict {
+        /// A repetition is left out. Any other row becomes a dead letter.
+        DeadLetter = "dead-letter",
+        /// The row is left out and counted.
+        Skip = "skip",
+        /// The row replaces the stored one.
+        Update = "update",
     }
 }
 

@@ -8,7 +8,8 @@ use mqtt_topic::SubscriptionFilter;
 
 use super::section::{Key, Problem, Section};
 use super::{
-    BodyFormat, BridgeVersion, ByteSize, Compression, IntegrationKind, SaslMechanism, TimeSpan, Token,
+    BodyFormat, BridgeVersion, ByteSize, Compression, IntegrationKind, OnConflict, SaslMechanism, TimeSpan,
+    Token,
 };
 
 const INTEGRATIONS_MAX: usize = 100;
@@ -25,6 +26,11 @@ section! {
         kind: Option<IntegrationKind> = None;
         /// Topic filters whose messages go to the target, at most 16.
         from: Vec<String> = Vec::new();
+        /// Comparisons such as `'${payload.kw} > 10'`. Only messages that meet all of them are sent.
+        when: Vec<String> = Vec::new();
+        /// http, postgres: a list in the payload, such as `"${payload.readings}"`. Each of its
+        /// elements becomes a line or a row, and is `${item}` there.
+        each: Option<String> = None;
         /// mqtt, http, postgres: the target's address. That of `http` may have placeholders in its
         /// path and query.
         url: String = String::new();
@@ -43,7 +49,8 @@ section! {
         tls_cert: Option<PathBuf> = None;
         /// Private key of the client certificate (PEM).
         tls_key: Option<PathBuf> = None;
-        /// Most messages in one request or statement. 0: 1 for `http`, and 1,000 for the others.
+        /// Most messages in one request or statement. 0: 1,000, but 1 for `http` unless its
+        /// `format` has lines.
         batch_max: u32 = 0, 0 => 2000;
         /// Messages sent to the target per second. 0: no limit.
         messages_per_second_max: u32 = 0, 0 => 10_000_000;
@@ -91,7 +98,8 @@ section! {
         state_topic: Option<String> = None;
         /// http: the method of the requests.
         method: String = "POST".to_owned();
-        /// http: the body of a request: the message's fields as JSON, or its bare payload.
+        /// http: the body of a request: the message's fields as JSON, its bare payload, lines of
+        /// JSON, or InfluxDB's line protocol.
         format: BodyFormat = BodyFormat::Json;
         /// http: further headers, with placeholders in their values.
         headers: BTreeMap<String, String> = BTreeMap::new();
@@ -99,6 +107,11 @@ section! {
         token_file: Option<PathBuf> = None;
         /// http: another header for that token, which then is sent without `Bearer`.
         token_header: Option<String> = None;
+        /// http: the token endpoint of OAuth 2. `username` and its password are then the client's id
+        /// and secret.
+        oauth_url: Option<String> = None;
+        /// http: further fields of the token request, such as `{ scope = "write" }`.
+        oauth_parameters: BTreeMap<String, String> = BTreeMap::new();
         /// http: file with `whsec_` keys, one in each line. Requests are signed with all of them,
         /// as in Standard Webhooks.
         secret_file: Option<PathBuf> = None;
@@ -107,6 +120,9 @@ section! {
         table: String = "mqtt_messages".to_owned();
         /// postgres: the columns to fill, each with placeholders.
         columns: BTreeMap<String, String> = BTreeMap::new();
+        /// postgres: a row that conflicts with a unique key becomes a dead letter unless it repeats
+        /// the stored one, or is skipped, or updates the stored one.
+        on_conflict: OnConflict = OnConflict::DeadLetter;
         /// kafka: bootstrap servers, each as `HOST:PORT`.
         servers: Vec<String> = Vec::new();
         /// kafka: the key of a record, with placeholders. Records with one key keep their order.

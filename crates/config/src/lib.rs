@@ -29,8 +29,8 @@ pub use auth::{Access, Auth};
 pub use auth_http::AuthHttp;
 pub use choices::{
     AckLevel, AuthMethod, BodyFormat, BridgeVersion, CertificateName, ClientCertificate, ClientIds,
-    Compression, IntegrationKind, JwtAlgorithm, LogFormat, Protocol, ProxyProtocol, SaslMechanism,
-    SharedStrategy, StreamKey, TenantSource, WhenFull, WideSubscriptions, WithoutTenant,
+    Compression, IntegrationKind, JwtAlgorithm, LogFormat, OnConflict, Protocol, ProxyProtocol,
+    SaslMechanism, SharedStrategy, StreamKey, TenantSource, WhenFull, WideSubscriptions, WithoutTenant,
 };
 pub use cluster::{Cluster, ClusterTls, PEER_PORT};
 pub use integrations::Integration;

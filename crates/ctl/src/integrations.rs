@@ -3,7 +3,10 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use api::{Encoding, IntegrationList, IntegrationView, OneIntegration, TrialMessage, TrialResult};
+use api::{
+    Encoding, IntegrationList, IntegrationView, OneIntegration, RetriedMessage, SkipRequest, TrialMessage,
+    TrialResult,
+};
 use clap::{Args, Subcommand};
 use serde_json::Value;
 use terminal::{cell, facts, span, table};
@@ -33,8 +36,17 @@ pub(crate) enum IntegrationsCommand {
         #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
         to: String,
     },
-    /// Send one message straight to the target, and show its answer. The message really arrives
-    /// there. Exits with 1 if it does not.
+    /// Make a dead letter of the message that is being retried, so that the later ones of its
+    /// publisher go on. `show` names the message.
+    Skip {
+        #[command(flatten)]
+        integration: IntegrationName,
+        /// Skip it only if it has this id.
+        #[arg(long)]
+        id: Option<String>,
+    },
+    /// Send one message straight to the target, and show what was sent and the answer. The message
+    /// really arrives there. Exits with 1 if it does not.
     Try {
         #[command(flatten)]
         integration: IntegrationName,
@@ -87,6 +99,7 @@ pub(super) fn run(ctl: &Ctl<'_>, command: Option<&IntegrationsCommand>) -> anyho
         IntegrationsCommand::Pause(one) => switch(ctl, "pause", &one.name),
         IntegrationsCommand::Resume(one) => switch(ctl, "resume", &one.name),
         IntegrationsCommand::Rewind { integration, to } => shares::rewind(ctl, &integration.group(), to),
+        IntegrationsCommand::Skip { integration, id } => skip(ctl, &integration.name, id.clone()),
         IntegrationsCommand::Try {
             integration,
             topic,
@@ -161,6 +174,11 @@ fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
         ("last error", last_error(&one)),
     ];
     known.extend(
+        one.retried
+            .iter()
+            .flat_map(|message| message_facts("retried message", message)),
+    );
+    known.extend(
         one.differing_nodes
             .iter()
             .map(|node| ("other entry on", cell(node))),
@@ -183,6 +201,28 @@ fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
     ctl.write(&facts(&known))
 }
 
+fn message_facts(title: &'static str, message: &RetriedMessage) -> [(&'static str, String); 5] {
+    [
+        (title, cell(&message.id)),
+        ("its topic", cell(&message.topic)),
+        ("its client", cell(&message.client_id)),
+        ("its attempts", message.attempts.to_string()),
+        ("its answer", cell(&message.answer)),
+    ]
+}
+
+fn skip(ctl: &Ctl<'_>, name: &str, id: Option<String>) -> anyhow::Result<ExitCode> {
+    let request = SkipRequest {
+        name: name.to_owned(),
+        id,
+    };
+    let body = ctl.send("POST", "/api/v1/integrations/skip", &request)?;
+    if ctl.is_json() {
+        return ctl.write_json(&parse(&body)?);
+    }
+    ctl.write(&facts(&message_facts("skipped message", &parse(&body)?)))
+}
+
 fn switch(ctl: &Ctl<'_>, action: &str, name: &str) -> anyhow::Result<ExitCode> {
     let request = OneIntegration {
         name: name.to_owned(),
@@ -194,10 +234,18 @@ fn switch(ctl: &Ctl<'_>, action: &str, name: &str) -> anyhow::Result<ExitCode> {
 fn try_message(ctl: &Ctl<'_>, message: &TrialMessage) -> anyhow::Result<ExitCode> {
     let body = ctl.send("POST", "/api/v1/integrations/try", message)?;
     let result: TrialResult = parse(&body)?;
+    let sent: String = result
+        .sent
+        .lines()
+        .map(|line| format!("> {}\n", terminal::plain(line)))
+        .collect();
     match &result.error {
         _ if ctl.is_json() => ctl.write_json(&parse(&body)?)?,
-        None => ctl.write(&format!("delivered with the id {}\n", cell(&result.id)))?,
-        Some(error) => anyhow::bail!("not delivered: {}", cell(error)),
+        None => ctl.write(&format!("delivered with the id {}\n{sent}", cell(&result.id)))?,
+        Some(error) => {
+            ctl.write(&sent)?;
+            anyhow::bail!("not delivered: {}", cell(error))
+        }
     };
     Ok(if result.is_delivered {
         ExitCode::SUCCESS

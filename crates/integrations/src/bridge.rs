@@ -1,12 +1,16 @@
 //! The target `mqtt`: a connection to another broker, in both directions.
 //!
 //! `serve` connects and reconnects. A `link` runs one connection: `outbound` sends the batches of
-//! the lane, `inbound` publishes what arrives, and `subscriptions` keeps the remote session.
+//! the lane, `inbound` publishes what arrives, and `subscriptions` keeps the remote session. Beside
+//! it, `retained` compares the retained messages of both brokers.
 
 mod connect;
+mod copy;
 mod inbound;
 mod link;
+mod mirror;
 mod outbound;
+mod replays;
 mod retained;
 mod settings;
 mod state;
@@ -14,20 +18,25 @@ mod subscriptions;
 mod topics;
 
 use std::sync::Arc;
+
 use std::time::Duration;
 
 use config::Integration;
-use futures_util::future::{BoxFuture, join3};
+use flotilla_client::net::Accepted;
+use futures_util::future::{BoxFuture, join};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::definition::{Mistake, Open};
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::health::Source;
 use crate::message::Message;
 use crate::pace::Backoff;
 use crate::target::{Context, Target};
+use copy::Cursors;
 use link::Link;
+use mirror::Mirror;
+use retained::Comparison;
 use settings::Settings;
 use state::State;
 
@@ -52,6 +61,7 @@ pub(crate) fn prepare(name: &str, entry: &Integration) -> Result<(String, Open),
             submissions,
             queue: Mutex::new(queue),
             is_connected: watch::Sender::new(false),
+            mirror: parking_lot::Mutex::default(),
         };
         Box::new(bridge) as Box<dyn Target>
     };
@@ -63,6 +73,7 @@ struct Bridge {
     submissions: mpsc::Sender<Submission>,
     queue: Mutex<mpsc::Receiver<Submission>>,
     is_connected: watch::Sender<bool>,
+    mirror: parking_lot::Mutex<Mirror>,
 }
 
 impl Target for Bridge {
@@ -77,16 +88,24 @@ impl Target for Bridge {
         })
     }
 
+    fn preview(&self, message: &Message) -> Result<String, String> {
+        let topic = self.settings.topics.outgoing(message)?;
+        let body = self
+            .settings
+            .body
+            .as_ref()
+            .map(|body| body.render(message))
+            .transpose()?;
+        let payload = String::from_utf8_lossy(body.as_deref().unwrap_or(&message.publication.payload));
+        Ok(format!("PUBLISH {}\n\n{payload}", topic.as_str()))
+    }
+
     fn serve<'a>(&'a self, context: &'a Context) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let state = watch::Sender::new(State::of(context));
-            let copying = context
-                .closing
-                .run_until_cancelled(retained::copy(&self.settings, context));
-            join3(
+            join(
                 state::record(state.subscribe(), context),
                 self.keep_connected(context, state),
-                copying,
             )
             .await;
         })
@@ -111,8 +130,33 @@ impl Bridge {
         outcomes.await.ok()
     }
 
+    /// Runs a connection and its comparison. `None`: the integration stops.
+    async fn run_link(
+        &self,
+        link: &mut Link<'_>,
+        queue: &mut mpsc::Receiver<Submission>,
+        context: &Context,
+        accepted: &Accepted,
+        cursors: &mut Cursors,
+    ) -> Option<Failure> {
+        let (requests, mut requested) = mpsc::channel(1);
+        let comparison = Comparison {
+            settings: &self.settings,
+            context,
+            mirror: &self.mirror,
+            requests,
+        };
+        let takes_retained = self.settings.entry.retain && accepted.retain_available;
+        tokio::select! {
+            biased;
+            failure = link.run(queue, &mut requested) => failure,
+            never = comparison.run(accepted.session_present, takes_retained, cursors) => match never {},
+        }
+    }
+
     async fn keep_connected(&self, context: &Context, state: watch::Sender<State>) {
         let mut backoff = Backoff::default();
+        let mut cursors = Cursors::new();
         let mut queue = self.queue.lock().await;
         // The settings may have changed since the last run. With two-way topics, a repeated
         // retained message could replace a newer one in the backlog, which would be worse.
@@ -130,11 +174,14 @@ impl Bridge {
                         &self.settings,
                         context,
                         &state,
+                        &self.mirror,
                         connection,
                         &accepted,
                         is_session_unknown,
                     );
-                    let failure = link.run(&mut queue).await;
+                    let failure = self
+                        .run_link(&mut link, &mut queue, context, &accepted, &mut cursors)
+                        .await;
                     is_session_unknown &= !link.has_subscribed();
                     self.is_connected.send_replace(false);
                     while queue.try_recv().is_ok() {}

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use cluster::proto::{DeclareStream, Stream};
 use config::{Integration, IntegrationKind, Problem};
 
-use crate::message::short_hash;
+use crate::condition::Condition;
+use crate::message::{Message, short_hash};
 use crate::target::Target;
+use crate::template::{Each, Template};
 use crate::{bridge, http, postgres, secrets};
 
 /// Makes a new target, which is not connected yet.
@@ -26,6 +29,9 @@ pub struct Definition {
     /// All publishers share one order, so that both brokers end with equal retained messages.
     pub(crate) has_one_order: bool,
     pub(crate) messages_per_second_max: u32,
+    pub(crate) timeout: Duration,
+    conditions: Vec<Condition>,
+    each: Each,
     /// A hash of `address` and the entry without its password, for comparisons between nodes.
     pub(crate) digest: u64,
     /// A hash of the entry and its files. A change restarts the integration.
@@ -66,7 +72,15 @@ impl Definition {
             Some(file) => prepare_with_url_from(file, name, entry)?,
             None => prepare(name, entry)?,
         };
-        Ok(Self::new(name, entry, address, short_hash(&contents), open))
+        let conditions = entry
+            .when
+            .iter()
+            .map(|text| Condition::parse(text).map_err(|message| ("when", format!("{text:?}: {message}"))));
+        Ok(Self {
+            each: Each::of(entry)?,
+            conditions: conditions.collect::<Result<_, _>>()?,
+            ..Self::new(name, entry, address, short_hash(&contents), open)
+        })
     }
 
     /// An integration with a target of the caller's, for the simulation.
@@ -96,10 +110,25 @@ impl Definition {
             },
             has_one_order,
             messages_per_second_max: entry.messages_per_second_max,
+            timeout: entry.timeout.get(),
+            conditions: Vec::new(),
+            each: Each::default(),
             digest,
             fingerprint,
             open,
         }
+    }
+
+    /// Whether a message has rows and meets `when`. A bridge passes a deletion on, although that has
+    /// no payload.
+    pub(crate) fn selects(&self, message: &Message) -> bool {
+        let stored = &message.publication;
+        let is_deletion = self.kind == IntegrationKind::Mqtt && stored.retain && stored.payload.is_empty();
+        !self.each.is_empty_in(message)
+            && self
+                .conditions
+                .iter()
+                .all(|condition| is_deletion && condition.reads_payload() || condition.holds(message))
     }
 
     pub(crate) fn stream_name(&self) -> String {
@@ -116,12 +145,34 @@ impl Definition {
 
 /// Checks the keys of an entry's kind. Returns the address for display, and the maker of targets.
 fn prepare(name: &str, entry: &Integration) -> Result<(String, Open), Mistake> {
+    refuse_stray_items(entry)?;
     match entry.kind.ok_or(("kind", "is missing".to_owned()))? {
         IntegrationKind::Mqtt => bridge::prepare(name, entry),
         IntegrationKind::Http => http::prepare(entry),
-        IntegrationKind::Postgres => postgres::prepare(entry),
+        IntegrationKind::Postgres => postgres::prepare(name, entry),
         IntegrationKind::Kafka => prepare_kafka(entry),
     }
+}
+
+/// Refuses `${item}` and `${index}` where they would never have a value.
+fn refuse_stray_items(entry: &Integration) -> Result<(), Mistake> {
+    let mut texts = vec![("url", &entry.url), ("key", &entry.key)];
+    texts.extend(entry.topic.iter().map(|text| ("topic", text)));
+    texts.extend(entry.when.iter().map(|text| ("when", text)));
+    texts.extend(entry.headers.values().map(|text| ("headers", text)));
+    if entry.each.is_none() {
+        texts.extend(entry.body.iter().map(|text| ("body", text)));
+        texts.extend(entry.columns.values().map(|text| ("columns", text)));
+    }
+    for (key, text) in texts {
+        if Template::parse(text).is_ok_and(|template| template.fields().any(|field| field.needs_item())) {
+            return Err((
+                key,
+                "${item} and ${index} need `each`, and exist only in `body` and `columns`".to_owned(),
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn prepare_with_url_from(file: &Path, name: &str, entry: &Integration) -> Result<(String, Open), Mistake> {

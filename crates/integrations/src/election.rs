@@ -17,7 +17,7 @@ use tracing::{info, warn};
 use crate::definition::Definition;
 use crate::lane::wait_for;
 use crate::metrics::Counters;
-use crate::run::Run;
+use crate::run::{History, Run};
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,6 +44,7 @@ pub(crate) async fn run(operator: Operator, channels: Channels) {
         chosen_until: None,
         others: 0,
         running: None,
+        history: Arc::default(),
     };
     // The series exist on every node, so that a rate does not miss the first count.
     Counters::new(&candidate.definition.borrow().name);
@@ -112,6 +113,8 @@ struct LocalCandidate {
     /// The number of other candidates.
     others: u32,
     running: Option<(Arc<Run>, JoinHandle<()>)>,
+    /// It is kept only for a run that follows at once, with the same target.
+    history: Arc<History>,
 }
 
 impl LocalCandidate {
@@ -173,6 +176,7 @@ impl LocalCandidate {
         };
         if let Some((run, _)) = &self.running {
             candidate.set_state(run.context.health.state());
+            candidate.retried = run.context.health.longest_retried();
             if let Some((error, at)) = run.context.health.last_error() {
                 let age_ms = at.elapsed().as_millis() as u64;
                 candidate.error = error;
@@ -198,23 +202,34 @@ impl LocalCandidate {
         match (&self.running, wanted) {
             (Some((run, _)), Some(stream))
                 if Arc::ptr_eq(&run.definition, definition) && run.stream.id == stream.id => {}
-            (Some((run, _)), _) => run.stop.cancel(),
+            (Some((run, _)), _) if self.is_chosen() && run.definition.address == definition.address => {
+                run.stop.cancel()
+            }
+            (Some((run, _)), _) => {
+                run.hurry.cancel();
+                self.history = Arc::default();
+            }
             (None, Some(stream)) => {
                 info!(
                     integration = definition.name,
                     target = definition.address,
                     "integration runs on this node"
                 );
-                let run = Arc::new(Run::new(&self.operator, definition, stream));
+                let run = Arc::new(Run::new(
+                    &self.operator,
+                    definition,
+                    stream,
+                    Arc::clone(&self.history),
+                ));
                 self.running = Some((Arc::clone(&run), tokio::spawn(run.deliver())));
             }
-            (None, None) => {}
+            (None, None) => self.history = Arc::default(),
         }
     }
 
     async fn end_run(&mut self) {
         if let Some((run, task)) = &mut self.running {
-            run.stop.cancel();
+            run.hurry.cancel();
             // A panic has ended the process.
             let _ = task.await;
         }

@@ -22,8 +22,10 @@ pub enum Outcome {
 /// The cause of a failure, as far as the target's answer tells it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// The target is away or busy.
+    /// The target is away.
     Retry,
+    /// The target throttles, or has not answered in time. That never makes a dead letter.
+    Busy,
     /// Credentials, address, table or topic are wrong.
     Blocked,
     /// The target wants no further messages. The integration pauses.
@@ -32,10 +34,19 @@ pub enum Kind {
     Rejected,
     /// One of the messages with this failure is at fault, or their size together.
     Split,
+    /// The target has checked this message and refused it, but may refuse all.
+    Refused,
     /// Either this message or the configuration is at fault.
     Doubtful,
-    /// The connection ended while the message was unconfirmed. The message may be the cause.
-    Dropped,
+    /// The target has failed, or the connection has ended. The message may be the cause.
+    Unclear,
+}
+
+impl Kind {
+    /// Whether it holds for all messages.
+    pub(crate) fn is_of_target(self) -> bool {
+        matches!(self, Self::Retry | Self::Blocked | Self::Gone)
+    }
 }
 
 /// A failure, with the target's answer.
@@ -66,10 +77,19 @@ impl Failure {
         }
     }
 
+    /// The beginning of the text, such as a status. The rest may differ for each message.
+    pub(crate) fn summary(&self) -> &str {
+        self.text.split(": ").next().unwrap_or_default()
+    }
+
     /// The failure of `count` messages that were sent together. Only a single one can be at fault.
     pub(crate) fn shared_by(mut self, count: usize) -> Self {
-        if count > 1 && matches!(self.kind, Kind::Rejected | Kind::Doubtful) {
-            self.kind = Kind::Split;
+        if count > 1 {
+            self.kind = match self.kind {
+                Kind::Rejected | Kind::Refused | Kind::Doubtful | Kind::Unclear => Kind::Split,
+                Kind::Busy => Kind::Retry,
+                other => other,
+            };
         }
         self
     }
@@ -79,6 +99,10 @@ impl Outcome {
     /// The outcome of a message that cannot be sent at all.
     pub(crate) fn rejected(reason: impl Display) -> Self {
         Failure::new(Kind::Rejected, reason).into()
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        matches!(self, Self::Done)
     }
 
     pub(crate) fn failure(&self) -> Option<&Arc<Failure>> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::proto::IntegrationState;
+use cluster::proto::{IntegrationState, RetriedMessage};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -34,6 +34,8 @@ pub(crate) struct Health {
 struct Inner {
     /// The parts that are not known to work. `None`: it has no result yet.
     unwell: BTreeMap<Source, Option<Arc<Failure>>>,
+    /// The first failing message of each lane, with the time of its first failure.
+    retried: BTreeMap<usize, (Instant, RetriedMessage)>,
     /// The last error, and its time.
     error: Option<(String, Instant)>,
     /// The first failure since anything last worked.
@@ -63,7 +65,7 @@ impl Health {
         inner.unwell.insert(source, Some(Arc::clone(failure)));
         // Another node would get the same answer, and would begin with further dead letters.
         match (source, failure.kind) {
-            (_, Kind::Rejected) => inner.failing_since = None,
+            (_, Kind::Rejected | Kind::Refused) => inner.failing_since = None,
             (Source::Subscriptions, _) => {}
             _ => {
                 inner.failing_since.get_or_insert_with(Instant::now);
@@ -102,6 +104,20 @@ impl Health {
         }
     }
 
+    pub(crate) fn set_retried(&self, lane: usize, message: Option<(Instant, RetriedMessage)>) {
+        let retried = &mut self.inner.lock().retried;
+        match message {
+            Some(message) => retried.insert(lane, message),
+            None => retried.remove(&lane),
+        };
+    }
+
+    pub(crate) fn longest_retried(&self) -> Option<RetriedMessage> {
+        let inner = self.inner.lock();
+        let (_, message) = inner.retried.values().min_by_key(|(since, _)| *since)?;
+        Some(message.clone())
+    }
+
     pub(crate) fn failure_of(&self, source: Source) -> Option<Arc<Failure>> {
         self.inner.lock().unwell.get(&source)?.clone()
     }
@@ -109,7 +125,7 @@ impl Health {
     pub(crate) fn state(&self) -> IntegrationState {
         let state = |failure: &Option<Arc<Failure>>| match failure.as_ref().map(|failure| failure.kind) {
             None => (0, IntegrationState::Starting),
-            Some(Kind::Retry | Kind::Dropped | Kind::Split) => (1, IntegrationState::Retrying),
+            Some(Kind::Retry | Kind::Busy | Kind::Unclear | Kind::Split) => (1, IntegrationState::Retrying),
             Some(_) => (2, IntegrationState::Blocked),
         };
         let worst = self.inner.lock().unwell.values().map(state).max();
@@ -132,8 +148,8 @@ impl Health {
 /// The part of a failure that cannot have a payload in it. A target's answer may repeat one.
 fn for_log(source: Source, failure: &Failure) -> &str {
     match (source, failure.kind) {
-        (Source::Lane(_), Kind::Doubtful | Kind::Rejected) => "the target refuses a message",
-        (Source::Lane(_), _) => failure.text.split(": ").next().unwrap_or_default(),
+        (Source::Lane(_), Kind::Doubtful | Kind::Refused | Kind::Rejected) => "the target refuses a message",
+        (Source::Lane(_), _) => failure.summary(),
         _ => &failure.text,
     }
 }

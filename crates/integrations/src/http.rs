@@ -1,6 +1,9 @@
 //! The target `http`: requests to an endpoint, with one message or a batch each.
 
+mod client;
+mod content;
 mod endpoint;
+mod oauth;
 mod signature;
 mod status;
 
@@ -9,36 +12,32 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use bytes::Bytes;
 use cluster::{Clock, SystemClock};
 use config::Integration;
 use futures_util::future::{BoxFuture, join_all};
-use http_body_util::{BodyExt, Full};
-use hyper::header::RETRY_AFTER;
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper::StatusCode;
+use hyper::header::{AUTHORIZATION, RETRY_AFTER};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::definition::{Mistake, Open};
-use crate::failure::{Failure, Kind, Outcome, kind_of_connect, with_causes};
+use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
 use crate::secrets::without_secrets;
 use crate::target::Target;
+use crate::template::ROWS_BYTES_MAX;
+use client::HttpClient;
 use endpoint::{Endpoint, Head};
+use oauth::TokenCache;
 
 /// Messages that a lane hands over at once if each has a request of its own.
 const SINGLES_MAX: usize = 256;
 /// A batch ends with the message that reaches this size. Many servers take no more than 1 MB.
 const BATCH_BYTES: usize = 512 << 10;
-/// A server may refuse a body of this size by closing the connection, before its 413 is read.
-const LARGE_BYTES: usize = 64 << 10;
-/// The part of a response that is read. A longer one costs its connection.
-const ANSWER_BYTES_MAX: usize = 16 << 10;
-/// Shorter than the time after which common servers close an idle connection.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time after which a chain of requests ends, so that the lane commits the confirmed ones and serves
+/// other publishers.
+const CHAIN_TIME_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) fn prepare(entry: &Integration) -> Result<(String, Open), Mistake> {
     let endpoint = Arc::new(Endpoint::of(entry)?);
@@ -48,8 +47,9 @@ pub(crate) fn prepare(entry: &Integration) -> Result<(String, Open), Mistake> {
 
 struct Http {
     endpoint: Arc<Endpoint>,
-    /// It follows no redirects, which could turn a POST into a GET.
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: HttpClient,
+    token: TokenCache,
+    abandoned: CancellationToken,
     requests: Semaphore,
     clock: SystemClock,
 }
@@ -63,7 +63,7 @@ struct Request {
 
 impl Target for Http {
     fn batch_max(&self) -> usize {
-        match self.endpoint.batch_max {
+        match self.endpoint.content.batch_max {
             1 => SINGLES_MAX,
             count => count,
         }
@@ -74,14 +74,19 @@ impl Target for Http {
         Box::pin(async move {
             let mut outcomes = vec![Outcome::Untried; batch.len()];
             let mut chains: BTreeMap<&str, Vec<Request>> = BTreeMap::new();
+            let mut bytes = 0;
             for (place, message) in batch.iter().enumerate() {
-                let key = if self.endpoint.batch_max == 1 {
+                let key = if self.endpoint.content.batch_max == 1 {
                     &message.publication.publisher
                 } else {
                     ""
                 };
-                if let Err(reason) = self.add(chains.entry(key).or_default(), place, message) {
-                    outcomes[place] = Outcome::rejected(reason);
+                match self.add(chains.entry(key).or_default(), place, message) {
+                    Ok(size) => bytes += size,
+                    Err(reason) => outcomes[place] = Outcome::rejected(reason),
+                }
+                if bytes >= ROWS_BYTES_MAX {
+                    break;
                 }
             }
             let is_failing = AtomicBool::new(false);
@@ -100,37 +105,42 @@ impl Target for Http {
     fn stop_sending(&self) {
         self.requests.close();
     }
+
+    fn abandon(&self) {
+        self.abandoned.cancel();
+    }
+
+    fn preview(&self, message: &Message) -> Result<String, String> {
+        self.endpoint.preview(message)
+    }
 }
 
 impl Http {
     fn new(endpoint: Arc<Endpoint>) -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        let client = Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .build(HttpsConnector::from((tcp, Arc::clone(&endpoint.tls))));
         Self {
             requests: Semaphore::new(endpoint.requests_max),
+            client: HttpClient::new(&endpoint.tls, endpoint.timeout),
+            token: TokenCache::default(),
+            abandoned: CancellationToken::new(),
             endpoint,
-            client,
             clock: SystemClock::default(),
         }
     }
 
-    /// Adds a message to the last request of a chain if it fits there, or else as a new one.
-    fn add(&self, chain: &mut Vec<Request>, place: usize, message: &Message) -> Result<(), String> {
+    /// Adds a message to the last request of a chain if it fits there, or else as a new one. Returns
+    /// its size.
+    fn add(&self, chain: &mut Vec<Request>, place: usize, message: &Message) -> Result<usize, String> {
         let head = self.endpoint.head(message)?;
-        let body = self.endpoint.body(message)?;
-        let batch_max = self.endpoint.batch_max;
+        let body = self.endpoint.content.part(message)?;
+        let size = body.len();
+        let batch_max = self.endpoint.content.batch_max;
         let fits = |last: &&mut Request| {
             last.places.len() < batch_max && last.body.len() < BATCH_BYTES && last.head == head
         };
         match chain.last_mut().filter(fits) {
             Some(last) => {
                 last.places.push(place);
-                last.body.push(b',');
+
                 last.body.extend(body);
             }
             None => chain.push(Request {
@@ -139,7 +149,7 @@ impl Http {
                 body,
             }),
         }
-        Ok(())
+        Ok(size)
     }
 
     /// Sends requests until one fails. A failure of the endpoint also ends the other chains.
@@ -150,31 +160,31 @@ impl Http {
         is_failing: &AtomicBool,
     ) -> Vec<(Vec<usize>, Outcome)> {
         let mut results = Vec::new();
+        let began = Instant::now();
         for Request { head, places, body } in chain {
             let slot = self.requests.acquire().await;
             if slot.is_err() || is_failing.load(Relaxed) {
                 break;
             }
-            let (id, body) = match self.endpoint.batch_max {
-                1 => (batch[places[0]].id(), body),
-                _ => {
-                    let body = [b"[", &body[..], b"]"].concat();
-                    (
-                        signature::batch_id(&body, places.iter().map(|place| &*batch[*place])),
-                        body,
-                    )
-                }
+            let body = self.endpoint.content.body(body);
+            let id = match self.endpoint.content.batch_max {
+                1 => batch[places[0]].id(),
+                _ => signature::batch_id(&body, places.iter().map(|place| &*batch[*place])),
             };
-            let result = self
-                .exchange(&head, &id, body)
+            let Some(result) = self
+                .abandoned
+                .run_until_cancelled(self.exchange(&head, &id, body))
                 .await
-                .map_err(|failure| failure.shared_by(places.len()));
+            else {
+                break;
+            };
+            let result = result.map_err(|failure| failure.shared_by(places.len()));
             let kind = result.as_ref().err().map(|failure| failure.kind);
             results.push((places, result.into()));
-            if matches!(kind, Some(Kind::Retry | Kind::Blocked | Kind::Gone)) {
+            if kind.is_some_and(|kind| kind.is_of_target() || kind == Kind::Busy) {
                 is_failing.store(true, Relaxed);
             }
-            if kind.is_some_and(|kind| kind != Kind::Rejected) {
+            if kind.is_some_and(|kind| kind != Kind::Rejected) || began.elapsed() >= CHAIN_TIME_MAX {
                 break;
             }
         }
@@ -182,35 +192,24 @@ impl Http {
     }
 
     async fn exchange(&self, head: &Head, id: &str, body: Vec<u8>) -> Result<(), Failure> {
-        let is_large = body.len() >= LARGE_BYTES;
+        let token = match &self.endpoint.oauth {
+            Some(provider) => Some(Box::pin(self.token.header(provider, &self.client)).await?),
+            None => None,
+        };
         let request = self
             .endpoint
             .request(head, id, body.into(), self.clock.wall_ms() / 1000);
-        let request =
+        let mut request =
             request.map_err(|error| Failure::new(Kind::Rejected, format!("no valid request: {error}")))?;
-        let limit = self.endpoint.timeout;
-        let response = timeout(limit, self.client.request(request)).await;
-        let response =
-            response.map_err(|_| Failure::new(Kind::Retry, format!("no response within {limit:?}")))?;
-        let response = response.map_err(|error| {
-            let cause = std::error::Error::source(&error).unwrap_or(&error);
-            let kind = match kind_of_connect(cause) {
-                Kind::Retry if is_large && !error.is_connect() => Kind::Dropped,
-                kind => kind,
-            };
-            Failure::new(kind, with_causes(cause))
-        })?;
-        let (parts, mut body) = response.into_parts();
-        let mut answer = Vec::new();
-        // The status decides, also if the rest does not arrive.
-        let _ = timeout(limit, async {
-            while let Some(Ok(frame)) = body.frame().await
-                && answer.len() < ANSWER_BYTES_MAX
-            {
-                answer.extend(frame.data_ref().into_iter().flatten());
-            }
-        })
-        .await;
+        if let Some(token) = &token {
+            request.headers_mut().insert(AUTHORIZATION, token.clone());
+        }
+        let (parts, answer) = self.client.fetch(request).await?.into_parts();
+        if let Some(token) = &token
+            && parts.status == StatusCode::UNAUTHORIZED
+        {
+            self.token.discard(token).await;
+        }
         let Some(kind) = status::kind_of(parts.status, self.endpoint.has_varying_head) else {
             return Ok(());
         };
@@ -218,8 +217,12 @@ impl Http {
             .headers
             .get(RETRY_AFTER)
             .and_then(|value| value.to_str().ok());
+        let retry_after = retry_after.and_then(|text| status::retry_after(text, self.clock.wall_ms()));
+        // Some services throttle with 403 or 500.
+        let is_throttled = retry_after.is_some() && matches!(kind, Kind::Doubtful | Kind::Unclear);
+        let kind = if is_throttled { Kind::Busy } else { kind };
         Err(Failure {
-            retry_after: retry_after.and_then(|text| status::retry_after(text, self.clock.wall_ms())),
+            retry_after,
             ..Failure::new(kind, status::describe(parts.status, &answer))
         })
     }

@@ -17,7 +17,7 @@ use crate::definition::{Mistake, Open};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
 use crate::target::Target;
-use crate::template::unescaped;
+use crate::template::{Scope, unescaped};
 use producer::Producer;
 use settings::{Settings, check_topic};
 
@@ -62,6 +62,18 @@ impl Target for Kafka {
             let _alone = self.turns.write().await;
             self.produce(batch, Kind::Rejected).await
         })
+    }
+
+    fn preview(&self, message: &Message) -> Result<String, String> {
+        let Settings { topic, key, body, .. } = &*self.settings;
+        let topic = topic.address(message, unescaped)?;
+        let key = key.value(&Scope::of(message), unescaped)?.unwrap_or_default();
+        let body = body.as_ref().map(|body| body.render(message)).transpose()?;
+        let value = String::from_utf8_lossy(body.as_deref().unwrap_or(&message.publication.payload));
+        Ok(format!(
+            "topic: {topic}\nkey: {}\n\n{value}",
+            String::from_utf8_lossy(&key)
+        ))
     }
 
     fn check(&self) -> BoxFuture<'_, Result<(), Failure>> {
@@ -130,7 +142,7 @@ impl Kafka {
         check_topic(&topic).map_err(rejected)?;
         let key = settings
             .key
-            .value(message, unescaped)
+            .value(&Scope::of(message), unescaped)
             .map_err(rejected)?
             .filter(|key| !key.is_empty());
         let body = settings
@@ -165,7 +177,7 @@ impl Kafka {
             | Code::InvalidTopic
             | Code::TopicAuthorizationFailed => {
                 if self.settings.topic.has_placeholders() {
-                    Kind::Doubtful
+                    Kind::Refused
                 } else {
                     Kind::Blocked
                 }
@@ -177,7 +189,7 @@ impl Kafka {
             | Code::InvalidRequiredAcks => Kind::Blocked,
             _ => Kind::Retry,
         };
-        if kind == Kind::Doubtful {
+        if kind == Kind::Refused {
             producer.note_unknown_topic();
         }
         // A message only times out. The cause is the last error of a connection.

@@ -5,7 +5,9 @@
 //! `lane` for each partition, which borrows messages, keeps them in a `window`, and gives batches
 //! to the [`Target`]. A target sends a batch, and classifies the result of each message.
 
+mod attempt;
 mod bridge;
+mod condition;
 mod definition;
 mod election;
 mod failure;
@@ -19,7 +21,7 @@ mod message;
 mod metrics;
 mod pace;
 mod postgres;
-mod probe;
+
 mod run;
 mod secrets;
 mod target;

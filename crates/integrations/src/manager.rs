@@ -47,6 +47,8 @@ pub struct TryResult {
     pub id: String,
     /// `None`: the target has confirmed it.
     pub failure: Option<Arc<Failure>>,
+    /// A description of what was sent, without secrets.
+    pub sent: String,
 }
 
 impl Integrations {
@@ -132,11 +134,20 @@ impl Integrations {
         // Offsets of stored messages never get that high.
         let offset = u64::MAX - u64::from(self.operator.cluster().node_id().0 as u16);
         let mut id = String::new();
+        let mut sent = String::new();
         let sending = async {
             let _turn = self.try_turns.acquire().await;
             let message = Arc::new(Message::unstored(publication, offset, self.operator.now_ms()));
             id = message.id();
+            if !definition.selects(&message) {
+                return Some(Arc::new(Failure::new(
+                    Kind::Rejected,
+                    "the message does not meet `when`, or its list is empty",
+                )));
+            }
             let target = (definition.open)();
+            // Sending reports a message that does not fit.
+            sent = target.preview(&message).unwrap_or_default();
             let (failure, ()) = join(send_one(&*target, &context, message), target.serve(&context)).await;
             failure
         };
@@ -144,7 +155,7 @@ impl Integrations {
             let text = format!("no answer within {TRY_TIMEOUT:?}");
             Some(Arc::new(Failure::new(Kind::Retry, text)))
         });
-        Some(TryResult { id, failure })
+        Some(TryResult { id, failure, sent })
     }
 
     /// Commits the positions, and hands the integrations over to other nodes.

@@ -4,12 +4,16 @@ use metrics::{Counter, counter, describe_counter};
 
 const MESSAGES: &str = "flotilla_integration_messages_total";
 const FAILURES: &str = "flotilla_integration_failures_total";
+const ROWS_SKIPPED: &str = "flotilla_integration_rows_skipped_total";
 const SESSIONS_LOST: &str = "flotilla_integration_sessions_lost_total";
 
 #[derive(Clone)]
 pub(crate) struct Counters {
     pub(crate) delivered: Counter,
     pub(crate) rejected: Counter,
+    /// Messages that do not meet `when`, or whose list is empty.
+    pub(crate) filtered: Counter,
+    pub(crate) rows_skipped: Counter,
     /// Messages from a bridge's remote broker that were published here.
     pub(crate) received: Counter,
     /// Messages from there that this broker has refused.
@@ -26,11 +30,17 @@ impl Counters {
             SESSIONS_LOST,
             "Connections at which the remote broker had lost a bridge's session"
         );
+        describe_counter!(
+            ROWS_SKIPPED,
+            "Conflicting rows that an integration has left out, as its on_conflict says"
+        );
         let messages =
             |result: &'static str| counter!(MESSAGES, "integration" => name.to_owned(), "result" => result);
         Self {
             delivered: messages("delivered"),
             rejected: messages("rejected"),
+            filtered: messages("filtered"),
+            rows_skipped: counter!(ROWS_SKIPPED, "integration" => name.to_owned()),
             received: messages("received"),
             refused: messages("refused"),
             failures: counter!(FAILURES, "integration" => name.to_owned()),

@@ -7,8 +7,10 @@ use tokio::time::Instant;
 
 const DELAY_MIN: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(10);
+/// Pause after a batch of which nothing was sent.
+pub(crate) const UNTRIED_DELAY: Duration = Duration::from_millis(10);
 /// The longest pause that a target can ask for.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 /// A batch has at most this part of a second's messages.
 const BATCHES_PER_SECOND: u32 = 20;
 

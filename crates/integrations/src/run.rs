@@ -1,25 +1,39 @@
 //! One run of an integration on this node: the target, and a lane for each partition.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use broker::operator::Operator;
-use cluster::proto::{Stream, change_integration::Field};
-use futures_util::future::{join, join_all};
+use cluster::proto::{IntegrationState, Stream, change_integration::Field};
+use futures_util::future::{join_all, join3};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use crate::attempt::{Attempt, Batch};
 use crate::definition::Definition;
-use crate::failure::{Kind, Outcome};
+use crate::failure::Outcome;
 use crate::health::Health;
 use crate::lane;
 use crate::message::Message;
 use crate::metrics::Counters;
 use crate::pace::Pace;
 use crate::target::{Context, Target};
-use crate::window::Evidence;
+use crate::window::{Evidence, Failures};
+
+/// Time that a stopping run gives its open batches in any case.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The results that outlast a reload.
+#[derive(Default)]
+pub(crate) struct History {
+    pub(crate) evidence: Mutex<Evidence>,
+    /// The failed messages of each lane that has ended.
+    pub(crate) failures: Mutex<BTreeMap<usize, Failures>>,
+}
 
 /// The parts that the lanes share.
 pub(crate) struct Run {
@@ -27,45 +41,31 @@ pub(crate) struct Run {
     pub(crate) stream: Arc<Stream>,
     pub(crate) context: Context,
     pub(crate) pace: Pace,
+    pub(crate) history: Arc<History>,
+    /// No further batch begins. The open ones get the target's time limit.
     pub(crate) stop: CancellationToken,
+    /// Like `stop`, but the open batches get only a second.
+    pub(crate) hurry: CancellationToken,
+    /// The time for the open batches is over.
+    pub(crate) abandon: CancellationToken,
     /// The target has asked for no further messages.
     pub(crate) gone: Notify,
     target: Box<dyn Target>,
-    /// The numbers of the last attempt that has begun, and of the last that has delivered anything.
-    begun: AtomicU64,
-    passed: AtomicU64,
-}
-
-/// A batch that was sent.
-pub(crate) struct Attempt {
-    pub(crate) batch: Vec<Arc<Message>>,
-    pub(crate) outcomes: Vec<Outcome>,
-    pub(crate) evidence: Evidence,
-}
-
-impl Attempt {
-    /// Whether it has failed as a whole, and the answer does not say who is at fault.
-    pub(crate) fn is_in_doubt(&self) -> bool {
-        let first = self.outcomes.iter().find_map(Outcome::failure);
-        !self.has_passed()
-            && first.is_some_and(|failure| matches!(failure.kind, Kind::Doubtful | Kind::Dropped))
-    }
-
-    /// Whether the target has taken any of its messages.
-    pub(crate) fn has_passed(&self) -> bool {
-        self.outcomes
-            .iter()
-            .any(|outcome| matches!(outcome, Outcome::Done))
-    }
 }
 
 impl Run {
-    pub(crate) fn new(operator: &Operator, definition: &Arc<Definition>, stream: Arc<Stream>) -> Self {
+    pub(crate) fn new(
+        operator: &Operator,
+        definition: &Arc<Definition>,
+        stream: Arc<Stream>,
+        history: Arc<History>,
+    ) -> Self {
         let health = Health::new(
             &definition.name,
             Counters::new(&definition.name),
             stream.shards.len(),
         );
+        let hurry = CancellationToken::new();
         Self {
             definition: Arc::clone(definition),
             context: Context {
@@ -76,26 +76,43 @@ impl Run {
             },
             stream,
             pace: Pace::new(definition.messages_per_second_max, Instant::now()),
-            stop: CancellationToken::new(),
+            history,
+            stop: hurry.child_token(),
+            hurry,
+            abandon: CancellationToken::new(),
             gone: Notify::new(),
             target: (definition.open)(),
-            begun: AtomicU64::new(0),
-            passed: AtomicU64::new(0),
         }
     }
 
     /// Delivers messages until `stop`.
     pub(crate) async fn deliver(self: Arc<Self>) {
         let lanes = join_all((0..self.stream.shards.len()).map(|place| lane::run(&self, place)));
-        let stopping = async {
-            self.stop.run_until_cancelled(self.pause_when_gone()).await;
-            self.target.stop_sending();
-        };
         let closing = async {
-            join(lanes, stopping).await;
+            lanes.await;
             self.context.closing.cancel();
         };
-        join(closing, self.target.serve(&self.context)).await;
+        let stopping = self.context.closing.run_until_cancelled(self.follow_stop());
+        join3(closing, stopping, self.target.serve(&self.context)).await;
+    }
+
+    /// Waits for `stop`, and limits the time for the open batches.
+    async fn follow_stop(&self) {
+        self.stop.run_until_cancelled(self.pause_when_gone()).await;
+        self.target.stop_sending();
+        let passed_at = self.history.evidence.lock().passed_at;
+        // A reload that mends a failing integration should not wait for its time limit.
+        if passed_at.is_some_and(|at| at.elapsed() < self.definition.timeout)
+            || matches!(
+                self.context.health.state(),
+                IntegrationState::Running | IntegrationState::Starting
+            )
+        {
+            let _ = timeout(self.definition.timeout, self.hurry.cancelled()).await;
+        }
+        sleep(FINISH_TIMEOUT).await;
+        self.target.abandon();
+        self.abandon.cancel();
     }
 
     async fn pause_when_gone(&self) {
@@ -117,30 +134,27 @@ impl Run {
         self.target.batch_max().min(self.pace.batch_max())
     }
 
-    /// Sends a batch as soon as the rate permits.
-    pub(crate) async fn attempt(&self, batch: Vec<Arc<Message>>) -> Attempt {
-        let now = Instant::now();
-        let due = self.pace.reserve(batch.len(), now);
-        if due > now {
-            sleep_until(due).await;
-        }
-        let number = self.begun.fetch_add(1, Relaxed) + 1;
-        let passed = self.passed();
-        let outcomes = self.target.send(&batch).await;
-        let begun = self.begun.load(Relaxed);
-        let attempt = Attempt {
+    pub(crate) async fn attempt(&self, batch: Batch) -> Attempt {
+        let began = Instant::now();
+        let outcomes = batch.send_with(|messages| self.send(messages)).await;
+        Attempt {
             batch,
             outcomes,
-            evidence: Evidence { passed, begun },
-        };
-        if attempt.has_passed() {
-            self.passed.fetch_max(number, Relaxed);
+            began,
+            ended: Instant::now(),
         }
-        attempt
     }
 
-    /// The number of the last attempt that has delivered anything.
-    pub(crate) fn passed(&self) -> u64 {
-        self.passed.load(Relaxed)
+    /// Sends messages as soon as the rate permits.
+    async fn send(&self, messages: &[Arc<Message>]) -> Vec<Outcome> {
+        let now = Instant::now();
+        let due = self.pace.reserve(messages.len(), now);
+        if due > now {
+            self.stop.run_until_cancelled(sleep_until(due)).await;
+        }
+        if self.stop.is_cancelled() {
+            return vec![Outcome::Untried; messages.len()];
+        }
+        self.target.send(messages).await
     }
 }

@@ -24,8 +24,19 @@ pub trait Target: Send + Sync {
     /// Sends messages in their order, and returns an outcome for each. It has its own time limit.
     fn send<'a>(&'a self, batch: &'a [Arc<Message>]) -> BoxFuture<'a, Vec<Outcome>>;
 
-    /// Ends the open batches early, because the run stops. The rest of their messages is untried.
+    /// Sends no further messages of the open batches, because the run stops. They are untried.
     fn stop_sending(&self) {}
+
+    /// Ends the open batches at once, with the outcomes that are known. Otherwise the run drops them.
+    fn abandon(&self) {}
+
+    /// Describes what it sends for a message, without secrets.
+    ///
+    /// # Errors
+    /// The message does not fit a placeholder.
+    fn preview(&self, message: &Message) -> Result<String, String> {
+        Ok(String::from_utf8_lossy(&message.publication.payload).into_owned())
+    }
 
     /// Finds mistakes in the configuration without a message.
     fn check(&self) -> BoxFuture<'_, Result<(), Failure>> {

@@ -3,14 +3,21 @@
 
 mod body;
 mod field;
+mod influx;
+pub(crate) mod number;
+mod path;
+mod scope;
 
 pub(crate) use body::{Body, write_envelope};
-pub(crate) use field::Field;
+pub(crate) use field::{Field, Value};
+pub(crate) use influx::InfluxLine;
+pub(crate) use path::elements;
+pub(crate) use scope::{Each, ROWS_BYTES_MAX, Scope};
 
 use crate::message::Message;
 
 /// A parsed text with placeholders.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Template(Vec<Part>);
 
 #[derive(Debug)]
@@ -53,7 +60,38 @@ impl Template {
     }
 
     pub(crate) fn has_placeholders(&self) -> bool {
-        self.0.iter().any(|part| matches!(part, Part::Field(..)))
+        self.fields().next().is_some()
+    }
+
+    pub(crate) fn fields(&self) -> impl Iterator<Item = &Field> {
+        self.0.iter().filter_map(|part| match part {
+            Part::Field(field, _) => Some(field),
+            Part::Text(_) => None,
+        })
+    }
+
+    /// The placeholder, if it stands alone.
+    pub(crate) fn only_field(&self) -> Option<&Field> {
+        match &self.0[..] {
+            [Part::Field(field, _)] => Some(field),
+            _ => None,
+        }
+    }
+
+    /// The text for a message, with `***` for its fixed parts, which may be secrets.
+    pub(crate) fn masked(&self, message: &Message, escape: Escape) -> Result<String, String> {
+        let mut out = Vec::new();
+        for part in &self.0 {
+            match part {
+                Part::Text(_) => out.extend_from_slice(b"***"),
+                Part::Field(field, _) => escape(
+                    field,
+                    field.of(&Scope::of(message))?.bytes().unwrap_or_default(),
+                    &mut out,
+                ),
+            }
+        }
+        Ok(String::from_utf8_lossy(&out).into_owned())
     }
 
     /// The text with `sample` for each placeholder, for checks of its form.
@@ -68,16 +106,16 @@ impl Template {
     /// The text for an address, which needs a value for each placeholder.
     pub(crate) fn address(&self, message: &Message, escape: Escape) -> Result<String, String> {
         let mut out = Vec::new();
-        if let Some(name) = self.write(message, escape, &mut out)? {
+        if let Some(name) = self.write(&Scope::of(message), escape, &mut out)? {
             return Err(format!("the message has no value for ${{{name}}}"));
         }
         String::from_utf8(out).map_err(|_| "a value for the address is not UTF-8".to_owned())
     }
 
     /// The bytes for a message. A missing value is empty, and `None` if it stands alone.
-    pub(crate) fn value(&self, message: &Message, escape: Escape) -> Result<Option<Vec<u8>>, String> {
+    pub(crate) fn value(&self, scope: &Scope<'_>, escape: Escape) -> Result<Option<Vec<u8>>, String> {
         let mut out = Vec::new();
-        let missing = self.write(message, escape, &mut out)?;
+        let missing = self.write(scope, escape, &mut out)?;
         if missing.is_some() && self.0.len() == 1 {
             return Ok(None);
         }
@@ -85,12 +123,12 @@ impl Template {
     }
 
     /// Returns the name of the first placeholder without a value.
-    fn write(&self, message: &Message, escape: Escape, out: &mut Vec<u8>) -> Result<Option<&str>, String> {
+    fn write(&self, scope: &Scope<'_>, escape: Escape, out: &mut Vec<u8>) -> Result<Option<&str>, String> {
         let mut missing = None;
         for part in &self.0 {
             match part {
                 Part::Text(text) => out.extend_from_slice(text.as_bytes()),
-                Part::Field(field, name) => match field.of(message)?.bytes() {
+                Part::Field(field, name) => match field.of(scope)?.bytes() {
                     Some(value) => escape(field, value, out),
                     None => missing = missing.or(Some(name.as_str())),
                 },
@@ -109,13 +147,14 @@ mod tests {
     use super::*;
 
     fn text(template: &str, message: &Message) -> Result<Option<String>, String> {
-        let value = Template::parse(template)?.value(message, unescaped)?;
+        let value = Template::parse(template)?.value(&Scope::of(message), unescaped)?;
         Ok(value.map(|value| String::from_utf8(value).unwrap()))
     }
 
     #[test]
     fn placeholders_have_the_values_of_the_message() {
-        let payload = br#"{"a": {"b": [1.50, "x\ny", null]}, "big": 12345678901234567890123, "a b": true}"#;
+        let payload = br#"{"a": {"b": [1.50, "x\ny", null]}, "big": 12345678901234567890123, "a b": true,
+            "PM2": 1, "PM2.5": 5}"#;
         let mut message = Message::example(5, "meter-1", "sites/7/power", payload);
         message.record.user = "ada".to_owned();
         let properties = MessageProperties {
@@ -137,6 +176,11 @@ mod tests {
             (
                 "${payload.a.b[0]} ${payload.a.b[1]} ${payload.a b}",
                 Some("1.50 x\ny true"),
+            ),
+            ("${clientid} ${username}", Some("meter-1 ada")),
+            (
+                r#"${payload.PM2.5} ${payload."PM2.5"} ${payload['PM2.5']}"#,
+                Some("5 5 5"),
             ),
             ("${payload.big}", Some("12345678901234567890123")),
             ("${content_type} ${property.unit}", Some("text/plain kW")),
@@ -162,7 +206,7 @@ mod tests {
         let message = Message::example(0, "c", "t", b"{\"a\": 1} and more");
         for (template, reason) in [
             ("${topic", "no `}`"),
-            ("${clientid}", "${clientid} is not a placeholder"),
+            ("${device}", "${device} is not a placeholder"),
             ("${topic[-1]}", "is not a placeholder"),
             ("${payload..a}", "is not a placeholder"),
             ("${payload.a}", "the payload is not JSON"),

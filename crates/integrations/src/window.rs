@@ -1,330 +1,308 @@
-//! The unfinished messages of one partition: which are sent next, and what their results mean.
+//! The unfinished messages of one partition, and which of them are sent next.
 //!
-//! A doubtful answer, such as "not authorized", may be about the message or about the
-//! configuration. The message is rejected only if it fails, another one passes, and it fails again.
+//! A failing message holds up the later ones of its publisher, and is retried beside the batches of
+//! the others.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
-
-use foldhash::{HashMap, HashSet};
-
-use crate::failure::{Failure, Kind, Outcome};
-use crate::message::Message;
-use crate::probe::{Likeness, Search, Suspects};
-
+mod parking;
+mod retry;
+mod settling;
 #[cfg(test)]
 mod tests;
+mod verdict;
 
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::Offsets;
+use foldhash::HashSet;
+use tokio::time::Instant;
+
+use crate::attempt::{Attempt, Batch, Purpose};
+use crate::failure::Kind;
+use crate::message::Message;
+use parking::Parking;
+use retry::{Brake, Retry};
+pub(crate) use retry::{Evidence, LAST_ATTEMPTS};
+pub(crate) use settling::Settled;
+use verdict::Verdicts;
+
+/// Messages and bytes from which a window takes no further ones. Stuck messages are not counted.
 const MESSAGES_MAX: usize = 4096;
-/// Size from which a window takes no further messages.
 const BYTES_MAX: usize = 1 << 20;
-/// Rejections in a row after which further ones are doubtful. The target has probably changed, and
-/// the dead letters have room for only 10,000.
-const REJECTIONS_MAX: usize = 1000;
-/// Failures of a doubted message after which a later one of its publisher may go first.
-const FAILURES_BEFORE_OVERTAKING: u8 = 3;
-const BAD_TOPICS_MAX: usize = 1024;
+/// The same limits for stuck messages: lasting failures, and the messages that wait behind them.
+const STUCK_MESSAGES_MAX: usize = 4 * MESSAGES_MAX;
+const STUCK_BYTES_MAX: usize = 16 << 20;
+/// A last chance includes so many untried messages for each failed one. So a run of bad messages
+/// takes few rounds.
+const SUCCESSORS_PER_FAILURE: usize = 4;
+/// Most successors in a last chance, and most of them if the failure may well be an outage. They all
+/// become dead letters if the target recovers just then.
+const SUCCESSORS_MAX: usize = 1000;
+const SUCCESSORS_IN_DOUBT_MAX: usize = 32;
+/// Longest time for which a failure holds up all messages of a window with one order.
+const SHORT_FAILURE: Duration = Duration::from_secs(3);
 
-/// The order of attempts among all lanes. Attempts are numbered when they begin.
-#[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Evidence {
-    /// The last attempt that had delivered a message when this one began.
-    pub(crate) passed: u64,
-    /// The last attempt that had begun when this one ended.
-    pub(crate) begun: u64,
-}
+/// The failed messages of a window by their offsets, for the window that follows it after a reload.
+pub(crate) type Failures = BTreeMap<u64, Box<Retry>>;
 
-#[derive(Clone, Copy, Default, PartialEq, Debug)]
-struct Doubt {
-    failures: u8,
-    /// Failures that followed a success of another message.
-    strikes: u8,
-    /// `Evidence.begun` of the last failure.
-    failed_after: u64,
-    /// It has to be sent alone, since its failure would hit its neighbours.
-    is_alone: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Debug)]
 enum State {
     Waiting,
-    Doubted(Doubt),
-    /// Delivered before a doubted message of its publisher. If that passes after all, this one is
-    /// sent again, so that the target ends in the right order.
-    Ahead,
+    Failed(Box<Retry>),
+    /// The target has confirmed it. It stays if it was already on the wire when an earlier message in
+    /// its order failed. Should that one pass, this one is sent again.
+    Passed,
+    /// The target has confirmed it in a retry.
+    Recovered,
+    /// It leaves without a delivery.
+    Ended,
 }
 
 struct Entry {
     message: Arc<Message>,
     state: State,
+    /// It is part of an attempt that has not ended.
+    is_open: bool,
+    /// It also keeps the order of its topic.
+    follows_topic: bool,
 }
 
-/// The messages that have left the window, and the failure that keeps others in it.
+/// The publishers and topics of some messages.
 #[derive(Default)]
-pub(crate) struct Settled {
-    pub(crate) delivered: Vec<u64>,
-    pub(crate) expired: Vec<u64>,
-    pub(crate) rejected: Vec<(Arc<Message>, Arc<Failure>)>,
-    pub(crate) failure: Option<Arc<Failure>>,
-}
+struct OrderKeys(HashSet<u32>);
 
-/// The earlier messages of a publisher, during a pass over the window.
 #[derive(Clone, Copy, Default)]
-struct Earlier {
-    is_waiting: bool,
-    is_doubted: bool,
-    was_delivered: bool,
+struct Size {
+    messages: usize,
+    bytes: usize,
 }
 
+#[derive(Default)]
 pub(crate) struct Window {
     /// Sorted by offset.
     entries: VecDeque<Entry>,
     bytes: usize,
+    stuck: Size,
     /// Most messages in the next batch. Failures lower it, and successes raise it.
     limit: usize,
-    /// The next batch has messages without a doubt.
-    is_probing: bool,
-    judge: Judge,
-}
-
-/// Decides which failures are the fault of their message.
-#[derive(Default)]
-struct Judge {
-    rejections_in_a_row: usize,
-    /// Keys of topics with a rejected doubtful message. Their next ones need no further evidence.
-    bad_topics: HashSet<u32>,
+    /// All messages keep their order through short failures, and retained ones always keep that of
+    /// their topic.
+    has_one_order: bool,
+    has_failures: bool,
+    brake: Brake,
+    parking: Parking,
+    verdicts: Verdicts,
+    inherited: Failures,
 }
 
 impl Window {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(has_one_order: bool) -> Self {
         Self {
-            entries: VecDeque::new(),
-            bytes: 0,
             limit: MESSAGES_MAX,
-            is_probing: false,
-            judge: Judge::default(),
+            has_one_order,
+            ..Self::default()
         }
+    }
+
+    /// Continues the retries of these messages when they are added, so that frequent reloads do not
+    /// keep one from being given up.
+    pub(crate) fn inherit(&mut self, failures: Failures) {
+        self.inherited = failures;
+    }
+
+    pub(crate) fn take_failures(&mut self, now: Instant) -> Failures {
+        let mut failures = Failures::new();
+        for entry in self.entries.drain(..) {
+            if let State::Failed(mut retry) = entry.state {
+                // The reload may be the repair.
+                retry.due = now;
+                failures.insert(entry.message.offset, retry);
+            }
+        }
+        failures
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
+    /// Whether a message is being retried.
+    pub(crate) fn has_failures(&self) -> bool {
+        self.has_failures
+    }
+
     /// The number of further messages that it takes.
     pub(crate) fn room(&self) -> usize {
-        // Even the largest message leaves room for another, which may show that it is at fault.
-        if self.bytes >= BYTES_MAX && self.entries.len() >= 2 {
+        // Even the largest failing message and its successor leave room for others.
+        let is_jammed = self.stuck.messages >= STUCK_MESSAGES_MAX
+            || self.stuck.bytes >= STUCK_BYTES_MAX && self.stuck.messages > 2;
+        let moving = Size {
+            messages: self.entries.len().saturating_sub(self.stuck.messages),
+            bytes: self.bytes.saturating_sub(self.stuck.bytes),
+        };
+        if is_jammed || moving.fills_window() || self.parking.is_full() {
             return 0;
         }
-        MESSAGES_MAX.saturating_sub(self.entries.len())
+        MESSAGES_MAX - moving.messages
     }
 
     pub(crate) fn add(&mut self, message: Message) {
-        let offset = |entry: &Entry| entry.message.offset;
-        if let Err(place) = self.entries.binary_search_by_key(&message.offset, offset) {
-            self.bytes += message.size();
-            let message = Arc::new(message);
-            let state = State::Waiting;
-            self.entries.insert(place, Entry { message, state });
-        }
-    }
-
-    /// Removes the messages that have expired.
-    pub(crate) fn expire(&mut self, now_ms: u64) -> Settled {
-        let mut settled = Settled::default();
-        self.entries.retain(|entry| {
-            let is_over = entry.state != State::Ahead && entry.message.has_expired(now_ms);
-            if is_over {
-                self.bytes -= entry.message.size();
-                settled.expired.push(entry.message.offset);
-            }
-            !is_over
-        });
-        if !settled.expired.is_empty() {
-            self.apply(&[], &[], Evidence::default(), &mut settled);
-        }
-        settled
-    }
-
-    /// The messages to send next. Doubted ones and the others take turns.
-    pub(crate) fn next_batch(&self, count_max: usize) -> Vec<Arc<Message>> {
-        let count_max = count_max.min(self.limit);
-        let messages = |entries: Vec<&Entry>| {
-            entries
-                .into_iter()
-                .map(|entry| Arc::clone(&entry.message))
-                .collect()
+        let entry = Entry {
+            follows_topic: self.has_one_order && message.publication.retain,
+            state: self
+                .inherited
+                .remove(&message.offset)
+                .map_or(State::Waiting, State::Failed),
+            message: Arc::new(message),
+            is_open: false,
         };
-        let mut doubted: Vec<&Entry> = self
-            .entries
+        if let Err(place) = self.place_of(entry.message.offset)
+            && !self.parking.takes(&entry)
+        {
+            self.bytes += entry.message.size();
+            self.has_failures |= entry.retry().is_some();
+            self.entries.insert(place, entry);
+        }
+    }
+
+    fn place_of(&self, offset: u64) -> Result<usize, usize> {
+        self.entries
+            .binary_search_by_key(&offset, |entry| entry.message.offset)
+    }
+
+    /// Parks stuck messages. Returns the parked ones that have to be added again, before any other.
+    pub(crate) fn make_room(&mut self, now: Instant) -> Offsets {
+        self.stuck = Size::default();
+        if self.has_failures {
+            self.stuck = self.parking.relieve(&mut self.entries, now);
+            self.bytes = self.entries.iter().map(|entry| entry.message.size()).sum();
+        }
+        self.parking.take_if_due(&self.entries)
+    }
+
+    /// The failing message with the lowest offset.
+    pub(crate) fn first_failure(&self) -> Option<(&Message, &Retry)> {
+        if !self.has_failures {
+            return None;
+        }
+        self.entries
             .iter()
-            .filter(|entry| entry.doubt().is_some())
-            .collect();
-        if doubted.is_empty() || self.is_probing {
-            let others = self.others(&doubted, count_max);
-            if !others.is_empty() {
-                return messages(others);
+            .find_map(|entry| Some((&*entry.message, entry.retry()?)))
+    }
+
+    /// Opens a batch of the messages that wait for no other.
+    pub(crate) fn next_batch(&mut self, count_max: usize, now: Instant) -> Option<Batch> {
+        let mut messages = Vec::new();
+        let mut held = OrderKeys::default();
+        let is_short = |retry: &Retry| {
+            retry.failure.kind == Kind::Unclear
+                && retry.attempts < LAST_ATTEMPTS
+                && now < retry.since + SHORT_FAILURE
+        };
+        for entry in &mut self.entries {
+            let is_next = !held.precede(entry);
+            let holds_all = self.has_one_order && is_next && entry.retry().is_some_and(is_short);
+            if holds_all || messages.len() == count_max.min(self.limit) {
+                break;
+            }
+            if is_next && !entry.is_open && matches!(entry.state, State::Waiting) {
+                messages.push(entry.open());
+            } else {
+                held.add(entry);
             }
         }
-        let is_alone = doubted
-            .iter()
-            .any(|entry| entry.doubt().is_some_and(|doubt| doubt.is_alone));
-        doubted.truncate(if is_alone { 1 } else { count_max });
-        messages(doubted)
+        let purpose = Purpose::First;
+        (!messages.is_empty()).then_some(Batch { messages, purpose })
     }
 
-    /// The messages of publishers without a doubted one. If there are none, one message that shows
-    /// whether the target takes anything.
-    fn others(&self, doubted: &[&Entry], count_max: usize) -> Vec<&Entry> {
-        let waiting = || self.entries.iter().filter(|entry| entry.state == State::Waiting);
-        let publishers: HashSet<u32> = doubted.iter().map(|entry| entry.publisher()).collect();
-        let free = waiting().filter(|entry| !publishers.contains(&entry.publisher()));
-        let free: Vec<&Entry> = free.take(count_max).collect();
-        let is_lasting = |doubt: Doubt| doubt.failures >= FAILURES_BEFORE_OVERTAKING;
-        if !free.is_empty() || !doubted.iter().any(|entry| entry.doubt().is_some_and(is_lasting)) {
-            return free;
+    /// Opens a retry that is due, beside so many open ones.
+    pub(crate) fn next_retry(&mut self, open: usize, now: Instant, evidence: &Evidence) -> Option<Batch> {
+        if !self.has_failures || open >= self.brake.retries_max(now, evidence) {
+            return None;
         }
-        let suspects = Suspects {
-            topics: doubted.iter().map(|entry| entry.topic()).collect(),
-            clients: doubted.iter().map(|entry| entry.client().to_owned()).collect(),
-        };
-        let likeness = |entry: &&Entry| suspects.likeness(&entry.message);
-        let best = waiting().min_by_key(likeness);
-        if best.is_some_and(|best| likeness(&best) != Likeness::SameTopic) {
-            return Vec::from_iter(best);
-        }
-        let delivered = self.entries.iter().rfind(|entry| entry.state == State::Ahead);
-        Vec::from_iter(delivered.or(best))
-    }
-
-    /// Takes in the outcomes of a batch.
-    pub(crate) fn settle(
-        &mut self,
-        batch: &[Arc<Message>],
-        outcomes: &[Outcome],
-        evidence: Evidence,
-    ) -> Settled {
-        let mut settled = Settled::default();
-        if outcomes.iter().all(|outcome| matches!(outcome, Outcome::Untried)) {
-            return settled;
-        }
-        let first = batch.first().map(|message| message.offset);
-        let is_doubted = |entry: &Entry| entry.doubt().is_some() && Some(entry.message.offset) == first;
-        self.is_probing = !self.has_doubts() || self.entries.iter().any(is_doubted);
-        self.apply(batch, outcomes, evidence, &mut settled);
-        self.limit = self.next_limit(outcomes, settled.failure.as_deref());
-        settled
-    }
-
-    /// The size of the next batch: one after a failure of the target, half after a failure that
-    /// several messages share, and half as much again after a success.
-    fn next_limit(&self, outcomes: &[Outcome], failure: Option<&Failure>) -> usize {
-        let kind = failure.map(|failure| failure.kind);
-        let shared = count(outcomes, Kind::Split);
-        if matches!(
-            kind,
-            Some(Kind::Retry | Kind::Blocked | Kind::Gone | Kind::Dropped)
-        ) {
-            1
-        } else if shared > 0 {
-            (shared / 2).max(1)
-        } else if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Done)) {
-            (self.limit + self.limit / 2 + 1).min(MESSAGES_MAX)
+        let place = self.longest_due(now)?;
+        let entry = &mut self.entries[place];
+        let mut messages = vec![entry.open_again(now, evidence)];
+        let retry = entry.retry()?;
+        let is_in_doubt =
+            retry.others_pass_since.is_none() && matches!(retry.failure.kind, Kind::Doubtful | Kind::Unclear);
+        let successors_max = if is_in_doubt {
+            SUCCESSORS_IN_DOUBT_MAX
         } else {
-            self.limit
+            SUCCESSORS_MAX
+        };
+        if !retry.is_exhausted(now, evidence) {
+            return Some(Batch {
+                messages,
+                purpose: Purpose::Retry,
+            });
         }
-    }
-
-    /// Whether a message waits for evidence.
-    pub(crate) fn has_doubts(&self) -> bool {
-        self.entries.iter().any(|entry| entry.doubt().is_some())
-    }
-
-    /// The place to look for evidence, if the window is full and has brought none against the first
-    /// message of this batch. `passed` is as in `Evidence`.
-    pub(crate) fn search_for(&self, batch: &[Arc<Message>], passed: u64) -> Option<Search> {
-        if self.room() > 0 {
-            return None;
+        if self.brake.permits_overtaking(now) {
+            for successor in self.successors(place).into_iter().take(successors_max) {
+                messages.push(self.entries[successor].open_again(now, evidence));
+            }
         }
-        let first = batch.first()?;
-        let entry = self
-            .entries
-            .iter()
-            .find(|entry| entry.message.offset == first.offset)?;
-        let doubt = entry.doubt()?;
-        if doubt.failures <= FAILURES_BEFORE_OVERTAKING || passed > doubt.failed_after {
-            return None;
-        }
-        Some(Search {
-            from: self.entries.back()?.message.offset + 1,
-            suspects: Suspects {
-                topics: self.entries.iter().map(Entry::topic).collect(),
-                clients: HashSet::from_iter([entry.client().to_owned()]),
-            },
+        Some(Batch {
+            messages,
+            purpose: Purpose::LastChance,
         })
     }
 
-    fn apply(
-        &mut self,
-        batch: &[Arc<Message>],
-        outcomes: &[Outcome],
-        evidence: Evidence,
-        settled: &mut Settled,
-    ) {
-        let is_drop_shared = count(outcomes, Kind::Dropped) > 1;
-        let is_smooth = !self.entries.iter().any(|entry| entry.state != State::Waiting)
-            && outcomes.iter().all(|outcome| matches!(outcome, Outcome::Done));
-        let mut results = batch
+    /// The place of the failed message that waits for no other, and has been due longest.
+    fn longest_due(&self, now: Instant) -> Option<usize> {
+        let last = self
+            .entries
             .iter()
-            .map(|message| message.offset)
-            .zip(outcomes)
-            .peekable();
-        let mut publishers: HashMap<u32, Earlier> = HashMap::default();
-        self.entries.retain_mut(|entry| {
-            let offset = entry.message.offset;
-            let outcome = results
-                .next_if(|(sent, _)| *sent == offset)
-                .map(|(_, outcome)| outcome);
-            if is_smooth && results.peek().is_none() && outcome.is_none() {
-                return true;
+            .rposition(|entry| entry.retry().is_some_and(|retry| retry.due <= now) && !entry.is_open)?;
+        let mut earlier = OrderKeys::default();
+        let mut due = Vec::new();
+        for (place, entry) in self.entries.range(..=last).enumerate() {
+            if let Some(retry) = entry.retry()
+                && retry.due <= now
+                && !entry.is_open
+                && !earlier.precede(entry)
+            {
+                due.push((retry.due, place));
             }
-            let earlier = publishers.entry(entry.publisher()).or_default();
-            let next = match outcome {
-                Some(Outcome::Done) => {
-                    self.judge.pass(entry);
-                    earlier.after_delivery()
-                }
-                Some(Outcome::Failed(failure)) => {
-                    let next = self.judge.fail(entry, failure.kind, is_drop_shared, evidence);
-                    settled.note(&entry.message, failure, next);
-                    next
-                }
-                _ if entry.state == State::Ahead => earlier.after_overtaking(),
-                _ => Some(entry.state),
-            };
-            if let Some(state) = next {
-                entry.state = state;
-                earlier.note(state);
-                return true;
+            earlier.add(entry);
+        }
+        due.into_iter().min().map(|(_, place)| place)
+    }
+
+    /// The places of the next messages of a failed one's publisher.
+    fn successors(&self, first: usize) -> Vec<usize> {
+        let publisher = self.entries[first].publisher();
+        let mut untried_max = SUCCESSORS_PER_FAILURE;
+        let mut others = OrderKeys::default();
+        let mut places = Vec::new();
+        for (place, entry) in self
+            .entries
+            .iter()
+            .enumerate()
+            .filter(|(place, _)| *place != first)
+        {
+            if entry.publisher() != publisher {
+                others.add(entry);
+                continue;
             }
-            if !matches!(outcome, Some(Outcome::Failed(_))) {
-                settled.delivered.push(offset);
+            if untried_max == 0 || entry.is_open || others.precede(entry) {
+                break;
             }
-            self.bytes -= entry.message.size();
-            false
-        });
+            match entry.state {
+                State::Failed(_) => untried_max += SUCCESSORS_PER_FAILURE,
+                State::Waiting => untried_max -= 1,
+                _ => continue,
+            }
+            places.push(place);
+        }
+        places
     }
 }
 
-fn count(outcomes: &[Outcome], kind: Kind) -> usize {
-    let failures = outcomes.iter().filter_map(Outcome::failure);
-    failures.filter(|failure| failure.kind == kind).count()
-}
-
 impl Entry {
-    fn doubt(&self) -> Option<Doubt> {
-        match self.state {
-            State::Doubted(doubt) => Some(doubt),
+    fn retry(&self) -> Option<&Retry> {
+        match &self.state {
+            State::Failed(retry) => Some(retry),
             _ => None,
         }
     }
@@ -333,110 +311,42 @@ impl Entry {
         self.message.record.publisher_key
     }
 
-    fn client(&self) -> &str {
-        &self.message.publication.publisher
+    fn open(&mut self) -> Arc<Message> {
+        self.is_open = true;
+        Arc::clone(&self.message)
     }
 
-    fn topic(&self) -> u32 {
-        self.message.record.topic_key
+    fn open_again(&mut self, now: Instant, evidence: &Evidence) -> Arc<Message> {
+        if let State::Failed(retry) = &mut self.state {
+            retry.begin(now, evidence);
+        }
+        self.open()
     }
 }
 
-impl Settled {
-    /// Records a failure. `next` is the message's new state, or `None` if it is rejected.
-    fn note(&mut self, message: &Arc<Message>, failure: &Arc<Failure>, next: Option<State>) {
-        let weight = |failure: &Failure| match failure.kind {
-            Kind::Split => 0,
-            Kind::Rejected | Kind::Doubtful => 1,
-            Kind::Retry | Kind::Dropped => 2 + u8::from(failure.retry_after.is_some()),
-            Kind::Blocked => 4,
-            Kind::Gone => 5,
-        };
-        if next.is_none() {
-            self.rejected.push((Arc::clone(message), Arc::clone(failure)));
-        } else if self
-            .failure
-            .as_ref()
-            .is_none_or(|known| weight(failure) > weight(known))
-        {
-            self.failure = Some(Arc::clone(failure));
+impl OrderKeys {
+    fn add(&mut self, entry: &Entry) {
+        self.0.insert(entry.publisher());
+        if entry.follows_topic {
+            self.0.insert(entry.message.record.topic_key);
         }
+    }
+
+    /// Whether a later message has to stay behind one of these.
+    fn precede(&self, entry: &Entry) -> bool {
+        !self.0.is_empty()
+            && (self.0.contains(&entry.publisher())
+                || entry.follows_topic && self.0.contains(&entry.message.record.topic_key))
     }
 }
 
-impl Earlier {
-    fn note(&mut self, state: State) {
-        self.is_waiting |= state == State::Waiting;
-        self.is_doubted |= matches!(state, State::Doubted(_));
+impl Size {
+    fn add(&mut self, entry: &Entry) {
+        self.messages += 1;
+        self.bytes += entry.message.size();
     }
 
-    /// The state of a message that was delivered just now. `None`: it is finished.
-    fn after_delivery(&mut self) -> Option<State> {
-        self.was_delivered = true;
-        if self.is_waiting {
-            return Some(State::Waiting);
-        }
-        self.is_doubted.then_some(State::Ahead)
-    }
-
-    /// The state of a message that was delivered ahead in an earlier batch.
-    fn after_overtaking(&self) -> Option<State> {
-        if self.is_waiting || self.was_delivered {
-            return Some(State::Waiting);
-        }
-        self.is_doubted.then_some(State::Ahead)
-    }
-}
-
-impl Judge {
-    fn pass(&mut self, entry: &Entry) {
-        self.rejections_in_a_row = 0;
-        if !self.bad_topics.is_empty() {
-            self.bad_topics.remove(&entry.topic());
-        }
-    }
-
-    /// The state of a message after a failure. `None`: it is rejected.
-    fn fail(&mut self, entry: &Entry, kind: Kind, is_drop_shared: bool, evidence: Evidence) -> Option<State> {
-        let is_trusted = self.rejections_in_a_row < REJECTIONS_MAX;
-        let is_known =
-            kind == Kind::Rejected || kind == Kind::Doubtful && self.bad_topics.contains(&entry.topic());
-        let strikes_max = match kind {
-            _ if is_known && is_trusted => 0,
-            Kind::Rejected | Kind::Doubtful => 1,
-            // Connections also break for no reason.
-            Kind::Dropped if !is_drop_shared => 2,
-            _ => {
-                let Some(mut doubt) = entry.doubt() else {
-                    return Some(State::Waiting);
-                };
-                doubt.is_alone |= matches!(kind, Kind::Split | Kind::Dropped);
-                return Some(State::Doubted(doubt));
-            }
-        };
-        let before = entry.doubt().unwrap_or_default();
-        let doubt = Doubt {
-            failures: before.failures.saturating_add(1),
-            strikes: before.strikes + u8::from(before.failures > 0 && evidence.passed > before.failed_after),
-            failed_after: evidence.begun,
-            is_alone: before.is_alone || kind == Kind::Dropped,
-        };
-        if doubt.strikes < strikes_max {
-            return Some(State::Doubted(doubt));
-        }
-        // A denied topic needs its proof only once for many messages.
-        let is_proven = strikes_max > 0 && kind == Kind::Doubtful;
-        self.rejections_in_a_row = if is_proven {
-            0
-        } else {
-            self.rejections_in_a_row + 1
-        };
-        if kind == Kind::Doubtful {
-            if self.bad_topics.len() == BAD_TOPICS_MAX {
-                self.bad_topics.clear();
-            }
-            self.bad_topics.insert(entry.topic());
-        }
-        None
+    fn fills_window(self) -> bool {
+        self.messages >= MESSAGES_MAX || self.bytes >= BYTES_MAX && self.messages >= 2
     }
 }

@@ -220,6 +220,7 @@ fn process(log: &Arc<LogControl>, reloader: &Arc<Reloader>, integrations: &Arc<I
                 let trial = integrations.try_message(&name, message).await?;
                 Some(api::TrialResult {
                     id: trial.id,
+                    sent: trial.sent,
                     is_delivered: trial.failure.is_none(),
                     error: trial.failure.map(|failure| failure.text.clone()),
                 })

@@ -150,6 +150,27 @@ fn postgresql_runs() -> Result<()> {
     )
 }
 
+/// The page assumes three servers. Awkward texts and bad values follow its examples.
+#[test]
+#[cfg_attr(
+    any(
+        missing = "mount",
+        missing = "curl",
+        missing = "clickhouse-server",
+        missing = "influxd",
+        missing = "victoria-metrics"
+    ),
+    ignore = "needs root, curl, clickhouse-server, influxd and victoria-metrics"
+)]
+fn time_series_run() -> Result<()> {
+    let [servers, checks] =
+        ["time_series_servers.sh", "time_series_checks.sh"].map(|name| std::fs::read_to_string(script(name)));
+    run_commands(
+        "docs/time-series.md",
+        &[servers?, commands_of("docs/time-series.md")?, checks?].concat(),
+    )
+}
+
 /// The page assumes a server, which the mock cluster of `kcat` stands in for.
 #[test]
 #[cfg(feature = "kafka")]

@@ -60,6 +60,13 @@ impl Mosquitto {
         Ok(mosquitto)
     }
 
+    /// Restarts it without sessions and retained messages.
+    pub(crate) async fn lose_data(&mut self) -> Result<()> {
+        self.stop().await?;
+        std::fs::remove_file(self.files.path().join("mosquitto.db"))?;
+        self.start().await
+    }
+
     async fn stop(&mut self) -> Result<()> {
         self.daemon.take().context("not running")?.stop().await
     }
@@ -112,7 +119,7 @@ impl Target for (Mosquitto, Link) {
 }
 
 /// Publishes a last message, and returns the topics and payloads that come before it.
-async fn messages_until_end(
+pub(crate) async fn messages_until_end(
     client: &mut Client,
     address: SocketAddr,
     end: &str,
@@ -128,7 +135,7 @@ async fn messages_until_end(
 }
 
 /// A subscriber that sees RETAIN flags as they were published.
-async fn watcher(address: SocketAddr, filter: &str) -> Result<Client> {
+pub(crate) async fn watcher(address: SocketAddr, filter: &str) -> Result<Client> {
     let mut client = connect(address, &format!("watcher of {}", filter.replace(['#', '+'], ""))).await?;
     let mut options = subscription_options(1);
     options.retain_as_published = true;
@@ -136,7 +143,7 @@ async fn watcher(address: SocketAddr, filter: &str) -> Result<Client> {
     Ok(client)
 }
 
-async fn expect(client: &mut Client, topic: &str, payload: &str, retain: bool) -> Result<()> {
+pub(crate) async fn expect(client: &mut Client, topic: &str, payload: &str, retain: bool) -> Result<()> {
     let found = next_message(client)
         .await
         .with_context(|| format!("waiting for {topic} {payload}"))?;
@@ -148,7 +155,7 @@ async fn expect(client: &mut Client, topic: &str, payload: &str, retain: bool) -
 }
 
 /// A retained message that is published during a SUBSCRIBE may arrive twice, so others are skipped.
-async fn skip_to(client: &mut Client, topic: &str, payload: &str) -> Result<()> {
+pub(crate) async fn skip_to(client: &mut Client, topic: &str, payload: &str) -> Result<()> {
     loop {
         let (found_topic, found, _) = next_message(client)
             .await
@@ -231,9 +238,7 @@ async fn a_lost_remote_session_is_reported_and_subscribed_again() -> Result<()> 
         )
         .await?;
         skip_to(&mut here, "down/a", round).await?;
-        mosquitto.stop().await?;
-        std::fs::remove_file(mosquitto.files.path().join("mosquitto.db"))?;
-        mosquitto.start().await?;
+        mosquitto.lose_data().await?;
     }
     let metrics = block_in_place(|| node.admin_get("/metrics"))?;
     ensure!(
@@ -328,7 +333,7 @@ async fn more_refused_messages_than_a_lane_holds_do_not_stop_the_others() -> Res
     publish(node.mqtt_addr(), "meter", numbered("data/1", 2)).await?;
     let answers = wait_drained(node.admin_addr()).await?;
     ensure!(answers.len() == 9 && answers[8].contains("0x95"), "{answers:?}");
-    for payload in ["0", "0", "1"] {
+    for payload in ["0", "1"] {
         expect(&mut there, "data/1", payload, false).await?;
     }
     Ok(())

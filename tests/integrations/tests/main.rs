@@ -2,14 +2,18 @@
 
 mod bridge;
 mod bridge_limits;
+mod bridge_retained;
 mod common;
+mod failing_messages;
 mod http;
 #[cfg(feature = "kafka")]
 mod kafka;
 #[cfg(feature = "kafka")]
 mod measure;
+mod oauth;
 mod operations;
 mod postgres;
+mod postgres_rows;
 mod presence;
 mod story;
 mod tls;

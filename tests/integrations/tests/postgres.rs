@@ -19,7 +19,7 @@ use crate::story::{self, PASSWORD, Target};
 const NOBODY: u32 = 65_534;
 
 pub(crate) struct Postgres {
-    address: SocketAddr,
+    pub(crate) address: SocketAddr,
     server: Option<Daemon>,
     files: TempDir,
 }
@@ -77,7 +77,7 @@ impl Postgres {
     }
 
     /// Runs a statement as the user with the name of the database.
-    fn psql(&self, database: &str, sql: &str) -> Result<String> {
+    pub(crate) fn psql(&self, database: &str, sql: &str) -> Result<String> {
         let mut psql = Command::new(test_tools::tool("postgresql").join("psql"));
         psql.args([
             "-XAtq",
@@ -142,7 +142,7 @@ impl Drop for Postgres {
     }
 }
 
-fn keys(address: SocketAddr, query: &str) -> String {
+pub(crate) fn keys(address: SocketAddr, query: &str) -> String {
     format!(
         "kind = 'postgres'\nfrom = ['data/#']\nurl = 'postgres://app:right%20horse@{address}/app{query}'\n"
     )
@@ -392,9 +392,26 @@ async fn a_second_host_is_used_and_a_widened_column_takes_its_values_at_once() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[cfg_attr(missing = "postgresql", ignore = "needs postgresql")]
-async fn a_statement_that_times_out_is_cancelled() -> Result<()> {
+#[cfg_attr(
+    any(missing = "postgresql", missing = "pgbouncer"),
+    ignore = "needs postgresql and pgbouncer"
+)]
+async fn a_statement_that_times_out_is_cancelled_also_through_pgbouncer() -> Result<()> {
     let postgres = Postgres::new().await?;
+    let (_pgbouncer, pooled) = postgres.pooled().await?;
+    let sessions = "SELECT count(*) = 1 FROM pg_stat_activity WHERE application_name = 'flotilla'";
+    time_out_twice(&postgres, postgres.address, sessions).await?;
+    postgres.psql("app", "DROP TABLE t; DROP SEQUENCE s")?;
+    time_out_twice(
+        &postgres,
+        pooled,
+        "SELECT count(*) = 0 FROM pg_stat_activity WHERE wait_event = 'PgSleep'",
+    )
+    .await
+}
+
+/// Delivers a message, and waits until a query finds nothing left of its first attempts.
+async fn time_out_twice(postgres: &Postgres, address: SocketAddr, is_clean: &str) -> Result<()> {
     // The first two attempts hang.
     postgres.psql(
         "app",
@@ -402,13 +419,48 @@ async fn a_statement_that_times_out_is_cancelled() -> Result<()> {
          CREATE TABLE t (number int, slow text DEFAULT pg_sleep(600 * (nextval('s') < 3)::int)::text)",
     )?;
     let columns = "table = 't'\ncolumns = { number = '${payload}' }\ntimeout = '2s'";
-    let node = node_with(&(keys(postgres.address, "") + columns))?;
+    let node = node_with(&(keys(address, "") + columns))?;
     publish(node.mqtt_addr(), "meter", numbered("data/1", 1)).await?;
     ensure!(wait_drained(node.admin_addr()).await?.is_empty());
-    let sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'flotilla'";
     wait_for(
-        async || postgres.psql("app", sessions).is_ok_and(|count| count == "1"),
+        async || postgres.psql("app", is_clean).is_ok_and(|answer| answer == "t"),
         LIMIT,
     )
     .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(
+    any(missing = "postgresql", missing = "openssl"),
+    ignore = "needs postgresql and openssl"
+)]
+async fn a_certificate_of_version_1_is_accepted_and_its_authority_is_checked() -> Result<()> {
+    let mut postgres = Postgres::new().await?;
+    postgres.stop().await?;
+    let folder = postgres.files.path().to_owned();
+    for line in [
+        "req -x509 -newkey rsa:2048 -nodes -keyout root.key -out root.pem -subj /CN=root",
+        "req -x509 -newkey rsa:2048 -nodes -keyout twin.key -out twin.pem -subj /CN=root",
+        "req -new -key node.key -out node.csr -subj /CN=localhost",
+        "x509 -req -in node.csr -CA root.pem -CAkey root.key -CAcreateserial -out node.pem",
+    ] {
+        let made = block_in_place(|| {
+            Command::new("openssl")
+                .args(line.split(' '))
+                .current_dir(&folder)
+                .output()
+        })?;
+        ensure!(made.status.success(), "{line}");
+    }
+    postgres.start().await?;
+    let checked_by = |file| format!("?sslmode=verify-ca&sslrootcert={}/{file}", folder.display());
+    for (query, state) in [
+        ("?sslmode=require".to_owned(), "running"),
+        (checked_by("root.pem"), "running"),
+        (checked_by("twin.pem"), "blocked"),
+    ] {
+        let node = node_with(&keys(postgres.address, &query))?;
+        wait_state(node.admin_addr(), state).await.context(query)?;
+    }
+    Ok(())
 }

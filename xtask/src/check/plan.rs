@@ -66,7 +66,7 @@ pub(crate) static CI: Part = Part {
     tools: "cargo-deny pkg-config libssl ip ps openssl strace mbedtls haproxy nginx nginx-stream \
             mosquitto mosquitto_pub paho paho-1.6 node mqttjs node-red postgresql pgbouncer \
             helm kubernetes-validate readme-generator prometheus promtool actionlint \
-            kubernetes containerd cni-plugins iptables",
+            kubernetes containerd cni-plugins iptables curl clickhouse-server influxd victoria-metrics",
     tests: &[
         "tests/clients::",
         "tests/cluster::",

@@ -41,7 +41,7 @@ import {
 const STATES = {
   running: ['good', 'It delivers messages as they arrive.'],
   starting: ['info', 'A node is starting it.'],
-  retrying: ['warn', 'The target is away or busy. The backlog is kept, and delivery is retried.'],
+  retrying: ['warn', 'The target is away or busy, or a message fails. The backlog is kept and retried.'],
   blocked: [
     'bad',
     'Credentials, address, table or topic are wrong. The backlog is kept until that is fixed.',
@@ -167,21 +167,44 @@ function detailCard(one) {
     Target: one.target && mono(one.target),
     Node: one.node,
     'Last error': lastError(one),
+    'Retried message': one.retried && retriedMessage(one.retried),
     ...storageFacts(one.stream),
     'Dead letters': whole(one.stream.dead_letters),
   };
   return card('Details', null, body(facts(known)));
 }
 
+function retriedMessage({ id, topic, client_id, answer, attempts }) {
+  return [
+    h('div', {}, mono(topic), ' from ', mono(client_id)),
+    h('div', {}, answer),
+    hint(`${id}, ${counted(attempts, 'attempt')}`),
+  ];
+}
+
 /// The handlers take only the name, since unchanged buttons outlive the other data.
-function actionButtons({ name, state }) {
+function actionButtons({ name, state, retried }) {
   if (state === 'unconfigured') return button('Delete', () => deleteBacklog(name), 'danger');
   return [
+    retried && button('Skip message', () => skip(name).then(refresh)),
     button('Rewind', () => rewind(name).then(refresh)),
     state === 'paused'
       ? button('Resume', () => resume(name).then(refresh), 'main-act')
       : button('Pause', () => pause(name).then(refresh)),
   ];
+}
+
+async function skip(name) {
+  const [{ retried }] = (await ask('integrations', { query: { name } })).integrations;
+  if (!retried) return toast('No message is being retried');
+  const request = { name, id: retried.id };
+  return dialog({
+    title: 'Skip this message?',
+    text: 'It becomes a dead letter, and the later messages of its publisher go on.',
+    content: h('div', { class: 'w6' }, retriedMessage(retried)),
+    verb: 'Skip',
+    submit: () => ask('integrations/skip', { method: 'POST', body: request }).then(() => 'Skipped'),
+  });
 }
 
 function pause(name) {
@@ -258,7 +281,9 @@ function trialCard(name) {
   return card('Try one message', hint("with this node's configuration"), body(form));
 }
 
-function trialResult({ id, is_delivered, error }) {
-  if (!is_delivered) return banner('bad', 'Not delivered: ', error);
-  return h('p', {}, pill('good', 'Delivered'), ' with the id ', mono(id));
+function trialResult({ id, is_delivered, error, sent }) {
+  const answer = is_delivered
+    ? h('p', {}, pill('good', 'Delivered'), ' with the id ', mono(id))
+    : banner('bad', 'Not delivered: ', error);
+  return [answer, sent && h('pre', {}, sent)];
 }

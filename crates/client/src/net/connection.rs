@@ -78,9 +78,11 @@ impl Connection {
         self.out.len()
     }
 
-    /// Number of bytes of an undecoded packet that are not discarded yet.
-    pub fn discard_len(&self) -> usize {
-        self.discard_len
+    /// Limits the bytes that the kernel takes before it can send them. On a slow line, writes then
+    /// show the line's progress.
+    pub fn limit_unsent(&self, bytes: u32) {
+        // A broken socket fails at the next read.
+        let _ = socket2::SockRef::from(self.stream.socket()).set_tcp_notsent_lowat(bytes);
     }
 
     /// Encodes a packet for the next flush.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    AppendRecord, ChangeIntegration, ChangeStream, DeclareStream, DeleteStream, OpenGroup, Requeue,
-    RestoreRecord, RewindGroup, ShardCommand, Stream, StreamRecord, change_integration,
+    AppendRecord, ChangeIntegration, ChangeStream, DeadLetter, DeclareStream, DeleteStream, OpenGroup,
+    Requeue, RestoreRecord, RewindGroup, ShardCommand, Stream, StreamRecord, change_integration,
     change_stream::Change, meta_command::Command, partition_command::Action, shard_response::Response,
 };
 use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, declaration_problems};
@@ -161,6 +161,29 @@ impl Streams {
                 "the backlog has not taken all messages".to_owned(),
             ))
         }
+    }
+
+    /// Moves an unfinished message to the dead letters. False: it is finished already.
+    ///
+    /// # Errors
+    /// The partition is unknown, or its shard is not available.
+    pub async fn skip(
+        self: &Arc<Self>,
+        stream: &Stream,
+        partition: usize,
+        letter: DeadLetter,
+    ) -> Result<bool, StreamError> {
+        let Some(record) = self.unfinished(stream, partition, letter.offset).await? else {
+            return Ok(false);
+        };
+        let command = Action::Bury(letter).command(stream.id, stream.rewinds, Some(record_body(record)));
+        let responses = self
+            .shards
+            .request_batch(shard_of(stream, partition)?, vec![command])
+            .await?;
+        Ok(!responses
+            .iter()
+            .any(|one| matches!(one.response, Some(Response::Rejected(_)))))
     }
 
     /// Appends dead letters to the backlog again, or discards them. Returns their number.

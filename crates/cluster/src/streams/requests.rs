@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    PartitionRequest, ReadDeadLetters, ReadRecords, Records, ShardId, Stream, call_request, call_response,
-    failed::Reason, partition_request::Request,
+    PartitionRequest, ReadDeadLetters, ReadRecords, Records, ShardId, Stream, StreamRecord, call_request,
+    call_response, failed::Reason, partition_request::Request,
 };
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -75,6 +75,32 @@ impl Streams {
         read: ReadRecords,
     ) -> Result<Records, StreamError> {
         self.insist(stream, partition, Request::Read(read)).await
+    }
+
+    /// Reads one message of a group. `None`: it is finished, or no longer stored.
+    ///
+    /// # Errors
+    /// The partition is unknown, or its shard is not available.
+    pub async fn unfinished(
+        self: &Arc<Self>,
+        stream: &Stream,
+        partition: usize,
+        offset: u64,
+    ) -> Result<Option<StreamRecord>, StreamError> {
+        let read = ReadRecords {
+            from: offset,
+            count_max: 1,
+            ..ReadRecords::default()
+        };
+        let shard = shard_of(stream, partition)?;
+        let attempt = || async move {
+            let page = self.ask(shard, stream.id, Request::Read(read)).await?;
+            // Otherwise the message's block was replaced during the read.
+            (page.next > offset || page.end <= offset).then_some(page)
+        };
+        let found = retry(READ_TIMEOUT, PAUSE, attempt).await?.records.pop();
+        let found = found.filter(|found| found.offset == offset && !found.is_finished);
+        Ok(found.and_then(|found| found.record))
     }
 
     /// Reads a page of a partition's dead letters.

@@ -27,6 +27,15 @@ pub(super) async fn connect(
         Ok(connected) => return Ok(connected),
         Err(error) => error,
     };
+    // A bridge that only sends can do without a session, which some brokers refuse.
+    let is_refused = error.may_be_version || error.failure.kind == Kind::Blocked;
+    if is_refused && !connect.clean_start && settings.entry.subscribe.is_empty() {
+        connect.clean_start = true;
+        connect.properties.session_expiry_interval = None;
+        return attempt(settings, connect, is_session_unknown)
+            .await
+            .map_err(|_| error.failure);
+    }
     if !connect.is_bridge || !error.may_be_version {
         return Err(error.failure);
     }
@@ -66,6 +75,8 @@ fn packet(settings: &Settings, context: &Context) -> Connect {
         .unwrap_or_else(|| format!("flotilla-{cluster:08x}-{}", settings.name));
     let is_try = context.stream.is_none();
     let receives = !is_try && !entry.subscribe.is_empty();
+    // A lost session shows that the retained messages may be lost too.
+    let has_session = receives || !is_try && entry.retain;
     let will = match &settings.state_topic {
         Some(topic) if !is_try => Some(Will {
             publication: Publication::new(topic.clone(), Bytes::from_static(b"0")),
@@ -77,7 +88,7 @@ fn packet(settings: &Settings, context: &Context) -> Connect {
     };
     let mut connect = Connect {
         is_bridge: receives && settings.version != ProtocolVersion::V5,
-        clean_start: !receives,
+        clean_start: !has_session,
         keep_alive: entry.keep_alive.get().as_secs() as u16,
         username: settings.username.as_deref().map(Into::into),
         password: settings.password.clone(),
@@ -87,7 +98,7 @@ fn packet(settings: &Settings, context: &Context) -> Connect {
             if is_try { format!("{id}-try") } else { id }.into(),
         )
     };
-    if receives && settings.version == ProtocolVersion::V5 {
+    if has_session && settings.version == ProtocolVersion::V5 {
         connect.properties.session_expiry_interval = Some(entry.session_expiry.get().as_secs() as u32);
         connect.properties.receive_maximum = NonZeroU16::new(inbound::MESSAGES_MAX as u16);
     }

@@ -6,11 +6,14 @@ use std::sync::Arc;
 
 use broker::operator::{NewMessage, Outcome};
 use flotilla_client::net::Undecoded;
-use futures_util::FutureExt;
+
 use futures_util::future::BoxFuture;
 use mqtt_codec::{PacketId, Publish};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
+use super::mirror::Mirror;
+use super::replays::without_known;
 use super::settings::Settings;
 use crate::failure::{Failure, Kind};
 use crate::health::{Health, Source};
@@ -25,7 +28,10 @@ const BYTES_MAX: usize = 512 << 10;
 pub(super) struct Inbound<'a> {
     settings: &'a Settings,
     context: &'a Context,
+    mirror: &'a Mutex<Mirror>,
     waiting: Vec<NewMessage>,
+    /// The places of the waiting messages that a subscription has replayed.
+    replays: Vec<usize>,
     ids: Vec<PacketId>,
     bytes: usize,
     storing: Option<BoxFuture<'a, Vec<PacketId>>>,
@@ -39,12 +45,14 @@ pub(super) fn waits_for_disk(context: &Context) -> bool {
 }
 
 impl<'a> Inbound<'a> {
-    pub(super) fn new(settings: &'a Settings, context: &'a Context) -> Self {
+    pub(super) fn new(settings: &'a Settings, context: &'a Context, mirror: &'a Mutex<Mirror>) -> Self {
         context.health.pass(Source::Inbound);
         Self {
             settings,
             context,
+            mirror,
             waiting: Vec::new(),
+            replays: Vec::new(),
             ids: Vec::new(),
             bytes: 0,
             storing: None,
@@ -90,9 +98,12 @@ impl<'a> Inbound<'a> {
         }
     }
 
-    pub(super) fn add(&mut self, publish: Publish) {
+    pub(super) fn add(&mut self, publish: Publish, is_replay: bool) {
         if !self.admit(publish.packet_id) {
             return;
+        }
+        if is_replay {
+            self.replays.push(self.waiting.len());
         }
         let publication = publish.publication;
         self.bytes += publication.size();
@@ -113,7 +124,16 @@ impl<'a> Inbound<'a> {
         if self.storing.is_none() && self.waiting_count() > 0 {
             let messages = std::mem::take(&mut self.waiting);
             let ids = std::mem::take(&mut self.ids);
-            self.storing = Some(publish(self.context, messages).map(|()| ids).boxed());
+            let replays = std::mem::take(&mut self.replays);
+            let context = self.context;
+            let mirror = self.mirror;
+            let entry = &self.settings.entry;
+            let outgoing = if entry.retain { &entry.from[..] } else { &[] };
+            self.storing = Some(Box::pin(async move {
+                let news = without_known(context, mirror, outgoing, messages, &replays).await;
+                publish(context, mirror, news).await;
+                ids
+            }));
             self.bytes = 0;
         }
         let ids = wait_for(self.storing.as_mut()).await;
@@ -138,7 +158,7 @@ fn note_refusal(health: &Health, reason: impl Display, topic: &str) {
 }
 
 /// Publishes messages in order. A failed one is repeated alone, and then those behind it.
-async fn publish(context: &Context, mut messages: Vec<NewMessage>) {
+async fn publish(context: &Context, mirror: &Mutex<Mirror>, mut messages: Vec<NewMessage>) {
     let Some(stream) = &context.stream else { return };
     let health = &context.health;
     let mut backoff = Backoff::default();
@@ -156,6 +176,9 @@ async fn publish(context: &Context, mut messages: Vec<NewMessage>) {
                 note_refusal(health, reason, &message.topic);
             } else {
                 health.counters.received.increment(1);
+                if message.retain {
+                    mirror.lock().import(&message);
+                }
             }
         }
         let Some(Outcome::Failed(reason)) = failed.map(|place| &outcomes[place]) else {

@@ -7,26 +7,33 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_client::net::{Accepted, Connection, Pings, describe, puback};
-use mqtt_codec::{Disconnect, Packet, PacketId, Publication, QoS, ReasonCode};
+use mqtt_codec::{Disconnect, Packet, PacketId, Publication, Publish, QoS, ReasonCode};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Submission;
 use super::inbound::{Inbound, waits_for_disk};
+use super::mirror::Mirror;
 use super::outbound::Outbound;
 use super::settings::Settings;
 use super::state::State;
-use super::subscriptions::Subscriptions;
+use super::subscriptions::{PACKET_ID, Subscriptions, unsubscribe};
 use crate::failure::{Failure, Kind};
 use crate::lane::wait_for;
 use crate::target::Context;
 
 /// Time for the received messages at the end of a connection, and then for its last packets.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
+/// Bytes that may wait in the kernel. Behind more, a slow line would look like a dead one.
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
+/// Pings that are answered while a message is not, after which other packets count as no progress.
+const PONGS_MAX: u32 = 2;
 
 pub(super) struct Link<'a> {
     settings: &'a Settings,
     context: &'a Context,
+    mirror: &'a Mutex<Mirror>,
     connection: Connection,
     outbound: Outbound<'a>,
     inbound: Inbound<'a>,
@@ -34,6 +41,8 @@ pub(super) struct Link<'a> {
     pings: Pings,
     /// The start of the wait for the next answer.
     waiting_since: Option<Instant>,
+    /// PINGRESP packets since the last PUBACK of the open batch.
+    pongs: u32,
     /// The socket has not taken all bytes. Its progress counts then, since the line is slow.
     is_write_blocked: bool,
 }
@@ -43,6 +52,7 @@ impl<'a> Link<'a> {
         settings: &'a Settings,
         context: &'a Context,
         state: &'a watch::Sender<State>,
+        mirror: &'a Mutex<Mirror>,
         connection: Connection,
         accepted: &Accepted,
         is_session_unknown: bool,
@@ -53,12 +63,14 @@ impl<'a> Link<'a> {
             Duration::ZERO => settings.entry.keep_alive.get(),
             keep_alive => keep_alive,
         };
+        connection.limit_unsent(UNSENT_BYTES_MAX);
         let mut link = Self {
             settings,
             context,
+            mirror,
             connection,
-            outbound: Outbound::new(settings, &context.operator, accepted),
-            inbound: Inbound::new(settings, context),
+            outbound: Outbound::new(settings, &context.operator, mirror, accepted),
+            inbound: Inbound::new(settings, context, mirror),
             subscriptions: Subscriptions::new(
                 settings,
                 context,
@@ -68,8 +80,13 @@ impl<'a> Link<'a> {
             ),
             pings: Pings::every(keep_alive),
             waiting_since: None,
+            pongs: 0,
             is_write_blocked: false,
         };
+        mirror.lock().begin_connection(accepted.session_present);
+        if link.subscriptions.replays {
+            mirror.lock().begin_replay();
+        }
         link.announce(b"1");
         link
     }
@@ -83,16 +100,24 @@ impl<'a> Link<'a> {
     }
 
     /// Runs until the connection fails. `None`: the integration stops.
-    pub(super) async fn run(&mut self, submissions: &mut mpsc::Receiver<Submission>) -> Option<Failure> {
+    pub(super) async fn run(
+        &mut self,
+        submissions: &mut mpsc::Receiver<Submission>,
+        requests: &mut mpsc::Receiver<Packet>,
+    ) -> Option<Failure> {
         // The messages of a resumed session may have come with CONNACK.
-        let mut result = self.receive_all();
+        let mut result = self.receive_all().map(drop);
         while result.is_ok() && !self.context.closing.is_cancelled() {
-            result = self.step(submissions).await;
+            result = self.step(submissions, requests).await;
         }
         result.err().map(|failure| self.subscriptions.explain(failure))
     }
 
-    async fn step(&mut self, submissions: &mut mpsc::Receiver<Submission>) -> Result<(), Failure> {
+    async fn step(
+        &mut self,
+        submissions: &mut mpsc::Receiver<Submission>,
+        requests: &mut mpsc::Receiver<Packet>,
+    ) -> Result<(), Failure> {
         if self.inbound.needs_redelivery() && self.connection.unwritten() == 0 {
             return Err(Failure::new(
                 Kind::Retry,
@@ -105,6 +130,7 @@ impl<'a> Link<'a> {
         // Acknowledgements of outgoing messages may free the disk, so they have to be read.
         let may_read = || has_room || waits_for_disk(context);
         self.queue_requests(now)?;
+        self.report_to_mirror(!has_room);
         let silent_at = self.answer_deadline(may_read(), now)?;
         // Some brokers disconnect for a filter. A message in flight would get the blame.
         let held_until = self.subscriptions.answer_due().filter(|due| now < *due);
@@ -121,15 +147,33 @@ impl<'a> Link<'a> {
                 self.queue(&ping)?;
             }
             stored = self.inbound.stored() => self.acknowledge(stored)?,
+            Some(packet) = requests.recv() => self.queue(&packet)?,
             Some(submission) = submissions.recv(), if may_send => self.outbound.begin(submission),
             moved = poll_fn(|cx| poll_io(connection, is_blocked, may_read(), cx)) => {
-                let broken = |error| Failure::new(Kind::Dropped, format!("{}: {error}", self.settings.remote));
-                if moved.map_err(broken)? {
-                    self.waiting_since = None;
-                }
-                self.receive_all()?;
+                let broken = |error| Failure::new(Kind::Unclear, format!("{}: {error}", self.settings.remote));
+                self.note_progress(moved.map_err(broken)?)?;
             }
             () = wait_for(due.map(sleep_until)) => {}
+        }
+        Ok(())
+    }
+
+    fn report_to_mirror(&self, is_paused: bool) {
+        let link = &mut self.mirror.lock().link;
+        link.has_subscribed = self.subscriptions.is_complete();
+        link.is_paused = is_paused;
+    }
+
+    /// Bytes that flow are progress, since an answer may wait behind them.
+    fn note_progress(&mut self, moved: Moved) -> Result<(), Failure> {
+        let has_packet = self.receive_all()?;
+        let is_within_packet = moved.has_read && !has_packet;
+        if is_within_packet {
+            self.mirror.lock().link.fragment_at = Some(Instant::now());
+        }
+        // Some brokers discard messages, and go on answering everything else.
+        if moved.has_drained || is_within_packet || moved.has_read && self.pongs < PONGS_MAX {
+            self.waiting_since = None;
         }
         Ok(())
     }
@@ -158,38 +202,41 @@ impl<'a> Link<'a> {
         let deadline = *self.waiting_since.get_or_insert(now) + *timeout;
         if now >= deadline {
             let text = format!("no answer from {remote} within {timeout:?}");
-            return Err(Failure::new(Kind::Retry, text));
+            return Err(Failure::new(Kind::Busy, text));
         }
         Ok(Some(deadline))
     }
 
-    fn receive_all(&mut self) -> Result<(), Failure> {
+    /// False: no packet was complete.
+    fn receive_all(&mut self) -> Result<bool, Failure> {
         // A prefix may shorten the topic. The exact limit applies when the message is published.
         let size_max = self.context.operator.packet_size_max() + u32::from(u16::MAX);
-        let broken = |error| Failure::new(Kind::Dropped, error);
-        let discard_len = self.connection.discard_len();
+        let broken = |error| Failure::new(Kind::Unclear, error);
+        let mut has_packet = false;
         while let Some(packet) = self.connection.next_packet_or_discard(size_max).map_err(broken)? {
-            // Some brokers discard messages, and go on answering everything else.
+            has_packet = true;
             if matches!(packet, Ok(Packet::PubAck(_))) || !self.outbound.is_busy() {
-                self.waiting_since = None;
+                self.pongs = 0;
+            } else if matches!(packet, Ok(Packet::PingResp)) {
+                self.pongs += 1;
             }
             match packet {
                 Ok(packet) => self.receive(packet)?,
                 Err(undecoded) => self.inbound.refuse(&undecoded),
             }
         }
-        // Discarded bytes count as progress, since an answer may wait behind them.
-        if self.connection.discard_len() < discard_len {
-            self.waiting_since = None;
-        }
-        Ok(())
+        Ok(has_packet)
     }
 
     fn receive(&mut self, packet: Packet) -> Result<(), Failure> {
         match packet {
-            Packet::Publish(publish) if publish.qos != QoS::ExactlyOnce => self.inbound.add(publish),
+            Packet::Publish(publish) if publish.qos != QoS::ExactlyOnce => self.receive_message(publish)?,
             Packet::PingResp => self.pings.record_answer(),
             Packet::PubAck(ack) => self.outbound.acknowledged(&ack),
+            Packet::SubAck(ack) if ack.packet_id.get() != PACKET_ID => {
+                let link = &mut self.mirror.lock().link;
+                link.open_requests = link.open_requests.saturating_sub(1);
+            }
             Packet::SubAck(ack) => self.subscriptions.answered(ack.packet_id, &ack.reason_codes),
             Packet::UnsubAck(ack) => self.subscriptions.answered(ack.packet_id, &[]),
             Packet::Disconnect(disconnect) => return Err(failure_of(&disconnect)),
@@ -200,6 +247,35 @@ impl<'a> Link<'a> {
                 );
                 return Err(Failure::new(Kind::Retry, text));
             }
+        }
+        Ok(())
+    }
+
+    /// Passes a message on, unless it only answers a read of the comparison.
+    fn receive_message(&mut self, publish: Publish) -> Result<(), Failure> {
+        let topics = &self.settings.topics;
+        let message = &publish.publication;
+        let topic = message.topic();
+        let is_qos_0 = publish.qos == QoS::AtMostOnce;
+        let is_answer = is_qos_0
+            && self.outbound.may_retain
+            && topics.may_send_to(topic)
+            && topics.subscriptions_for(topic) == 0;
+        let mut mirror = self.mirror.lock();
+        let may_be_replay =
+            publish.retain && (is_answer || mirror.link.is_replaying) && !message.payload().is_empty();
+        let is_replay = may_be_replay && mirror.received(message, topics.subscriptions_for(topic).max(1));
+        mirror.link.is_readable |= is_replay && topics.may_send_to(topic);
+        if !is_qos_0 {
+            mirror.link.queued_at = Some(Instant::now());
+        }
+        if !is_answer {
+            self.inbound.add(publish, is_replay);
+        } else if !mirror.is_comparing()
+            && let Some(id) = PacketId::new(PACKET_ID - 1)
+        {
+            // An earlier connection has ended during a read.
+            self.queue(&unsubscribe(id, &[topic.as_str().to_owned()]))?;
         }
         Ok(())
     }
@@ -243,13 +319,20 @@ impl<'a> Link<'a> {
     }
 }
 
-/// Writes and reads. True: a slow line has taken further bytes.
+#[derive(Clone, Copy)]
+struct Moved {
+    has_read: bool,
+    /// A slow line has taken further bytes.
+    has_drained: bool,
+}
+
+/// Writes and reads.
 fn poll_io(
     connection: &mut Connection,
     is_blocked: &mut bool,
     may_read: bool,
     cx: &mut std::task::Context<'_>,
-) -> Poll<std::io::Result<bool>> {
+) -> Poll<std::io::Result<Moved>> {
     // Reading comes first: a DISCONNECT explains more than a failed write.
     let has_read = may_read && connection.poll_fill(cx)?.is_ready();
     let before = connection.unwritten();
@@ -261,19 +344,22 @@ fn poll_io(
     if !has_read && !has_written {
         return Poll::Pending;
     }
-    Poll::Ready(Ok(has_written && was_blocked))
+    Poll::Ready(Ok(Moved {
+        has_read,
+        has_drained: has_written && was_blocked,
+    }))
 }
 
 fn failure_of(disconnect: &Disconnect) -> Failure {
     use ReasonCode::*;
     let (kind, step) = match disconnect.reason_code {
         SessionTakenOver => (Kind::Retry, "Give each bridge its own `client_id`"),
-        MessageRateTooHigh | QuotaExceeded => (Kind::Retry, "Set `messages_per_second_max`"),
+        MessageRateTooHigh | QuotaExceeded => (Kind::Busy, "Set `messages_per_second_max`"),
         Success | ServerBusy | ServerShuttingDown | KeepAliveTimeout | AdministrativeAction => {
             (Kind::Retry, "")
         }
         UseAnotherServer | ServerMoved | MaximumConnectTime | ConnectionRateExceeded => (Kind::Retry, ""),
-        _ => (Kind::Dropped, ""),
+        _ => (Kind::Unclear, ""),
     };
     let reason = describe(disconnect.reason_code, disconnect.reason_string.as_deref(), step);
     Failure::new(kind, format!("the remote broker ended the connection: {reason}"))

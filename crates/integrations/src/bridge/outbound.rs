@@ -5,8 +5,10 @@ use std::sync::Arc;
 use broker::operator::Operator;
 use flotilla_client::net::{Accepted, Connection, describe};
 use mqtt_codec::{Acknowledgement, Packet, PacketId, Publication, Publish, QoS, ReasonCode};
+use parking_lot::Mutex;
 
 use super::Submission;
+use super::mirror::Mirror;
 use super::settings::Settings;
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
@@ -14,6 +16,7 @@ use crate::message::Message;
 pub(super) struct Outbound<'a> {
     settings: &'a Settings,
     operator: &'a Operator,
+    mirror: &'a Mutex<Mirror>,
     in_flight_max: usize,
     packet_size_max: usize,
     qos: QoS,
@@ -33,7 +36,12 @@ struct Batch {
 }
 
 impl<'a> Outbound<'a> {
-    pub(super) fn new(settings: &'a Settings, operator: &'a Operator, remote: &Accepted) -> Self {
+    pub(super) fn new(
+        settings: &'a Settings,
+        operator: &'a Operator,
+        mirror: &'a Mutex<Mirror>,
+        remote: &Accepted,
+    ) -> Self {
         let packet_size_max = settings
             .entry
             .packet_size_max
@@ -42,6 +50,7 @@ impl<'a> Outbound<'a> {
         Self {
             settings,
             operator,
+            mirror,
             in_flight_max: settings.in_flight_max.min(remote.receive_maximum.into()),
             packet_size_max: packet_size_max as usize,
             qos: settings.qos.min(remote.qos_max),
@@ -110,6 +119,13 @@ impl<'a> Outbound<'a> {
         let rest_ms = || stored.expires_at_ms.saturating_sub(self.operator.now_ms());
         let expiry_s = (stored.expires_at_ms != 0).then(|| rest_ms().div_ceil(1000).max(1) as u32);
         let topic = self.settings.topics.outgoing(message)?;
+        if retain {
+            let mut mirror = self.mirror.lock();
+            mirror.sent(topic.as_str());
+            if self.qos == QoS::AtMostOnce {
+                mirror.confirmed(topic.as_str());
+            }
+        }
         let packet_id = match self.qos {
             QoS::AtMostOnce => None,
             _ => PacketId::new(place as u16 + 1),
@@ -134,29 +150,48 @@ impl<'a> Outbound<'a> {
 
     pub(super) fn acknowledged(&mut self, ack: &Acknowledgement) {
         let Some(batch) = &mut self.batch else { return };
-        let Some(slot @ None) = batch.outcomes.get_mut(usize::from(ack.packet_id.get()) - 1) else {
+        let place = usize::from(ack.packet_id.get()) - 1;
+        let Some(slot @ None) = batch.outcomes.get_mut(place) else {
             return;
         };
+        let message = &batch.submission.messages[place];
+        let is_retained = message.publication.retain && self.may_retain;
         let kind = match ack.reason_code {
             code if !code.is_error() => None,
             ReasonCode::TopicNameInvalid | ReasonCode::PayloadFormatInvalid | ReasonCode::PacketTooLarge => {
                 Some(Kind::Rejected)
             }
-            ReasonCode::NotAuthorized | ReasonCode::ImplementationSpecificError => Some(Kind::Doubtful),
-            _ => Some(Kind::Retry),
+            ReasonCode::NotAuthorized => Some(Kind::Refused),
+            // For a retained message, it may also be the quota of retained topics.
+            ReasonCode::QuotaExceeded if !is_retained => Some(Kind::Busy),
+            _ => Some(Kind::Unclear),
         };
+        if kind.is_none()
+            && is_retained
+            && let Ok(topic) = self.settings.topics.outgoing(message)
+        {
+            self.mirror.lock().confirmed(topic.as_str());
+        }
         *slot = Some(kind.map_or(Outcome::Done, |kind| {
             let reason = describe(ack.reason_code, ack.reason_string.as_deref(), "");
             Failure::new(kind, format!("the remote broker refused a message: {reason}")).into()
         }));
         batch.in_flight -= 1;
-        batch.is_cut |= kind == Some(Kind::Retry);
+        batch.is_cut |= matches!(kind, Some(Kind::Busy | Kind::Unclear));
     }
 
     /// Answers the batch of a connection that has ended.
     pub(super) fn end(&mut self, failure: Option<&Arc<Failure>>) {
         if let Some(batch) = self.batch.take() {
-            batch.answer(&failure.cloned().map_or(Outcome::Untried, Outcome::Failed));
+            let outcome = match failure {
+                // Only a message that was alone on the line can get the blame.
+                Some(failure) if batch.in_flight > 1 && !failure.kind.is_of_target() => {
+                    Failure::new(Kind::Retry, &failure.text).into()
+                }
+                Some(failure) => Outcome::Failed(Arc::clone(failure)),
+                None => Outcome::Untried,
+            };
+            batch.answer(&outcome);
         }
     }
 }

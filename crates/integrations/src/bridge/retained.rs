@@ -1,196 +1,330 @@
-//! Puts the retained messages that exist before a filter of a bridge into its backlog, once.
+//! Makes both brokers agree on retained messages, after each connect.
+//!
+//! Subscribing again brings the remote values, and `inbound` drops the unchanged ones. Outgoing topics
+//! are read with short subscriptions, and those that differ go into the backlog. An absent value
+//! deletes nothing.
 
-use std::collections::BTreeMap;
+use std::convert::Infallible;
 
-use bytes::Bytes;
+use std::time::Duration;
+
+use cluster::StreamError;
 use cluster::proto::{FilterList, Publication, Stream, change_integration::Field};
-use cluster::{Cluster, StreamError};
-use futures_util::future::try_join_all;
-use tokio::time::sleep;
+use mqtt_codec::{Packet, PacketId, ProtocolVersion, QoS, RetainHandling, SubscriptionOptions};
+use mqtt_topic::TopicName;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
+use super::copy::{Cursors, copy_filter, copy_page};
+use super::mirror::{LinkFacts, Mirror};
 use super::settings::Settings;
+use super::subscriptions::{FILTERS_PER_PACKET, options, subscribe, unsubscribe};
+use crate::message::Message;
 use crate::pace::Backoff;
 use crate::target::Context;
 
 const PAGE_MESSAGES: usize = 256;
-/// Size from which a log entry gets no further messages.
-const ENTRY_BYTES: usize = 512 << 10;
+/// Topics that are read at once. AWS IoT Core allows 50 subscriptions.
+const READ_TOPICS: usize = 32;
+/// Reads without any value, after which the remote broker is taken to be empty or unreadable.
+const EMPTY_READS_MAX: usize = 8;
+/// The first ids of the comparison's packets. They are above those of messages.
+const SUBSCRIBE_ID: u16 = 60_000;
+const UNSUBSCRIBE_ID: u16 = 61_000;
+/// MQTT does not mark the end of a queue or of the retained messages, so a silence stands for it.
+const SILENCE: Duration = Duration::from_secs(2);
+const READ_SILENCE: Duration = Duration::from_millis(300);
+/// Longest waits for such a silence, and for a backlog that does not move.
+const QUEUE_WAIT_MAX: Duration = Duration::from_secs(30);
+const REPLAY_WAIT_MAX: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const BACKLOG_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The last copied topic of each filter. A retry continues behind it.
-type Cursors = BTreeMap<String, String>;
+/// The comparison on one connection.
+pub(super) struct Comparison<'a> {
+    pub(super) settings: &'a Settings,
+    pub(super) context: &'a Context,
+    pub(super) mirror: &'a Mutex<Mirror>,
+    pub(super) requests: mpsc::Sender<Packet>,
+}
 
-pub(super) async fn copy(settings: &Settings, context: &Context) {
-    let Some(stream) = &context.stream else { return };
-    if !settings.entry.retain {
-        return;
-    }
-    let streams = context.operator.cluster().streams();
-    let mut backoff = Backoff::default();
-    let mut cursors = Cursors::new();
-    loop {
-        let generation = streams.generation();
-        let current = streams.find(&stream.name);
-        let Some(current) = current.filter(|current| current.filters != current.copied_filters) else {
-            streams.changed(generation).await;
-            continue;
-        };
-        if let Err(error) = copy_new_filters(context, &current, &mut cursors).await {
-            warn!(integration = settings.name, %error, "cannot copy the retained messages yet: retrying");
-            sleep(backoff.next_delay()).await;
-        } else {
+impl Comparison<'_> {
+    /// Runs until it is dropped with its connection. The next one continues at `cursors`, so that short
+    /// connections get to the last topic too.
+    pub(super) async fn run(
+        &self,
+        has_session: bool,
+        takes_retained: bool,
+        cursors: &mut Cursors,
+    ) -> Infallible {
+        if !has_session {
             cursors.clear();
         }
-    }
-}
-
-async fn copy_new_filters(
-    context: &Context,
-    stream: &Stream,
-    cursors: &mut Cursors,
-) -> Result<(), StreamError> {
-    let cluster = context.operator.cluster();
-    for filter in &stream.filters {
-        if stream.copied_filters.contains(filter) {
-            continue;
-        }
-        let read = |behind: String| async move {
-            Ok(cluster
-                .shards()
-                .retained_page(filter, &behind, PAGE_MESSAGES)
-                .await?)
-        };
-        copy_filter(filter, cursors, read, |page| copy_page(context, stream, page)).await?;
-    }
-    let filters = stream.filters.clone();
-    cluster
-        .streams()
-        .change_integration(&stream.name, Field::CopiedFilters(FilterList { filters }))
-        .await
-}
-
-/// Copies the pages behind a filter's cursor. `read` returns the page behind a topic.
-async fn copy_filter<Read, Write>(
-    filter: &str,
-    cursors: &mut Cursors,
-    read: impl Fn(String) -> Read,
-    mut write: impl FnMut(Vec<Publication>) -> Write,
-) -> Result<(), StreamError>
-where
-    Read: Future<Output = Result<Vec<Publication>, StreamError>>,
-    Write: Future<Output = Result<(), StreamError>>,
-{
-    let behind = cursors.entry(filter.to_owned()).or_default();
-    loop {
-        let page = read(behind.clone()).await?;
-        let Some(last) = page.last().map(|last| last.topic.clone()) else {
-            return Ok(());
-        };
-        write(page).await?;
-        *behind = last;
-    }
-}
-
-async fn copy_page(
-    context: &Context,
-    stream: &Stream,
-    mut page: Vec<Publication>,
-) -> Result<(), StreamError> {
-    // A device may publish between the read and the append. The remote broker would then end with
-    // the older value.
-    while !page.is_empty() {
-        append(context, stream, &page).await?;
-        page = changed(context.operator.cluster(), page).await?;
-    }
-    Ok(())
-}
-
-async fn append(context: &Context, stream: &Stream, messages: &[Publication]) -> Result<(), StreamError> {
-    let streams = context.operator.cluster().streams();
-    let mut entry = Vec::new();
-    let mut bytes = 0;
-    for message in messages.iter().filter(|message| message.publisher != stream.name) {
-        let message = Publication {
-            retain: true,
-            ..message.clone()
-        };
-        entry.push(cluster::record_of(&message, context.operator.now_ms()));
-        bytes += message.topic.len() + message.properties.len() + message.payload.len();
-        if bytes >= ENTRY_BYTES {
-            streams.insert(stream, std::mem::take(&mut entry)).await?;
-            bytes = 0;
-        }
-    }
-    if entry.is_empty() {
-        Ok(())
-    } else {
-        streams.insert(stream, entry).await
-    }
-}
-
-/// The present values of the topics whose value is another than in these messages. A deleted one is
-/// empty.
-async fn changed(cluster: &Cluster, copied: Vec<Publication>) -> Result<Vec<Publication>, StreamError> {
-    let present = try_join_all(
-        copied
-            .iter()
-            .map(|message| cluster.shards().retained(&message.topic, 1)),
-    )
-    .await?;
-    let mut changed = Vec::new();
-    for (copied, mut found) in copied.into_iter().zip(present) {
-        let present = found.pop().unwrap_or_else(|| Publication {
-            payload: Bytes::new(),
-            ..copied.clone()
-        });
-        if present != copied {
-            changed.push(present);
-        }
-    }
-    Ok(changed)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::ready;
-
-    use futures_util::FutureExt;
-
-    use super::*;
-
-    /// Copies the topics `a` to `e` in pages of two. The page that begins with `failing` fails.
-    /// Returns the copied topics, and whether the copy is complete.
-    fn attempt(filter: &str, cursors: &mut Cursors, failing: &str) -> (String, bool) {
-        let read = |behind: String| {
-            let topics = ["a", "b", "c", "d", "e"]
-                .into_iter()
-                .filter(|topic| **topic > *behind);
-            let page = topics.take(2).map(|topic| Publication {
-                topic: topic.to_owned(),
-                ..Publication::default()
-            });
-            ready(Ok(page.collect()))
-        };
-        let mut copied = String::new();
-        let write = |page: Vec<Publication>| {
-            if page[0].topic == failing {
-                return ready(Err(StreamError::NotFound));
+        if let Some(stream) = &self.context.stream {
+            let sends = takes_retained && !self.settings.entry.from.is_empty();
+            if sends {
+                self.record_loss(stream).await;
             }
-            copied.extend(page.into_iter().map(|message| message.topic));
-            ready(Ok(()))
-        };
-        let result = copy_filter(filter, cursors, read, write).now_or_never().unwrap();
-        (copied, result.is_ok())
+            self.fetch(stream, has_session).await;
+            if sends {
+                self.keep_sending(&stream.name, cursors).await;
+            }
+        }
+        self.mirror.lock().set_comparing(false);
+        std::future::pending().await
     }
 
-    #[test]
-    fn a_failed_copy_resumes_at_the_failed_page_of_its_filter() {
-        let mut cursors = Cursors::new();
-        assert_eq!(attempt("#", &mut cursors, "c"), ("ab".to_owned(), false));
-        assert_eq!(attempt("#", &mut cursors, "c"), (String::new(), false));
-        assert_eq!(attempt("#", &mut cursors, ""), ("cde".to_owned(), true));
-        assert_eq!(attempt("+", &mut cursors, ""), ("abcde".to_owned(), true));
-        // A later filter has failed, so the retry passes this one again.
-        assert_eq!(attempt("#", &mut cursors, ""), (String::new(), true));
+    /// Stores that all values have to be sent, so that it outlasts the connection and the node.
+    async fn record_loss(&self, stream: &Stream) {
+        let mut backoff = Backoff::default();
+        while self.mirror.lock().may_have_lost_all && self.set_copied(&stream.name, Vec::new()).await.is_err()
+        {
+            sleep(backoff.next_delay()).await;
+        }
+        self.mirror.lock().may_have_lost_all = false;
     }
+
+    async fn set_copied(&self, name: &str, filters: Vec<String>) -> Result<(), StreamError> {
+        let streams = self.context.operator.cluster().streams();
+        if streams
+            .find(name)
+            .is_some_and(|stream| stream.copied_filters == filters)
+        {
+            return Ok(());
+        }
+        streams
+            .change_integration(name, Field::CopiedFilters(FilterList { filters }))
+            .await
+    }
+
+    /// Gets the remote values for the filters of `subscribe`.
+    async fn fetch(&self, stream: &Stream, has_session: bool) {
+        let settings = self.settings;
+        self.wait_until(settings.timeout, |mirror| mirror.link.has_subscribed)
+            .await;
+        let filters = settings.topics.replayed_filters();
+        let has_replayed = self.mirror.lock().link.is_replaying;
+        if has_replayed {
+            self.end_replay().await;
+        }
+        if filters.is_empty() || has_replayed && !has_session {
+            return;
+        }
+        // An older value in the session's queue must not come behind the present one.
+        if has_session {
+            self.wait_for_silence(QUEUE_WAIT_MAX, |link| link.queued_at).await;
+        }
+        // A value must not return while its deletion waits in the backlog.
+        if settings.topics.may_loop {
+            self.wait_for_backlog(stream).await;
+        }
+        self.mirror.lock().begin_replay();
+        self.subscribe(
+            &filters,
+            options(settings, false, RetainHandling::SendAtSubscribe),
+        )
+        .await;
+        self.end_replay().await;
+    }
+
+    async fn end_replay(&self) {
+        self.wait_for_silence(REPLAY_WAIT_MAX, |link| link.value_at).await;
+        self.mirror.lock().link.is_replaying = false;
+    }
+
+    /// Compares the values of all filters of `from`, and later those of new filters.
+    async fn keep_sending(&self, name: &str, cursors: &mut Cursors) {
+        let streams = self.context.operator.cluster().streams();
+        let mut backoff = Backoff::default();
+
+        let mut compared = Vec::new();
+        loop {
+            let generation = streams.generation();
+            let Some(stream) = streams.find(name).filter(|stream| stream.filters != compared) else {
+                self.mirror.lock().set_comparing(false);
+                streams.changed(generation).await;
+                self.mirror.lock().set_comparing(true);
+                continue;
+            };
+            if let Err(error) = self.send_differences(&stream, &compared, cursors).await {
+                warn!(integration = self.settings.name, %error, "cannot copy the retained messages yet: retrying");
+                sleep(backoff.next_delay()).await;
+            } else {
+                cursors.clear();
+                compared.clone_from(&stream.filters);
+            }
+        }
+    }
+
+    async fn send_differences(
+        &self,
+        stream: &Stream,
+        compared: &[String],
+        cursors: &mut Cursors,
+    ) -> Result<(), StreamError> {
+        let shards = self.context.operator.cluster().shards();
+        for filter in stream.filters.iter().filter(|filter| !compared.contains(filter)) {
+            let was_copied = stream.copied_filters.contains(filter);
+            let read = |behind: String| async move {
+                Ok(shards.retained_page(filter, &behind, PAGE_MESSAGES).await?)
+            };
+            copy_filter(filter, cursors, read, |page| {
+                self.send_page(stream, page, was_copied)
+            })
+            .await?;
+        }
+        self.set_copied(&stream.name, stream.filters.clone()).await
+    }
+
+    async fn send_page(
+        &self,
+        stream: &Stream,
+        page: Vec<Publication>,
+        was_copied: bool,
+    ) -> Result<(), StreamError> {
+        let Settings { topics, entry, .. } = self.settings;
+        let mut values = Vec::new();
+        for stored in page.into_iter().filter(|stored| stored.publisher != stream.name) {
+            let message = Message::unstored(stored, 0, 0);
+            // A message without a remote topic goes on, and becomes a dead letter.
+            values.push((
+                topics.outgoing(&message).unwrap_or_else(|_| TopicName::empty()),
+                message.publication,
+            ));
+        }
+        values.retain(|(topic, _)| !self.mirror.lock().is_settled(topic.as_str()));
+        let unseen = values
+            .iter()
+            .map(|(topic, _)| topic)
+            .filter(|topic| topics.subscriptions_for(topic) == 0);
+        let unseen: Vec<String> = unseen
+            .map(|topic| topic.as_str().to_owned())
+            .filter(|topic| !topic.is_empty())
+            .collect();
+        for part in unseen.chunks(READ_TOPICS) {
+            self.read(part).await;
+        }
+        // A template may make another payload each time, or give several topics one name.
+        let is_comparable = entry.body.is_none() && topics.are_distinct();
+        let is_outdated = |(topic, stored): &(TopicName, Publication)| {
+            let mirror = self.mirror.lock();
+            match mirror.has(topic.as_str(), &stored.payload) {
+                _ if mirror.is_settled(topic.as_str()) => false,
+                Some(is_equal) => !is_equal && (is_comparable || !was_copied),
+                None => !was_copied || mirror.link.is_readable && !topic.as_str().is_empty(),
+            }
+        };
+        if values.iter().any(is_outdated) {
+            // The backlog may have these values already.
+            self.wait_for_backlog(stream).await;
+        }
+        let (topics, outdated): (Vec<_>, Vec<_>) = values.into_iter().filter(is_outdated).unzip();
+        copy_page(self.context, stream, outdated).await?;
+        let mut mirror = self.mirror.lock();
+        for topic in topics {
+            mirror.offer(topic.as_str());
+        }
+        Ok(())
+    }
+
+    /// Lets the remote broker show its values of these topics. Some show none for wildcards.
+    async fn read(&self, topics: &[String]) {
+        {
+            let mut mirror = self.mirror.lock();
+            if !mirror.may_read() || !mirror.link.is_readable && mirror.link.reads >= EMPTY_READS_MAX {
+                return;
+            }
+            mirror.link.is_reading = true;
+            mirror.link.reads += 1;
+        }
+        let options = SubscriptionOptions {
+            no_local: self.settings.version == ProtocolVersion::V5,
+            ..SubscriptionOptions::with_qos(QoS::AtMostOnce)
+        };
+        let is_answered = self.subscribe(topics, options).await;
+        let began = Instant::now();
+        self.wait_until(REPLAY_WAIT_MAX, |mirror| {
+            topics.iter().all(|topic| mirror.has(topic, b"").is_some())
+                || silence(&mirror.link, mirror.link.value_at, began) >= READ_SILENCE
+        })
+        .await;
+        for (part, id) in topics.chunks(FILTERS_PER_PACKET).zip(ids_from(UNSUBSCRIBE_ID)) {
+            self.request(unsubscribe(id, part)).await;
+        }
+        let mut mirror = self.mirror.lock();
+        mirror.link.is_reading = false;
+        mirror.failed_reads = if is_answered { 0 } else { mirror.failed_reads + 1 };
+    }
+
+    /// False: the remote broker has not answered.
+    async fn subscribe(&self, filters: &[String], options: SubscriptionOptions) -> bool {
+        self.mirror.lock().link.open_requests = filters.len().div_ceil(FILTERS_PER_PACKET);
+        for (part, id) in filters.chunks(FILTERS_PER_PACKET).zip(ids_from(SUBSCRIBE_ID)) {
+            self.request(subscribe(id, part, |_| options)).await;
+        }
+        let began = Instant::now();
+        self.wait_until(REPLAY_WAIT_MAX, |Mirror { link, .. }| {
+            link.open_requests == 0 || silence(link, link.value_at, began) >= self.settings.timeout
+        })
+        .await;
+        self.mirror.lock().link.open_requests == 0
+    }
+
+    async fn request(&self, packet: Packet) {
+        // The comparison ends with the link.
+        let _ = self.requests.send(packet).await;
+    }
+
+    async fn wait_for_silence(&self, limit: Duration, last: fn(&LinkFacts) -> Option<Instant>) {
+        let began = Instant::now();
+        self.wait_until(limit, |Mirror { link, .. }| {
+            silence(link, last(link), began) >= SILENCE
+        })
+        .await;
+    }
+
+    async fn wait_until(&self, limit: Duration, is_reached: impl Fn(&Mirror) -> bool) {
+        let began = Instant::now();
+        while !is_reached(&self.mirror.lock()) && began.elapsed() < limit {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the messages that are in the backlog now have left it, or until it is stuck.
+    async fn wait_for_backlog(&self, stream: &Stream) {
+        let operator = &self.context.operator;
+        let began_ms = operator.now_ms();
+        let mut oldest_ms = 0;
+        let mut moved_at = Instant::now();
+        while moved_at.elapsed() < QUEUE_WAIT_MAX && !self.mirror.lock().link.has_stuck_backlog {
+            let all = operator.cluster().streams().status().await;
+            let own = all.into_iter().find(|status| status.stream.id == stream.id);
+            if let Some(facts) = own.and_then(|mut status| status.partitions.pop()?) {
+                if facts.backlog == 0 || facts.oldest_ms > began_ms {
+                    return;
+                }
+                if std::mem::replace(&mut oldest_ms, facts.oldest_ms) != facts.oldest_ms {
+                    moved_at = Instant::now();
+                }
+            }
+            sleep(BACKLOG_INTERVAL).await;
+        }
+        self.mirror.lock().link.has_stuck_backlog = true;
+    }
+}
+
+/// The time since the last awaited message. A packet that is still on its way may be the next one.
+fn silence(link: &LinkFacts, last: Option<Instant>, began: Instant) -> Duration {
+    if link.is_paused {
+        return Duration::ZERO;
+    }
+    last.max(link.fragment_at)
+        .map_or(began, |last| last.max(began))
+        .elapsed()
+}
+
+fn ids_from(first: u16) -> impl Iterator<Item = PacketId> {
+    (first..u16::MAX).filter_map(PacketId::new)
 }

@@ -19,10 +19,10 @@ use crate::health::Source;
 use crate::target::Context;
 
 /// The limit of AWS IoT Core.
-const FILTERS_PER_PACKET: usize = 8;
+pub(super) const FILTERS_PER_PACKET: usize = 8;
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Above the ids of messages. There is one request at a time.
-const PACKET_ID: u16 = u16::MAX;
+pub(super) const PACKET_ID: u16 = u16::MAX;
 
 pub(super) struct Subscriptions<'a> {
     settings: &'a Settings,
@@ -35,6 +35,8 @@ pub(super) struct Subscriptions<'a> {
     refused: Vec<String>,
     pub(super) retry_at: Option<Instant>,
     is_complete: bool,
+    /// The SUBSCRIBE packets bring retained messages. Otherwise the comparison fetches them later.
+    pub(super) replays: bool,
 }
 
 /// A SUBSCRIBE or UNSUBSCRIBE without an answer.
@@ -75,6 +77,18 @@ impl<'a> Subscriptions<'a> {
             refused: Vec::new(),
             retry_at: None,
             is_complete: context.stream.is_none(),
+            replays: !settings.entry.subscribe.is_empty()
+                && match settings.version {
+                    ProtocolVersion::V5 => !has_session && !settings.topics.may_loop,
+                    _ => {
+                        is_session_unknown
+                            || settings
+                                .entry
+                                .subscribe
+                                .iter()
+                                .any(|filter| !state.borrow().remote_filters.contains(filter))
+                    }
+                },
         }
     }
 
@@ -106,6 +120,7 @@ impl<'a> Subscriptions<'a> {
     pub(super) fn next_request(&mut self, now: Instant) -> Option<Packet> {
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             self.refused.clear();
+            self.replays = true;
             self.is_complete = false;
         }
         if self.is_complete || self.is_busy() {
@@ -143,36 +158,18 @@ impl<'a> Subscriptions<'a> {
     fn packet(&self, filters: &[String], subscribes: bool) -> Option<Packet> {
         let packet_id = PacketId::new(PACKET_ID)?;
         if !subscribes {
-            return Some(Packet::Unsubscribe(Unsubscribe {
-                packet_id,
-                filters: filters.iter().map(|filter| filter.as_str().into()).collect(),
-                user_properties: Vec::new(),
-            }));
+            return Some(unsubscribe(packet_id, filters));
         }
-        let filters = filters.iter().map(|filter| SubscribeFilter {
-            filter: filter.as_str().into(),
-            options: self.options(filter),
-        });
-        Some(Packet::Subscribe(Subscribe {
-            packet_id,
-            subscription_id: None,
-            user_properties: Vec::new(),
-            filters: filters.collect(),
+        let retain_handling = if self.replays {
+            RetainHandling::SendAtSubscribe
+        } else {
+            RetainHandling::DoNotSend
+        };
+        Some(subscribe(packet_id, filters, |filter| {
+            let is_shared =
+                SubscriptionFilter::parse(filter.into()).is_ok_and(|parsed| parsed.share().is_some());
+            options(self.settings, is_shared, retain_handling)
         }))
-    }
-
-    fn options(&self, filter: &str) -> SubscriptionOptions {
-        let is_shared = SubscriptionFilter::parse(filter.into()).is_ok_and(|parsed| parsed.share().is_some());
-        match self.settings.version {
-            ProtocolVersion::V5 => SubscriptionOptions {
-                qos: self.settings.qos,
-                // It is a protocol error in a shared subscription. [MQTT-3.8.3-4]
-                no_local: !is_shared,
-                retain_as_published: true,
-                retain_handling: RetainHandling::SendIfNew,
-            },
-            _ => SubscriptionOptions::with_qos(self.settings.qos),
-        }
     }
 
     /// Takes in SUBACK or UNSUBACK.
@@ -215,4 +212,46 @@ impl<'a> Subscriptions<'a> {
             }
         }
     }
+}
+
+pub(super) fn options(
+    settings: &Settings,
+    is_shared: bool,
+    retain_handling: RetainHandling,
+) -> SubscriptionOptions {
+    match settings.version {
+        ProtocolVersion::V5 => SubscriptionOptions {
+            qos: settings.qos,
+            // It is a protocol error in a shared subscription. [MQTT-3.8.3-4]
+            no_local: !is_shared,
+            retain_as_published: true,
+            retain_handling,
+        },
+        _ => SubscriptionOptions::with_qos(settings.qos),
+    }
+}
+
+pub(super) fn subscribe(
+    packet_id: PacketId,
+    filters: &[String],
+    options: impl Fn(&str) -> SubscriptionOptions,
+) -> Packet {
+    let filters = filters.iter().map(|filter| SubscribeFilter {
+        filter: filter.as_str().into(),
+        options: options(filter),
+    });
+    Packet::Subscribe(Subscribe {
+        packet_id,
+        subscription_id: None,
+        user_properties: Vec::new(),
+        filters: filters.collect(),
+    })
+}
+
+pub(super) fn unsubscribe(packet_id: PacketId, filters: &[String]) -> Packet {
+    Packet::Unsubscribe(Unsubscribe {
+        packet_id,
+        filters: filters.iter().map(|filter| filter.as_str().into()).collect(),
+        user_properties: Vec::new(),
+    })
 }

@@ -17,6 +17,9 @@ pub(super) struct Topics {
     /// Pairs of a local and a remote prefix.
     prefixes: Vec<(String, String)>,
     template: Option<Template>,
+    /// Filters that match at least the outgoing topics at the remote broker.
+    sent: Vec<String>,
+    subscribed: Vec<SubscriptionFilter>,
     /// A message that goes out may match a subscription, and come back.
     pub(super) may_loop: bool,
 }
@@ -48,20 +51,26 @@ impl Topics {
         let mut topics = Self {
             prefixes: entry.prefixes.clone().into_iter().collect(),
             template: template.transpose().map_err(|message| ("topic", message))?,
+            sent: Vec::new(),
+            subscribed: Vec::new(),
             may_loop: false,
         };
-        let sent: Vec<String> = entry
+        topics.sent = entry
             .from
             .iter()
             .flat_map(|filter| topics.remote_filters(filter))
             .collect();
-        let subscribed = entry
+        topics.subscribed = entry
             .subscribe
             .iter()
-            .filter_map(|filter| SubscriptionFilter::parse(filter.as_str().into()).ok());
-        for filter in
-            subscribed.filter(|filter| sent.iter().any(|sent| overlap(sent, filter.filter().as_str())))
-        {
+            .filter_map(|filter| SubscriptionFilter::parse(filter.as_str().into()).ok())
+            .collect();
+        for filter in topics.subscribed.iter().filter(|filter| {
+            topics
+                .sent
+                .iter()
+                .any(|sent| overlap(sent, filter.filter().as_str()))
+        }) {
             if filter.share().is_some() {
                 let filter = filter.filter().as_str();
                 return Err((
@@ -81,6 +90,37 @@ impl Topics {
             None => self.to_remote(&message.publication.topic),
         };
         TopicName::parse(topic.into()).map_err(|error| format!("the remote topic is invalid: {error}"))
+    }
+
+    /// Whether each local topic has a remote one of its own.
+    pub(super) fn are_distinct(&self) -> bool {
+        self.template
+            .as_ref()
+            .is_none_or(|template| template.fields().any(|field| *field == Field::Topic))
+    }
+
+    /// Whether the bridge may send messages to a remote topic.
+    pub(super) fn may_send_to(&self, topic: &TopicName) -> bool {
+        self.sent.iter().any(|filter| overlap(filter, topic.as_str()))
+    }
+
+    /// The number of filters of `subscribe` that match a remote topic.
+    pub(super) fn subscriptions_for(&self, topic: &TopicName) -> usize {
+        self.subscribed
+            .iter()
+            .filter(|subscribed| subscribed.filter().matches(topic))
+            .count()
+    }
+
+    /// The filters of `subscribe` that get retained messages. Shared subscriptions get none.
+    pub(super) fn replayed_filters(&self) -> Vec<String> {
+        let unshared = self
+            .subscribed
+            .iter()
+            .filter(|subscribed| subscribed.share().is_none());
+        unshared
+            .map(|subscribed| subscribed.filter().as_str().to_owned())
+            .collect()
     }
 
     pub(super) fn to_local(&self, topic: &str) -> String {
@@ -129,7 +169,7 @@ fn replace_prefix<'a>(topic: &str, pairs: impl Iterator<Item = (&'a String, &'a 
 }
 
 /// Whether a topic can match both filters.
-fn overlap(one: &str, other: &str) -> bool {
+pub(super) fn overlap(one: &str, other: &str) -> bool {
     let mut one = one.split('/');
     let mut other = other.split('/');
     loop {

@@ -15,15 +15,17 @@ use hyper::{Method, Request, Uri};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
 use rustls::ClientConfig;
 
+use super::content::Content;
+use super::oauth::Provider;
 use super::signature;
 use crate::definition::{Mistake, or_default};
 use crate::message::Message;
 use crate::secrets;
-use crate::template::{Body, Field, Template, write_envelope};
+use crate::template::{Field, Scope, Template};
 
 const REQUESTS: usize = 32;
 /// The characters that a value has to escape in a URL, and in a header.
-const IN_URL: &AsciiSet = &NON_ALPHANUMERIC
+pub(super) const IN_URL: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
@@ -56,19 +58,14 @@ pub(super) struct Endpoint {
     /// The headers that are the same for all messages.
     constant: HeaderMap,
     varying: Vec<(HeaderName, Template)>,
-    content: Content,
+    pub(super) content: Content,
+    pub(super) oauth: Option<Provider>,
     keys: Vec<hmac::Key>,
     pub(super) has_varying_head: bool,
     pub(super) tls: Arc<ClientConfig>,
-    pub(super) batch_max: usize,
+
     pub(super) requests_max: usize,
     pub(super) timeout: Duration,
-}
-
-enum Content {
-    Envelope,
-    Raw,
-    Template(Body),
 }
 
 /// The URL of a message, and the headers that depend on it.
@@ -82,7 +79,12 @@ impl Endpoint {
     pub(super) fn of(entry: &Integration) -> Result<Self, Mistake> {
         let url = parse_url(&entry.url).map_err(|message| ("url", message))?;
         let mut tls = secrets::tls_options(entry);
-        if !entry.url.starts_with("https://") {
+        if !entry
+            .oauth_url
+            .iter()
+            .chain([&entry.url])
+            .any(|url| url.starts_with("https://"))
+        {
             secrets::refuse_tls_keys(entry, "write `https://` in `url`")?;
             // It is never used, so the system need not have authorities.
             tls = TlsOptions {
@@ -103,6 +105,7 @@ impl Endpoint {
             constant: credentials(entry)?,
             varying: Vec::new(),
             content: Content::of(entry)?,
+            oauth: Provider::of(entry)?,
             keys: entry
                 .secret_file
                 .as_deref()
@@ -110,7 +113,7 @@ impl Endpoint {
                 .transpose()?
                 .unwrap_or_default(),
             tls: Arc::new(secrets::tls_config(&tls)?),
-            batch_max: or_default(entry.batch_max, 1),
+
             requests_max: or_default(entry.in_flight_max, REQUESTS),
             timeout: entry.timeout.get(),
         };
@@ -174,20 +177,50 @@ impl Endpoint {
             ));
         }
         for (name, template) in &self.varying {
-            let value = template.value(message, |_: &Field, value, out| escape(value, IN_HEADER, out))?;
+            let value = template.value(&Scope::of(message), |_: &Field, value, out| {
+                escape(value, IN_HEADER, out)
+            })?;
             headers.extend(value.map(|value| (name.clone(), value)));
         }
         Ok(Head { url, headers })
     }
 
-    pub(super) fn body(&self, message: &Message) -> Result<Vec<u8>, String> {
-        let mut out = Vec::with_capacity(message.size() + 256);
-        match &self.content {
-            Content::Envelope => write_envelope(message, &mut out)?,
-            Content::Raw => out.extend_from_slice(&message.publication.payload),
-            Content::Template(body) => body.write(message, &mut out)?,
+    /// The request for a message. The fixed parts of its path and headers may be secrets.
+    pub(super) fn preview(&self, message: &Message) -> Result<String, String> {
+        let origin = secrets::without_secrets(&self.head(message)?.url);
+        let mut lines = vec![format!("{} {origin}", self.method)];
+        if self.url.has_placeholders() {
+            let masked = self
+                .url
+                .masked(message, |_, value, out| escape(value, IN_URL, out))?;
+            lines[0] += masked.trim_start_matches('*');
         }
-        Ok(out)
+        for (name, value) in &self.constant {
+            let is_public = name == CONTENT_TYPE || name == "user-agent";
+            lines.push(format!(
+                "{name}: {}",
+                if is_public {
+                    value.to_str().unwrap_or_default()
+                } else {
+                    "***"
+                }
+            ));
+        }
+        if self.oauth.is_some() {
+            lines.push(format!("{AUTHORIZATION}: ***"));
+        }
+        for (name, template) in &self.varying {
+            lines.push(format!(
+                "{name}: {}",
+                template.masked(message, |_, value, out| escape(value, IN_HEADER, out))?
+            ));
+        }
+        let part = self.content.part(message)?;
+        Ok(format!(
+            "{}\n\n{}",
+            lines.join("\n"),
+            String::from_utf8_lossy(&self.content.body(part))
+        ))
     }
 
     /// One attempt. Each is signed anew, since receivers refuse old timestamps.
@@ -221,42 +254,12 @@ impl Endpoint {
     }
 }
 
-impl Content {
-    fn of(entry: &Integration) -> Result<Self, Mistake> {
-        let content = match (&entry.body, entry.format) {
-            (Some(_), BodyFormat::Raw) => {
-                return Err((
-                    "format",
-                    "has no effect beside `body`: remove one of them".to_owned(),
-                ));
-            }
-            (Some(body), _) => Self::Template(Body::parse(body).map_err(|message| ("body", message))?),
-            (None, BodyFormat::Raw) => Self::Raw,
-            (None, BodyFormat::Json) => Self::Envelope,
-        };
-        if entry.batch_max > 1 && content.media_type() != Some("application/json") {
-            let text = "a batch is a JSON array, so its messages have to be JSON: see `body`";
-            return Err(("batch_max", text.to_owned()));
-        }
-        Ok(content)
-    }
-
-    /// `None`: that of the message.
-    fn media_type(&self) -> Option<&'static str> {
-        match self {
-            Self::Template(body) if !body.is_json() => Some("text/plain"),
-            Self::Raw => None,
-            _ => Some("application/json"),
-        }
-    }
-}
-
 fn escape(value: &[u8], set: &'static AsciiSet, out: &mut Vec<u8>) {
     percent_encode(value, set).for_each(|text| out.extend_from_slice(text.as_bytes()));
 }
 
 /// Errors do not repeat the text, which may have a secret.
-fn parse_url(text: &str) -> Result<Template, String> {
+pub(super) fn parse_url(text: &str) -> Result<Template, String> {
     let rest = text
         .strip_prefix("https://")
         .or_else(|| text.strip_prefix("http://"));
@@ -307,7 +310,11 @@ fn credentials(entry: &Integration) -> Result<HeaderMap, Mistake> {
         )),
         (None, None) => None,
     };
-    let login = login.map(|login| (AUTHORIZATION, format!("Basic {login}")));
+    // With OAuth, the login is only for the token endpoint.
+    let login = match login {
+        Some(login) if entry.oauth_url.is_none() => Some((AUTHORIZATION, format!("Basic {login}"))),
+        _ => None,
+    };
     let mut headers = HeaderMap::new();
     for (name, value) in token.into_iter().chain(login) {
         let Ok(value) = value.parse() else {
@@ -358,6 +365,13 @@ mod tests {
             ("url = 'http://h'\nformat = 'raw'\nbatch_max = 2", "batch_max"),
             ("url = 'http://h'\nheaders = { Content-Length = '1' }", "headers"),
             ("url = 'http://h'\nbody = '{'", "body"),
+            ("url = 'http://h'\nformat = 'influx'", "body"),
+            (
+                "url = 'http://h?precision=ms'\nformat = 'influx'\nbody = 'm n=1'",
+                "url",
+            ),
+            ("url = 'http://h'\neach = '${payload}'", "each"),
+            ("url = 'http://h'\noauth_url = 'http://h/token'", "oauth_url"),
         ] {
             assert_eq!(
                 Endpoint::of(&entry(text)).err().map(|(key, _)| key),

@@ -3,7 +3,8 @@
 use serde_json::value::RawValue;
 
 use super::field::Value;
-use super::{Field, Part, Template, unescaped};
+use super::path::Path;
+use super::{Field, Part, Scope, Template, unescaped};
 use crate::message::Message;
 
 /// A template for content. It is JSON if it starts with `{` or `[`.
@@ -18,7 +19,7 @@ impl Body {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let template = Template::parse(text)?;
         if !text.trim_start().starts_with(['{', '[']) {
-            let in_string = (text == "${payload_json}").then(|| vec![false]);
+            let in_string = matches!(text, "${payload_json}" | "${item}").then(|| vec![false]);
             return Ok(Self { template, in_string });
         }
         let mut in_string = Vec::new();
@@ -50,19 +51,31 @@ impl Body {
         Ok(Self { template, in_string })
     }
 
+    /// Makes a `${payload}` outside of quotes stand for its JSON, and not for a string.
+    pub(crate) fn with_json_payload(mut self) -> Self {
+        for (part, is_inside) in self.template.0.iter_mut().zip(self.in_string.iter().flatten()) {
+            if let Part::Field(field @ Field::Payload, _) = part
+                && !is_inside
+            {
+                *field = Field::Json(Path::WHOLE);
+            }
+        }
+        self
+    }
+
     pub(crate) fn is_json(&self) -> bool {
         self.in_string.is_some()
     }
 
     /// Appends the content for a message. The error says why the message does not fit.
-    pub(crate) fn write(&self, message: &Message, out: &mut Vec<u8>) -> Result<(), String> {
+    pub(crate) fn write(&self, scope: &Scope<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         let Some(in_string) = &self.in_string else {
-            return self.template.write(message, unescaped, out).map(drop);
+            return self.template.write(scope, unescaped, out).map(drop);
         };
         for (part, is_inside) in self.template.0.iter().zip(in_string) {
             match part {
                 Part::Text(text) => out.extend_from_slice(text.as_bytes()),
-                Part::Field(field, name) => write_json(&field.of(message)?, *is_inside, out)
+                Part::Field(field, name) => write_json(&field.of(scope)?, *is_inside, out)
                     .ok_or_else(|| format!("${{{name}}} is not UTF-8, so JSON cannot hold it"))?,
             }
         }
@@ -71,7 +84,7 @@ impl Body {
 
     pub(crate) fn render(&self, message: &Message) -> Result<Vec<u8>, String> {
         let mut out = Vec::new();
-        self.write(message, &mut out).map(|()| out)
+        self.write(&Scope::of(message), &mut out).map(|()| out)
     }
 }
 
@@ -110,7 +123,7 @@ pub(crate) fn write_envelope(message: &Message, out: &mut Vec<u8>) -> Result<(),
         (",\"payload\":", payload),
     ] {
         out.extend_from_slice(key.as_bytes());
-        write_json(&field.of(message)?, false, out).ok_or("a field is not UTF-8")?;
+        write_json(&field.of(&Scope::of(message))?, false, out).ok_or("a field is not UTF-8")?;
     }
     out.extend_from_slice(encoding.as_bytes());
     Ok(())

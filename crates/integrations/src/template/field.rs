@@ -1,7 +1,6 @@
 //! The placeholders, and their values for a message.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +8,8 @@ use mqtt_codec::MessageProperties;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use crate::message::Message;
+use super::Scope;
+use super::path::Path;
 
 /// A part of a message.
 #[derive(Clone, PartialEq, Debug)]
@@ -26,8 +26,11 @@ pub(crate) enum Field {
     Retain,
     Payload,
     PayloadBase64,
-    /// A part of a JSON payload. An empty path is the whole.
-    Json(Vec<Step>),
+    /// A part of a JSON payload.
+    Json(Path),
+    /// A part of the present element of `each`, and the place of that element.
+    Item(Path),
+    Index,
     ContentType,
     ResponseTopic,
     CorrelationData,
@@ -36,16 +39,12 @@ pub(crate) enum Field {
     Properties,
 }
 
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Step {
-    Key(String),
-    Index(usize),
-}
-
-const NAMED: [(&str, Field); 15] = [
+const NAMED: [(&str, Field); 19] = [
     ("topic", Field::Topic),
     ("client", Field::Client),
+    ("clientid", Field::Client),
     ("user", Field::User),
+    ("username", Field::User),
     ("id", Field::Id),
     ("time", Field::Time),
     ("time_ms", Field::TimeMs),
@@ -53,7 +52,9 @@ const NAMED: [(&str, Field); 15] = [
     ("retain", Field::Retain),
     ("payload", Field::Payload),
     ("payload_base64", Field::PayloadBase64),
-    ("payload_json", Field::Json(Vec::new())),
+    ("payload_json", Field::Json(Path::WHOLE)),
+    ("item", Field::Item(Path::WHOLE)),
+    ("index", Field::Index),
     ("content_type", Field::ContentType),
     ("response_topic", Field::ResponseTopic),
     ("correlation_data", Field::CorrelationData),
@@ -61,7 +62,7 @@ const NAMED: [(&str, Field); 15] = [
 ];
 
 /// The value of a field.
-pub(super) enum Value<'a> {
+pub(crate) enum Value<'a> {
     Missing,
     /// Text, or binary data.
     Bytes(Cow<'a, [u8]>),
@@ -70,7 +71,19 @@ pub(super) enum Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    pub(super) fn bytes(&self) -> Option<&[u8]> {
+    pub(crate) fn of_json(part: Option<&'a RawValue>) -> Result<Self, String> {
+        Ok(match part.map(RawValue::get) {
+            None | Some("null") => Self::Missing,
+            Some(text) if text.starts_with('"') => {
+                let text: String = serde_json::from_str(text)
+                    .map_err(|error| format!("the payload is not JSON: {error}"))?;
+                Self::Bytes(text.into_bytes().into())
+            }
+            Some(text) => Self::Json(text.into()),
+        })
+    }
+
+    pub(crate) fn bytes(&self) -> Option<&[u8]> {
         match self {
             Self::Missing => None,
             Self::Bytes(bytes) => Some(bytes),
@@ -88,7 +101,7 @@ impl<'a> Value<'a> {
 }
 
 impl Field {
-    pub(super) fn parse(name: &str) -> Result<Self, String> {
+    pub(crate) fn parse(name: &str) -> Result<Self, String> {
         if let Some((_, field)) = NAMED.into_iter().find(|(known, _)| *known == name) {
             return Ok(field);
         }
@@ -98,8 +111,11 @@ impl Field {
         if let Some(property) = name.strip_prefix("property.") {
             return Ok(Self::Property(property.to_owned()));
         }
-        if let Some(path) = name.strip_prefix("payload").and_then(parse_path) {
+        if let Some(path) = name.strip_prefix("payload").and_then(Path::parse) {
             return Ok(Self::Json(path));
+        }
+        if let Some(path) = name.strip_prefix("item").and_then(Path::parse) {
+            return Ok(Self::Item(path));
         }
         let names = NAMED.map(|(name, _)| name).join(", ");
         Err(format!(
@@ -107,8 +123,13 @@ impl Field {
         ))
     }
 
+    pub(crate) fn needs_item(&self) -> bool {
+        matches!(self, Self::Item(_) | Self::Index)
+    }
+
     /// The error says why the message does not fit.
-    pub(super) fn of<'a>(&self, message: &'a Message) -> Result<Value<'a>, String> {
+    pub(crate) fn of<'a>(&self, scope: &Scope<'a>) -> Result<Value<'a>, String> {
+        let message = scope.message;
         let stored = &message.publication;
         Ok(match self {
             Self::Topic => Value::borrowed(Some(&stored.topic)),
@@ -122,7 +143,12 @@ impl Field {
             Self::Retain => Value::Json(if stored.retain { "true" } else { "false" }.into()),
             Self::Payload => Value::Bytes(stored.payload[..].into()),
             Self::PayloadBase64 => Value::Bytes(STANDARD.encode(&stored.payload).into_bytes().into()),
-            Self::Json(path) => part_of(&stored.payload, path)?,
+            Self::Json(path) => match scope.part(path)? {
+                Some(whole) if *path == Path::WHOLE => Value::Json(whole.get().into()),
+                part => Value::of_json(part)?,
+            },
+            Self::Item(path) => Value::of_json(scope.item.and_then(|item| path.find(item)))?,
+            Self::Index => Value::Json(scope.index.to_string().into()),
             Self::ContentType => {
                 Value::owned(message.properties().content_type.map(|text| text.into_bytes()))
             }
@@ -146,60 +172,6 @@ impl Field {
 /// Parses a name such as `topic[1]`.
 fn parse_level(name: &str) -> Option<usize> {
     name.strip_prefix("topic[")?.strip_suffix(']')?.parse().ok()
-}
-
-/// Parses a path such as `.a.b[0]`.
-fn parse_path(mut text: &str) -> Option<Vec<Step>> {
-    let mut path = Vec::new();
-    while !text.is_empty() {
-        if let Some(rest) = text.strip_prefix('[') {
-            let (index, rest) = rest.split_once(']')?;
-            path.push(Step::Index(index.parse().ok()?));
-            text = rest;
-        } else {
-            let rest = text.strip_prefix('.')?;
-            let (key, rest) = rest.split_at(rest.find(['.', '[']).unwrap_or(rest.len()));
-            if key.is_empty() {
-                return None;
-            }
-            path.push(Step::Key(key.to_owned()));
-            text = rest;
-        }
-    }
-    Some(path)
-}
-
-/// Numbers keep their digits, since the part is never parsed.
-fn part_of<'a>(payload: &'a [u8], path: &[Step]) -> Result<Value<'a>, String> {
-    let not_json = |error: serde_json::Error| format!("the payload is not JSON: {error}");
-    let mut part: &RawValue = serde_json::from_slice(payload).map_err(not_json)?;
-    for step in path {
-        let inner = match step {
-            Step::Key(key) => {
-                let object = serde_json::from_str::<BTreeMap<String, &RawValue>>(part.get());
-                object.ok().and_then(|object| object.get(key).copied())
-            }
-            Step::Index(index) => {
-                let array = serde_json::from_str::<Vec<&RawValue>>(part.get());
-                array.ok().and_then(|array| array.get(*index).copied())
-            }
-        };
-        let Some(inner) = inner else {
-            return Ok(Value::Missing);
-        };
-        part = inner;
-    }
-    Ok(match part.get() {
-        text if path.is_empty() => Value::Json(text.into()),
-        "null" => Value::Missing,
-        text if text.starts_with('"') => Value::Bytes(
-            serde_json::from_str::<String>(text)
-                .map_err(not_json)?
-                .into_bytes()
-                .into(),
-        ),
-        text => Value::Json(text.into()),
-    })
 }
 
 fn properties_json(properties: &MessageProperties) -> String {

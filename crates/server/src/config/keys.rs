@@ -135,10 +135,10 @@ pub(super) fn shown(key: &str, value: &Value) -> String {
 /// Like `shown`. An integration may also have secrets in its address and its tables.
 pub(super) fn shown_in(section: &str, key: &str, value: &Value) -> String {
     match (section, key, value) {
-        (INTEGRATIONS, "url", Value::String(url)) => {
+        (INTEGRATIONS, "url" | "oauth_url", Value::String(url)) => {
             Value::from(integrations::without_secrets(url)).to_string()
         }
-        (INTEGRATIONS, "headers" | "options", Value::Table(table)) => {
+        (INTEGRATIONS, "headers" | "options" | "oauth_parameters", Value::Table(table)) => {
             Value::Table(table.keys().map(|name| (name.clone(), "***".into())).collect()).to_string()
         }
         _ => shown(key, value),

@@ -138,6 +138,7 @@ async fn a_blocked_integration_is_tried_paused_rewound_and_resumed() -> Result<(
     hook.status.store(200, Relaxed);
     page.click("Send").await?;
     page.expect("with the id").await?;
+    page.expect("content-type: application/json").await?;
     hook.publish(2).await?;
     wait_for_backlog(&mut page, 2).await?;
     page.click("Resume").await?;
@@ -221,4 +222,19 @@ async fn a_read_token_sees_dead_letters_and_no_actions() -> Result<()> {
         .await?;
     assert_eq!(buttons, 0);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn a_retried_message_is_named_and_skipped() -> Result<()> {
+    let (browser, hook) = (browser().await?, Hook::start(503, "").await?);
+    let mut page = open(&browser, hook.broker.admin_addr(), "integrations?name=hook").await?;
+    wait_for_state(&mut page, "running").await?;
+    hook.publish(1).await?;
+    page.expect(&format!("{TOPIC} from device")).await?;
+    page.click("Skip message").await?;
+    page.submit("Skip").await?;
+    wait_for_dead_letters(&mut page, 1).await?;
+    wait_for_state(&mut page, "running").await?;
+    has_no_markup_or_errors(&mut page).await
 }

@@ -1,11 +1,14 @@
-//! Integrations for the API: list, pause, resume, and try one message.
+//! Integrations for the API: list, pause, resume, and skip or try one message.
 
 use api::encoding::decode;
-use api::{IntegrationList, IntegrationView, IntegrationsQuery, OneIntegration, TrialMessage, TrialResult};
+use api::{
+    IntegrationList, IntegrationView, IntegrationsQuery, OneIntegration, RetriedMessage, SkipRequest,
+    TrialMessage, TrialResult,
+};
 use axum::response::NoContent;
 use broker::operator::Operator;
 use cluster::StreamStatus;
-use cluster::proto::{Election, Publication, Stream, change_integration::Field};
+use cluster::proto::{self, DeadLetter, Election, Publication, Stream, change_integration::Field};
 use tracing::info;
 use utoipa_axum::routes;
 
@@ -20,6 +23,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(integrations))
         .routes(routes!(pause_integration))
         .routes(routes!(resume_integration))
+        .routes(routes!(skip_message))
         .routes(routes!(try_integration))
 }
 
@@ -65,6 +69,42 @@ async fn resume_integration(this: ThisNode, Json(request): Json<OneIntegration>)
     Ok(NoContent)
 }
 
+/// Makes a dead letter of the message that an integration repeats, and returns that message.
+#[utoipa::path(
+    post, path = "/api/v1/integrations/skip",
+    request_body = SkipRequest,
+    responses((status = 200, body = RetriedMessage), (status = 404), (status = 409)),
+)]
+async fn skip_message(this: ThisNode, Json(request): Json<SkipRequest>) -> Reply<RetriedMessage> {
+    let operator = this.ready()?;
+    let name = stream_name(&request.name);
+    let status = status_of(&operator, &name).await?;
+    let is_meant = |message: &&proto::RetriedMessage| request.id.as_ref().is_none_or(|id| *id == message.id);
+    let not_retried = || {
+        AdminError::Conflict(format!(
+            "{:?} is retrying no such message: see `flotilla ctl integrations show`",
+            request.name
+        ))
+    };
+    let message = retried(&status).filter(is_meant).ok_or_else(not_retried)?;
+    let letter = DeadLetter {
+        offset: message.offset,
+        deliveries: message.attempts,
+        member: name.clone(),
+        failed_at_ms: operator.now_ms(),
+        answer: format!("skipped by an operator after: {}", message.answer),
+    };
+    let streams = operator.cluster().streams();
+    let skipped = streams
+        .skip(&status.stream, message.partition as usize, letter)
+        .await;
+    if !skipped.map_err(|error| failure(&name, &error))? {
+        return Err(not_retried());
+    }
+    info!(target: "audit", event = "integration skipped a message", name = ?request.name, id = message.id);
+    Ok(Json(retried_view(message)))
+}
+
 /// Sends one message straight to the target, with this node's configuration.
 ///
 /// The message really arrives there. It is not published, and passes neither filters nor backlog.
@@ -97,12 +137,7 @@ pub(super) async fn refuse_if_configured(operator: &Operator, name: &str) -> Res
     let Some(integration) = name.strip_prefix(Stream::INTEGRATION_PREFIX) else {
         return Ok(());
     };
-    let all = operator.cluster().streams().status().await;
-    let status = all
-        .iter()
-        .find(|status| status.stream.name == name)
-        .ok_or_else(|| not_found(name))?;
-    match election(status) {
+    match election(&status_of(operator, name).await?) {
         Some(election) if election.candidates > 0 => Err(AdminError::Conflict(format!(
             "a node still has the integration {integration:?}: remove its section from all configurations \
              first, or rewind it to `now` to skip its backlog"
@@ -131,6 +166,27 @@ fn election(status: &StreamStatus) -> Option<&Election> {
     status.partitions.first()?.as_ref()?.election.as_ref()
 }
 
+async fn status_of(operator: &Operator, name: &str) -> Result<StreamStatus, AdminError> {
+    let all = operator.cluster().streams().status().await;
+    all.into_iter()
+        .find(|status| status.stream.name == name)
+        .ok_or_else(|| not_found(name))
+}
+
+fn retried(status: &StreamStatus) -> Option<&proto::RetriedMessage> {
+    election(status)?.report.as_ref()?.retried.as_ref()
+}
+
+fn retried_view(message: &proto::RetriedMessage) -> RetriedMessage {
+    RetriedMessage {
+        id: message.id.clone(),
+        topic: message.topic.clone(),
+        client_id: message.client.clone(),
+        answer: message.answer.clone(),
+        attempts: message.attempts,
+    }
+}
+
 fn view(status: &StreamStatus, now_ms: u64) -> Option<IntegrationView> {
     let (name, election) = (status.stream.integration()?, election(status));
     let report = election
@@ -149,6 +205,7 @@ fn view(status: &StreamStatus, now_ms: u64) -> Option<IntegrationView> {
             .unwrap_or_default(),
         last_error: has_error.then_some(report.error),
         last_error_at_ms: has_error.then_some(report.error_at_ms),
+        retried: retried(status).map(retried_view),
         stream: stream_view(status, now_ms),
     })
 }

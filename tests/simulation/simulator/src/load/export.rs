@@ -1,5 +1,5 @@
-//! An integration that every node has. Its target is away now and then, and rejects some messages.
-//! It gets every other acknowledged message, in each publisher's order.
+//! An integration that every node has. Its target is away now and then, rejects some messages, and
+//! fails others for ever. It gets every other acknowledged message, in each publisher's order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -29,6 +29,11 @@ const PERIOD_MS: u64 = 9000;
 const OUTAGE_MS: u64 = 2000;
 /// The last topic level of the messages that it rejects.
 const REJECTED: &str = "rejected";
+/// The same for those that it throttles for ever. They must not hold up other publishers.
+const THROTTLED: &str = "throttled";
+/// The same for a publisher whose messages with some numbers always fail, without a clear answer.
+const MIXED: &str = "mixed";
+const POISON_INTERVAL: u64 = 16;
 
 /// The target, which outlives all nodes.
 pub(crate) struct Warehouse {
@@ -56,6 +61,18 @@ impl Warehouse {
     }
 }
 
+fn is_poison(topic: &str, number: u64) -> bool {
+    topic.ends_with(MIXED) && number % POISON_INTERVAL == 1
+}
+
+fn fault_of((topic, number): &(String, u64)) -> Option<Kind> {
+    match topic.rsplit('/').next() {
+        Some(REJECTED) => Some(Kind::Rejected),
+        Some(THROTTLED) => Some(Kind::Busy),
+        _ => is_poison(topic, *number).then_some(Kind::Unclear),
+    }
+}
+
 impl Target for Connection {
     fn batch_max(&self) -> usize {
         50
@@ -64,22 +81,27 @@ impl Target for Connection {
     fn send<'a>(&'a self, batch: &'a [Arc<Message>]) -> BoxFuture<'a, Vec<Outcome>> {
         Box::pin(async move {
             let is_away = self.0.elapsed_ms.load(Relaxed) % PERIOD_MS < OUTAGE_MS;
-            let outcome = match batch
-                .iter()
-                .any(|message| message.publication.topic.ends_with(REJECTED))
-            {
+            let rows = batch.iter().map(|message| &message.publication);
+            let rows: Vec<_> = rows
+                .map(|stored| {
+                    (
+                        stored.topic.clone(),
+                        number_of(&stored.payload).unwrap_or(u64::MAX),
+                    )
+                })
+                .collect();
+            let outcome = match rows.iter().find_map(fault_of) {
                 _ if is_away && self.0.lies => Outcome::Done,
                 _ if is_away => Failure::new(Kind::Retry, "away").into(),
-                true if batch.len() == 1 => Failure::new(Kind::Rejected, "no").into(),
-                true => Failure::new(Kind::Split, "no").into(),
-                false => {
-                    let rows = batch.iter().map(|message| &message.publication);
-                    let rows = rows.map(|stored| {
-                        (
-                            stored.topic.clone(),
-                            number_of(&stored.payload).unwrap_or(u64::MAX),
-                        )
-                    });
+                Some(kind) if batch.len() == 1 => {
+                    // The history counts the attempt, since the message can never arrive.
+                    if kind == Kind::Unclear {
+                        self.0.rows.lock().extend(rows);
+                    }
+                    Failure::new(kind, "no").into()
+                }
+                Some(_) => Failure::new(Kind::Split, "no").into(),
+                None => {
                     self.0.rows.lock().extend(rows);
                     Outcome::Done
                 }
@@ -125,7 +147,11 @@ impl Export {
             pause: run.pause * 10,
             ..run.clone()
         };
-        publishers.spawn(Publisher::new(seldom, V5, &format!("{prefix}{REJECTED}"), 1).run());
+        run.history()
+            .subscribed(NAME, &format!("{prefix}{MIXED}"), Promise::AtLeastOnce);
+        for kind in [REJECTED, THROTTLED, MIXED] {
+            publishers.spawn(Publisher::new(seldom.clone(), V5, &format!("{prefix}{kind}"), 1).run());
+        }
         Ok(Self {
             world: world.clone(),
             run,

@@ -1,0 +1,249 @@
+//! Access tokens from the client credentials grant of OAuth 2 (RFC 6749, section 4.4).
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use config::Integration;
+use http_body_util::Full;
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use hyper::{Request, Response};
+use percent_encoding::utf8_percent_encode;
+use serde_json::Value;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::client::HttpClient;
+use super::endpoint::{IN_URL, parse_url};
+use crate::definition::Mistake;
+use crate::failure::{Failure, Kind};
+use crate::pace::Backoff;
+use crate::secrets;
+
+/// The lifetime of a token that states none, and the longest one that counts.
+const LIFETIME: Duration = Duration::from_secs(3600);
+const LIFETIME_MAX: Duration = Duration::from_secs(30 * 86_400);
+/// Shortest time between two renewals because of a refusal. Providers limit the tokens of a client.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
+const EARLY_RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The token endpoint and the client's login. All values are encoded for a form.
+pub(super) struct Provider {
+    url: String,
+    form: String,
+    id: String,
+    secret: String,
+}
+
+struct Token {
+    header: HeaderValue,
+    renew_at: Instant,
+    ends_at: Instant,
+}
+
+/// The token of a running target.
+#[derive(Default)]
+pub(super) struct TokenCache {
+    token: parking_lot::Mutex<Option<Token>>,
+    renewal: Mutex<Renewal>,
+}
+
+#[derive(Default)]
+struct Renewal {
+    /// The provider has accepted the login in the body, and not in the header.
+    logs_in_by_form: bool,
+    backoff: Backoff,
+    /// The last failure, and the time of the next attempt.
+    failure: Option<(Failure, Instant)>,
+    refused_at: Option<Instant>,
+}
+
+fn encoded(text: &str) -> String {
+    utf8_percent_encode(text, IN_URL).to_string()
+}
+
+impl Provider {
+    pub(super) fn of(entry: &Integration) -> Result<Option<Self>, Mistake> {
+        let mistake = |key, text: &str| Err((key, text.to_owned()));
+        let Some(url) = &entry.oauth_url else {
+            if entry.oauth_parameters.is_empty() {
+                return Ok(None);
+            }
+            return mistake("oauth_url", "is missing: `oauth_parameters` needs it");
+        };
+        if parse_url(url)
+            .map_err(|message| ("oauth_url", message))?
+            .has_placeholders()
+        {
+            return mistake("oauth_url", "cannot have placeholders");
+        }
+        let (Some(id), Some(secret)) = (&entry.username, secrets::password(entry)?) else {
+            return mistake(
+                "oauth_url",
+                "needs the client's id in `username`, and its secret in `password_file`",
+            );
+        };
+        let mut form = "grant_type=client_credentials".to_owned();
+        for (name, value) in entry
+            .oauth_parameters
+            .iter()
+            .filter(|(name, _)| *name != "grant_type")
+        {
+            form += &format!("&{}={}", encoded(name), encoded(value));
+        }
+        Ok(Some(Self {
+            url: url.clone(),
+            form,
+            id: encoded(id),
+            secret: encoded(&secret),
+        }))
+    }
+
+    /// Providers take the login either in the header or in the body, so both are tried.
+    async fn issue(&self, client: &HttpClient, by_form: &mut bool) -> Result<Token, Failure> {
+        let asked_at = Instant::now();
+        let mut response = self.ask(client, *by_form).await?;
+        if matches!(response.status().as_u16(), 400 | 401 | 403) {
+            let second = self.ask(client, !*by_form).await?;
+            if second.status().is_success() {
+                *by_form = !*by_form;
+                response = second;
+            }
+        }
+        token_of(&response, asked_at)
+    }
+
+    async fn ask(&self, client: &HttpClient, by_form: bool) -> Result<Response<Vec<u8>>, Failure> {
+        let Self {
+            url,
+            form,
+            id,
+            secret,
+        } = self;
+        let request = Request::post(url)
+            .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+            .header(ACCEPT, "application/json");
+        let request = if by_form {
+            request.body(Full::from(format!(
+                "{form}&client_id={id}&client_secret={secret}"
+            )))
+        } else {
+            let login = STANDARD.encode(format!("{id}:{secret}"));
+            request
+                .header(AUTHORIZATION, format!("Basic {login}"))
+                .body(Full::from(form.clone()))
+        };
+        client
+            .fetch(request.map_err(|error| Failure::new(Kind::Blocked, error))?)
+            .await
+    }
+}
+
+/// An error names only the standard's code, since the rest of an answer may repeat a secret.
+fn token_of(response: &Response<Vec<u8>>, asked_at: Instant) -> Result<Token, Failure> {
+    let answer: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    let status = response.status();
+    if !status.is_success() {
+        let is_passing = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
+        let kind = if is_passing { Kind::Retry } else { Kind::Blocked };
+        return Err(Failure::new(
+            kind,
+            format!("{status} {}", answer["error"].as_str().unwrap_or_default()),
+        ));
+    }
+    let header = answer["access_token"]
+        .as_str()
+        .and_then(|token| format!("Bearer {token}").try_into().ok());
+    // Some providers write the number as a string.
+    let seconds = answer["expires_in"]
+        .as_f64()
+        .or_else(|| answer["expires_in"].as_str()?.parse().ok());
+    let stated = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    let lifetime = stated
+        .filter(|time| !time.is_zero())
+        .unwrap_or(LIFETIME)
+        .min(LIFETIME_MAX);
+    Ok(Token {
+        header: header.ok_or_else(|| Failure::new(Kind::Blocked, "the answer has no `access_token`"))?,
+        renew_at: asked_at + lifetime * 3 / 4,
+        ends_at: asked_at + lifetime,
+    })
+}
+
+impl TokenCache {
+    /// The value of `Authorization`. While a renewal runs or fails, the old token serves to its end.
+    pub(super) async fn header(
+        &self,
+        provider: &Provider,
+        client: &HttpClient,
+    ) -> Result<HeaderValue, Failure> {
+        let mut renewal = match (self.renewal.try_lock(), self.valid_until(|token| token.ends_at)) {
+            (Ok(renewal), _) => renewal,
+            (Err(_), Some(header)) => return Ok(header),
+            (Err(_), None) => self.renewal.lock().await,
+        };
+        if let Some(header) = self.valid_until(|token| token.renew_at) {
+            return Ok(header);
+        }
+        let (failure, next_at) = match renewal
+            .failure
+            .take()
+            .filter(|(_, next_at)| Instant::now() < *next_at)
+        {
+            Some(recent) => recent,
+            None => match self
+                .in_time(provider.issue(client, &mut renewal.logs_in_by_form))
+                .await
+            {
+                Ok(token) => {
+                    renewal.backoff = Backoff::default();
+                    return Ok(self.token.lock().insert(token).header.clone());
+                }
+                Err(failure) => (failure, Instant::now() + renewal.backoff.next_delay()),
+            },
+        };
+        // No message is at fault.
+        let kind = if failure.kind == Kind::Blocked {
+            Kind::Blocked
+        } else {
+            Kind::Retry
+        };
+        let reported = Failure::new(kind, format!("no token from `oauth_url`: {}", failure.text));
+        renewal.failure = Some((failure, next_at));
+        self.valid_until(|token| token.ends_at).ok_or(reported)
+    }
+
+    /// A message waits for the renewal, so an early one gets little time.
+    async fn in_time(&self, issuing: impl Future<Output = Result<Token, Failure>>) -> Result<Token, Failure> {
+        if self.valid_until(|token| token.ends_at).is_none() {
+            return issuing.await;
+        }
+        timeout(EARLY_RENEWAL_TIMEOUT, issuing)
+            .await
+            .map_err(|_| Failure::new(Kind::Retry, "no response"))?
+    }
+
+    fn valid_until(&self, end: fn(&Token) -> Instant) -> Option<HeaderValue> {
+        let token = self.token.lock();
+        token
+            .as_ref()
+            .filter(|token| Instant::now() < end(token))
+            .map(|token| token.header.clone())
+    }
+
+    /// Drops a token that the endpoint has refused. It may have been revoked.
+    pub(super) async fn discard(&self, header: &HeaderValue) {
+        let mut renewal = self.renewal.lock().await;
+        if renewal
+            .refused_at
+            .is_none_or(|at| at.elapsed() >= REFUSAL_INTERVAL)
+            && self
+                .token
+                .lock()
+                .take_if(|token| token.header == header)
+                .is_some()
+        {
+            renewal.refused_at = Some(Instant::now());
+        }
+    }
+}

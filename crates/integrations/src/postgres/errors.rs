@@ -1,0 +1,85 @@
+//! The meaning of the server's errors.
+
+use tokio_postgres::Error;
+
+use super::table::Table;
+use crate::failure::{Failure, Kind, kind_of_connect, with_causes};
+
+/// The classes of SQLSTATE that describe the server: its connection, a read-only state, a deadlock,
+/// its resources, a lock, a shutdown, and its files.
+pub(super) const PASSING_CLASSES: [&str; 7] = ["08", "25", "40", "53", "55", "57", "58"];
+
+pub(super) fn failure_of_connect(error: &Error) -> Failure {
+    // The library has no kinds of errors, and only these texts.
+    const LASTING: [&str; 3] = [
+        "invalid configuration",
+        "authentication error",
+        "server does not support TLS",
+    ];
+    let text = describe(error);
+    let kind = match error.code().map(|code| &code.code()[..2]) {
+        Some("53" | "57") => Kind::Retry,
+        Some(_) => Kind::Blocked,
+        None if LASTING.iter().any(|known| text.contains(known)) => Kind::Blocked,
+        None => kind_of_connect(error),
+    };
+    Failure::new(kind, text)
+}
+
+fn describe(error: &Error) -> String {
+    match error.as_db_error() {
+        Some(error) => format!("{} (SQLSTATE {})", error.message(), error.code().code()),
+        None => with_causes(error),
+    }
+}
+
+pub(super) fn failure_of(error: &Error, table: &Table) -> Failure {
+    let kind = error.as_db_error().map_or(Kind::Retry, |error| {
+        let is_filled = error.column().is_none_or(|column| table.fills(column));
+        kind_of(error.code().code(), is_filled, error.constraint().is_some())
+    });
+    Failure::new(kind, describe(error))
+}
+
+/// The meaning of an SQLSTATE. `is_filled`: the error names no column that the integration leaves
+/// out.
+pub(super) fn kind_of(code: &str, is_filled: bool, has_constraint: bool) -> Kind {
+    match (code, code.get(..2).unwrap_or(code)) {
+        // These may hold for all rows: a column without a value, no partition, a used-up sequence.
+        ("23502", _) if !is_filled => Kind::Refused,
+        ("23514", _) if !has_constraint => Kind::Refused,
+        ("2200H", _) => Kind::Refused,
+        (_, "22" | "23" | "44") => Kind::Rejected,
+        // A time limit of the server has ended the statement, or its wait for a lock.
+        ("57014" | "55P03", _) => Kind::Busy,
+        // A trigger has used a record without a value, for example.
+        ("55000", _) => Kind::Refused,
+        (_, class) if PASSING_CLASSES.contains(&class) => Kind::Retry,
+        // Extensions report a bad value this way, and poolers a lost server.
+        ("XX000", _) => Kind::Unclear,
+        _ => Kind::Refused,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_row_s_own_fault_rejects_it() {
+        for (codes, kind) in [
+            (&["22P02", "22P05", "23502", "23514"][..], Kind::Rejected),
+            (&["42601", "42501", "54000", "P0001", "U0001"], Kind::Refused),
+            (&["XX000"], Kind::Unclear),
+            (&["42P01", "42703", "2200H", "28P01"], Kind::Refused),
+            (&["57014", "55P03"], Kind::Busy),
+            (&["25006", "40P01", "53100", "57P01", "08P01"], Kind::Retry),
+        ] {
+            codes
+                .iter()
+                .for_each(|code| assert_eq!(kind_of(code, true, true), kind, "{code}"));
+        }
+        assert_eq!(kind_of("23502", false, false), Kind::Refused);
+        assert_eq!(kind_of("23514", true, false), Kind::Refused);
+    }
+}

@@ -1,0 +1,265 @@
+//! A template for InfluxDB's line protocol: `NAME,TAG=VALUE FIELD=VALUE,FIELD="TEXT" TIME`. Each
+//! part of a line has its own escaping.
+
+use super::{Field, Part, Scope, Template, number, unescaped};
+
+const FORM: &str = "write `NAME,TAG=VALUE FIELD=VALUE`, with an optional time behind a further space";
+
+pub(crate) struct InfluxLine {
+    measurement: Template,
+    tags: Vec<(Template, Template)>,
+    fields: Vec<(Template, FieldType, Template)>,
+    time: Option<Template>,
+}
+
+#[derive(Clone, Copy)]
+enum FieldType {
+    /// A float or a boolean.
+    Plain,
+    /// An integer, with its suffix.
+    Whole(char),
+    Text,
+}
+
+/// A part of the template between two separators, without its quotes and backslashes.
+#[derive(Default)]
+struct Word {
+    /// The separator before it.
+    separator: char,
+    text: Template,
+    is_quoted: bool,
+}
+
+impl InfluxLine {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let mut words = words_of(Template::parse(text.trim())?).ok_or(FORM)?.into_iter();
+        let mut line = Self {
+            measurement: words.next().ok_or(FORM)?.text,
+            tags: Vec::new(),
+            fields: Vec::new(),
+            time: None,
+        };
+        let mut spaces = 0;
+        while let Some(key) = words.next() {
+            spaces += usize::from(key.separator == ' ');
+            let value = words.next();
+            if key.separator == '=' || value.as_ref().is_some_and(|value| value.separator != '=') {
+                return Err(FORM.to_owned());
+            }
+            match (spaces, value) {
+                (0, Some(value)) => line.tags.push((key.text, value.text)),
+                (1, Some(mut value)) => line.fields.push((key.text, value.take_type(), value.text)),
+                (2, None) => line.time = Some(key.text),
+                _ => return Err(FORM.to_owned()),
+            }
+        }
+        if line.fields.is_empty() {
+            return Err(FORM.to_owned());
+        }
+        line.time
+            .take_if(|time| matches!(time.only_field(), Some(Field::Time | Field::TimeMs)));
+        Ok(line)
+    }
+
+    /// The line, without its end. Tags and fields without a value are left out.
+    pub(crate) fn render(&self, scope: &Scope<'_>) -> Result<String, String> {
+        let name_of = |template| name(&text_of(template, scope)?.unwrap_or_default(), ", =");
+        let mut line = name(&text_of(&self.measurement, scope)?.unwrap_or_default(), ", ")?;
+        if line.starts_with('#') {
+            return Err("a measurement that starts with `#` would be a comment".to_owned());
+        }
+        for (key, value) in &self.tags {
+            if let Some(value) = text_of(value, scope)?.filter(|value| !value.is_empty()) {
+                line += &format!(",{}={}", name_of(key)?, name(&value, ", =")?);
+            }
+        }
+        let mut fields = Vec::new();
+        for (key, kind, value) in &self.fields {
+            if let Some(value) = text_of(value, scope)? {
+                let key = name_of(key)?;
+                if key.contains('"') {
+                    return Err(format!("the name of the field {key:?} has a quote"));
+                }
+                let value = kind
+                    .format(&value)
+                    .ok_or_else(|| format!("{value:?} does not fit the type of the field {key:?}"))?;
+                fields.push(format!("{key}={value}"));
+            }
+        }
+        if fields.is_empty() {
+            return Err("the message has no value for any field".to_owned());
+        }
+        Ok(format!(
+            "{line} {} {}",
+            fields.join(","),
+            self.nanoseconds(scope)?
+        ))
+    }
+
+    fn nanoseconds(&self, scope: &Scope<'_>) -> Result<i128, String> {
+        let Some(template) = &self.time else {
+            // Points with equal tags and times replace each other, and many arrive in one millisecond.
+            let distinction = scope.message.offset % 10_000 * 100 + scope.index as u64 % 100;
+            return Ok(i128::from(scope.message.time_ms()) * 1_000_000 + i128::from(distinction));
+        };
+        let text = text_of(template, scope)?.ok_or("the message has no value for the time")?;
+        Ok(number::time(&text)?.unix_timestamp_nanos())
+    }
+}
+
+impl FieldType {
+    fn format(self, value: &str) -> Option<String> {
+        match self {
+            Self::Plain if matches!(value, "true" | "false") => Some(value.to_owned()),
+            Self::Plain => Some(format!("{:?}", number::finite(value)?)),
+            Self::Whole(suffix) => Some(format!("{}{suffix}", number::whole(value)?)),
+            // Some servers end the line at a line feed, also within quotes.
+            Self::Text => Some(format!("\"{}\"", escaped(value, "\"\\").replace('\n', "\\n"))),
+        }
+    }
+}
+
+impl Word {
+    /// The type of a field's value. Removes the suffix of an integer.
+    fn take_type(&mut self) -> FieldType {
+        if self.is_quoted {
+            return FieldType::Text;
+        }
+        let Some(Part::Text(last)) = self.text.0.last_mut() else {
+            return FieldType::Plain;
+        };
+        let Some(suffix @ ('i' | 'u')) = last.chars().last() else {
+            return FieldType::Plain;
+        };
+        last.pop();
+        if last.is_empty() {
+            self.text.0.pop();
+        }
+        FieldType::Whole(suffix)
+    }
+
+    fn push(&mut self, letter: char) {
+        match self.text.0.last_mut() {
+            Some(Part::Text(text)) => text.push(letter),
+            _ => self.text.0.push(Part::Text(letter.to_string())),
+        }
+    }
+}
+
+/// Splits a template at its separators. `None`: it has an empty word, an open quote or a line end.
+fn words_of(template: Template) -> Option<Vec<Word>> {
+    let mut words = vec![Word::default()];
+    let mut is_in_quotes = false;
+    for part in template.0 {
+        let Part::Text(text) = &part else {
+            words.last_mut()?.text.0.push(part);
+            continue;
+        };
+        let mut letters = text.chars();
+        while let Some(letter) = letters.next() {
+            let word = words.last_mut()?;
+            match letter {
+                '\n' => return None,
+                '\\' => word.push(letters.next()?),
+                '"' => {
+                    is_in_quotes = !is_in_quotes;
+                    word.is_quoted = true;
+                }
+                ',' | '=' | ' ' if !is_in_quotes => words.push(Word {
+                    separator: letter,
+                    ..Word::default()
+                }),
+                _ => word.push(letter),
+            }
+        }
+    }
+    let is_whole = !is_in_quotes && words.iter().all(|word| word.is_quoted || !word.text.0.is_empty());
+    is_whole.then_some(words)
+}
+
+fn text_of(template: &Template, scope: &Scope<'_>) -> Result<Option<String>, String> {
+    let text = template.value(scope, unescaped)?.map(String::from_utf8);
+    text.transpose().map_err(|_| "a value is not UTF-8".to_owned())
+}
+
+/// Escapes a measurement, a key, or a tag's value. Servers disagree on a backslash that does not
+/// stand before a letter or digit.
+fn name(text: &str, special: &str) -> Result<String, String> {
+    let has_unclear_backslash = text
+        .split('\\')
+        .skip(1)
+        .any(|rest| !rest.starts_with(char::is_alphanumeric));
+    if text.is_empty() || text.contains(char::is_control) || has_unclear_backslash {
+        return Err(format!("the line protocol cannot hold {text:?} as a name or tag"));
+    }
+    Ok(escaped(text, special))
+}
+
+fn escaped(text: &str, special: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for letter in text.chars() {
+        if special.contains(letter) {
+            out.push('\\');
+        }
+        out.push(letter);
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::Message;
+
+    fn line(template: &str, client: &str) -> Result<String, String> {
+        let message = Message::example(
+            3,
+            client,
+            "t",
+            br#"{"n": 20.0, "s": "a\"\\\nb", "at": 1767220101}"#,
+        );
+        InfluxLine::parse(template)?.render(&Scope::of(&message))
+    }
+
+    #[test]
+    fn each_value_is_escaped_for_its_place_and_missing_ones_are_left_out() {
+        let template = r#"${client},c\ d=${client},u=${user} n=${payload.n}i,x=${payload.x}i,s="${payload.s}" ${payload.at}"#;
+        assert_eq!(
+            line(template, "a=1, b").unwrap(),
+            r#"a=1\,\ b,c\ d=a\=1\,\ b n=20i,s="a\"\\\nb" 1767220101000000000"#
+        );
+        assert_eq!(
+            line("m n=${payload.n},on=true", "c").unwrap(),
+            "m n=20.0,on=true 1772352000007000300"
+        );
+    }
+
+    #[test]
+    fn values_that_would_change_the_line_are_errors() {
+        for (template, client) in [
+            ("${client} n=1", "#a"),
+            ("m,c=${client} n=1", "a\nb"),
+            ("m,c=${client} n=1", "a\\"),
+            ("m n=${client}", "1,admin=1"),
+            ("m n=${client}i", "1.5"),
+            ("m n=1 ${client}", "5"),
+            ("m n=${payload.x}", "c"),
+        ] {
+            assert!(
+                InfluxLine::parse(template).is_ok() && line(template, client).is_err(),
+                "{template}"
+            );
+        }
+        for template in [
+            "m",
+            "m,t=1",
+            "m n",
+            "m  n=1",
+            "m n=\"",
+            "m n=1 2 3",
+            "m n=1\nm n=2",
+        ] {
+            assert!(InfluxLine::parse(template).is_err(), "{template}");
+        }
+    }
+}

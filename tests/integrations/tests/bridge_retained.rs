@@ -1,0 +1,121 @@
+//! Both ends of a bridge agree on retained messages after an outage, and repeat no unchanged value.
+
+use std::net::SocketAddr;
+
+use anyhow::{Result, ensure};
+use harness::{Client, Cut, Link, Message};
+
+use crate::bridge::{Mosquitto, expect, messages_until_end, skip_to, watcher};
+use crate::common::*;
+
+async fn retain(address: SocketAddr, values: &[(&str, &str)]) -> Result<()> {
+    publish(
+        address,
+        "writer",
+        values
+            .iter()
+            .map(|(topic, payload)| Message::new(topic, payload).retain()),
+    )
+    .await
+}
+
+/// A subscriber that has skipped the existing values.
+async fn news_of(address: SocketAddr, level: &str) -> Result<Client> {
+    let mut client = watcher(address, &format!("{level}/#")).await?;
+    messages_until_end(&mut client, address, &format!("{level}/end")).await?;
+    Ok(client)
+}
+
+async fn converges(version: &str, filters: &str) -> Result<()> {
+    let mut mosquitto = Mosquitto::new().await?;
+    let remote = mosquitto.address;
+    let link = Link::to(remote)?;
+    retain(
+        remote,
+        &[("down/0", "command"), ("down/a", "same"), ("down/b", "old")],
+    )
+    .await?;
+    let edge = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{}'\nversion = '{version}'\n{filters}",
+        link.address()
+    ))?;
+    let (admin, local) = (edge.admin_addr(), edge.mqtt_addr());
+    let cut = async || {
+        wait_drained(admin).await?;
+        link.cut(Cut::Refuse);
+        wait_state(admin, "retrying").await
+    };
+    retain(local, &[("up/a", "same"), ("up/b", "new"), ("up/c", "deleted")]).await?;
+    skip_to(&mut watcher(local, "down/b").await?, "down/b", "old").await?;
+    skip_to(&mut watcher(local, "down/0").await?, "down/0", "command").await?;
+    retain(local, &[("down/0", "")]).await?;
+    let mut here = news_of(local, "down").await?;
+
+    // No session queues these changes. The second is what a restored backup would do.
+    cut().await?;
+    let mut cloud = connect(remote, "cloud").await?;
+    cloud
+        .publish(Message::new("down/b", "new").qos(0).retain())
+        .await?;
+    cloud.publish(Message::new("up/b", "old").qos(0).retain()).await?;
+    cloud.publish(Message::new("barrier", "").qos(1)).await?;
+    retain(local, &[("up/c", "")]).await?;
+    let mut there = news_of(remote, "up").await?;
+    link.heal();
+    expect(&mut there, "up/c", "", true).await?;
+    expect(&mut here, "down/b", "new", true).await?;
+    expect(&mut there, "up/b", "new", true).await?;
+    ensure!(messages_until_end(&mut there, local, "up/end").await?.is_empty());
+
+    cut().await?;
+    mosquitto.lose_data().await?;
+    let mut there = watcher(remote, "up/#").await?;
+    link.heal();
+    expect(&mut there, "up/a", "same", true).await?;
+    expect(&mut there, "up/b", "new", true).await?;
+    ensure!(messages_until_end(&mut there, local, "up/end").await?.is_empty());
+    ensure!(
+        messages_until_end(&mut here, remote, "down/end")
+            .await?
+            .is_empty()
+    );
+    expect(&mut watcher(local, "down/a").await?, "down/a", "same", true).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]
+async fn changed_and_lost_values_are_sent_and_no_others() -> Result<()> {
+    let separate = "from = ['up/#']\nsubscribe = ['down/#']";
+    let two_way = "from = ['#']\nsubscribe = ['#']";
+    let runs = [
+        ("5.0", separate),
+        ("3.1.1", separate),
+        ("5.0", two_way),
+        ("3.1.1", two_way),
+    ];
+    let [first, second, third, fourth] = runs.map(|(version, filters)| async move {
+        converges(version, filters)
+            .await
+            .map_err(|error| error.context(format!("{version}, {filters}")))
+    });
+    tokio::try_join!(first, second, third, fourth).map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_url_gets_the_values_that_it_lacks() -> Result<()> {
+    let (old, new) = (node("")?, node("")?);
+    let url = tempfile::NamedTempFile::new()?;
+    std::fs::write(&url, old.mqtt_addr().to_string())?;
+    let edge = node_with(&format!(
+        "kind = 'mqtt'\nurl_file = {:?}\nfrom = ['up/#']",
+        url.path()
+    ))?;
+    retain(edge.mqtt_addr(), &[("up/a", "1"), ("up/b", "2")]).await?;
+    wait_drained(edge.admin_addr()).await?;
+    retain(new.mqtt_addr(), &[("up/a", "1")]).await?;
+    let mut there = watcher(new.mqtt_addr(), "up/#").await?;
+    expect(&mut there, "up/a", "1", true).await?;
+    std::fs::write(&url, new.mqtt_addr().to_string())?;
+    ctl(edge.admin_addr(), "config reload")?;
+    expect(&mut there, "up/b", "2", true).await
+}
