@@ -20,8 +20,8 @@ pub(crate) enum Purpose {
     First,
     /// One failed message.
     Retry,
-    /// A message that has failed long enough, and the next ones of its publisher. They are sent
-    /// one by one until one passes. Those before it then become dead letters, which keeps the order.
+    /// A message that has failed long enough, and the next ones of its publisher. They are sent one
+    /// by one until one passes. Those before it then become dead letters, which keeps the order.
     LastChance,
 }
 

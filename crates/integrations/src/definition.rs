@@ -119,8 +119,8 @@ impl Definition {
         }
     }
 
-    /// Whether a message has rows and meets `when`. A bridge passes a deletion on, although that has
-    /// no payload.
+    /// Whether a message has rows and meets `when`. A bridge passes a deletion on, although that
+    /// has no payload.
     pub(crate) fn selects(&self, message: &Message) -> bool {
         let stored = &message.publication;
         let is_deletion = self.kind == IntegrationKind::Mqtt && stored.retain && stored.payload.is_empty();

@@ -157,7 +157,10 @@ impl LocalCandidate {
     /// A pause that the target has asked for holds for all nodes, and only this one knows it.
     fn is_failing(&self) -> bool {
         self.running.as_ref().is_some_and(|(run, _)| {
-            run.context.health.failing_for() >= FAILING_MAX && run.pace.resumes_at() <= Instant::now()
+            let throttled = run.history.evidence.lock().throttled;
+            throttled.is_none_or(|(_, until)| until <= Instant::now())
+                && run.context.health.failing_for() >= FAILING_MAX
+                && run.pace.resumes_at() <= Instant::now()
         })
     }
 

@@ -35,8 +35,8 @@ use oauth::TokenCache;
 const SINGLES_MAX: usize = 256;
 /// A batch ends with the message that reaches this size. Many servers take no more than 1 MB.
 const BATCH_BYTES: usize = 512 << 10;
-/// Time after which a chain of requests ends, so that the lane commits the confirmed ones and serves
-/// other publishers.
+/// Time after which a chain of requests ends, so that the lane commits the confirmed ones and
+/// serves other publishers.
 const CHAIN_TIME_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) fn prepare(entry: &Integration) -> Result<(String, Open), Mistake> {
@@ -127,8 +127,8 @@ impl Http {
         }
     }
 
-    /// Adds a message to the last request of a chain if it fits there, or else as a new one. Returns
-    /// its size.
+    /// Adds a message to the last request of a chain if it fits there, or else as a new one.
+    /// Returns its size.
     fn add(&self, chain: &mut Vec<Request>, place: usize, message: &Message) -> Result<usize, String> {
         let head = self.endpoint.head(message)?;
         let body = self.endpoint.content.part(message)?;
@@ -206,7 +206,7 @@ impl Http {
         }
         let (parts, answer) = self.client.fetch(request).await?.into_parts();
         if let Some(token) = &token
-            && parts.status == StatusCode::UNAUTHORIZED
+            && matches!(parts.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
         {
             self.token.discard(token).await;
         }

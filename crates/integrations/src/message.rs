@@ -92,6 +92,15 @@ impl Message {
         self.record.stored_at_ms
     }
 
+    /// A number below a million that tells apart the rows which arrive in one millisecond, if a
+    /// message
+    /// has up to `rows` of them.
+    pub(crate) fn serial(&self, row: u64, rows: u64) -> u64 {
+        let partitions = 1 << PARTITION_BITS;
+        let message = self.offset % (1_000_000 / partitions / rows);
+        (message * rows + row % rows) * partitions + self.origin.0 % partitions
+    }
+
     /// The time of arrival in RFC 3339.
     pub(crate) fn time(&self) -> String {
         let at = OffsetDateTime::from_unix_timestamp((self.time_ms() / 1000) as i64);
@@ -139,6 +148,19 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    #[test]
+    fn serial_numbers_differ_by_partition_offset_and_row() {
+        let record = Message::example(0, "c", "t", b"").record;
+        let mut serials = BTreeSet::new();
+        for (partition, offset) in
+            (0..16).flat_map(|partition| (600..700).map(move |offset| (partition, offset)))
+        {
+            let message = Message::new(Origin::new("a", 1, partition), offset, record.clone()).unwrap();
+            serials.extend([0, 1, 99].map(|row| message.serial(row, 100)));
+        }
+        assert!(serials.len() == 16 * 100 * 3 && serials.last() < Some(&1_000_000));
+    }
 
     #[test]
     fn an_id_is_a_uuid_with_the_time_and_differs_by_cluster_stream_partition_and_offset() {

@@ -27,7 +27,8 @@ pub trait Target: Send + Sync {
     /// Sends no further messages of the open batches, because the run stops. They are untried.
     fn stop_sending(&self) {}
 
-    /// Ends the open batches at once, with the outcomes that are known. Otherwise the run drops them.
+    /// Ends the open batches at once, with the outcomes that are known. Otherwise the run drops
+    /// them.
     fn abandon(&self) {}
 
     /// Describes what it sends for a message, without secrets.

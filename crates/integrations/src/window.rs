@@ -36,10 +36,10 @@ const STUCK_BYTES_MAX: usize = 16 << 20;
 /// A last chance includes so many untried messages for each failed one. So a run of bad messages
 /// takes few rounds.
 const SUCCESSORS_PER_FAILURE: usize = 4;
-/// Most successors in a last chance, and most of them if the failure may well be an outage. They all
-/// become dead letters if the target recovers just then.
+/// Most successors in a last chance, and most of them if the failure may well be an outage. They
+/// all become dead letters if the target recovers just then.
 const SUCCESSORS_MAX: usize = 1000;
-const SUCCESSORS_IN_DOUBT_MAX: usize = 32;
+const SUCCESSORS_IN_DOUBT_MAX: usize = 128;
 /// Longest time for which a failure holds up all messages of a window with one order.
 const SHORT_FAILURE: Duration = Duration::from_secs(3);
 
@@ -49,8 +49,8 @@ pub(crate) type Failures = BTreeMap<u64, Box<Retry>>;
 enum State {
     Waiting,
     Failed(Box<Retry>),
-    /// The target has confirmed it. It stays if it was already on the wire when an earlier message in
-    /// its order failed. Should that one pass, this one is sent again.
+    /// The target has confirmed it. It stays if it was already on the wire when an earlier message
+    /// in its order failed. Should that one pass, this one is sent again.
     Passed,
     /// The target has confirmed it in a retry.
     Recovered,

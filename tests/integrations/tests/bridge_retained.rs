@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
-use harness::{Client, Cut, Link, Message};
+use harness::{Client, Cut, Link, Message, wait_for};
 
 use crate::bridge::{Mosquitto, expect, messages_until_end, skip_to, watcher};
 use crate::common::*;
+use crate::operations::edit;
 
 async fn retain(address: SocketAddr, values: &[(&str, &str)]) -> Result<()> {
     publish(
@@ -118,4 +119,41 @@ async fn a_new_url_gets_the_values_that_it_lacks() -> Result<()> {
     std::fs::write(&url, new.mqtt_addr().to_string())?;
     ctl(edge.admin_addr(), "config reload")?;
     expect(&mut there, "up/b", "2", true).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_prefix_gets_the_values() -> Result<()> {
+    let remote = node("")?;
+    let mut there = watcher(remote.mqtt_addr(), "#").await?;
+    let edge = cluster(1, "# empty")?;
+    retain(edge.mqtt_addr(0), &[("a", "1")]).await?;
+    let section = format!(
+        "[integrations.out]\nkind = 'mqtt'\nurl = '{}'\nfrom = ['a']\nprefixes = {{ '' = 'old/' }}",
+        remote.mqtt_addr()
+    );
+    edit(&edge, 0, "# empty", &section)?;
+    expect(&mut there, "old/a", "1", true).await?;
+    wait_drained(edge.admin_addr(0)).await?;
+    edit(&edge, 0, "'old/'", "'new/'")?;
+    expect(&mut there, "new/a", "1", true).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]
+async fn more_values_than_the_remote_queue_holds_arrive() -> Result<()> {
+    let mosquitto = Mosquitto::with("max_queued_messages 1000\n").await?;
+    let values = (0..2100).map(|number| Message::new(&format!("down/{number}"), "1").retain());
+    publish(mosquitto.address, "cloud", values).await?;
+    for version in ["5.0", "3.1.1"] {
+        let edge = node_with(&format!(
+            "kind = 'mqtt'\nurl = '{}'\nversion = '{version}'\nsubscribe = ['down/#']",
+            mosquitto.address
+        ))?;
+        let has_all = async || {
+            edge.admin_get("/metrics")
+                .is_ok_and(|text| text.contains("result=\"received\"} 2100\n"))
+        };
+        wait_for(has_all, LIMIT).await?;
+    }
+    Ok(())
 }

@@ -11,7 +11,7 @@ use crate::common::*;
 use crate::http::Server;
 
 /// Replaces a text in a node's file, and reloads it.
-fn edit(cluster: &Cluster, node: usize, old: &str, new: &str) -> Result<String> {
+pub(crate) fn edit(cluster: &Cluster, node: usize, old: &str, new: &str) -> Result<String> {
     let file = cluster.files().join(cluster.name(node)).join("flotilla.toml");
     std::fs::write(&file, std::fs::read_to_string(&file)?.replace(old, new))?;
     ctl(cluster.admin_addr(node), "config reload")

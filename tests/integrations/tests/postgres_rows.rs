@@ -135,6 +135,7 @@ async fn usual_json_fits_typed_columns_and_nothing_is_misread() -> Result<()> {
     let postgres = Postgres::new().await?;
     let columns = r#"[integrations.out.columns]
         at = '${payload.at}'
+        utc = '2026-01-01T12:00:00+02:00'
         n = '${payload.PM2.5}'
         grid = '${payload.grid}'
         words = '${payload.words}'
@@ -142,7 +143,7 @@ async fn usual_json_fits_typed_columns_and_nothing_is_misread() -> Result<()> {
         doc = '{"word": "${payload.words[0]}"}'"#;
     let node = filling(
         &postgres,
-        "(at timestamptz, n int, grid int[], words text[], word jsonb, doc jsonb)",
+        "(at timestamptz, utc timestamp, n int, grid int[], words text[], word jsonb, doc jsonb)",
         columns,
     )?;
     let usual = r#"{"at": 1767220101, "PM2.5": 20.0, "grid": [[1.0], [null]], "words": ["a\",\\", "NULL"]}"#;
@@ -150,10 +151,10 @@ async fn usual_json_fits_typed_columns_and_nothing_is_misread() -> Result<()> {
     ensure!(answers.len() == 2, "{answers:?}");
     let row = postgres.psql(
         "app",
-        "SELECT at AT TIME ZONE 'UTC', n, grid, words[1], words[2], word, doc ->> 'word' FROM t",
+        "SELECT at AT TIME ZONE 'UTC', utc::time, n, grid, words[1], words[2], word, doc ->> 'word' FROM t",
     )?;
     ensure!(
-        row == r#"2025-12-31 22:28:21|20|{{1},{NULL}}|a",\|NULL|"a\",\\"|a",\"#,
+        row == r#"2025-12-31 22:28:21|10:00:00|20|{{1},{NULL}}|a",\|NULL|"a\",\\"|a",\"#,
         "{row}"
     );
     Ok(())

@@ -41,7 +41,7 @@ pub(super) async fn connect(
     }
     if settings.topics.may_loop {
         let Failure { kind, text, .. } = error.failure;
-        let advice = "without the bridge bit, messages would loop: \
+        let advice = "if the broker is up and refuses the bridge bit, messages would loop: \
                       use `version = \"5.0\"`, or separate `from` and `subscribe`";
         return Err(Failure::new(kind, format!("{text}; {advice}")));
     }

@@ -85,7 +85,7 @@ impl<'a> Link<'a> {
         };
         mirror.lock().begin_connection(accepted.session_present);
         if link.subscriptions.replays {
-            mirror.lock().begin_replay();
+            mirror.lock().begin_replay(1);
         }
         link.announce(b"1");
         link
@@ -103,7 +103,7 @@ impl<'a> Link<'a> {
     pub(super) async fn run(
         &mut self,
         submissions: &mut mpsc::Receiver<Submission>,
-        requests: &mut mpsc::Receiver<Packet>,
+        requests: &mut mpsc::Receiver<Vec<Packet>>,
     ) -> Option<Failure> {
         // The messages of a resumed session may have come with CONNACK.
         let mut result = self.receive_all().map(drop);
@@ -116,7 +116,7 @@ impl<'a> Link<'a> {
     async fn step(
         &mut self,
         submissions: &mut mpsc::Receiver<Submission>,
-        requests: &mut mpsc::Receiver<Packet>,
+        requests: &mut mpsc::Receiver<Vec<Packet>>,
     ) -> Result<(), Failure> {
         if self.inbound.needs_redelivery() && self.connection.unwritten() == 0 {
             return Err(Failure::new(
@@ -147,7 +147,7 @@ impl<'a> Link<'a> {
                 self.queue(&ping)?;
             }
             stored = self.inbound.stored() => self.acknowledge(stored)?,
-            Some(packet) = requests.recv() => self.queue(&packet)?,
+            Some(packets) = requests.recv() => packets.iter().try_for_each(|packet| self.queue(packet))?,
             Some(submission) = submissions.recv(), if may_send => self.outbound.begin(submission),
             moved = poll_fn(|cx| poll_io(connection, is_blocked, may_read(), cx)) => {
                 let broken = |error| Failure::new(Kind::Unclear, format!("{}: {error}", self.settings.remote));

@@ -1,5 +1,5 @@
-//! The retained messages of the remote broker, as far as a bridge has seen them. The link reports its
-//! packets here, and `retained` compares the result with this cluster.
+//! The retained messages of the remote broker, as far as a bridge has seen them. The link reports
+//! its packets here, and `retained` compares the result with this cluster.
 
 use std::hash::BuildHasher;
 use std::time::Duration;
@@ -25,8 +25,8 @@ pub(super) struct Mirror {
     /// The remote broker had no session, and the cluster has not recorded that yet.
     pub(super) may_have_lost_all: bool,
     pub(super) failed_reads: u32,
-    /// Topics that a comparison has put into the backlog, and that were never confirmed. They are not
-    /// offered twice, since one of them may be what ends each connection.
+    /// Topics that a comparison has put into the backlog, and that were never confirmed. They are
+    /// not offered twice, since one of them may be what ends each connection.
     offered: HashSet<u64>,
     /// The time at which `offered` and `failed_reads` begin anew.
     forgets_at: Option<Instant>,
@@ -48,9 +48,13 @@ pub(super) struct LinkFacts {
     pub(super) has_stuck_backlog: bool,
     /// The remote broker is sending the retained messages for the filters of `subscribe`.
     pub(super) is_replaying: bool,
+    /// The subscriptions of each filter that bring them, and the messages that have come.
+    replay_copies: usize,
+    pub(super) replayed: usize,
     /// It has shown a retained message for an outgoing topic.
     pub(super) is_readable: bool,
-    /// The last times at which a message with QoS 1, a retained value, and a mere part of a packet came.
+    /// The last times at which a message with QoS 1, a retained value, and a mere part of a packet
+    /// came.
     pub(super) queued_at: Option<Instant>,
     pub(super) value_at: Option<Instant>,
     pub(super) fragment_at: Option<Instant>,
@@ -96,7 +100,9 @@ impl Mirror {
         self.failed_reads < FAILED_READS_MAX
     }
 
-    pub(super) fn begin_replay(&mut self) {
+    pub(super) fn begin_replay(&mut self, copies: usize) {
+        self.link.replay_copies = copies;
+        self.link.replayed = 0;
         self.link.is_replaying = true;
         for topic in self.topics.iter_mut().flat_map(HashMap::values_mut) {
             topic.replays = 0;
@@ -112,17 +118,19 @@ impl Mirror {
         self.topics.as_ref()?.get(&hash(topic))
     }
 
-    /// Records a retained message, which the remote broker replays once for each of so many filters.
-    /// False: it has done that, so this is a new message.
+    /// Records a retained message, which the remote broker replays once for each of so many
+    /// filters. False: it has done that, so this is a new message.
     pub(super) fn received(&mut self, message: &Publication, filters: usize) -> bool {
+        let expected = filters * self.link.replay_copies.max(1);
         let Some(topic) = self
             .entry(message.topic().as_str())
-            .filter(|topic| usize::from(topic.replays) < filters)
+            .filter(|topic| usize::from(topic.replays) < expected)
         else {
             return false;
         };
         topic.replays += 1;
         topic.payload = Some(hash(message.payload()));
+        self.link.replayed += 1;
         self.link.value_at = Some(Instant::now());
         true
     }
@@ -134,7 +142,8 @@ impl Mirror {
         }
     }
 
-    /// Records that the remote broker has taken it. No older value follows, unless others are queued.
+    /// Records that the remote broker has taken it. No older value follows, unless others are
+    /// queued.
     pub(super) fn confirmed(&mut self, topic: &str) {
         self.offered.remove(&hash(topic));
         let is_in_burst = self.link.value_at.is_some_and(|at| at.elapsed() < BURST_GAP);

@@ -1,8 +1,8 @@
 //! Makes both brokers agree on retained messages, after each connect.
 //!
-//! Subscribing again brings the remote values, and `inbound` drops the unchanged ones. Outgoing topics
-//! are read with short subscriptions, and those that differ go into the backlog. An absent value
-//! deletes nothing.
+//! Subscribing again brings the remote values, and `inbound` drops the unchanged ones. Outgoing
+//! topics are read with short subscriptions, and those that differ go into the backlog. An absent
+//! value deletes nothing.
 
 use std::convert::Infallible;
 
@@ -21,11 +21,13 @@ use super::copy::{Cursors, copy_filter, copy_page};
 use super::mirror::{LinkFacts, Mirror};
 use super::settings::Settings;
 use super::subscriptions::{FILTERS_PER_PACKET, options, subscribe, unsubscribe};
-use crate::message::Message;
+use crate::message::{Message, short_hash};
 use crate::pace::Backoff;
 use crate::target::Context;
 
 const PAGE_MESSAGES: usize = 256;
+/// The default size of a session's queue in Mosquitto. It drops further retained messages.
+const REMOTE_QUEUE: usize = 1000;
 /// Topics that are read at once. AWS IoT Core allows 50 subscriptions.
 const READ_TOPICS: usize = 32;
 /// Reads without any value, after which the remote broker is taken to be empty or unreadable.
@@ -47,12 +49,12 @@ pub(super) struct Comparison<'a> {
     pub(super) settings: &'a Settings,
     pub(super) context: &'a Context,
     pub(super) mirror: &'a Mutex<Mirror>,
-    pub(super) requests: mpsc::Sender<Packet>,
+    pub(super) requests: mpsc::Sender<Vec<Packet>>,
 }
 
 impl Comparison<'_> {
-    /// Runs until it is dropped with its connection. The next one continues at `cursors`, so that short
-    /// connections get to the last topic too.
+    /// Runs until it is dropped with its connection. The next one continues at `cursors`, so that
+    /// short connections get to the last topic too.
     pub(super) async fn run(
         &self,
         has_session: bool,
@@ -109,9 +111,38 @@ impl Comparison<'_> {
         if has_replayed {
             self.end_replay().await;
         }
-        if filters.is_empty() || has_replayed && !has_session {
-            return;
+        if !filters.is_empty() && (has_session || !has_replayed) {
+            self.replay(stream, &filters, has_session).await;
         }
+        if self.mirror.lock().link.replayed >= REMOTE_QUEUE && settings.qos != QoS::AtMostOnce {
+            self.replay_past_queue(&filters).await;
+        }
+    }
+
+    /// Gets the values with QoS 0, which a full queue does not drop. The subscriptions return to QoS 1
+    /// in the same write. Before MQTT 5.0, that brings a second copy.
+    async fn replay_past_queue(&self, filters: &[String]) {
+        let settings = self.settings;
+        let lowered = SubscriptionOptions {
+            qos: QoS::AtMostOnce,
+            ..options(settings, false, RetainHandling::SendAtSubscribe)
+        };
+        let copies = if settings.version == ProtocolVersion::V5 {
+            1
+        } else {
+            2
+        };
+        self.mirror.lock().begin_replay(copies);
+        self.subscribe(
+            filters,
+            &[lowered, options(settings, false, RetainHandling::DoNotSend)],
+        )
+        .await;
+        self.end_replay().await;
+    }
+
+    async fn replay(&self, stream: &Stream, filters: &[String], has_session: bool) {
+        let settings = self.settings;
         // An older value in the session's queue must not come behind the present one.
         if has_session {
             self.wait_for_silence(QUEUE_WAIT_MAX, |link| link.queued_at).await;
@@ -120,10 +151,10 @@ impl Comparison<'_> {
         if settings.topics.may_loop {
             self.wait_for_backlog(stream).await;
         }
-        self.mirror.lock().begin_replay();
+        self.mirror.lock().begin_replay(1);
         self.subscribe(
-            &filters,
-            options(settings, false, RetainHandling::SendAtSubscribe),
+            filters,
+            &[options(settings, false, RetainHandling::SendAtSubscribe)],
         )
         .await;
         self.end_replay().await;
@@ -164,9 +195,11 @@ impl Comparison<'_> {
         compared: &[String],
         cursors: &mut Cursors,
     ) -> Result<(), StreamError> {
+        let destination = self.destination();
         let shards = self.context.operator.cluster().shards();
         for filter in stream.filters.iter().filter(|filter| !compared.contains(filter)) {
-            let was_copied = stream.copied_filters.contains(filter);
+            let was_copied =
+                stream.copied_filters.contains(filter) && stream.copied_filters.contains(&destination);
             let read = |behind: String| async move {
                 Ok(shards.retained_page(filter, &behind, PAGE_MESSAGES).await?)
             };
@@ -175,7 +208,15 @@ impl Comparison<'_> {
             })
             .await?;
         }
-        self.set_copied(&stream.name, stream.filters.clone()).await
+        self.set_copied(&stream.name, [&stream.filters[..], &[destination]].concat())
+            .await
+    }
+
+    /// The entry of `copied_filters` that says where they were copied to. It is no valid filter.
+    fn destination(&self) -> String {
+        let Settings { remote, entry, .. } = self.settings;
+        let text = format!("{remote} {:?} {:?} {:?}", entry.prefixes, entry.topic, entry.when);
+        format!("#{:x}", short_hash(text.as_bytes()))
     }
 
     async fn send_page(
@@ -243,7 +284,7 @@ impl Comparison<'_> {
             no_local: self.settings.version == ProtocolVersion::V5,
             ..SubscriptionOptions::with_qos(QoS::AtMostOnce)
         };
-        let is_answered = self.subscribe(topics, options).await;
+        let is_answered = self.subscribe(topics, &[options]).await;
         let began = Instant::now();
         self.wait_until(REPLAY_WAIT_MAX, |mirror| {
             topics.iter().all(|topic| mirror.has(topic, b"").is_some())
@@ -251,19 +292,24 @@ impl Comparison<'_> {
         })
         .await;
         for (part, id) in topics.chunks(FILTERS_PER_PACKET).zip(ids_from(UNSUBSCRIBE_ID)) {
-            self.request(unsubscribe(id, part)).await;
+            self.request(vec![unsubscribe(id, part)]).await;
         }
         let mut mirror = self.mirror.lock();
         mirror.link.is_reading = false;
         mirror.failed_reads = if is_answered { 0 } else { mirror.failed_reads + 1 };
     }
 
-    /// False: the remote broker has not answered.
-    async fn subscribe(&self, filters: &[String], options: SubscriptionOptions) -> bool {
-        self.mirror.lock().link.open_requests = filters.len().div_ceil(FILTERS_PER_PACKET);
-        for (part, id) in filters.chunks(FILTERS_PER_PACKET).zip(ids_from(SUBSCRIBE_ID)) {
-            self.request(subscribe(id, part, |_| options)).await;
-        }
+    /// Subscribes with each of the options in turn. False: the remote broker has not answered.
+    async fn subscribe(&self, filters: &[String], turns: &[SubscriptionOptions]) -> bool {
+        let parts = filters
+            .chunks(FILTERS_PER_PACKET)
+            .flat_map(|part| turns.iter().map(move |options| (part, *options)));
+        let packets: Vec<_> = parts
+            .zip(ids_from(SUBSCRIBE_ID))
+            .map(|((part, options), id)| subscribe(id, part, |_| options))
+            .collect();
+        self.mirror.lock().link.open_requests = packets.len();
+        self.request(packets).await;
         let began = Instant::now();
         self.wait_until(REPLAY_WAIT_MAX, |Mirror { link, .. }| {
             link.open_requests == 0 || silence(link, link.value_at, began) >= self.settings.timeout
@@ -272,9 +318,9 @@ impl Comparison<'_> {
         self.mirror.lock().link.open_requests == 0
     }
 
-    async fn request(&self, packet: Packet) {
+    async fn request(&self, packets: Vec<Packet>) {
         // The comparison ends with the link.
-        let _ = self.requests.send(packet).await;
+        let _ = self.requests.send(packets).await;
     }
 
     async fn wait_for_silence(&self, limit: Duration, last: fn(&LinkFacts) -> Option<Instant>) {

@@ -171,7 +171,8 @@ fn token_of(response: &Response<Vec<u8>>, asked_at: Instant) -> Result<Token, Fa
 }
 
 impl TokenCache {
-    /// The value of `Authorization`. While a renewal runs or fails, the old token serves to its end.
+    /// The value of `Authorization`. While a renewal runs or fails, the old token serves to its
+    /// end.
     pub(super) async fn header(
         &self,
         provider: &Provider,

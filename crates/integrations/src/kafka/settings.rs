@@ -24,8 +24,8 @@ const FIXED: [&str; 8] = [
     "plugin.library.paths",
 ];
 
-/// Pairs of names for one setting. rdkafka applies settings in a random order, so only the first name
-/// of a pair is used.
+/// Pairs of names for one setting. rdkafka applies settings in a random order, so only the first
+/// name of a pair is used.
 const ALIASES: [[&str; 2]; 8] = [
     ["bootstrap.servers", "metadata.broker.list"],
     ["compression.codec", "compression.type"],

@@ -53,8 +53,8 @@ impl PostgresConnection {
         Ok(())
     }
 
-    /// Sets the outcomes, and returns the number of rows that were left out. After an error, only the
-    /// outcomes of messages that do not fit the columns are set.
+    /// Sets the outcomes, and returns the number of rows that were left out. After an error, only
+    /// the outcomes of messages that do not fit the columns are set.
     pub(super) async fn insert(
         &mut self,
         table: &Table,

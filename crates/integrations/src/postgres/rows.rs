@@ -26,8 +26,8 @@ enum Values {
 }
 
 impl Rows {
-    /// The rows of the messages that fit the columns. The others are rejected, or stay untried if the
-    /// statement is full.
+    /// The rows of the messages that fit the columns. The others are rejected, or stay untried if
+    /// the statement is full.
     pub(super) fn of(
         table: &Table,
         types: &[ColumnType],

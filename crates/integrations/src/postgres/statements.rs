@@ -1,5 +1,5 @@
-//! The SQL for a table: one statement for a whole batch, and a block that inserts each message on its
-//! own. The block finds all bad messages of a batch in one transaction.
+//! The SQL for a table: one statement for a whole batch, and a block that inserts each message on
+//! its own. The block finds all bad messages of a batch in one transaction.
 
 use config::OnConflict;
 
@@ -208,7 +208,8 @@ impl<'a> Writer<'a> {
         let mut look_ups = Vec::new();
         for key in self.keys.iter().filter(|key| self.is_from_message(key)) {
             let parts = self.equalities(key);
-            // A part of the key would also find rows that do not conflict, and those may have equal values.
+            // A part of the key would also find rows that do not conflict, and those may have equal
+            // values.
             let is_whole = parts.len() == key.columns.len() + key.expressions.len();
             look_ups.push(format!(
                 "{} AND {} AND ({same_id} OR {is_whole}{same_values})",

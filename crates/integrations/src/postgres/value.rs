@@ -1,5 +1,6 @@
 //! Turns the values of JSON into the forms that the types of columns read.
 
+use time::UtcOffset;
 use time::format_description::well_known::Rfc3339;
 
 use crate::template::{Body, Field, Scope, Template, Value, elements, number, unescaped};
@@ -19,6 +20,8 @@ pub(super) enum ColumnType {
     Binary,
     Integer,
     Time,
+    /// A time without a zone. The server would ignore an offset.
+    UtcTime,
     Json,
     Array(Box<ColumnType>),
     Other,
@@ -32,7 +35,8 @@ impl ColumnType {
         match name {
             "bytea" => Self::Binary,
             "smallint" | "integer" | "bigint" => Self::Integer,
-            "date" | "timestamp with time zone" | "timestamp without time zone" => Self::Time,
+            "date" | "timestamp with time zone" => Self::Time,
+            "timestamp without time zone" => Self::UtcTime,
             "json" | "jsonb" => Self::Json,
             _ => Self::Other,
         }
@@ -45,9 +49,12 @@ impl ColumnType {
                 Ok(number::whole(&text).map_or(text, |whole| whole.to_string()))
             }
             // The server would read the digits of a Unix time as year, month and day.
-            Self::Time if number::finite(&text).is_some() && !is_date(&text) => number::time(&text)?
-                .format(&Rfc3339)
-                .map_err(|error| error.to_string()),
+            Self::Time | Self::UtcTime if number::finite(&text).is_some() && !is_date(&text) => {
+                number::time(&text)?
+                    .format(&Rfc3339)
+                    .map_err(|error| error.to_string())
+            }
+            Self::UtcTime => Ok(in_utc(&text).unwrap_or(text)),
             Self::Array(element) => Ok(element.array_of(&text, DIMENSIONS_MAX)?.unwrap_or(text)),
             _ => Ok(text),
         }
@@ -74,6 +81,14 @@ impl ColumnType {
         }
         Ok(Some(format!("{{{}}}", literals.join(","))))
     }
+}
+
+fn in_utc(text: &str) -> Option<String> {
+    number::time(text)
+        .ok()?
+        .checked_to_offset(UtcOffset::UTC)?
+        .format(&Rfc3339)
+        .ok()
 }
 
 /// Whether a number has the form `20260131`.

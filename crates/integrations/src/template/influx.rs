@@ -98,9 +98,11 @@ impl InfluxLine {
 
     fn nanoseconds(&self, scope: &Scope<'_>) -> Result<i128, String> {
         let Some(template) = &self.time else {
-            // Points with equal tags and times replace each other, and many arrive in one millisecond.
-            let distinction = scope.message.offset % 10_000 * 100 + scope.index as u64 % 100;
-            return Ok(i128::from(scope.message.time_ms()) * 1_000_000 + i128::from(distinction));
+            // Points with equal tags and times replace each other, and many arrive in one
+            // millisecond.
+            let rows = if scope.item.is_some() { 100 } else { 1 };
+            let serial = scope.message.serial(scope.index as u64, rows);
+            return Ok(i128::from(scope.message.time_ms()) * 1_000_000 + i128::from(serial));
         };
         let text = text_of(template, scope)?.ok_or("the message has no value for the time")?;
         Ok(number::time(&text)?.unix_timestamp_nanos())
@@ -230,7 +232,7 @@ mod tests {
         );
         assert_eq!(
             line("m n=${payload.n},on=true", "c").unwrap(),
-            "m n=20.0,on=true 1772352000007000300"
+            "m n=20.0,on=true 1772352000007000048"
         );
     }
 

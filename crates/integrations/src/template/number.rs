@@ -35,8 +35,8 @@ fn scaled(text: &str, power: i32) -> Option<(i128, bool)> {
     Some((digits / factor, digits % factor == 0))
 }
 
-/// Reads RFC 3339, or a Unix time. The size of the number tells its unit, from seconds to nanoseconds.
-/// Other numbers, such as an uptime or `202601011200`, are errors.
+/// Reads RFC 3339, or a Unix time. The size of the number tells its unit, from seconds to
+/// nanoseconds. Other numbers, such as an uptime or `202601011200`, are errors.
 pub(crate) fn time(text: &str) -> Result<OffsetDateTime, String> {
     let units = [(9, SECONDS_MIN), (6, YEAR_2000), (3, YEAR_2000), (0, YEAR_2000)];
     for (power, earliest) in units {

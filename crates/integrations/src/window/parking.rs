@@ -48,8 +48,8 @@ impl Parking {
         self.offsets.add(entry.message.offset);
     }
 
-    /// Parks the messages behind lasting failures, as far as they exceed a window. Returns the size of
-    /// those that stay.
+    /// Parks the messages behind lasting failures, as far as they exceed a window. Returns the size
+    /// of those that stay.
     pub(super) fn relieve(&mut self, entries: &mut VecDeque<Entry>, now: Instant) -> Size {
         let mut staying = Size::default();
         let mut stuck = OrderKeys::default();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use foldhash::HashMap;
 use tokio::time::Instant;
 
 use crate::failure::{Failure, Kind};
@@ -10,9 +11,10 @@ use crate::pace::{Backoff, RETRY_AFTER_MAX};
 
 /// Time for which a message is retried while others pass.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
-/// Time for which a message that was given up explains equal answers. These do not get
-/// `PATIENCE` again, since a publisher with many bad messages would never catch up.
+/// Time for which a message that was given up explains equal answers for its publisher. These do
+/// not get `PATIENCE` again, since a publisher with many bad messages would never catch up.
 pub(super) const PRECEDENT: Duration = Duration::from_secs(60);
+const PRECEDENTS_MAX: usize = 16_384;
 /// Attempts in a row before a message with an unclear failure is given up.
 pub(crate) const LAST_ATTEMPTS: u32 = 3;
 
@@ -22,8 +24,10 @@ pub(crate) struct Evidence {
     pub(crate) passed_at: Option<Instant>,
     /// The last failure that was not one of a retry.
     pub(super) newly_failed_at: Option<Instant>,
-    /// The last failure for which a message was given up, unless a retry has succeeded since.
-    pub(super) gave_up: Option<(Instant, Arc<Failure>)>,
+    /// Each publisher's last failure that made a dead letter, unless a retry has succeeded since.
+    precedents: HashMap<u32, (Instant, Arc<Failure>)>,
+    /// The last publisher whom the target has asked to wait, and the end of that time.
+    pub(crate) throttled: Option<(u32, Instant)>,
 }
 
 impl Evidence {
@@ -31,11 +35,30 @@ impl Evidence {
         self.passed_at >= Some(time)
     }
 
+    pub(super) fn give_up(&mut self, publisher: u32, failure: &Arc<Failure>, now: Instant) {
+        if self.precedents.len() >= PRECEDENTS_MAX {
+            self.precedents.clear();
+        }
+        self.precedents.insert(publisher, (now, Arc::clone(failure)));
+    }
+
+    pub(super) fn recover(&mut self, publisher: u32) {
+        self.precedents.remove(&publisher);
+    }
+
+    /// Records `Retry-After` for one publisher. True: another one waits too, so it is meant for all.
+    pub(super) fn throttle(&mut self, publisher: u32, pause: Duration, now: Instant) -> bool {
+        let earlier = self
+            .throttled
+            .replace((publisher, now + pause.min(RETRY_AFTER_MAX)));
+        earlier.is_some_and(|(other, until)| other != publisher && now < until)
+    }
+
     /// The time for which a failure is retried. `None`: for ever.
-    pub(super) fn patience(&self, failure: &Failure, now: Instant) -> Option<Duration> {
+    pub(super) fn patience(&self, publisher: u32, failure: &Failure, now: Instant) -> Option<Duration> {
         let has_precedent = self
-            .gave_up
-            .as_ref()
+            .precedents
+            .get(&publisher)
             .is_some_and(|(at, earlier)| now < *at + PRECEDENT && earlier.summary() == failure.summary());
         match failure.kind {
             Kind::Doubtful | Kind::Unclear if !has_precedent => Some(PATIENCE),
@@ -47,6 +70,7 @@ impl Evidence {
 
 /// The failures of one message.
 pub(crate) struct Retry {
+    publisher: u32,
     pub(crate) failure: Arc<Failure>,
     pub(crate) attempts: u32,
     /// The time of the first failure.
@@ -60,9 +84,10 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    pub(super) fn new(failure: &Arc<Failure>, since: Instant, evidence: &Evidence) -> Self {
+    pub(super) fn new(publisher: u32, failure: &Arc<Failure>, since: Instant, evidence: &Evidence) -> Self {
         let mut retry = Self {
             failure: Arc::clone(failure),
+            publisher,
             attempts: 0,
             since,
             due: since,
@@ -112,7 +137,7 @@ impl Retry {
     pub(super) fn is_exhausted(&self, now: Instant, evidence: &Evidence) -> bool {
         let start = self.others_pass_since.unwrap_or(self.suspected_since);
         evidence
-            .patience(&self.failure, now)
+            .patience(self.publisher, &self.failure, now)
             .is_some_and(|patience| now >= start + patience)
     }
 }
@@ -128,9 +153,11 @@ pub(super) struct Brake {
 }
 
 impl Brake {
-    /// If the target recovers while a message is being overtaken, that message becomes a dead letter
-    /// for no reason. So during an outage, overtaking gets only this fraction of the time.
+    /// If the target recovers while a message is being overtaken, that message becomes a dead
+    /// letter for no reason. So during an outage, overtaking gets only this fraction of the time.
     const OVERTAKING_SHARE: u32 = 200;
+    /// The same after refusals, which seldom end by themselves.
+    const OVERTAKING_SHARE_IF_REFUSED: u32 = 10;
 
     const OPEN_RETRIES_MAX: usize = 4;
 
@@ -149,14 +176,20 @@ impl Brake {
         self.overtakes_at <= Some(now)
     }
 
-    /// Records a retry after which all its messages still wait.
-    pub(super) fn fail(&mut self, began: Instant, ended: Instant, has_overtaken: bool) {
+    /// Records a retry after which all its messages still wait. `overtaking` is the failure of the
+    /// second one.
+    pub(super) fn fail(&mut self, began: Instant, ended: Instant, overtaking: Option<Kind>) {
         // Retries that were open together count once.
         if self.wait.is_none_or(|(_, next)| began >= next) {
             self.wait = Some((began, ended + self.backoff.next_delay()));
         }
-        if has_overtaken {
-            let pause = (ended - began) * Self::OVERTAKING_SHARE;
+        if let Some(kind) = overtaking {
+            let share = if kind == Kind::Refused {
+                Self::OVERTAKING_SHARE_IF_REFUSED
+            } else {
+                Self::OVERTAKING_SHARE
+            };
+            let pause = (ended - began) * share;
             self.overtakes_at = Some(ended + pause);
         }
     }

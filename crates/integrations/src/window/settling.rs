@@ -6,7 +6,7 @@ use std::time::Duration;
 use foldhash::HashMap;
 use tokio::time::Instant;
 
-use super::retry::{Brake, Evidence, LAST_ATTEMPTS, Retry};
+use super::retry::{Brake, Evidence, Retry};
 use super::{Attempt, Entry, MESSAGES_MAX, OrderKeys, Purpose, State, Window};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
@@ -78,11 +78,12 @@ impl Window {
         } else if attempt.has_passed() || !settled.rejected.is_empty() {
             self.brake = Brake::default();
         } else if settled.failure.is_some() {
-            let has_overtaken = attempt
+            let overtaking = attempt
                 .outcomes
                 .get(1)
-                .is_some_and(|second| second.failure().is_some());
-            self.brake.fail(attempt.began, attempt.ended, has_overtaken);
+                .and_then(Outcome::failure)
+                .map(|failure| failure.kind);
+            self.brake.fail(attempt.began, attempt.ended, overtaking);
         }
         settled
     }
@@ -120,7 +121,7 @@ impl Window {
             entry.is_open = false;
             if outcome.is_done() {
                 if entry.retry().is_some() {
-                    evidence.gave_up = None;
+                    evidence.recover(entry.publisher());
                 }
                 self.verdicts.pass(entry);
                 entry.state = if attempt.batch.purpose == Purpose::First {
@@ -153,10 +154,20 @@ impl Window {
             if !failure.kind.is_of_target() && failure.kind != Kind::Split {
                 match &mut entry.state {
                     State::Failed(retry) => retry.fail(failure, failed_at),
-                    state => *state = State::Failed(Box::new(Retry::new(failure, failed_at, evidence))),
+                    state => {
+                        *state = State::Failed(Box::new(Retry::new(
+                            message.record.publisher_key,
+                            failure,
+                            failed_at,
+                            evidence,
+                        )))
+                    }
                 }
             }
-            settled.note(entry, failure);
+            settled.note(failure);
+            settled.pause = settled
+                .pause
+                .max(pause_for_all(entry, failure, evidence, attempt.ended));
         }
     }
 
@@ -220,6 +231,22 @@ fn next_limit(limit: usize, attempt: &Attempt, failure: Option<&Failure>) -> usi
     }
 }
 
+/// The `Retry-After` of a failure, unless it may concern only this message.
+fn pause_for_all(
+    entry: &Entry,
+    failure: &Failure,
+    evidence: &mut Evidence,
+    now: Instant,
+) -> Option<Duration> {
+    let pause = failure.retry_after?;
+    let fails_alone = entry
+        .retry()
+        .is_some_and(|retry| retry.others_pass_since.is_some());
+    let is_for_all =
+        failure.kind.is_of_target() || !fails_alone && evidence.throttle(entry.publisher(), pause, now);
+    is_for_all.then_some(pause)
+}
+
 impl Settled {
     fn reject(&mut self, entry: &mut Entry, failure: &Arc<Failure>) {
         self.rejected.push(Rejection {
@@ -231,7 +258,7 @@ impl Settled {
     }
 
     /// Keeps the gravest failure.
-    fn note(&mut self, entry: &Entry, failure: &Arc<Failure>) {
+    fn note(&mut self, failure: &Arc<Failure>) {
         let weight = |failure: &Arc<Failure>| match failure.kind {
             Kind::Split => 0,
             Kind::Unclear => 1,
@@ -243,12 +270,6 @@ impl Settled {
         };
         if self.failure.as_ref().map(weight) < Some(weight(failure)) {
             self.failure = Some(Arc::clone(failure));
-        }
-        let is_throttled_alone = entry
-            .retry()
-            .is_some_and(|retry| retry.attempts >= LAST_ATTEMPTS && retry.others_pass_since.is_some());
-        if !is_throttled_alone {
-            self.pause = self.pause.max(failure.retry_after);
         }
     }
 }

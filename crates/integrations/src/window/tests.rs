@@ -262,6 +262,39 @@ fn a_target_that_fails_at_random_after_an_outage_gets_all_messages() {
 }
 
 #[test]
+fn a_bad_message_takes_no_patience_from_another_publisher() {
+    let mut rig = one_publisher(2, |offset| offset == 0);
+    rig.run(30, chain(Kind::Unclear));
+    rig.publish("other", "bad");
+    rig.publish("other", "good");
+    rig.run(5, chain(Kind::Unclear));
+    rig.run(10, healthy);
+    assert_eq!((rig.rejected, rig.taken), (vec![0], vec![1, 2, 3]));
+}
+
+#[test]
+fn retry_after_pauses_all_only_when_a_second_publisher_gets_it() {
+    let mut rig = Rig::new([("a", "bad"), ("b", "bad")]);
+    rig.borrow();
+    for expected in [None, Some(PATIENCE)] {
+        let failure = Failure {
+            retry_after: Some(PATIENCE),
+            ..Failure::new(Kind::Busy, "429")
+        };
+        let batch = rig.window.next_batch(1, rig.now).unwrap();
+        let attempt = Attempt {
+            batch,
+            outcomes: vec![failure.into()],
+            began: rig.now,
+            ended: rig.now,
+        };
+        assert_eq!(rig.window.settle(&attempt, &mut rig.evidence).pause, expected);
+    }
+    rig.run(PATIENCE.as_secs() - 1, healthy);
+    assert!(rig.taken.is_empty());
+}
+
+#[test]
 fn frequent_reloads_do_not_extend_the_patience() {
     let mut rig = one_publisher(2, |offset| offset == 0);
     for _ in 0..3 {

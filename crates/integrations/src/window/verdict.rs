@@ -9,8 +9,8 @@ use super::retry::{Evidence, PRECEDENT};
 use super::{Attempt, Entry, Purpose};
 use crate::failure::{Failure, Kind};
 
-/// Dead letters without any delivery, after which the messages wait instead. The target has probably
-/// changed, and the dead letters have room for only 10,000.
+/// Dead letters without any delivery, after which the messages wait instead. The target has
+/// probably changed, and the dead letters have room for only 10,000.
 pub(super) const REJECTIONS_MAX: usize = 1000;
 const REFUSED_TOPICS_MAX: usize = 1024;
 
@@ -30,7 +30,8 @@ impl Verdicts {
         }
     }
 
-    /// Whether a failure makes a dead letter. `is_overtaken`: a later message of the batch has passed.
+    /// Whether a failure makes a dead letter. `is_overtaken`: a later message of the batch has
+    /// passed.
     pub(super) fn gives_up(
         &mut self,
         entry: &Entry,
@@ -41,7 +42,7 @@ impl Verdicts {
     ) -> bool {
         let now = attempt.began;
         let kind = failure.kind;
-        if evidence.patience(failure, now).is_none() {
+        if evidence.patience(entry.publisher(), failure, now).is_none() {
             return false;
         }
         if std::mem::replace(&mut self.counted_from, evidence.passed_at) != evidence.passed_at {
@@ -68,7 +69,7 @@ impl Verdicts {
         }
         self.rejections += 1;
         if matches!(kind, Kind::Doubtful | Kind::Unclear) {
-            evidence.gave_up = Some((now, Arc::clone(failure)));
+            evidence.give_up(entry.publisher(), failure, now);
         }
         if is_refusal {
             if self.refused_topics.len() == REFUSED_TOPICS_MAX {
