@@ -2816,6 +2816,17 @@ pub struct Opening {
     /// The intended receiver. Any other node at its address refuses the stream.
     #[prost(uint64, tag = "2")]
     pub to: u64,
+    /// The other nodes that have connected to the sender. Since protocol 5.
+    #[prost(message, repeated, tag = "3")]
+    pub sightings: ::prost::alloc::vec::Vec<Sighting>,
+}
+/// The `ip:port` that a node last connected from.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Sighting {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub from: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CallRequest {

@@ -62,6 +62,11 @@ impl PeerLocation {
         std::mem::replace(&mut self.last_seen, place) != place
     }
 
+    /// Like `saw`, for the report of another node. That may be older than a known IP address.
+    pub(crate) fn heard_of(&mut self, from: &str) -> bool {
+        self.last_seen.is_none() && self.saw(from)
+    }
+
     /// The IP address that the peer last connected from, with its listening port. `None` if it
     /// never connected, or if its address is an IP address: then there is only one address to try.
     fn last_seen(&self) -> Option<SocketAddr> {

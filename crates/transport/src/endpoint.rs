@@ -40,7 +40,8 @@ impl Endpoint {
     fn admit(&self, opening: &Opening, caller: &Caller) -> Result<(), Failed> {
         self.service.admit(opening, &caller.proof)?;
         if let Some(node) = &opening.from {
-            self.service.seen(NodeId(node.node), &caller.from);
+            self.service
+                .seen(NodeId(node.node), &caller.from, &opening.sightings);
         }
         Ok(())
     }

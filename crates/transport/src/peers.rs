@@ -1,5 +1,6 @@
 //! Sends requests to the other nodes, and tracks their addresses and unfinished requests.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use cluster_proto::{
     AdoptRequest, AdoptResponse, ForwardMessage, HelloRequest, HelloResponse, Introduction, NodeId, Opening,
-    call_request, call_response,
+    Sighting, call_request, call_response,
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
@@ -79,6 +80,8 @@ pub struct LaneStats {
 }
 
 type Introduce = Arc<dyn Fn() -> Introduction + Send + Sync>;
+/// The `ip:port` that each node last connected from.
+type Sightings = Arc<Mutex<BTreeMap<NodeId, String>>>;
 
 /// The other nodes. Clones share the same state. When the last one is dropped, all waiting requests
 /// fail with `Gone`.
@@ -93,6 +96,7 @@ struct PeerTable {
     runtime: Handle,
     nodes: RwLock<foldhash::HashMap<NodeId, Arc<Node>>>,
     heartbeats: Heartbeats,
+    sightings: Sightings,
 }
 
 /// One other node.
@@ -117,6 +121,7 @@ pub(crate) struct Peer {
     /// Cancelled to end all streams to the node.
     pub(crate) gone: CancellationToken,
     introduction: Introduce,
+    sightings: Sightings,
     pub(crate) location: Mutex<PeerLocation>,
     /// Notified when the peer gets a new address, or connects from a new IP address.
     pub(crate) moved: Notify,
@@ -139,6 +144,7 @@ impl Peers {
                 runtime: Handle::current(),
                 nodes: RwLock::default(),
                 heartbeats: Heartbeats::default(),
+                sightings: Sightings::default(),
             }),
         }
     }
@@ -162,10 +168,22 @@ impl Peers {
     /// Records that a node connected from `ip:port`. It is tried there if its address does not lead
     /// to it.
     pub fn saw(&self, node: NodeId, from: &str) {
-        if let Some(known) = self.node(node)
-            && known.peer.location.lock().saw(from)
-        {
+        let Some(known) = self.node(node) else { return };
+        self.inner.sightings.lock().insert(node, from.to_owned());
+        if known.peer.location.lock().saw(from) {
             known.peer.moved.notify_waiters();
+        }
+    }
+
+    /// Records where another node has seen its peers. Two nodes that have both just moved find each
+    /// other this way, while DNS knows neither.
+    pub fn heard_of(&self, sightings: &[Sighting]) {
+        for sighting in sightings {
+            if let Some(known) = self.node(NodeId(sighting.node))
+                && known.peer.location.lock().heard_of(&sighting.from)
+            {
+                known.peer.moved.notify_waiters();
+            }
         }
     }
 
@@ -181,6 +199,7 @@ impl Peers {
 
     /// Removes a node. All waiting requests to it fail with `Gone`.
     pub fn forget(&self, node: NodeId) {
+        self.inner.sightings.lock().remove(&node);
         let known = self.inner.nodes.write().remove(&node);
         if let Some(known) = known {
             known.close();
@@ -372,6 +391,7 @@ impl PeerTable {
             runtime: self.runtime.clone(),
             gone: CancellationToken::new(),
             introduction: Arc::clone(&self.introduction),
+            sightings: Arc::clone(&self.sightings),
             location: Mutex::new(location),
             moved: Notify::new(),
             stalled_since: watch::Sender::new(None),
@@ -453,9 +473,15 @@ impl Peer {
     }
 
     pub(crate) fn opening(&self) -> Opening {
+        let mut others = self.sightings.lock().clone();
+        others.remove(&self.id);
         Opening {
             from: Some((self.introduction)()),
             to: self.id.0,
+            sightings: others
+                .into_iter()
+                .map(|(node, from)| Sighting { node: node.0, from })
+                .collect(),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cluster_proto::{
     AdoptRequest, AdoptResponse, Failed, ForwardMessage, HelloRequest, HelloResponse, Introduction, NodeId,
-    Opening, call_request,
+    Opening, Sighting, call_request,
 };
 use futures_util::Stream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -40,9 +40,9 @@ pub trait PeerService: Send + Sync + 'static {
     /// The reason for the refusal.
     fn admit(&self, opening: &Opening, proof: &Proof) -> Result<(), Failed>;
 
-    /// An admitted node connected from this address (`ip:port`).
-    fn seen(&self, node: NodeId, from: &str) {
-        let _ = (node, from);
+    /// An admitted node connected from this address (`ip:port`), and has seen these others.
+    fn seen(&self, node: NodeId, from: &str, others: &[Sighting]) {
+        let _ = (node, from, others);
     }
 
     /// Handles a call, in the order of its stream. It must not block. The answer may be sent later,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use cluster_proto::{
     AdoptRequest, AdoptResponse, AppendEntries, Barrier, BarrierAnswer, Empty, Epoch, Failed, ForwardMessage,
     HeartbeatsRepeated, HelloRequest, HelloResponse, Introduction, JoinCluster, Kick, Kicked, LogIndex,
-    Member, NodeId, Opening, Proposed, RenewLease, TransferLeader, TransferLeaderAnswer, call_request,
-    call_response, failed::Reason, kick,
+    Member, NodeId, Opening, Proposed, RenewLease, Sighting, TransferLeader, TransferLeaderAnswer,
+    call_request, call_response, failed::Reason, kick,
 };
 use cluster_state::MetaState;
 use futures_util::future::BoxFuture;
@@ -234,11 +234,12 @@ impl PeerService for Service {
         }
     }
 
-    fn seen(&self, node: NodeId, from: &str) {
+    fn seen(&self, node: NodeId, from: &str, others: &[Sighting]) {
         if let Ok(own) = self.node()
             && let Some(peers) = &own.local.links.peers
         {
             peers.saw(node, from);
+            peers.heard_of(others);
         }
     }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use cluster_proto::{
     AdoptRequest, AdoptResponse, Failed, ForwardMessage, HeartbeatsRepeated, HelloRequest, HelloResponse,
-    Introduction, NodeId, Opening, Proposed, ReadIndex, ReadIndexAnswer, call_request, call_response, failed,
+    Introduction, NodeId, Opening, Proposed, ReadIndex, ReadIndexAnswer, Sighting, call_request,
+    call_response, failed,
 };
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -25,6 +26,8 @@ pub(crate) struct Fake {
     calls: Mutex<Vec<u64>>,
     forwarded: Mutex<Vec<u64>>,
     seen: Mutex<Vec<(u64, String)>>,
+    /// The sightings of the last opening.
+    pub(crate) heard: Mutex<Vec<Sighting>>,
     /// Addresses that the certificate of every caller must name.
     members_at: Mutex<Vec<String>>,
 }
@@ -113,7 +116,8 @@ impl PeerService for Fake {
         Ok(())
     }
 
-    fn seen(&self, node: NodeId, from: &str) {
+    fn seen(&self, node: NodeId, from: &str, others: &[Sighting]) {
+        *self.heard.lock() = others.to_vec();
         self.seen.lock().push((node.0, from.to_owned()));
     }
 

@@ -111,6 +111,29 @@ async fn a_moved_peer_is_found_when_another_node_has_its_old_address() {
 }
 
 #[tokio::test]
+async fn a_moved_peer_that_cannot_connect_is_found_through_a_third_node() {
+    let net = MemoryNet::default();
+    let (moved, asking) = (Fake::new(NodeId(2)), Fake::new(NodeId(3)));
+    let _moved = Running::start(&net.at(NEW), NEW, &moved, &Received::new()).await;
+    let server = Running::start(&net.at(OLD), OLD, &asking, &Received::new()).await;
+    let witness = node_1(&net);
+    witness.saw(NodeId(2), "10.0.0.9:40123");
+    witness.set_address(NodeId(3), &server.address);
+    witness
+        .call(NodeId(3), Channel::Raft, question(1), AMPLE)
+        .await
+        .unwrap();
+
+    let restarted = node_1(&net);
+    let mut heard = asking.heard.lock().clone();
+    restarted.heard_of(&heard);
+    // An outdated report replaces nothing.
+    heard[0].from = OLD.to_owned();
+    restarted.heard_of(&heard);
+    ask(&restarted).await.unwrap();
+}
+
+#[tokio::test]
 async fn connecting_switches_to_a_new_address_as_soon_as_it_is_seen() {
     let net = MemoryNet::default();
     let fake = Fake::new(NodeId(2));
