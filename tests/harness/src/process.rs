@@ -73,6 +73,19 @@ impl Process {
             .args(["-c", "kill -\"$1\" \"$2\"", "sh", name, &self.pid().to_string()])
             .status()?;
         ensure!(sent.success(), "could not send SIG{name} to the broker");
+        if name == "STOP" {
+            self.wait_until_stopped()?;
+        }
+        Ok(())
+    }
+
+    /// The other threads go on until the one that gets the signal has had its turn.
+    fn wait_until_stopped(&self) -> Result<()> {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while !std::fs::read_to_string(format!("/proc/{}/status", self.pid()))?.contains("(stopped)") {
+            ensure!(Instant::now() < deadline, "the broker did not stop");
+            std::thread::sleep(PAUSE);
+        }
         Ok(())
     }
 

@@ -162,11 +162,12 @@ impl<S: Stream> Connection<S> {
         if self.client.has_expired() {
             return Err(End::Expired);
         }
-        // The client may be connected to another node by now. Its old packets must stay unread.
-        if self.client.node.cluster.has_lapsed_at(began) {
-            return self.pause(cx);
-        }
+        let mut now = began;
         loop {
+            // The client may be connected to another node by now. Its old packets must stay unread.
+            if self.client.node.cluster.has_lapsed_at(now) {
+                return self.pause(cx);
+            }
             if self.access.is_outdated(&self.client.node) {
                 self.access_handler().follow_stored()?;
             }
@@ -192,8 +193,9 @@ impl<S: Stream> Connection<S> {
             if !progress && !self.access.is_outdated(&self.client.node) {
                 return self.check_deadlines(cx);
             }
+            now = Instant::now();
             // A single read may bring a thousand messages for a thousand receivers.
-            if began.elapsed() > TURNS_MAX {
+            if now - began > TURNS_MAX {
                 cx.waker().wake_by_ref();
                 return Ok(());
             }

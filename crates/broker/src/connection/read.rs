@@ -4,6 +4,7 @@ use std::task::{Context, Poll};
 
 use mqtt_codec::Packet;
 use mqtt_session::Action;
+use tokio::time::Instant;
 
 use super::{Answer, Connection, End, OUT_MAX, Stream};
 use crate::net::arrivals;
@@ -61,7 +62,10 @@ impl<S: Stream> Connection<S> {
                 self.client.tally.received.bytes += read as u64;
                 self.socket
                     .note_read(&self.client.node.quotas.memory.account, read, size);
-                self.decode()?;
+                // The process may have been frozen since this turn checked the lease.
+                if !self.client.node.cluster.has_lapsed_at(Instant::now()) {
+                    self.decode()?;
+                }
                 Ok(true)
             }
         }
