@@ -19,7 +19,7 @@ use crate::error::AdminError;
 
 /// Maximum number of messages or lines in one request.
 const ITEMS_MAX: usize = 1000;
-/// Maximum size of a request body.
+/// Maximum size of a request body, except on the routes that restore messages.
 pub(crate) const BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Interval of keep-alive comments in an idle event stream.
 const STREAM_KEEP_ALIVE: Duration = Duration::from_secs(20);
@@ -52,7 +52,9 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
         let body = axum::Json::from_request(request, state).await;
         let body = body.map_err(|rejection: JsonRejection| match rejection.status() {
             StatusCode::PAYLOAD_TOO_LARGE => AdminError::TooLarge(format!(
-                "the body is larger than {BODY_BYTES_MAX} bytes: split it into several requests"
+                "the body is larger than {} MiB ({} MiB for a restore): split it into several requests",
+                BODY_BYTES_MAX >> 20,
+                api::BACKUP_PART_BYTES_MAX >> 20
             )),
             _ => AdminError::Invalid(rejection.body_text()),
         });

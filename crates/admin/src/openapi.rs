@@ -27,7 +27,11 @@ const ERRORS: [(&str, &str, &str); 7] = [
         "Conflict",
         "The current state does not permit it, or it would put data at risk.",
     ),
-    ("413", "TooLarge", "The body is larger than 8 MiB: split it."),
+    (
+        "413",
+        "TooLarge",
+        "The body is larger than 8 MiB, or 128 MiB for a restore: split it.",
+    ),
     (
         "503",
         "Unavailable",

@@ -23,6 +23,7 @@ use std::sync::LazyLock;
 
 use api::Caller;
 use axum::Extension;
+use axum::extract::DefaultBodyLimit;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use utoipa_axum::router::OpenApiRouter;
@@ -55,6 +56,12 @@ pub(crate) fn all() -> Routes {
         trace::routes(),
     ];
     resources.into_iter().fold(own, Routes::merge)
+}
+
+/// Raises the body limit of routes that restore messages. `access::guard` runs first, so a body is
+/// read only from a caller with write access.
+fn with_restore_limit(routes: Routes) -> Routes {
+    routes.layer(DefaultBodyLimit::max(api::BACKUP_PART_BYTES_MAX))
 }
 
 /// The OpenAPI document, in JSON.

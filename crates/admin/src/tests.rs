@@ -75,6 +75,19 @@ impl Node {
     }
 }
 
+#[test]
+fn largest_message_fits_a_part_of_a_backup_with_any_content() {
+    let mut config = broker::config::Config::default();
+    let too_large = api::MESSAGE_BYTES_MAX as u64 + 1;
+    config.limits.packet_size_max = broker::config::ByteSize::from_bytes(too_large);
+    assert!(!config.problems().is_empty(), "raise api::MESSAGE_BYTES_MAX");
+    for byte in 0..=u8::MAX {
+        let (text, _) = api::encoding::encode(&[byte; 1024]);
+        let json_bytes = serde_json::to_string(&text).unwrap().len() * (api::MESSAGE_BYTES_MAX / 1024);
+        assert!(json_bytes < api::BACKUP_PART_BYTES_MAX, "{byte}");
+    }
+}
+
 #[tokio::test]
 async fn while_starting_a_node_is_alive_and_nothing_else() {
     let node = Node::starting().await;

@@ -15,8 +15,8 @@ use super::endpoint::Endpoint;
 
 const USE_PRINTED: &str =
     "set --admin or FLOTILLA_ADMIN to the dashboard address that `flotilla start` printed";
-/// Larger than any response of a node.
-const RESPONSE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// The largest responses of a node are the parts of a backup.
+const RESPONSE_BYTES_MAX: u64 = api::BACKUP_PART_BYTES_MAX as u64;
 /// The characters to escape: all but the unreserved ones of RFC 3986 section 2.3.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -80,6 +80,12 @@ impl<'a> Request<'a> {
             None => agent.run(request.body(())?),
         };
         let response = response.map_err(|error| match error {
+            ureq::Error::Io(error) if error.kind() == ErrorKind::BrokenPipe && self.body.is_some() => {
+                anyhow!(
+                    "the connection was closed before the whole request was sent. The request may be too \
+                     large for the node or a proxy, or the token may not permit it"
+                )
+            }
             ureq::Error::Io(error) if error.kind() != ErrorKind::UnexpectedEof => error.into(),
             ureq::Error::Io(_) if self.body.is_some() => anyhow!(
                 "no HTTP response, so the request may or may not have taken effect. The node may have \

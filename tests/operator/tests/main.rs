@@ -10,6 +10,7 @@ mod devices;
 mod drain;
 mod five_nodes;
 mod insight;
+mod large_backup;
 mod publish;
 mod refusals;
 mod reload;

@@ -14,8 +14,8 @@ use mqtt_topic::{TopicFilter, TopicName};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use utoipa_axum::routes;
 
-use super::Routes;
 use super::saved::properties_text;
+use super::{Routes, with_restore_limit};
 use crate::access::{AccessWatch, Granted};
 use crate::connection::CONNECTIONS_MAX;
 use crate::error::AdminError;
@@ -34,8 +34,7 @@ const WAITING_MAX: usize = CONNECTIONS_MAX / 2;
 static WAITING: Semaphore = Semaphore::const_new(WAITING_MAX);
 
 pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(retained, retain))
+    with_restore_limit(Routes::new().routes(routes!(retained, retain)))
         .routes(routes!(retained_message, delete_retained))
         .routes(routes!(publish))
         .routes(routes!(watch))

@@ -16,14 +16,14 @@ use cluster::proto::{
 };
 use utoipa_axum::routes;
 
-use super::Routes;
 use super::saved::{decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
+use super::{Routes, with_restore_limit};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, batch_status, check_count};
 use crate::node::{Node, ThisNode};
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(save_sessions, restore_sessions))
+    with_restore_limit(Routes::new().routes(routes!(save_sessions, restore_sessions)))
 }
 
 /// One part of a backup of all persistent sessions, with their subscriptions and queued messages.

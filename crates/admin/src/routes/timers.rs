@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use api::encoding::{Encoding, encode, to_base64};
 use api::{CancelledTimers, RestoredTimer, SavedTimer, TimerIds, TimerView, TimersQuery};
 use api::{Items, LIMIT_MAX, Page, RestoreResult, SessionsQuery, limit_of};
-use axum::extract::DefaultBodyLimit;
 use axum::response::{IntoResponse, Response};
 use broker::operator::{Operator, beginning};
 use bytes::Bytes;
@@ -15,27 +14,21 @@ use hex::FromHex;
 use tracing::info;
 use utoipa_axum::routes;
 
-use super::Routes;
 use super::messages::{SHOWN_BYTES, check_filter};
 use super::saved::{decode_content, properties_text};
 use super::sessions::result_of;
+use super::{Routes, with_restore_limit};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, batch_status, check_count};
 use crate::node::ThisNode;
 
 /// Time after which a search returns an empty page.
 const SEARCH_LIMIT: Duration = Duration::from_secs(1);
-/// Room for the largest message, 16 MiB, in base64, and for smaller ones before it.
-const RESTORE_BYTES_MAX: usize = 32 << 20;
 
 pub(super) fn routes() -> Routes {
-    let backup = Routes::new()
-        .routes(routes!(save_timers, restore_timers))
-        .layer(DefaultBodyLimit::max(RESTORE_BYTES_MAX));
-    Routes::new()
+    with_restore_limit(Routes::new().routes(routes!(save_timers, restore_timers)))
         .routes(routes!(timers))
         .routes(routes!(cancel_timers))
-        .merge(backup)
 }
 
 /// Pending timers, the earliest first.
@@ -132,8 +125,7 @@ async fn save_timers(this: ThisNode, Query(query): Query<SessionsQuery>) -> Repl
 
 /// Restores timers.
 ///
-/// Overdue timers are published at once, so restore their subscribers first. The body may have up
-/// to 32 MiB.
+/// Overdue timers are published at once, so restore their subscribers first.
 #[utoipa::path(
     post, path = "/api/v1/timers/backup",
     request_body = Items<SavedTimer>,

@@ -16,6 +16,7 @@ use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, check_count};
 use crate::node::ThisNode;
 use crate::routes::saved::{decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
+use crate::routes::with_restore_limit;
 
 /// Maximum number of messages in one part of a backup.
 const PART_MESSAGES_MAX: u32 = 1000;
@@ -23,8 +24,7 @@ const PART_MESSAGES_MAX: u32 = 1000;
 const DEAD_LETTER_SERIES: u32 = 1000;
 
 pub(super) fn routes() -> Routes {
-    Routes::new()
-        .routes(routes!(save_streams, restore_stream))
+    with_restore_limit(Routes::new().routes(routes!(save_streams, restore_stream)))
         .routes(routes!(save_stream_messages))
 }
 
