@@ -167,6 +167,11 @@ pub struct Rewind {
 pub struct Rewound {
     /// The group's position, in milliseconds since the Unix epoch.
     pub to_ms: u64,
+    /// The backlog that a rewind to `now` has skipped, counted just before it. `None` for an
+    /// earlier time, or if a partition did not answer.
+    #[serde(default)]
+    #[schema(required)]
+    pub skipped: Option<u64>,
 }
 
 /// Selects a page of the messages that a stream or group stores.

@@ -158,8 +158,15 @@ pub(super) fn rewind(ctl: &Ctl<'_>, name: &str, to: &str) -> anyhow::Result<Exit
     match ctl.is_json() {
         true => ctl.write_json(&parse(&body)?),
         false => {
-            let time = timestamp(parse::<Rewound>(&body)?.to_ms);
-            ctl.write(&format!("the group continues with the messages from {time} on\n"))
+            let rewound: Rewound = parse(&body)?;
+            let time = timestamp(rewound.to_ms);
+            let skipped = match rewound.skipped {
+                Some(count) => format!("a backlog of {count} messages"),
+                None => "any unfinished messages before that time".to_owned(),
+            };
+            ctl.write(&format!(
+                "the group continues with the messages from {time} on\nskipped: {skipped}\n"
+            ))
         }
     }
 }

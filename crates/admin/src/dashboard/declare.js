@@ -63,8 +63,8 @@ export function rewind(name, shownName = name) {
     verb: 'Rewind',
     danger: true,
     async submit({ to }) {
-      const { to_ms } = await ask('streams/rewind', { method: 'POST', body: { name, to } });
-      return `Rewound to ${dateAndTime(to_ms)}`;
+      const { to_ms, skipped } = await ask('streams/rewind', { method: 'POST', body: { name, to } });
+      return `Rewound to ${dateAndTime(to_ms)}${skipped ? `. Skipped messages: ${skipped}` : ''}`;
     },
   });
 }

@@ -51,7 +51,8 @@ async fn group_without_history_can_only_skip_its_backlog() {
     );
     wait_until(broker.admin_addr(), GROUP, json!({"backlog": 2})).await;
 
-    ctl(&broker, "shares rewind GROUP --to now");
+    let printed = ctl(&broker, "shares rewind GROUP --to now");
+    assert!(printed.contains("skipped: a backlog of 2 messages"), "{printed}");
     wait_until(broker.admin_addr(), GROUP, json!({"backlog": 0})).await;
     publish(broker.mqtt_addr(), &["fresh"]).await;
     let mut worker = subscriber(broker.mqtt_addr(), "worker", GROUP).await;

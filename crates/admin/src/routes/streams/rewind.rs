@@ -2,6 +2,7 @@
 
 use api::{Rewind, Rewound};
 use broker::config::TimeSpan;
+use broker::operator::Operator;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tracing::info;
@@ -50,11 +51,27 @@ async fn rewind_group(this: ThisNode, Json(request): Json<Rewind>) -> Reply<Rewo
         0 => operator.now_ms() + 1,
         _ => operator.now_ms().saturating_sub(ago_ms),
     };
+    let skipped = if ago_ms == 0 {
+        backlog_of(&operator, group.id).await
+    } else {
+        None
+    };
     let rewound = operator.cluster().streams().rewind(name, position_ms).await;
     rewound.map_err(|error| failure(name, &error))?;
     let to_ms = wall_ms.saturating_sub(ago_ms);
-    info!(target: "audit", event = "group rewound", name = ?name, to_ms);
-    Ok(Json(Rewound { to_ms }))
+    info!(target: "audit", event = "group rewound", name = ?name, to_ms, skipped);
+    Ok(Json(Rewound { to_ms, skipped }))
+}
+
+/// The number of unfinished messages of a group. `None`: a partition did not answer.
+async fn backlog_of(operator: &Operator, group_id: u64) -> Option<u64> {
+    let all = operator.cluster().streams().status().await;
+    let status = all.into_iter().find(|status| status.stream.id == group_id)?;
+    let mut backlog = 0;
+    for facts in status.partitions {
+        backlog += facts?.backlog;
+    }
+    Some(backlog)
 }
 
 /// Parses a time in RFC 3339, a duration ago, or `now`.
