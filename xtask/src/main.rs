@@ -43,6 +43,8 @@ cargo xtask COMMAND
   compare [OPTIONS]      measures Flotilla and other brokers under the same load
   compare --cluster [OPTIONS]
                          measures three nodes, and compares them with one node and with their targets
+  compare --everyday [OPTIONS]
+                         measures the cores that 9,000 reporting devices take on three nodes and on one
   growth [--sizes N,N,..] [--only KIND] [--minutes N]
                          measures time, memory and waiting clients for 10,000 to a million sessions, retained
                          messages, filters and queued references

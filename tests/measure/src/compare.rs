@@ -2,6 +2,7 @@
 
 mod cases;
 mod cluster;
+mod everyday;
 mod files;
 mod peer;
 mod results;
@@ -36,6 +37,9 @@ pub(crate) struct Options {
     /// Measures three nodes. The only peer may be another Flotilla.
     #[arg(long, conflicts_with = "only")]
     cluster: bool,
+    /// Measures a fleet at everyday rates. The only peer may be another Flotilla.
+    #[arg(long, conflicts_with_all = ["only", "cluster"])]
+    everyday: bool,
     #[command(flatten)]
     flotilla: Flotilla,
 }
@@ -54,15 +58,20 @@ struct Compared {
 
 pub(crate) fn run(options: &Options) -> Result<()> {
     ensure!(
-        !options.cluster || options.peers.len() <= 1,
-        "--cluster takes at most one --peer: another version of Flotilla"
+        !(options.cluster || options.everyday) || options.peers.len() <= 1,
+        "--cluster and --everyday take at most one --peer: another version of Flotilla"
     );
     let bench = Bench {
         flotilla: options.flotilla.program()?,
         seconds: options.seconds,
     };
-    let (task, compared) = if options.cluster {
-        let peer = options.peers.first().map(|peer| peer.program.as_path());
+    let peer = options.peers.first().map(|peer| peer.program.as_path());
+    let (task, compared) = if options.everyday {
+        (
+            "compare --everyday",
+            everyday::run(&bench, peer, options.rounds.get()),
+        )
+    } else if options.cluster {
         (
             "compare --cluster",
             cluster::run(&bench, peer, options.rounds.get()),
