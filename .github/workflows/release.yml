@@ -15,13 +15,14 @@ jobs:
   release:
     needs: [ci, full]
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
-      - name: Install the compilers for arm64
+      - name: Install llvm-profdata, and the compilers for arm64
         run: |
           rustup update stable
+          rustup component add llvm-tools
           rustup target add aarch64-unknown-linux-gnu
           sudo apt-get update
           sudo apt-get install --yes g++-aarch64-linux-gnu libc6-dev-arm64-cross

@@ -59,6 +59,9 @@ cargo xtask COMMAND
                          measures a bridge, HTTP, PostgreSQL and Kafka, and the memory while a target is away
   users [--flotilla FILE]
                          imports a million users into three nodes, exports them, and replaces a node
+  pgo [--features LIST]  builds the working tree as a static, profile-guided binary for this machine, like `release`
+  train [--flotilla FILE]
+                         only runs the training loads of `pgo`
   release [--only archive,deb,image,chart] [--out FOLDER] [--compression 1..9] [--tag vVERSION]
           [--program FILE [--cross-program FILE]]
                          builds the last commit as a static archive, a Debian package and a container image, for this
@@ -100,9 +103,10 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
         "simulate" => simulate::run(rest),
         "upgrade" => upgrade::run(rest),
         "fuzz" => fuzz::run(rest),
-        "cluster" | "compare" | "growth" | "scale" | "streams" => measure::run(command, rest),
+        "cluster" | "compare" | "growth" | "scale" | "streams" | "train" => measure::run(command, rest),
         "integrations" => loads::integrations(rest),
         "users" => loads::users(rest),
+        "pgo" => release::pgo(rest),
         "release" => release::run(rest),
         "help" | "-h" | "--help" => {
             print!("{HELP}");

@@ -1,6 +1,7 @@
 //! The tasks of the package `measure`: measurements, and a local cluster.
 
 use std::os::unix::process::CommandExt;
+use std::process::Command;
 
 use anyhow::{Context, Result};
 
@@ -8,7 +9,12 @@ use crate::step::cargo;
 
 /// Replaces this process with `measure`, so that its servers end when the task is killed.
 pub(crate) fn run(task: &str, args: &[String]) -> Result<()> {
+    Err(command(task).args(args).exec()).context("starting cargo")
+}
+
+/// The command that builds `measure` and runs one of its tasks.
+pub(crate) fn command(task: &str) -> Command {
     let mut command = cargo();
     command.args(["run", "--locked", "--package", "measure", "--", task]);
-    Err(command.args(args).exec()).context("starting cargo")
+    command
 }

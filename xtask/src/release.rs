@@ -9,6 +9,7 @@ mod contents;
 mod debian;
 mod files;
 mod image;
+mod profile;
 mod trial;
 
 use std::path::{Path, PathBuf};
@@ -130,6 +131,18 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
     {
         println!("release: aarch64 skipped. To build it: {missing}");
     }
+    Ok(())
+}
+
+/// `cargo xtask pgo`: builds only the host's binary, from the working tree.
+pub(crate) fn pgo(args: &[String]) -> Result<()> {
+    let features = flags::value(args, &["--features"], "--features")?;
+    let build = build::Build {
+        source: &step::root(),
+        commit: "",
+        features: features.unwrap_or(build::FEATURES),
+    };
+    println!("\npgo: the binary is {}", build.for_host()?.display());
     Ok(())
 }
 

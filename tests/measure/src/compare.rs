@@ -7,6 +7,7 @@ mod files;
 mod peer;
 mod results;
 mod rounds;
+pub(crate) mod training;
 
 use std::num::NonZeroU64;
 

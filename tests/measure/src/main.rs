@@ -27,6 +27,8 @@ enum Task {
     Scale(scale::Options),
     /// Measures durable groups, and JetStream.
     Streams(streams::Options),
+    /// Runs the training loads of a profile-guided build.
+    Train(programs::Flotilla),
 }
 
 fn main() -> Result<()> {
@@ -42,5 +44,6 @@ fn main() -> Result<()> {
         Task::Growth(options) => growth::run(&options),
         Task::Scale(options) => scale::run(&options),
         Task::Streams(options) => streams::run(&options),
+        Task::Train(flotilla) => compare::training::run(&flotilla),
     }
 }

@@ -80,6 +80,7 @@ pub const TOOLS: &[Tool] = &[
     tool("actionlint", "bin/actionlint", Source::Conda("actionlint")),
     tool("helm", "bin/helm", Source::Conda("kubernetes-helm>=4,<5")),
     tool("kubernetes", "bin/kubelet", Source::Conda("kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd coredns")),
+    tool("llvm-profdata", "bin/llvm-profdata", Source::Conda("llvm-tools=22")),
 ];
 
 /// The tool with this name.

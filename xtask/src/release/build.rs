@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use super::binary;
+use super::{binary, profile};
 use crate::step::{self, cargo};
 
 const CROSS_TARGET: &str = "aarch64-unknown-linux-gnu";
@@ -20,11 +20,6 @@ pub(super) fn last_commit() -> Result<(PathBuf, Vec<PathBuf>)> {
         step::output("git", &["status", "--porcelain"])?.is_empty(),
         "a release is built from a commit: first commit or stash the changes in `git status`"
     );
-    let host = step::host()?;
-    ensure!(
-        host.ends_with("-linux-gnu"),
-        "releases are built on Linux with glibc, not on {host}"
-    );
     let commit = step::output("git", &["rev-parse", "HEAD"])?;
     let source = step::target_dir().join("release-source");
     if source.exists() {
@@ -32,18 +27,14 @@ pub(super) fn last_commit() -> Result<(PathBuf, Vec<PathBuf>)> {
     }
     std::fs::create_dir_all(&source)?;
     export(&commit, &source)?;
-    let mut binaries = vec![compile(cargo(), &source, &host, &commit)?];
-    if host != CROSS_TARGET && missing_cross_tools().is_none() {
-        let mut command = cargo();
-        command.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", CROSS_COMPILER);
-        // The `configure` of librdkafka knows only these variables.
-        command.envs([
-            ("CC", CROSS_COMPILER),
-            ("CXX", CROSS_CXX),
-            ("HOST_CC", "cc"),
-            ("HOST_CXX", "c++"),
-        ]);
-        binaries.push(compile(command, &source, CROSS_TARGET, &commit)?);
+    let build = Build {
+        source: &source,
+        commit: &commit,
+        features: FEATURES,
+    };
+    let mut binaries = vec![build.for_host()?];
+    if step::host()? != CROSS_TARGET && missing_cross_tools().is_none() {
+        binaries.push(build.for_aarch64()?);
     }
     Ok((source, binaries))
 }
@@ -83,35 +74,80 @@ pub(crate) fn export(commit: &str, source: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Links glibc statically. The explicit target keeps this flag away from build scripts and macros.
-/// Local paths are removed from the binary.
-fn compile(mut cargo: Command, source: &Path, target: &str, commit: &str) -> Result<PathBuf> {
-    let folder = step::target_dir().join("static");
-    let home = std::env::var_os("CARGO_HOME")
-        .map(PathBuf::from)
-        .or_else(|| Some(std::env::home_dir()?.join(".cargo")))
-        .context("Cargo's home folder is unknown: set CARGO_HOME")?;
-    let flags = [
-        "-Ctarget-feature=+crt-static".to_owned(),
-        format!("--remap-path-prefix={}=flotilla", source.display()),
-        format!("--remap-path-prefix={}=target", folder.display()),
-        format!("--remap-path-prefix={}=cargo", home.display()),
-    ];
-    cargo
-        .args(["build", "--release", "--locked", "--bin", "flotilla"])
-        .args(["--features", FEATURES])
-        .args(["--target", target, "--target-dir"])
-        .arg(&folder)
-        .current_dir(source)
-        // Unlike RUSTFLAGS, this variable allows spaces in paths.
-        .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
-        .env("FLOTILLA_COMMIT", commit);
-    step::run(target, &mut cargo)?;
-    let built = folder.join(target).join("release/flotilla");
-    ensure!(
-        binary::is_static(&built)?,
-        "{} is not linked statically",
-        built.display()
-    );
-    Ok(built)
+/// The inputs that all binaries of a release share.
+pub(super) struct Build<'a> {
+    pub(super) source: &'a Path,
+    /// The commit that `--version` shows. If it is empty, the build asks git.
+    pub(super) commit: &'a str,
+    pub(super) features: &'a str,
+}
+
+impl Build<'_> {
+    /// Builds an instrumented binary, trains it, and builds again with its profile.
+    pub(super) fn for_host(&self) -> Result<PathBuf> {
+        let host = step::host()?;
+        ensure!(
+            host.ends_with("-linux-gnu"),
+            "releases are built on Linux with glibc, not on {host}"
+        );
+        let merge_tool = profile::merge_tool()?;
+        let instrumented = self.compile(cargo(), &host, "instrumented", Some("-Cprofile-generate"))?;
+        let profile = profile::record(&instrumented, &merge_tool)?;
+        let flag = format!("-Cprofile-use={}", profile.display());
+        self.compile(cargo(), &host, "static", Some(&flag))
+    }
+
+    /// Builds without a profile: the binary cannot run here, and the host's symbols differ.
+    fn for_aarch64(&self) -> Result<PathBuf> {
+        let mut command = cargo();
+        command.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", CROSS_COMPILER);
+        // The `configure` of librdkafka knows only these variables.
+        command.envs([
+            ("CC", CROSS_COMPILER),
+            ("CXX", CROSS_CXX),
+            ("HOST_CC", "cc"),
+            ("HOST_CXX", "c++"),
+        ]);
+        self.compile(command, CROSS_TARGET, "static", None)
+    }
+
+    /// Links glibc statically. The explicit target keeps the flags away from build scripts and
+    /// macros. Local paths are removed from the binary.
+    fn compile(
+        &self,
+        mut cargo: Command,
+        target: &str,
+        folder: &str,
+        pgo_flag: Option<&str>,
+    ) -> Result<PathBuf> {
+        let folder = step::target_dir().join(folder);
+        let home = std::env::var_os("CARGO_HOME")
+            .map(PathBuf::from)
+            .or_else(|| Some(std::env::home_dir()?.join(".cargo")))
+            .context("Cargo's home folder is unknown: set CARGO_HOME")?;
+        let mut flags = vec![
+            "-Ctarget-feature=+crt-static".to_owned(),
+            format!("--remap-path-prefix={}=flotilla", self.source.display()),
+            format!("--remap-path-prefix={}=target", folder.display()),
+            format!("--remap-path-prefix={}=cargo", home.display()),
+        ];
+        flags.extend(pgo_flag.map(str::to_owned));
+        cargo
+            .args(["build", "--release", "--locked", "--bin", "flotilla"])
+            .args(["--features", self.features])
+            .args(["--target", target, "--target-dir"])
+            .arg(&folder)
+            .current_dir(self.source)
+            // Unlike RUSTFLAGS, this variable allows spaces in paths.
+            .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
+            .env("FLOTILLA_COMMIT", self.commit);
+        step::run(target, &mut cargo)?;
+        let built = folder.join(target).join("release/flotilla");
+        ensure!(
+            binary::is_static(&built)?,
+            "{} is not linked statically",
+            built.display()
+        );
+        Ok(built)
+    }
 }
