@@ -17,7 +17,7 @@ use tracing::{debug, warn};
 
 use crate::connection;
 use crate::limits::connection_slots::QuotaScope;
-use crate::limits::descriptors;
+use crate::limits::descriptors::DescriptorLimit;
 use crate::limits::refusal::{Limited, Rejected};
 use crate::net::ListenerError;
 use crate::net::forwarded::ForwardedFor;
@@ -42,6 +42,9 @@ const ACCEPTS_PER_TURN: u64 = 32;
 const TURN_WAIT_MAX: Duration = Duration::from_millis(25);
 /// The longest time for which a saturated node leaves connections in the kernel after a turn.
 const GIVE_WAY_MAX: Duration = Duration::from_millis(100);
+
+/// A client's stream is boxed, so that connections are compiled once for all transports.
+type BoxedStream = Box<dyn Stream + Sync>;
 
 /// A bound listener that does not accept yet.
 pub(crate) struct Bound {
@@ -112,6 +115,7 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
     let listener = Arc::new(listener);
     let name: Arc<str> = listener.name.as_str().into();
     let proxy = Arc::new(ProxyCheck::new());
+    let mut descriptors = DescriptorLimit::default();
     for count in 1_u64.. {
         if count.is_multiple_of(ACCEPTS_PER_TURN) {
             give_way().await;
@@ -139,7 +143,7 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
             port: address.port(),
             ..Origin::new(peer, Arc::clone(&name), listener.protocol, permits_anonymous)
         };
-        if !descriptors::leaves_reserve(&stream) {
+        if !descriptors.leaves_reserve(&stream) {
             refuse_without_descriptor(&node, &origin);
             continue;
         }
@@ -200,10 +204,9 @@ async fn pace(node: &Node) {
     }
 }
 
-/// Sets the socket options that accepted connections inherit. Their keep alive is not known before
-/// CONNECT.
+/// Sets the socket options that accepted connections inherit.
 fn configure(socket: &TcpListener, listener: &Listener) {
-    let probing = TcpProbes::new(listener, 0).apply(socket);
+    let probing = TcpProbes::of_listener(listener).apply(socket);
     if let Err(error) = SockRef::from(socket).set_tcp_nodelay(true).and(probing) {
         debug!(%error, "socket options were refused");
     }
@@ -235,19 +238,39 @@ impl AcceptedSocket {
             return;
         }
         let stream = self.place.watch(stream);
+        let Some((stream, deadline)) = self.open(stream, limit, deadline).await else {
+            return;
+        };
+        self.identify();
+        let within = deadline.saturating_duration_since(Instant::now());
+        let origin = self.origin.clone();
+        let accepting = connection::accept(&self.node, stream, origin, within, Some(&mut self.place));
+        if let Some(accepted) = Box::pin(accepting).await {
+            let probing = TcpProbes::of_client(&self.listener, accepted.keep_alive_s());
+            self.place.arrived(probing);
+            // A new task, because this one is large and the connection may be idle for years.
+            tokio::spawn(connection::serve(accepted));
+        }
+    }
+
+    /// Runs the handshakes of TLS and WebSocket. Returns the stream and the deadline for CONNECT.
+    async fn open(
+        &mut self,
+        stream: HandshakeSocket,
+        limit: Duration,
+        deadline: Instant,
+    ) -> Option<(BoxedStream, Instant)> {
         // Handshakes are boxed to keep the task of a plain connection small.
         match (self.listener.protocol, self.tls.take()) {
-            (Protocol::Tcp, _) => self.serve_client(Box::new(stream), deadline).await,
-            (Protocol::Ws, _) => Box::pin(self.serve_websocket(stream, deadline)).await,
+            (Protocol::Tcp, _) => Some((Box::new(stream) as BoxedStream, deadline)),
+            (Protocol::Ws, _) => Box::pin(self.open_websocket(stream, deadline)).await,
             (Protocol::Tls, Some(tls)) => {
-                if let Some(stream) = Box::pin(self.secure(tls, stream, limit)).await {
-                    Box::pin(self.serve_client(Box::new(stream), Instant::now() + limit)).await;
-                }
+                let stream = Box::pin(self.secure(tls, stream, limit)).await?;
+                Some((stream as BoxedStream, Instant::now() + limit))
             }
             (Protocol::Wss, Some(tls)) => {
-                if let Some(stream) = Box::pin(self.secure(tls, stream, limit)).await {
-                    Box::pin(self.serve_websocket(stream, Instant::now() + limit)).await;
-                }
+                let stream = Box::pin(self.secure(tls, stream, limit)).await?;
+                Box::pin(self.open_websocket(stream, Instant::now() + limit)).await
             }
             (Protocol::Tls | Protocol::Wss, None) => {
                 unreachable!("bind read the certificate of every encrypted listener")
@@ -283,7 +306,7 @@ impl AcceptedSocket {
         tls: Arc<ListenerTls>,
         stream: HandshakeSocket,
         limit: Duration,
-    ) -> Option<TlsStream<HandshakeSocket>> {
+    ) -> Option<Box<TlsStream<HandshakeSocket>>> {
         let metrics = &self.node.metrics;
         let began = Instant::now();
         let cluster = &self.node.cluster;
@@ -301,7 +324,7 @@ impl AcceptedSocket {
                 }
                 metrics.tls_done.increment(1);
                 metrics.tls_duration.record(began.elapsed());
-                return Some(stream);
+                return Some(Box::new(stream));
             }
             Some(Err(error)) if was_evicted(&error) => {
                 metrics.tls_late.increment(1);
@@ -396,12 +419,16 @@ impl AcceptedSocket {
         !is_ambiguous
     }
 
-    async fn serve_websocket<S: Stream + Sync>(mut self, stream: S, deadline: Instant) {
-        if let Some(stream) = self.upgrade(stream, deadline).await
-            && (!self.awaits_address || self.is_one_of_few())
-        {
-            self.serve_client(Box::new(stream), deadline).await;
+    async fn open_websocket<S: Stream + Sync>(
+        &mut self,
+        stream: S,
+        deadline: Instant,
+    ) -> Option<(BoxedStream, Instant)> {
+        let stream: BoxedStream = Box::new(self.upgrade(stream, deadline).await?);
+        if self.awaits_address && !self.is_one_of_few() {
+            return None;
         }
+        Some((stream, deadline))
     }
 
     async fn upgrade<S: Stream>(
@@ -442,25 +469,6 @@ impl AcceptedSocket {
         }
         None
     }
-
-    /// The stream is boxed, so that connections are compiled once for all transports.
-    async fn serve_client(mut self, stream: Box<dyn Stream + Sync>, deadline: Instant) {
-        self.identify();
-        let Self {
-            node,
-            listener,
-            origin,
-            mut place,
-            ..
-        } = self;
-        let within = deadline.saturating_duration_since(Instant::now());
-        let accepting = connection::accept(&node, stream, origin, within, Some(&mut place));
-        if let Some(accepted) = Box::pin(accepting).await {
-            place.arrived(TcpProbes::new(&listener, accepted.keep_alive_s()));
-            // A new task, because this one is large and the connection may be idle for years.
-            tokio::spawn(connection::serve(accepted));
-        }
-    }
 }
 
 #[cfg(test)]
@@ -477,8 +485,10 @@ mod tests {
         let _client = TcpStream::connect(bound.address).await.unwrap();
         let (stream, _) = bound.socket.accept().await.unwrap();
         let options = SockRef::from(&stream);
-        assert!(options.tcp_nodelay().unwrap() && options.keepalive().unwrap());
-        assert_eq!(options.tcp_keepalive_time().unwrap(), Duration::from_secs(60));
-        assert!(options.tcp_user_timeout().unwrap().is_some());
+        assert!(options.tcp_nodelay().unwrap() && !options.keepalive().unwrap());
+        assert_eq!(
+            options.tcp_user_timeout().unwrap(),
+            Some(Duration::from_secs(100))
+        );
     }
 }

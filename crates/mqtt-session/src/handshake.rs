@@ -135,6 +135,9 @@ impl Handshake {
             is_bridge: connect.is_bridge,
             client_id: if assigned {
                 fresh_id()
+            } else if connect.password.is_some() || connect.will.is_some() {
+                // A slice would keep the whole packet in memory, with its token and its will.
+                ByteString::from(&*connect.client_id)
             } else {
                 connect.client_id.clone()
             },

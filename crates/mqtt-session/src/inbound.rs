@@ -135,6 +135,12 @@ impl Inbound {
         });
     }
 
+    pub(crate) fn release_buffer(&mut self) {
+        if self.pending.is_empty() {
+            self.pending.shrink_to_fit();
+        }
+    }
+
     /// Messages that count against Receive Maximum: those waiting for PUBACK or PUBREL. Each
     /// connection starts with the full quota (section 4.9).
     fn in_flight(&self) -> usize {

@@ -217,6 +217,15 @@ impl Outbound {
             || self.apart.as_ref().is_some_and(|apart| apart.has_any(sequences))
     }
 
+    pub(crate) fn release_buffers(&mut self) {
+        if self.in_flight == 0 && self.queue.is_empty() {
+            self.stages.shrink_to_fit();
+            self.storing.shrink_to_fit();
+            self.shared.shrink_to_fit();
+            self.queue.shrink_to_fit();
+        }
+    }
+
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight
     }

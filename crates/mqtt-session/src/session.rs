@@ -432,6 +432,12 @@ impl Session {
         self.outbound.in_flight()
     }
 
+    /// Frees the buffers that earlier messages have left, unless they are in use.
+    pub fn release_buffers(&mut self) {
+        self.inbound.release_buffer();
+        self.outbound.release_buffers();
+    }
+
     /// The number of the next delivery of a persistent session.
     pub fn next_sequence(&self) -> u64 {
         self.outbound.next_sequence()

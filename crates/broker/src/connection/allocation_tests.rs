@@ -1,18 +1,30 @@
-//! Counts the allocations for one message on the main paths. A feature that adds one has to raise
-//! a limit here. The node runs on the test's thread; only the log's thread is not counted.
+//! Counts the allocations for one message or CONNECT. A feature that adds one has to raise a limit
+//! here. The node runs on the test's thread; only the log's thread is not counted.
 
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
+use config::Listener;
 use mqtt_codec::ProtocolVersion;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::runtime::{Builder, Runtime};
 
 use super::testing::connect;
+use crate::listener;
 use crate::node::Node;
 use crate::testing::node;
 
 const MESSAGES: u16 = 400;
+const CONNECTS: u16 = 64;
 /// Bytes of a PUBLISH to the topic `t/NNN` with the payload `x`, without a packet id.
 const PUBLISH_BYTES: usize = 10;
+
+fn runtime() -> Runtime {
+    Builder::new_current_thread().enable_all().build().unwrap()
+}
 
 /// A client of MQTT 3.1.1 whose connection runs as a task.
 async fn client(node: &Arc<Node>, id: &str, is_clean: bool) -> DuplexStream {
@@ -65,10 +77,7 @@ async fn pass([publisher, subscriber]: &mut [DuplexStream; 2], topic: u16, qos: 
 
 /// The allocations for each message, if they are sent one at a time.
 fn count(filter: &str, qos: u8, is_clean: bool, topic: impl Fn(u16) -> u16) -> f64 {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = runtime();
     let (_files, node) = runtime.block_on(node());
     let mut clients = runtime.block_on(async {
         let mut clients = [client(&node, "p", true).await, client(&node, "s", is_clean).await];
@@ -84,8 +93,47 @@ fn count(filter: &str, qos: u8, is_clean: bool, topic: impl Fn(u16) -> u16) -> f
     allocation_counter::measure(|| runtime.block_on(messages)).count_total as f64 / f64::from(MESSAGES)
 }
 
+/// Connects clients one at a time, from a thread whose allocations are not counted.
+async fn connect_over_tcp(address: SocketAddr, numbers: Range<u16>) -> Vec<TcpStream> {
+    let open = move |number: u16| {
+        let mut stream = TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        let packet = format!("\x10\x16\x00\x04MQTT\x04\x02\x00\x3c\x00\x0adevice-{number:03}");
+        stream.write_all(packet.as_bytes()).unwrap();
+        let mut connack = [0; 4];
+        stream.read_exact(&mut connack).unwrap();
+        assert_eq!(connack, [0x20, 2, 0, 0]);
+        stream
+    };
+    tokio::task::spawn_blocking(move || numbers.map(open).collect::<Vec<_>>())
+        .await
+        .unwrap()
+}
+
+/// The allocations for each CONNECT and their bytes, from the listener to the CONNACK. Each CONNECT
+/// has a log entry of its own.
+fn count_connect() -> (f64, f64) {
+    let runtime = runtime();
+    let (_files, node) = runtime.block_on(node());
+    let settings = Listener {
+        bind: "127.0.0.1:0".parse().unwrap(),
+        ..Listener::default()
+    };
+    // This one waits until the node is ready.
+    let _first = runtime.block_on(client(&node, "first", true));
+    let bound = runtime.block_on(async { listener::bind(&settings, &[]).unwrap() });
+    let address = bound.address;
+    runtime.spawn(listener::run(node, bound));
+    let mut clients = runtime.block_on(connect_over_tcp(address, 0..CONNECTS));
+    let connects = connect_over_tcp(address, CONNECTS..2 * CONNECTS);
+    let counted = allocation_counter::measure(|| clients.extend(runtime.block_on(connects)));
+    let each = |total: u64| total as f64 / f64::from(CONNECTS);
+    (each(counted.count_total), each(counted.bytes_total))
+}
+
 #[test]
 fn the_main_paths_take_few_allocations() {
+    let (connect_count, connect_bytes) = count_connect();
     let paths = [
         ("QoS 0", count("t/+", 0, true, |_| 0), 1.9),
         ("QoS 1", count("t/+", 1, true, |_| 0), 1.9),
@@ -96,9 +144,35 @@ fn the_main_paths_take_few_allocations() {
             1.9,
         ),
         ("a persistent session", count("t/+", 1, false, |_| 0), 66.0),
+        ("a CONNECT", connect_count, 100.0),
+        ("bytes of a CONNECT", connect_bytes, 32_000.0),
     ];
     println!("{paths:?}");
-    assert!(paths.iter().all(|(_, count, limit)| count <= limit), "{paths:?}");
+    assert!(
+        paths.iter().all(|(_, count, limit)| count <= limit),
+        "path, count and limit: {paths:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_ping_frees_the_buffers_of_earlier_messages() {
+    let (_files, node) = node().await;
+    let (mut connection, mut client) = connect(&node, "idle", ProtocolVersion::V3_1_1, true).await;
+    // Turns swap this buffer with the mailbox's, so it may end up in either place.
+    connection.events.reserve(100);
+    let ping = async {
+        assert_eq!(client.read_u32().await.unwrap(), 0x2002_0000);
+        client.write_u16(0xc000).await.unwrap();
+        assert_eq!(client.read_u16().await.unwrap(), 0xd000);
+    };
+    tokio::select! {
+        _ = std::future::poll_fn(|cx| connection.poll(cx)) => panic!("the connection has ended"),
+        answered = tokio::time::timeout(Duration::from_secs(30), ping) => answered.unwrap(),
+    }
+    let mut of_mailbox = Vec::new();
+    let mailbox = &connection.client.handle.mailbox;
+    mailbox.take(&mut of_mailbox, std::task::Waker::noop());
+    assert_eq!(connection.events.capacity() + of_mailbox.capacity(), 0);
 }
 
 /// Above 2,560 bytes, every idle client would take the allocator's next size, 3,072 bytes.

@@ -1,4 +1,6 @@
 //! Accepting a client: from the first byte of its connection to the CONNACK.
+//!
+//! A future is as large as its largest branch, so the steps that few clients take are boxed.
 
 mod claim;
 mod stored_filters;
@@ -69,7 +71,7 @@ pub(crate) async fn accept<S: Stream>(
     // The timeout ends here: claiming the client id must not be cancelled half-way.
     let result = match checked {
         Ok(connect) => {
-            let claiming = std::pin::pin!(arrival.claim(*connect));
+            let claiming = std::pin::pin!(arrival.claim(connect));
             match slot {
                 Some(slot) => slot.await_cluster(claiming).await,
                 None => claiming.await,
@@ -80,7 +82,7 @@ pub(crate) async fn accept<S: Stream>(
     match result {
         Ok(accepted) => Some(accepted),
         Err(refusal) => {
-            arrival.refuse(refusal).await;
+            Box::pin(arrival.refuse(refusal)).await;
             None
         }
     }
@@ -151,7 +153,7 @@ struct PendingConnection<'a, S> {
     packet_size_max: u32,
     read: Read,
     /// Client id and user name from the CONNECT, for logs of a refusal.
-    unverified: (String, String),
+    unverified: (ByteString, ByteString),
     /// Details of a ban or of a refused login, which only operators may see.
     private_cause: Option<Cause>,
 }
@@ -246,8 +248,8 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             ));
         };
         self.packet_size_max = connect.properties.maximum_packet_size.unwrap_or(u32::MAX);
-        let name = connect.username.as_ref().map(ToString::to_string);
-        self.unverified = (connect.client_id.to_string(), name.unwrap_or_default());
+        let user = connect.username.clone().unwrap_or_default();
+        self.unverified = (connect.client_id.clone(), user);
         Ok(connect)
     }
 
@@ -328,7 +330,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             |reason_code, detail| Refusal::new(Rejected::Credentials, connect.version, reason_code, detail);
         let mut login = Login::new(&self.origin, &handshake.client_id);
         let (admission, data) = match &connect.properties.authentication_method {
-            Some(method) => self.exchange(connect, method, login).await?,
+            Some(method) => Box::pin(self.exchange(connect, method, login)).await?,
             None => {
                 login.username = connect.username.as_ref().map(ToString::to_string);
                 login.clean_start = connect.clean_start;
@@ -382,7 +384,11 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         let limits = &self.live.limits;
         let tenant = access.tenant.as_ref();
         let name: Option<Arc<str>> = tenant.map(|tenant| Arc::from(tenant.name()));
-        let user = access.user();
+        let user = if limits.connections_per_user_max > 0 {
+            access.user()
+        } else {
+            None
+        };
         let user = user.map(|user| QuotaScope::User(name.clone(), user.into()));
         let wanted = [
             // Checked again, because `check_node` does not count connections that are still being
@@ -530,9 +536,9 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
 
     /// Traces a packet of a client that is not connected yet.
     fn trace(&self, packet: &Packet, bytes: usize, name: &str) {
-        let client = match packet {
+        let client: &str = match packet {
             Packet::Connect(connect) => &connect.client_id,
-            _ => self.unverified.0.as_str(),
+            _ => &self.unverified.0,
         };
         let now = self.node.clock.now_ms();
         let traced = || event::of_packet(name, packet, bytes, None);
@@ -580,7 +586,8 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             && let Some(left_out) = self.node.audit.connect_refusals(why).line()
         {
             info!(target: "audit", event = "connect refused", reason = why.as_str(), reason_code = ?error.reason_code,
-                ?client_id, ?user, address = %self.origin.peer, listener = %self.origin.listener, left_out);
+                client_id = ?&**client_id, user = ?&**user, address = %self.origin.peer,
+                listener = %self.origin.listener, left_out);
         }
         let cause = self.private_cause.clone();
         self.record(
@@ -591,10 +598,10 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
 
     fn record(&self, cause: Cause, reason_code: Option<ReasonCode>) {
         debug!(address = %self.origin.peer, reason = &*cause.reason, ?reason_code, "connection refused");
-        let (client_id, user) = self.unverified.clone();
+        let (client_id, user) = &self.unverified;
         self.node.audit.refused(Refused {
-            client_id,
-            user,
+            client_id: client_id.to_string(),
+            user: user.to_string(),
             reason_code,
             ..Refused::connect(&self.origin, cause)
         });

@@ -31,6 +31,7 @@ mod timer;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use mqtt_codec::WriteQueue;
 use mqtt_topic::TopicName;
 use tokio::time::Instant;
 
@@ -85,13 +86,19 @@ fn next_commit_ms(steady: u64) -> u64 {
 }
 
 /// Serves an accepted connection until it ends.
-pub(crate) async fn serve<S: Stream>(mut connection: Box<Connection<S>>) {
-    // The closing future is boxed, so that the task of an idle connection stays small.
-    let ending = {
-        let end = std::future::poll_fn(|cx| connection.poll(cx)).await;
-        Box::pin(connection.end(end))
-    };
-    ending.await;
+#[allow(
+    clippy::manual_async_fn,
+    reason = "an async fn stores its argument twice, which doubles the size of the task"
+)]
+pub(crate) fn serve<S: Stream>(mut connection: Box<Connection<S>>) -> impl Future<Output = ()> {
+    async move {
+        // The closing future is boxed, so that the task of an idle connection stays small.
+        let ending = {
+            let end = std::future::poll_fn(|cx| connection.poll(cx)).await;
+            Box::pin(connection.end(end))
+        };
+        ending.await;
+    }
 }
 
 impl<S: Stream> Connection<S> {
@@ -226,6 +233,22 @@ impl<S: Stream> Connection<S> {
     fn settle(&mut self) {
         self.publishing.flush(&self.client.handle);
         self.delivering.flush_acknowledgements(&mut self.client);
+    }
+
+    /// Frees the empty buffers that earlier messages have left. It is called for a PINGREQ, which
+    /// marks an idle client without the cost of a timer.
+    #[cold]
+    fn release_buffers(&mut self) {
+        let client = &mut self.client;
+        if !client.out.is_empty() {
+            return;
+        }
+        // The output also holds the counts of the packets that this turn has written.
+        client.count_traffic();
+        client.out = WriteQueue::new();
+        client.session.release_buffers();
+        client.handle.mailbox.release_buffer();
+        self.events.shrink_to_fit();
     }
 
     /// Ends the connection if the client is silent or has stalled. Otherwise sets the timer.

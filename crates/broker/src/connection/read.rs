@@ -99,6 +99,9 @@ impl<S: Stream> Connection<S> {
                 Ok(None) => return Ok(()),
                 Err(error) => return Err(End::Protocol(error.into())),
             };
+            if matches!(packet, Packet::PingReq) {
+                self.release_buffers();
+            }
             let client = &mut self.client;
             client.tally.received_packets.add(packet.packet_type());
             if client.is_traced() {

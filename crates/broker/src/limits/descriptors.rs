@@ -7,12 +7,27 @@ use rustix::process::{Resource, getrlimit};
 
 /// Descriptors that are kept free. With a low limit, a quarter of it is.
 pub const RESERVED: u64 = 512;
+/// Sockets that are accepted before the limit is read again. It can change while the node runs.
+const SOCKETS_PER_READ: u32 = 16;
 
-/// Whether an accepted socket may stay open. The limit is read each time: it can change while the
-/// node runs.
-pub(crate) fn leaves_reserve(socket: &impl AsRawFd) -> bool {
-    let limit = getrlimit(Resource::Nofile).current;
-    limit.is_none_or(|limit| is_below_reserve(socket.as_raw_fd(), limit))
+/// The limit of open files, as a listener has read it last.
+#[derive(Default)]
+pub(crate) struct DescriptorLimit {
+    limit: u64,
+    sockets_until_read: u32,
+}
+
+impl DescriptorLimit {
+    /// Whether an accepted socket may stay open. A refusal is always based on the current limit.
+    pub(crate) fn leaves_reserve(&mut self, socket: &impl AsRawFd) -> bool {
+        let descriptor = socket.as_raw_fd();
+        if self.sockets_until_read == 0 || !is_below_reserve(descriptor, self.limit) {
+            self.limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+            self.sockets_until_read = SOCKETS_PER_READ;
+        }
+        self.sockets_until_read -= 1;
+        is_below_reserve(descriptor, self.limit)
+    }
 }
 
 /// The system hands out the lowest free number, so a high one means that all below it are in use.
@@ -23,6 +38,18 @@ fn is_below_reserve(descriptor: RawFd, limit: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_changed_limit_is_noticed() {
+        let outdated = |limit| DescriptorLimit {
+            limit,
+            sockets_until_read: 1,
+        };
+        assert!(outdated(1).leaves_reserve(&std::io::stderr()));
+        let mut lowered = outdated(u64::MAX);
+        assert!(lowered.leaves_reserve(&RawFd::MAX));
+        assert!(!lowered.leaves_reserve(&RawFd::MAX));
+    }
 
     #[test]
     fn the_highest_descriptors_are_reserved() {

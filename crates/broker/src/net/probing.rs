@@ -19,6 +19,8 @@ const SYSTEM_USER_TIMEOUT: Duration = Duration::from_secs(16 * 60);
 /// Time by which the MQTT keep alive expires earlier than the TCP timeout, because only the keep
 /// alive is counted and logged with its reason.
 const MARGIN: Duration = Duration::from_secs(10);
+/// The default keep alive of most client libraries, in seconds.
+const USUAL_KEEP_ALIVE_S: u16 = 60;
 
 /// TCP options for one connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,12 +30,25 @@ pub(crate) struct TcpProbes {
     interval: Duration,
     /// Time that sent data or probes may stay unacknowledged. `None`: the system's default.
     user_timeout: Option<Duration>,
+    /// The socket has this timeout from its listener.
+    inherits_timeout: bool,
 }
 
 impl TcpProbes {
-    /// Options for a client with the given keep alive in seconds; 0 if it has none, or before
-    /// CONNECT.
-    pub(crate) fn new(listener: &Listener, keep_alive_s: u16) -> Self {
+    /// Options that accepted sockets inherit. They suit the usual keep alive, so that most clients
+    /// need no system call. Until CONNECT, `limits.connect_timeout` detects a lost client.
+    pub(crate) fn of_listener(listener: &Listener) -> Self {
+        Self::new(listener, USUAL_KEEP_ALIVE_S)
+    }
+
+    /// Options for the accepted socket of a client with this keep alive in seconds; 0: none.
+    pub(crate) fn of_client(listener: &Listener, keep_alive_s: u16) -> Self {
+        let mut probes = Self::new(listener, keep_alive_s);
+        probes.inherits_timeout = probes.user_timeout == Self::of_listener(listener).user_timeout;
+        probes
+    }
+
+    fn new(listener: &Listener, keep_alive_s: u16) -> Self {
         let configured = listener.tcp_keepalive.map(|after| after.get());
         let user_timeout = listener.tcp_user_timeout.get();
         match keep_alive_s {
@@ -55,6 +70,7 @@ impl TcpProbes {
             after: (!after.is_zero()).then_some(after),
             interval: PROBE_INTERVAL,
             user_timeout: (!user_timeout.is_zero()).then_some(user_timeout),
+            inherits_timeout: false,
         }
     }
 
@@ -71,19 +87,19 @@ impl TcpProbes {
             after: (!after.is_zero()).then_some(after),
             interval: after.max(PROBE_INTERVAL),
             user_timeout: Some(user_timeout.max(silence_max + MARGIN)),
+            inherits_timeout: false,
         }
     }
 
     pub(crate) fn apply(&self, socket: &impl AsFd) -> io::Result<()> {
         let socket = SockRef::from(socket);
-        match self.after {
-            None => socket.set_keepalive(false)?,
-            Some(after) => socket.set_tcp_keepalive(
-                &TcpKeepalive::new()
-                    .with_time(after)
-                    .with_interval(self.interval)
-                    .with_retries(PROBES),
-            )?,
+        // Probes never have to be turned off: a listener has them only if all its clients do.
+        if let Some(after) = self.after {
+            let probes = TcpKeepalive::new().with_time(after).with_interval(self.interval);
+            socket.set_tcp_keepalive(&probes.with_retries(PROBES))?;
+        }
+        if self.inherits_timeout {
+            return Ok(());
         }
         socket.set_tcp_user_timeout(self.user_timeout)
     }
@@ -140,29 +156,38 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn latest_options_are_applied_to_the_socket() {
-        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let dialling = TcpStream::connect(socket.local_addr().unwrap());
-        let (_dialled, accepted) = tokio::join!(dialling, socket.accept());
-        let stream = accepted.unwrap().0;
-        let socket = SockRef::from(&stream);
+    async fn sockets_get_the_options_for_their_keep_alive() {
+        let cases = [
+            (listener(None, 60), 60, None, Some(100)),
+            (listener(None, 60), 1200, None, Some(1810)),
+            (listener(None, 60), 0, Some((60, 10)), Some(90)),
+            (listener(Some(45), 80), 0, Some((45, 10)), Some(80)),
+            (listener(Some(45), 80), 60, Some((45, 45)), Some(100)),
+            (listener(Some(0), 0), 0, None, None),
+        ];
+        for (listener, keep_alive_s, probes_s, timeout_s) in cases {
+            let bound = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            TcpProbes::of_listener(&listener).apply(&bound).unwrap();
+            let _client = TcpStream::connect(bound.local_addr().unwrap()).await.unwrap();
+            let (stream, _) = bound.accept().await.unwrap();
+            let probing = TcpProbes::of_client(&listener, keep_alive_s);
+            assert_eq!(probing.inherits_timeout, keep_alive_s == 60);
+            probing.apply(&stream).unwrap();
 
-        TcpProbes::new(&listener(Some(45), 80), 0).apply(&stream).unwrap();
-        assert!(socket.keepalive().unwrap());
-        assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(45));
-        assert_eq!(socket.tcp_keepalive_interval().unwrap(), PROBE_INTERVAL);
-        assert_eq!(socket.tcp_keepalive_retries().unwrap(), PROBES);
-        assert_eq!(socket.tcp_user_timeout().unwrap(), Some(Duration::from_secs(80)));
-
-        TcpProbes::new(&listener(None, 60), 1200).apply(&stream).unwrap();
-        assert!(!socket.keepalive().unwrap());
-        assert_eq!(
-            socket.tcp_user_timeout().unwrap(),
-            Some(Duration::from_secs(1810))
-        );
-
-        TcpProbes::new(&listener(Some(0), 0), 0).apply(&stream).unwrap();
-        assert!(!socket.keepalive().unwrap());
-        assert_eq!(socket.tcp_user_timeout().unwrap(), None);
+            let socket = SockRef::from(&stream);
+            assert_eq!(
+                socket.tcp_user_timeout().unwrap(),
+                timeout_s.map(Duration::from_secs)
+            );
+            assert_eq!(socket.keepalive().unwrap(), probes_s.is_some());
+            if let Some((after_s, interval_s)) = probes_s {
+                assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(after_s));
+                assert_eq!(
+                    socket.tcp_keepalive_interval().unwrap(),
+                    Duration::from_secs(interval_s)
+                );
+                assert_eq!(socket.tcp_keepalive_retries().unwrap(), PROBES);
+            }
+        }
     }
 }

@@ -332,6 +332,14 @@ impl Mailbox {
         self.is_behind.store(is_behind, Relaxed);
     }
 
+    /// Frees the buffer of events if it is empty.
+    pub(crate) fn release_buffer(&self) {
+        let mut inner = self.inner.lock();
+        if inner.events.is_empty() {
+            inner.events = Vec::new();
+        }
+    }
+
     /// Number of waiting events.
     pub(crate) fn len(&self) -> usize {
         self.inner.lock().events.len()

@@ -61,7 +61,7 @@ impl ShardState {
         let subscriptions = session.subscriptions.iter();
         Some(SessionCopy {
             client: Arc::clone(client),
-            user: session.user.clone(),
+            user: session.user.to_string(),
             session_expiry_s: session.expiry_s,
             expires_at_ms: session.expires_at_ms,
             subscriptions: subscriptions
@@ -135,7 +135,7 @@ impl ShardState {
         let expires_at_ms = expires.then(|| after(context.now_ms, command.expires_in_s));
         let session = StoredSession {
             owner: backup_owner(*backup, self.last_epoch),
-            user: command.user.clone(),
+            user: command.user.as_str().into(),
             expiry_s: command.session_expiry_s,
             expires_at_ms,
             limits: QueueLimits {

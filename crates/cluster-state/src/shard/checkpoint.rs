@@ -227,7 +227,7 @@ impl ShardState {
         let session = StoredSession {
             owner: record.owner.unwrap_or_default(),
             connected: record.connected,
-            user: record.user,
+            user: record.user.into(),
             expiry_s: record.session_expiry_s,
             expires_at_ms: record.expires_at_ms,
             will: record.will.map(Box::new),

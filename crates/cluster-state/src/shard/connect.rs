@@ -76,7 +76,7 @@ impl ShardState {
             .map(Box::new);
         session.connected = true;
         session.is_absence_reported = false;
-        session.user = command.user;
+        session.user = command.user.into();
         session.expiry_s = command.session_expiry_s;
         session.limits = QueueLimits {
             messages_max: command.queue_messages_max,

@@ -56,7 +56,7 @@ impl ShardState {
         };
         let event = PresenceEvent {
             client: client.to_string(),
-            user: session.user.clone(),
+            user: session.user.to_string(),
             connection: Some(*connection),
             ending: Some(LastDisconnect {
                 at_ms: context.now_ms,

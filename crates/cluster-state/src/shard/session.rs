@@ -77,7 +77,7 @@ pub(crate) struct Sweep {
 pub(crate) struct StoredSession {
     pub(crate) owner: Owner,
     pub(crate) connected: bool,
-    pub(crate) user: String,
+    pub(crate) user: Box<str>,
     pub(crate) expiry_s: u32,
     /// Set while disconnected. `None`: never.
     pub(crate) expires_at_ms: Option<u64>,
@@ -152,7 +152,7 @@ impl StoredSession {
         SessionRecord {
             owner: Some(self.owner),
             connected: self.connected,
-            user: self.user.clone(),
+            user: self.user.to_string(),
             session_expiry_s: self.expiry_s,
             expires_at_ms: self.expires_at_ms,
             will: self.will.as_deref().cloned(),

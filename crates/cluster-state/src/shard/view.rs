@@ -74,7 +74,7 @@ impl SessionView {
         Self {
             owner: session.owner,
             connected: session.connected,
-            user: session.user.clone(),
+            user: session.user.to_string(),
             queued_messages: session.queue.len(),
             queued_bytes: session.queue.bytes(),
             subscriptions: session.subscriptions.len() as u64,

@@ -49,14 +49,13 @@ impl Decision {
 
 impl GateState {
     pub(super) async fn login(&self, login: Login) -> Judgement {
-        let user = login.username.clone();
         let mut result = self.authenticate(&login).await;
         if let Ok(admission) = &result
             && let Err(refusal) = self.check_client_id(admission)
         {
             result = Err(refusal);
         }
-        self.note(&login, user.as_deref(), &result);
+        self.note(&login, login.username.as_deref(), &result);
         result.map_err(
             |Refusal {
                  reason_code, cause, ..
@@ -236,7 +235,8 @@ impl GateState {
         if !matches!(verified, Err(jwt::TokenError::NoKey | jwt::TokenError::Signature)) {
             return Ok(verified);
         }
-        fetched.fetch_unknown_key().await;
+        // Boxed, so that other logins do not carry its state.
+        Box::pin(fetched.fetch_unknown_key()).await;
         if fetched.are_known() {
             Ok(by(&fetched.keys()))
         } else {

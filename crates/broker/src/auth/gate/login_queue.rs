@@ -13,6 +13,7 @@ use access::failure_budget::FailureBudget;
 use access::known_logins::KnownLogins;
 use cluster::Clock;
 use parking_lot::{Mutex, MutexGuard};
+use smallvec::SmallVec;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Time in which the shared budget of an address or a user name regains one failure.
@@ -31,7 +32,7 @@ pub(super) struct LoginKeys {
     login: Option<Key>,
     /// The address alone and the user name alone, with high limits, because honest clients share
     /// them.
-    shared: Vec<Key>,
+    shared: SmallVec<[Key; 2]>,
 }
 
 impl LoginKeys {

@@ -55,7 +55,10 @@ enum Claimed {
 
 impl<S: Stream> PendingConnection<'_, S> {
     /// Takes the client id and its session over from the connection that has them.
-    pub(super) async fn claim(&mut self, mut connect: CheckedConnect) -> Result<Box<Connection<S>>, Refusal> {
+    pub(super) async fn claim(
+        &mut self,
+        mut connect: Box<CheckedConnect>,
+    ) -> Result<Box<Connection<S>>, Refusal> {
         let node = self.node;
         let asks = node.config.auth.http.subscribe_url.is_some() && !connect.handshake.clean_start;
         if asks {
@@ -78,7 +81,7 @@ impl<S: Stream> PendingConnection<'_, S> {
                 .await
                 .inspect_err(|_| attachment.suppress_will())?;
         }
-        let CheckedConnect { client, access, .. } = &connect;
+        let CheckedConnect { client, access, .. } = &*connect;
         let mut cursors = Vec::new();
         if durable {
             cursors = attachment
@@ -98,7 +101,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             attachment.handle.mailbox.recheck();
         }
         self.report_connected(client, access, connected.session_present);
-        let mut accepted = self.finish_handshake(connect, attachment, facts, &connected)?;
+        let mut accepted = self.finish_handshake(*connect, attachment, facts, &connected)?;
         let Connection {
             client,
             publishing,
@@ -291,7 +294,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             || connected.session_present
             || connected.previous.is_some();
         let access = AccessState::new(
-            connect.will.as_ref().map(|will| will.local_topic.clone()),
+            connect.will.as_ref().map(|will| will.local_topic.compact()),
             connect.method,
         );
         let will_topic = connect.will.as_ref().map(|will| &will.topic);
@@ -325,7 +328,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         // Only the shard knows for certain who owns the session.
         for tried in 0..=KICKS_MAX {
             if let Some(owner) = &owner
-                && self.close_remote(connect, owner).await?
+                && Box::pin(self.close_remote(connect, owner)).await?
             {
                 answered = owner.epoch;
                 takes_over = true;
