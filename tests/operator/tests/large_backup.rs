@@ -46,3 +46,22 @@ async fn large_messages_of_all_kinds_survive_backup_and_restore() -> Result<()> 
     assert_eq!(timers["items"][0]["bytes"], payload.len());
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retained_message_of_the_largest_size_is_restored() -> Result<()> {
+    let config = "[limits]\npacket_size_max = 2048\n";
+    // The fixed header, the topic and the packet id take eight bytes.
+    let payload = vec![b'x'; 2040];
+    let old = Broker::with_config(config)?;
+    let mut publisher = Client::connect(old.mqtt_addr(), ConnectOptions::v311("publisher")).await?;
+    publisher
+        .publish(Message::new("t", &payload).qos(1).retain())
+        .await?;
+
+    let new = Broker::with_config(config)?;
+    ctl(new.admin_addr(), "restore", &ctl(old.admin_addr(), "backup", "")?)?;
+    let mut reader = Client::connect(new.mqtt_addr(), ConnectOptions::v311("reader")).await?;
+    reader.subscribe("t", 1).await?;
+    assert_eq!(reader.receive().await?.publication.payload_slice(), payload);
+    Ok(())
+}

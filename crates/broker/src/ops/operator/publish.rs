@@ -313,12 +313,17 @@ impl Operator {
         let publication = publication.with_message_expiry_interval(message.expiry_s);
         let qos = qos_of(message.qos.into());
         let retain = message.retain;
-        let added = if source == Source::Restore { ADDED_MAX } else { 0 };
-        let limits = DecodeLimits {
+        let mut limits = DecodeLimits {
             packet_size_max: live.limits.packet_size_max.as_u32(),
             topic_levels_max: live.limits.topic_levels_max,
-            user_properties_max: live.limits.user_properties_max.saturating_add(added),
+            user_properties_max: live.limits.user_properties_max,
         };
+        if source == Source::Restore {
+            limits.packet_size_max = limits
+                .packet_size_max
+                .saturating_add(super::sessions::ADDED_BYTES_MAX);
+            limits.user_properties_max = limits.user_properties_max.saturating_add(ADDED_MAX);
+        }
         let checked = live.session.check_message((publication, qos, retain), limits);
         let mut publication = checked.map_err(|error| explain(&error))?;
         let via = match (source, message.token_name) {

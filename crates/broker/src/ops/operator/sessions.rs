@@ -21,7 +21,7 @@ use crate::routing::message::from_stored;
 /// Size from which a log entry gets no further commands.
 const ENTRY_BYTES: usize = 256 << 10;
 /// Room for the properties that the broker has added to a message of the largest size.
-const ADDED_BYTES_MAX: u32 = 1024;
+pub(super) const ADDED_BYTES_MAX: u32 = 1024;
 /// Estimated size of a command without its content.
 const COMMAND_BYTES: usize = 256;
 /// Sessions share a restored message only if it expires at the same time for all. So its expiry is
