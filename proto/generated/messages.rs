@@ -2875,6 +2875,9 @@ pub struct Borrow {
     /// Increases when the member may take other messages. Its earlier `declined` are then void.
     #[prost(uint64, tag = "13")]
     pub rules_version: u64,
+    /// Messages that the member finishes within a few milliseconds. It may get them in one run.
+    #[prost(uint32, tag = "14")]
+    pub run: u32,
 }
 /// Reads messages without changing anything.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3340,6 +3343,9 @@ pub struct RetainedMessage {
     /// Earlier messages of the publisher and topic may be in the backlog of a group.
     #[prost(bool, tag = "6")]
     pub follows_backlog: bool,
+    /// It may wait for the next round of the cluster's rhythm.
+    #[prost(bool, tag = "7")]
+    pub may_wait: bool,
 }
 /// The facts about a publisher that only integrations need.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3619,6 +3625,9 @@ pub struct AppendEntries {
     pub entries: ::prost::alloc::vec::Vec<super::raft::v1::Entry>,
     #[prost(message, optional, tag = "5")]
     pub leader_commit: ::core::option::Option<super::raft::v1::LogId>,
+    /// The entries belong to a round, so their sync may wait for those of other groups.
+    #[prost(bool, tag = "6")]
+    pub may_wait: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendEntriesAnswer {
@@ -3736,6 +3745,12 @@ pub struct Propose {
     pub group: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub entry: ::prost::bytes::Bytes,
+    /// The leader may wait for the other nodes' entries of the same round.
+    #[prost(bool, tag = "3")]
+    pub may_wait: bool,
+    /// No follower reads the entry's effects, so they may learn of its commit later.
+    #[prost(bool, tag = "4")]
+    pub is_for_leader: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Proposed {

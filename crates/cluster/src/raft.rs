@@ -1,5 +1,6 @@
 //! One Raft group: its replica on this node, the proposer, and the adapters for openraft.
 
+mod commit_notices;
 pub(crate) mod convert;
 mod group;
 mod heartbeat_answer;

@@ -4,6 +4,7 @@ mod backlog;
 mod body_cache;
 mod cache;
 mod counts;
+mod intake;
 mod machine;
 mod named_bodies;
 mod proposals;
@@ -30,8 +31,10 @@ use crate::base::{NodeQueues, StartError, simulation_env, storage_failed};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::{Machine, RaftGroup, group_of};
+use crate::time::Rhythm;
 
 pub(crate) use body_cache::Bodies;
+pub(crate) use intake::{Arrival, propose_here};
 pub(crate) use machine::{RemoteOwners, Shard, ShardContext};
 pub use named_bodies::NamedBody;
 pub use proposals::{Done, command};
@@ -41,7 +44,7 @@ pub(crate) use reads::{PAUSE, READ, READ_TIMEOUT, voters_in};
 pub(crate) use remote_queues::RemoteQueues;
 pub use retained_barrier::RetainedBarrier;
 pub use retained_pages::{RetainedRead, RetainedRoom};
-pub(crate) use slot::{ForwardedEntry, ShardTarget, Slot, propose_here, run_forwarded};
+pub(crate) use slot::{ShardTarget, Slot};
 
 /// All shards of the cluster.
 pub struct Shards {
@@ -53,6 +56,7 @@ pub struct Shards {
     pub(crate) log: Arc<RaftLog>,
     pub(crate) context: ShardContext,
     pub(crate) remote_queues: RemoteQueues,
+    rhythm: Rhythm,
     queue_notices: queue_notices::QueueNotices,
     named_bodies: named_bodies::NamedBodies,
     retained_questions: NodeQueues<retained_questions::Question>,
@@ -73,6 +77,7 @@ impl Shards {
             log: Arc::new(log),
             context,
             remote_queues: RemoteQueues::default(),
+            rhythm: Rhythm::new(local.clock.clone(), local.config.faults),
             queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),
             retained_questions: NodeQueues::default(),

@@ -135,9 +135,10 @@ impl Listener {
     /// clients send. So the default of `proxy_trusted` is not enough, and neither is a list for
     /// required PROXY headers.
     pub fn trusts_forwarded_for(&self, address: IpAddr) -> bool {
-        let is_chosen =
-            self.proxy_trusted != Cidr::loopback() && self.proxy_protocol != ProxyProtocol::Required;
-        is_chosen && self.protocol.is_websocket() && self.trusts_proxy(address)
+        self.protocol.is_websocket()
+            && self.proxy_trusted != Cidr::loopback()
+            && self.proxy_protocol != ProxyProtocol::Required
+            && self.trusts_proxy(address)
     }
 
     /// Whether the settings say that clients come through a proxy.

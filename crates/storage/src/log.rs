@@ -30,8 +30,8 @@ use removal::Removal;
 pub use removal::finish_removals;
 use truncation::TruncationRefused;
 use watermark::{SyncedFile, Watermark};
-pub use writer::Turn;
 use writer::{Kind, Operation, Writer};
+pub use writer::{Turn, Urgency};
 
 use crate::error::is_full;
 use crate::files::{failed, open_unlocked};

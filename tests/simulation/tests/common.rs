@@ -8,6 +8,8 @@ use simulator::{Options, connect};
 
 /// Time for a cluster to form or to recover.
 pub(crate) const START: Duration = Duration::from_secs(60);
+/// After a pause of this length, a client's message may wait for the rhythm.
+pub(crate) const REPORT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Options without fault injection. Each test has its own range of seeds.
 pub(crate) fn sound(seed: u64, of_test: u64) -> Options {

@@ -179,5 +179,5 @@ async fn a_ping_frees_the_buffers_of_earlier_messages() {
 #[test]
 fn a_connection_fits_its_size_of_allocation() {
     let size = size_of::<super::Connection<Box<dyn crate::net::Stream + Sync>>>();
-    assert!(size <= 2560, "{size} bytes: box a field that few clients use");
+    assert!(size <= 2048, "{size} bytes: box a field that few clients use");
 }

@@ -249,6 +249,7 @@ impl<S: Stream> Connection<S> {
         client.session.release_buffers();
         client.handle.mailbox.release_buffer();
         self.events.shrink_to_fit();
+        self.publishing.release_buffers(client);
     }
 
     /// Ends the connection if the client is silent or has stalled. Otherwise sets the timer.

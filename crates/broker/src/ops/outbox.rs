@@ -269,7 +269,11 @@ fn run_of_retained(
 async fn retain(node: &Arc<Node>, shard: ShardId, run: Vec<OutboxMessage>) -> Result<(), ProposeError> {
     let to_publish = |message: OutboxMessage| {
         let stored = message.publication.clone();
-        published(node, shard, message).map(|published| RetainedPublish { stored, published })
+        published(node, shard, message).map(|published| RetainedPublish {
+            stored,
+            published,
+            pace: cluster::Pace::AtOnce,
+        })
     };
     let messages = run.into_iter().filter_map(to_publish).collect();
     check_results(&retained_order::publish(&node.dispatcher, messages).await)

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::proto::{self, RetainedMessage, ShardCommand, ShardResponse, shard_command::Command};
-use cluster::{ForwardedRetained, NodeId, ProposeError, RetainedDone, ShardId};
+use cluster::{ForwardedRetained, NodeId, Pace, ProposeError, RetainedDone, ShardId};
 use foldhash::HashMap;
 use futures_util::future::join_all;
 use mqtt_codec::{QoS, ReasonCode};
@@ -40,6 +40,7 @@ const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A retained message in both forms: as the shard stores it, and as subscribers get it.
 pub(crate) struct RetainedPublish {
+    pub(crate) pace: Pace,
     pub(crate) stored: proto::Publication,
     pub(crate) published: PublishedMessage,
 }
@@ -130,6 +131,7 @@ async fn publish_there(
         source_shard: message.published.source.map(|source| u32::from(source.shard)),
         source_number: message.published.source.map_or(0, |source| source.number),
         follows: message.published.follows,
+        may_wait: message.pace != Pace::AtOnce,
         follows_backlog: message.published.follows_backlog,
         login: message.published.login.as_deref().cloned(),
     });
@@ -173,7 +175,11 @@ pub(crate) fn publish_for_peer(
     answer: RetainedDone,
 ) {
     let count = messages.len();
-    let messages: Vec<RetainedPublish> = messages.into_iter().filter_map(from_peer).collect();
+    let mut messages: Vec<RetainedPublish> = messages.into_iter().filter_map(from_peer).collect();
+    // They are from one client, so they count as one report.
+    if let Some(first) = messages.first_mut().filter(|first| first.pace == Pace::Relaxed) {
+        first.pace = Pace::Report;
+    }
     if messages.len() < count {
         // Dropping `answer` makes the other node publish them itself.
         return;
@@ -190,6 +196,11 @@ fn from_peer(message: RetainedMessage) -> Option<RetainedPublish> {
     let stored = message.publication?;
     let shard = message.source_shard.and_then(ShardId::decode);
     Some(RetainedPublish {
+        pace: if message.may_wait {
+            Pace::Relaxed
+        } else {
+            Pace::AtOnce
+        },
         published: PublishedMessage {
             publisher: stored.publisher.as_str().into(),
             message: from_stored(&stored)?,
@@ -214,20 +225,20 @@ fn publish_here(
 ) -> impl Future<Output = Vec<RoutingResult>> + Send + use<> {
     let count = messages.len();
     let (routed, is_routed) = oneshot::channel();
-    let mut commands: Vec<(ShardId, Vec<ShardCommand>)> = Vec::new();
+    let mut commands: Vec<(ShardId, Pace, Vec<ShardCommand>)> = Vec::new();
     let mut published = Vec::with_capacity(count);
     for message in messages {
         let shard = dispatcher.cluster.shards().shard_of_topic(&message.stored.topic);
         let command = retain(message.stored, message.published.source);
         published.push(message.published);
-        match commands.iter_mut().find(|(known, _)| *known == shard) {
-            Some((_, commands)) => commands.push(command),
-            None => commands.push((shard, vec![command])),
+        match commands.iter_mut().find(|(known, ..)| *known == shard) {
+            Some((.., commands)) => commands.push(command),
+            None => commands.push((shard, message.pace, vec![command])),
         }
     }
     let order = &dispatcher.retained_order;
     let proposing = order.proposing.lock();
-    let shards: SmallVec<[ShardId; 4]> = commands.iter().map(|(shard, _)| *shard).collect();
+    let shards: SmallVec<[ShardId; 4]> = commands.iter().map(|(shard, ..)| *shard).collect();
     let id = order.enter(Batch {
         messages: published,
         unstored: shards.len(),
@@ -235,7 +246,7 @@ fn publish_here(
         failed: SmallVec::new(),
         routed,
     });
-    for (shard, commands) in commands {
+    for (shard, pace, commands) in commands {
         let later = Arc::clone(dispatcher);
         let stored = move |result: Result<Vec<ShardResponse>, ProposeError>| {
             later.retained_order.note_stored(id, shard, outcome(&result));
@@ -243,7 +254,7 @@ fn publish_here(
         dispatcher
             .cluster
             .shards()
-            .propose_batch(shard, commands, Box::new(stored));
+            .propose_paced(shard, commands, pace, Box::new(stored));
     }
     drop(proposing);
     async move {

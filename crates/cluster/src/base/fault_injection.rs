@@ -192,6 +192,12 @@ flags! {
     halves_delays,
     /// A timer does not replace or cancel the one with its key.
     ignores_timer_keys,
+    /// No proposal waits for a round of the rhythm.
+    no_rhythm,
+    /// Every proposal waits for a round of the rhythm.
+    all_wait,
+    /// Reports wait for a round however few they are. This must do no harm.
+    eager_rhythm,
     /// Checkpoints keep the layout of version 0.1.0, so that a later start has data to migrate.
     keeps_layout_2,
 }

@@ -236,6 +236,7 @@ impl MetaGroup {
         let body = call_request::Body::Propose(Propose {
             group: META_GROUP,
             entry,
+            ..Propose::default()
         });
         let delivery = Delivery {
             channel: Channel::Data,

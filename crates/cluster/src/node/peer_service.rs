@@ -300,7 +300,7 @@ impl Node {
             }
             Body::Propose(propose) if propose.group != META_GROUP => {
                 match self.shards.slot_of_group(propose.group) {
-                    Some(slot) => slot.propose_forwarded(propose.entry, reply),
+                    Some(slot) => slot.propose_forwarded(propose, reply),
                     None => reply.send(failed(Reason::NoReplica, None)),
                 }
             }

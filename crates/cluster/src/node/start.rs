@@ -22,7 +22,7 @@ use crate::local::{
 use crate::membership::{OtherCluster, other_cluster};
 use crate::meta::{Meta, MetaGroup};
 use crate::raft::{META_GROUP, Proposer, RaftGroup};
-use crate::shard::{Bodies, ForwardedEntry, RemoteOwners, ShardContext, Shards, Slot, run_forwarded};
+use crate::shard::{Arrival, Bodies, RemoteOwners, ShardContext, Shards, Slot};
 use crate::time::{Clock, ClockRecord, ClusterClock, record};
 
 /// The opened files of a node.
@@ -38,8 +38,8 @@ struct Files {
     other_cluster: Option<String>,
 }
 
-/// Entries that other nodes send for the shards led here.
-type ForwardedEntries = Vec<(Arc<Slot>, mpsc::Receiver<ForwardedEntry>)>;
+/// The entries that arrive for the shards led here.
+type Intakes = Vec<(Arc<Slot>, mpsc::Receiver<Arrival>)>;
 
 impl Cluster {
     /// Opens or creates the data directory and starts the node. The node is ready when this returns
@@ -89,13 +89,12 @@ impl Cluster {
     ) -> Result<Cluster, StartError> {
         let incoming = listen(&config).await?;
         let clock = cluster_clock(clock, files.clock_record.as_ref());
-        let (node, foreign) = assemble(files, config, clock, observer).await?;
+        let (node, intakes) = assemble(files, config, clock, observer).await?;
         if let Some(incoming) = incoming {
             node.serve_peers(incoming);
         }
-        for (slot, received) in foreign {
-            let stop = node.local.lifecycle.stop.clone();
-            let proposing = run_forwarded(slot, node.local.clock.clone(), received, stop);
+        for (slot, received) in intakes {
+            let proposing = node.shards.clone().run_intake(slot, received);
             node.local.lifecycle.spawn(proposing);
         }
         let cluster = Cluster(node.clone());
@@ -196,7 +195,7 @@ async fn assemble(
     config: Config,
     clock: Arc<ClusterClock>,
     observer: Arc<dyn Observer>,
-) -> Result<(Arc<Node>, ForwardedEntries), StartError> {
+) -> Result<(Arc<Node>, Intakes), StartError> {
     let late = Arc::new(LateNode::default());
     let introducing = late.clone();
     let peers = config.peers.as_ref().map(|peers| {
@@ -232,7 +231,7 @@ async fn assemble(
     .await
     .map_err(|error| caused_by_damage(&files.log, error))?;
     files.log.force_sync(true);
-    let (slots, foreign) = make_slots(&config, node_id, first_series(incarnation));
+    let (slots, intakes) = make_slots(&config, node_id, first_series(incarnation));
     let local = Arc::new(LocalNode {
         id: node_id,
         identity: Arc::new(NodeIdentity::new(files.identity, files.data_dir)),
@@ -256,7 +255,7 @@ async fn assemble(
         files.recorded_peers,
     ));
     late.set(&node);
-    Ok((node, foreign))
+    Ok((node, intakes))
 }
 
 fn open_meta(context: &ShardContext, protocol: u32) -> Result<Arc<Meta>, StartError> {
@@ -272,16 +271,16 @@ fn open_meta(context: &ShardContext, protocol: u32) -> Result<Arc<Meta>, StartEr
     Ok(machine)
 }
 
-fn make_slots(config: &Config, node_id: NodeId, series: u64) -> (Vec<Arc<Slot>>, ForwardedEntries) {
-    let mut foreign = Vec::new();
+fn make_slots(config: &Config, node_id: NodeId, series: u64) -> (Vec<Arc<Slot>>, Intakes) {
+    let mut intakes = Vec::new();
     let slots = (0..config.shards).map(|id| {
         let proposer = Proposer::new(node_id, series, config);
         let (slot, received) = Slot::new(ShardId(id), proposer, config.faults);
         let slot = Arc::new(slot);
-        foreign.push((slot.clone(), received));
+        intakes.push((slot.clone(), received));
         slot
     });
-    (slots.collect(), foreign)
+    (slots.collect(), intakes)
 }
 
 impl Node {

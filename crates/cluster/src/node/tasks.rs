@@ -16,10 +16,8 @@ impl Node {
         for slot in self.shards.slots.iter() {
             let target = ShardTarget {
                 slot: slot.clone(),
-                clock: self.local.clock.clone(),
                 node: self.local.id,
                 peers: self.local.links.peers.clone(),
-                reserve: self.local.disk.reserve.clone(),
             };
             let proposing = slot.proposer.clone().run(Arc::new(target));
             self.local.lifecycle.spawn_proposer(proposing);

@@ -21,6 +21,7 @@ use storage::{GroupId, GroupLog, Note};
 use tokio::time::{Instant, timeout};
 use transport::Peers;
 
+use super::commit_notices::CommitNotices;
 use super::heartbeat_answer::{HeartbeatAnswers, end_of};
 use super::kept_log::KeptLog;
 use super::log_store::LogStore;
@@ -76,6 +77,7 @@ pub(crate) struct RaftGroup<M: Machine> {
     heartbeats: Option<Arc<HeartbeatAnswers>>,
     volume: Arc<Volume>,
     kept_log: Arc<KeptLog>,
+    notices: Arc<CommitNotices>,
     snapshot: Arc<Receiver>,
     pub(crate) log: GroupLog,
     /// This replica is being filled until its log has this index. 0: it is complete.
@@ -134,17 +136,20 @@ impl<M: Machine> RaftGroup<M> {
             KeptLog::new(id, log.clone())
         });
         let heartbeats = Arc::new(heartbeat_answers());
-        let network = Network::new(
-            id,
-            peers,
-            vote_pause.clone(),
-            heartbeats.clone(),
-            volume.clone(),
-            kept_log.clone(),
-            faults,
-        );
-        let node = volume.node;
         let log_store = LogStore::new(log.clone());
+        let notices = log_store.notices.clone();
+        let network = Network {
+            group: id,
+            peers,
+            vote_pause: vote_pause.clone(),
+            heartbeats: heartbeats.clone(),
+            volume: volume.clone(),
+            kept_log: kept_log.clone(),
+            notices: notices.clone(),
+            last_urgent: log_store.last_urgent.clone(),
+            faults,
+        };
+        let node = volume.node;
         let raft = Raft::new(node, Arc::new(config), network, log_store, state_machine).await;
         let raft = raft.map_err(|error| failed(error.to_string()))?;
         Ok(Self {
@@ -156,6 +161,7 @@ impl<M: Machine> RaftGroup<M> {
             heartbeats: (!faults.heartbeats_wait()).then_some(heartbeats),
             volume,
             kept_log,
+            notices,
             snapshot: Arc::default(),
             log,
             refill_index: AtomicU64::new(refill_index),
@@ -683,6 +689,13 @@ impl<M: Machine> RaftGroup<M> {
             Ok((read, _)) => Ok(LogIndex(read.index())),
             Err(error) => Err(error.forward_to_leader().and_then(|forward| forward.leader_id)),
         }
+    }
+
+    /// Like `read_index`, for a reader that may wait until a follower has applied the index.
+    pub(crate) async fn read_index_for_followers(&self) -> Result<LogIndex, Option<NodeId>> {
+        let index = self.read_index().await?;
+        self.notices.note_read(index.0);
+        Ok(index)
     }
 
     /// Waits until this replica has applied its log up to an index. False: timed out.

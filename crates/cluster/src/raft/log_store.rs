@@ -4,12 +4,15 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::stream::{Stream, TryStreamExt, iter, try_unfold};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
-use storage::{Flushed, GroupLog};
+use storage::{Flushed, GroupLog, Urgency};
 
+use super::commit_notices::CommitNotices;
 use super::convert;
 use super::types::{Entry, LogId, TypeConfig, VoteOf};
 use crate::base::simulation_env;
@@ -27,11 +30,20 @@ const APPLIED_BYTES_MAX: usize = 1 << 20;
 
 /// The log of one group.
 #[derive(Clone)]
-pub(crate) struct LogStore(GroupLog);
+pub(crate) struct LogStore {
+    log: GroupLog,
+    pub(super) notices: Arc<CommitNotices>,
+    /// The index of the last entry whose sync must not wait.
+    pub(super) last_urgent: Arc<AtomicU64>,
+}
 
 impl LogStore {
     pub(crate) fn new(log: GroupLog) -> Self {
-        Self(log)
+        Self {
+            log,
+            notices: Arc::default(),
+            last_urgent: Arc::default(),
+        }
     }
 
     /// Returns when all earlier appends are on disk.
@@ -42,7 +54,7 @@ impl LogStore {
     /// Runs an operation on the log, and returns when it is on disk.
     pub(crate) async fn flushed(&self, operation: impl FnOnce(&GroupLog, Flushed)) -> io::Result<()> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        operation(&self.0, Box::new(move |result| drop(sender.send(result))));
+        operation(&self.log, Box::new(move |result| drop(sender.send(result))));
         receiver
             .await
             .unwrap_or_else(|_| Err(io::Error::other("the log is closed")))
@@ -51,10 +63,10 @@ impl LogStore {
     /// The first entries of a range, up to this size but at least one. Cached entries are returned
     /// at once; others are read on a blocking thread.
     async fn first_entries(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        let entries = match self.0.first_cached_entries(range.clone(), bytes_max) {
+        let entries = match self.log.first_cached_entries(range.clone(), bytes_max) {
             Some(entries) => entries,
             None => {
-                let log = self.0.clone();
+                let log = self.log.clone();
                 let read = simulation_env::blocking(move || log.first_entries(range, bytes_max));
                 read.await.map_err(io::Error::other)??
             }
@@ -64,7 +76,7 @@ impl LogStore {
 
     /// The index of the first entry that is not purged.
     fn first_index(&self) -> u64 {
-        self.0.state().purged.map_or(0, |purged| purged.index + 1)
+        self.log.state().purged.map_or(0, |purged| purged.index + 1)
     }
 
     /// The entries of a range, in pieces of limited size. A piece is read when the previous one has
@@ -112,7 +124,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf>> {
-        Ok(self.0.vote().as_ref().map(convert::vote))
+        Ok(self.log.vote().as_ref().map(convert::vote))
     }
 }
 
@@ -120,7 +132,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let state = self.0.state();
+        let state = self.log.state();
         Ok(LogState {
             last_purged_log_id: state.purged.as_ref().map(convert::log_id),
             last_log_id: state.last.as_ref().map(convert::log_id),
@@ -141,18 +153,24 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut are_transient = true;
+        let mut highest = Urgency::Transient;
         let convert = |entry: Entry| {
-            are_transient &= matches!(&entry.payload, EntryPayload::Normal(payload) if payload.is_transient);
+            let (urgency, is_for_leader) = match &entry.payload {
+                EntryPayload::Normal(payload) => (payload.urgency, payload.is_for_leader),
+                _ => (Urgency::AtOnce, false),
+            };
+            highest = highest.max(urgency);
+            if urgency != Urgency::Soon {
+                self.last_urgent.store(entry.log_id.index, Ordering::Relaxed);
+            }
+            if !is_for_leader {
+                self.notices.note_entry(entry.log_id.index);
+            }
             convert::entry_to_proto(entry)
         };
         let entries = entries.into_iter().map(convert).collect();
         let flushed = Box::new(move |result| callback.io_completed(result));
-        if are_transient {
-            self.0.append_transient(entries, flushed);
-        } else {
-            self.0.append(entries, flushed);
-        }
+        self.log.append_as(entries, highest, flushed);
         Ok(())
     }
 
@@ -165,7 +183,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// Does not wait for the disk, because the group sends no heartbeats meanwhile. Later writes
     /// stay in order, and a failed one ends the log.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.0.purge(convert::log_id_to_proto(&upto), Box::new(drop));
+        self.log.purge(convert::log_id_to_proto(&upto), Box::new(drop));
         Ok(())
     }
 }

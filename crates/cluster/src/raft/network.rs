@@ -3,21 +3,25 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_proto::{AppendEntries, NodeId, append_entries_answer::Answer, call_request, call_response};
-use openraft::BasicNode;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{BoxStream, Stream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use openraft::{BasicNode, OptionalSend};
 use prost::Message;
 use storage::GroupId;
 use tokio::time::Instant;
 use transport::{Channel, PeerError, Peers};
 
+use super::commit_notices::CommitNotices;
 use super::snapshot_metric::{SnapshotStep, record_snapshot_step};
 use super::snapshot_sender::Transfer;
 use super::types::{Snapshot, TypeConfig, VoteOf};
@@ -34,38 +38,27 @@ const SMALL_BYTES_MAX: usize = 16 << 10;
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 const PROMISED: &str = "this replica has promised its leader not to campaign";
 
+type AppendAnswers<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+
 /// Creates the connections of one group.
 #[derive(Clone)]
 pub(crate) struct Network {
-    group: GroupId,
+    pub(super) group: GroupId,
     /// Absent on a node without peers.
-    peers: Option<Peers>,
-    vote_pause: Arc<VotePause>,
-    heartbeats: Arc<HeartbeatAnswers>,
-    volume: Arc<Volume>,
-    kept_log: Arc<KeptLog>,
-    signal_within: Duration,
+    pub(super) peers: Option<Peers>,
+    pub(super) vote_pause: Arc<VotePause>,
+    pub(super) heartbeats: Arc<HeartbeatAnswers>,
+    pub(super) volume: Arc<Volume>,
+    pub(super) kept_log: Arc<KeptLog>,
+    pub(super) notices: Arc<CommitNotices>,
+    /// The index of the last entry whose sync must not wait.
+    pub(super) last_urgent: Arc<AtomicU64>,
+    pub(super) faults: FaultInjection,
 }
 
 impl Network {
-    pub(crate) fn new(
-        group: GroupId,
-        peers: Option<Peers>,
-        vote_pause: Arc<VotePause>,
-        heartbeats: Arc<HeartbeatAnswers>,
-        volume: Arc<Volume>,
-        kept_log: Arc<KeptLog>,
-        faults: FaultInjection,
-    ) -> Self {
-        Self {
-            signal_within: SIGNAL_TIMEOUT / if faults.short_deadlines() { 4 } else { 1 },
-            group,
-            peers,
-            vote_pause,
-            heartbeats,
-            volume,
-            kept_log,
-        }
+    fn signal_within(&self) -> Duration {
+        SIGNAL_TIMEOUT / if self.faults.short_deadlines() { 4 } else { 1 }
     }
 }
 
@@ -97,7 +90,7 @@ impl Replica {
         &mut self,
         request: AppendEntries,
     ) -> Result<call_response::Body, RPCError<TypeConfig>> {
-        let within = self.network.signal_within;
+        let within = self.network.signal_within();
         if let Some(last) = self.repeatable.take().filter(|last| *last == request) {
             let repeated = self.peers()?.repeat_heartbeat(self.target, last, within);
             if repeated.await.map_err(rpc_error)? {
@@ -212,7 +205,8 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.check_volume()?;
-        let request = rpc::append_to_proto(self.network.group, request);
+        let last_urgent = self.network.last_urgent.load(Ordering::Relaxed);
+        let request = rpc::append_to_proto(self.network.group, request, last_urgent);
         let bytes: usize = request.entries.iter().map(Message::encoded_len).sum();
         let answer = match bytes {
             0 => self.heartbeat(request).await,
@@ -228,6 +222,19 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         }
     }
 
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<AppendAnswers<'s>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        // A lease begins when its request is made, so the next one is made only after the answer.
+        let requests = Arc::clone(&self.network.notices).thin_out(Box::pin(input));
+        stream_append_sequential(self, requests, option)
+    }
+
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
@@ -241,7 +248,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         let ballot = self.network.heartbeats.ballot(request.leadership_transfer);
         let _ballot = ballot.ok_or_else(|| unreachable(PROMISED))?;
         let body = call_request::Body::Vote(rpc::vote_request_to_proto(self.network.group, &request));
-        match self.call(body, self.network.signal_within).await? {
+        match self.call(body, self.network.signal_within()).await? {
             call_response::Body::Vote(answer) => Ok(rpc::voted(&answer)),
             _ => Err(unexpected()),
         }
@@ -259,7 +266,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
             return Err(unreachable(PROMISED).into());
         }
         let body = call_request::Body::PreVote(rpc::vote_request_to_proto(self.network.group, &request));
-        match self.call(body, self.network.signal_within).await? {
+        match self.call(body, self.network.signal_within()).await? {
             call_response::Body::Vote(answer) => Ok(rpc::voted(&answer)),
             _ => Err(unexpected()),
         }
@@ -322,7 +329,7 @@ impl RaftNetworkV2<TypeConfig> for Replica {
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let body = call_request::Body::TransferLeader(rpc::transfer_to_proto(self.network.group, &request));
-        match self.call(body, self.network.signal_within).await? {
+        match self.call(body, self.network.signal_within()).await? {
             call_response::Body::TransferLeader(answer) if answer.accepted => Ok(Ok(())),
             call_response::Body::TransferLeader(answer) => Err(unreachable(&answer.reason).into()),
             _ => Err(unexpected()),

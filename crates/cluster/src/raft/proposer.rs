@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_proto::partition_command::Action;
 use cluster_proto::{NodeId, Origin, ShardCommand, ShardEntry, ShardResponse, shard_command::Command};
 use memory::{Pool, Reservation, Turn, Use};
 use metrics::{Histogram, histogram};
@@ -60,6 +61,10 @@ pub(crate) struct ProposedEntry {
     /// The entry's clients, if it and those in flight before it only begin and end connections that
     /// ask the shard to keep nothing.
     pub(crate) clean_clients: Option<Arc<[String]>>,
+    /// All of its commands have waited for a round, so the leader may gather it with others.
+    pub(crate) may_wait: bool,
+    /// No follower reads its effects.
+    pub(crate) is_for_leader: bool,
 }
 
 /// The number of an entry, unique for this node.
@@ -78,6 +83,7 @@ pub(crate) struct EntryNumber {
 struct Proposal {
     commands: Vec<ShardCommand>,
     bytes: usize,
+    is_urgent: bool,
     done: BatchDone,
 }
 
@@ -86,6 +92,7 @@ impl Proposal {
         Self {
             bytes: command.encoded_len() + 64,
             commands: vec![command],
+            is_urgent: true,
             done: Box::new(drop),
         }
     }
@@ -96,6 +103,7 @@ impl Proposal {
 struct Batch {
     commands: Vec<ShardCommand>,
     bytes: usize,
+    is_urgent: bool,
     /// Each proposal's number of commands, and its callback.
     waiting: Vec<(usize, BatchDone)>,
 }
@@ -154,8 +162,13 @@ impl Queue {
             && let Some(proposal) = self.waiting.pop_front()
         {
             batch.bytes += proposal.bytes;
+            batch.is_urgent |= proposal.is_urgent;
             batch.waiting.push((proposal.commands.len(), proposal.done));
-            batch.commands.extend(proposal.commands);
+            if batch.commands.is_empty() {
+                batch.commands = proposal.commands;
+            } else {
+                batch.commands.extend(proposal.commands);
+            }
         }
         if self.waiting.is_empty() {
             self.due = None;
@@ -233,6 +246,11 @@ impl Proposer {
 
     /// Queues commands. `done` is called at once if they are refused.
     pub(crate) fn propose(&self, commands: Vec<ShardCommand>, done: BatchDone) {
+        self.propose_in(None, commands, done);
+    }
+
+    /// Like `propose`, but the commands wait for `round`, unless an entry is made earlier.
+    pub(crate) fn propose_in(&self, round: Option<Instant>, commands: Vec<ShardCommand>, done: BatchDone) {
         if commands.is_empty() {
             return done(Ok(Vec::new()));
         }
@@ -246,20 +264,25 @@ impl Proposer {
             drop(queue);
             return done(Err(ProposeError::Busy));
         }
-        let due = Instant::now();
+        // A full entry gains nothing by waiting.
+        let round = round.filter(|_| queue.bytes + bytes < BYTES_MAX && queue.waiting.len() < COMMANDS_MAX);
         let proposal = Proposal {
             commands,
             bytes,
+            is_urgent: round.is_none(),
             done,
         };
-        self.enqueue(&mut queue, proposal, due);
+        self.enqueue(&mut queue, proposal, round.unwrap_or_else(Instant::now));
     }
 
     /// Queues a command whose response is not needed. It is proposed with the next entry, after
     /// `within` at the latest. The limit on the queue does not apply, so use this for few commands
     /// only. A node that is stopping drops the command.
     pub(crate) fn propose_soon(&self, command: ShardCommand, within: Duration) {
-        let proposal = Proposal::without_response(command);
+        let proposal = Proposal {
+            is_urgent: within.is_zero(),
+            ..Proposal::without_response(command)
+        };
         let mut queue = self.queue.lock();
         if queue.stopping {
             return;
@@ -285,6 +308,7 @@ impl Proposer {
             let marker = Proposal {
                 commands: Vec::new(),
                 bytes: 0,
+                is_urgent: true,
                 done,
             };
             self.enqueue(&mut queue, marker, Instant::now());
@@ -343,17 +367,24 @@ impl Proposer {
             let waiting = turn.take();
             match next {
                 Next::Entry(entry) => target.clone().send(self.clone(), entry).await,
-                Next::Wait => self.changed.notified().await,
-                Next::WaitUntil(due) => {
-                    // The queue is checked again in both cases.
-                    let _ = tokio::time::timeout_at(due, self.changed.notified()).await;
-                }
+                Next::Wait => self.wait_for_change().await,
+                // The queue is checked again in both cases.
+                Next::WaitUntil(due) => _ = tokio::time::timeout_at(due, self.wait_for_change()).await,
                 Next::Reserve(bytes) => {
                     let waiting = waiting.unwrap_or_else(|| self.memory.reserve(bytes));
                     turn = self.wait_for_memory(waiting).await;
                 }
                 Next::Stop => return,
             }
+        }
+    }
+
+    /// Before an entry is made, other tasks that are ready may add their commands to it.
+    async fn wait_for_change(&self) {
+        self.changed.notified().await;
+        let is_due = self.queue.lock().due.is_some_and(|due| due <= Instant::now());
+        if is_due {
+            tokio::task::yield_now().await;
         }
     }
 
@@ -427,8 +458,10 @@ impl Proposer {
         let Batch {
             commands,
             bytes,
+            is_urgent,
             waiting,
         } = queue.take_batch();
+        let is_for_leader = commands.iter().all(is_for_leader);
         queue.sequence += 1;
         let number = EntryNumber {
             series: queue.series,
@@ -459,6 +492,8 @@ impl Proposer {
             number,
             encoded,
             clean_clients,
+            may_wait: !is_urgent,
+            is_for_leader,
         };
         let give_up_after = if queue.stopping {
             STOP_TIMEOUT
@@ -545,6 +580,14 @@ fn is_read_back(command: &ShardCommand) -> bool {
         Some(Command::Append(append)) => append.retained && !append.only_client.is_empty(),
         _ => false,
     }
+}
+
+/// Whether only the leader reads a command's effect. It alone lends the messages of a partition.
+fn is_for_leader(command: &ShardCommand) -> bool {
+    let Some(Command::Partition(partition)) = &command.command else {
+        return false;
+    };
+    matches!(partition.action, Some(Action::Append(_) | Action::Settle(_)))
 }
 
 enum Next {

@@ -6,16 +6,24 @@ use cluster_proto::{
     AppendEntries, AppendEntriesAnswer, Empty, NodeId, RequestVote, TransferLeader, VoteAnswer,
     append_entries_answer::Answer,
 };
+use openraft::EntryPayload;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
+use storage::Urgency;
 
 use super::convert::{entry, entry_to_proto, log_id, log_id_to_proto, vote, vote_to_proto};
 use super::types::TypeConfig;
 
-pub(crate) fn append_to_proto(group: u64, request: AppendEntriesRequest<TypeConfig>) -> AppendEntries {
+pub(crate) fn append_to_proto(
+    group: u64,
+    request: AppendEntriesRequest<TypeConfig>,
+    last_urgent: u64,
+) -> AppendEntries {
+    let first = request.entries.first();
     AppendEntries {
         group,
+        may_wait: first.is_some_and(|first| first.log_id.index > last_urgent),
         vote: Some(vote_to_proto(&request.vote)),
         previous: request.prev_log_id.as_ref().map(log_id_to_proto),
         entries: request.entries.into_iter().map(entry_to_proto).collect(),
@@ -25,10 +33,18 @@ pub(crate) fn append_to_proto(group: u64, request: AppendEntriesRequest<TypeConf
 
 pub(crate) fn append(request: AppendEntries) -> io::Result<AppendEntriesRequest<TypeConfig>> {
     let entries: io::Result<Vec<_>> = request.entries.into_iter().map(entry).collect();
+    let mut entries = entries?;
+    for entry in &mut entries {
+        if request.may_wait
+            && let EntryPayload::Normal(payload) = &mut entry.payload
+        {
+            payload.urgency = Urgency::Soon;
+        }
+    }
     Ok(AppendEntriesRequest {
         vote: vote(&request.vote.unwrap_or_default()),
         prev_log_id: request.previous.as_ref().map(log_id),
-        entries: entries?,
+        entries,
         leader_commit: request.leader_commit.as_ref().map(log_id),
     })
 }

@@ -7,6 +7,7 @@ use cluster_proto::{MetaResponse, NodeId, ShardResponse};
 use openraft::impls::{BasicNode, BoxedErrorSource, InlineBatch, Vote, leader_id_std::LeaderId};
 use openraft::raft::responder::Responder;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
+use storage::Urgency;
 
 use super::runtime::Runtime;
 
@@ -48,15 +49,18 @@ pub(crate) type VoteOf = openraft::type_config::alias::VoteOf<TypeConfig>;
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Payload {
     pub(crate) bytes: Bytes,
-    /// The entry needs no sync. This is not stored or sent.
-    pub(crate) is_transient: bool,
+    /// This is not stored.
+    pub(crate) urgency: Urgency,
+    /// No follower reads the entry's effects. This is not stored either.
+    pub(crate) is_for_leader: bool,
 }
 
 impl From<Bytes> for Payload {
     fn from(bytes: Bytes) -> Self {
         Self {
             bytes,
-            is_transient: false,
+            urgency: Urgency::AtOnce,
+            is_for_leader: false,
         }
     }
 }

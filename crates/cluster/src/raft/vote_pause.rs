@@ -171,6 +171,7 @@ mod tests {
             previous: Some(previous),
             entries,
             leader_commit: Some(committed),
+            may_wait: false,
         };
         let entry = Entry {
             log_id: Some(id(3, 9)),

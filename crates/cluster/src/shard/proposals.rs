@@ -7,6 +7,7 @@ use cluster_proto::{ShardCommand, ShardId, ShardResponse, shard_command};
 use super::Shards;
 use crate::base::ProposeError;
 use crate::raft::BatchDone;
+use crate::time::Pace;
 
 /// Called once with the response to a command, after the command is committed and applied.
 pub type Done = Box<dyn FnOnce(Result<ShardResponse, ProposeError>) + Send>;
@@ -36,10 +37,23 @@ impl Shards {
         }
     }
 
+    /// The time for which a command without a response should wait, to follow the rhythm.
+    pub fn until_next_round(&self) -> Duration {
+        let round = self.rhythm.round_for(Pace::Relaxed);
+        round.map_or(Duration::ZERO, |round| round - tokio::time::Instant::now())
+    }
+
     /// Proposes commands in one log entry. They are applied in this order.
     pub fn propose_batch(&self, shard: ShardId, commands: Vec<ShardCommand>, done: BatchDone) {
+        self.propose_paced(shard, commands, Pace::AtOnce, done);
+    }
+
+    /// Like `propose_batch`, but the commands may wait for the next round of the rhythm.
+    pub fn propose_paced(&self, shard: ShardId, commands: Vec<ShardCommand>, pace: Pace, done: BatchDone) {
         match self.slot(shard) {
-            Some(slot) => slot.proposer.propose(commands, done),
+            Some(slot) => slot
+                .proposer
+                .propose_in(self.rhythm.round_for(pace), commands, done),
             None => done(Err(ProposeError::NoQuorum)),
         }
     }

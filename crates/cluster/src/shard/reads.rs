@@ -194,7 +194,7 @@ async fn answer_for(slot: &Slot, with_membership: bool) -> call_response::Body {
         return failed(Reason::NoReplica, None);
     };
     let members = replica.members();
-    match replica.read_index().await {
+    match replica.read_index_for_followers().await {
         Ok(index) => call_response::Body::ReadIndex(ReadIndexAnswer {
             index: index.0,
             membership: with_membership.then(|| GroupMembership {

@@ -256,7 +256,7 @@ impl Shards {
         else {
             return survey;
         };
-        let index = match replica.read_index().await {
+        let index = match replica.read_index_for_followers().await {
             Ok(index) => index,
             Err(leader) => {
                 survey.leader = leader.map_or(0, |leader| leader.0);

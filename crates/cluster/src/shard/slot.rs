@@ -5,32 +5,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use bytes::Bytes;
-use cluster_proto::{
-    LogIndex, NodeId, Propose, Proposed, ShardId, call_request, call_response, failed::Reason,
-};
-use openraft::raft::ClientWriteResult;
+use cluster_proto::{LogIndex, NodeId, Propose, ShardId, call_request, call_response, failed::Reason};
 use parking_lot::Mutex;
-use storage::DiskReserve;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 use transport::{Channel, PeerError, Peers, Reply};
 
+use super::intake::{ARRIVALS_MAX, Arrival};
 use super::machine::Shard;
 use crate::base::FaultInjection;
 use crate::local::{KnowsLeader, failed};
-use crate::raft::{
-    Callback, Payload, ProposedEntry, Proposer, RaftGroup, Responses, Target, TypeConfig, group_of, stamped,
-};
-use crate::time::{Clock, ClusterClock};
+use crate::raft::{ProposedEntry, Proposer, RaftGroup, Target, group_of};
 
 /// Time limit for the leader to answer an entry. Then the entry is proposed again.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for this node's replica to catch up with an entry whose effects a connection reads
 /// back.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of other nodes' entries that wait to be proposed here.
-const FORWARDED_MAX: usize = 256;
 
 /// A shard.
 pub(crate) struct Slot {
@@ -43,7 +33,7 @@ pub(crate) struct Slot {
     /// Other live nodes with a replica. They are asked in turn while the leader is unknown.
     others: Mutex<Vec<NodeId>>,
     turn: AtomicUsize,
-    foreign: mpsc::Sender<ForwardedEntry>,
+    intake: mpsc::Sender<Arrival>,
     /// Whether an entry with a part of long work is proposed but not applied yet.
     piece: Arc<AtomicBool>,
     /// Number of ticks proposed so far for the present backlog of deadlines.
@@ -65,19 +55,13 @@ impl Drop for CatchUpPermit {
     }
 }
 
-/// An entry that another node has sent.
-pub(crate) struct ForwardedEntry {
-    entry: Bytes,
-    reply: Reply,
-}
-
 impl Slot {
     pub(crate) fn new(
         id: ShardId,
         proposer: Proposer,
         faults: FaultInjection,
-    ) -> (Self, mpsc::Receiver<ForwardedEntry>) {
-        let (foreign, received) = mpsc::channel(FORWARDED_MAX);
+    ) -> (Self, mpsc::Receiver<Arrival>) {
+        let (intake, received) = mpsc::channel(ARRIVALS_MAX);
         let slot = Self {
             id,
             proposer: Arc::new(proposer),
@@ -85,7 +69,7 @@ impl Slot {
             hint: AtomicU64::new(0),
             others: Mutex::default(),
             turn: AtomicUsize::new(0),
-            foreign,
+            intake,
             piece: Arc::default(),
             pieces: AtomicUsize::new(0),
             notified_term: AtomicU64::new(0),
@@ -184,9 +168,10 @@ impl Slot {
     }
 
     /// Queues another node's entry after the ones that it sent before.
-    pub(crate) fn propose_forwarded(&self, entry: Bytes, reply: Reply) {
-        if let Err(refused) = self.foreign.try_send(ForwardedEntry { entry, reply }) {
-            refused.into_inner().reply.send(failed(Reason::Busy, None));
+    pub(crate) fn propose_forwarded(&self, propose: Propose, reply: Reply) {
+        match self.intake.try_reserve() {
+            Ok(place) => place.send(Arrival::Forwarded(propose, reply)),
+            Err(_) => reply.send(failed(Reason::Busy, None)),
         }
     }
 }
@@ -201,108 +186,21 @@ impl KnowsLeader for Slot {
     }
 }
 
-/// Proposes other nodes' entries in the order of their arrival.
-pub(crate) async fn run_forwarded(
-    slot: Arc<Slot>,
-    clock: Arc<ClusterClock>,
-    mut received: mpsc::Receiver<ForwardedEntry>,
-    stop: CancellationToken,
-) {
-    while let Some(Some(ForwardedEntry { entry, reply })) = stop.run_until_cancelled(received.recv()).await {
-        let Some(group) = slot.replica() else {
-            reply.send(slot.refusal(Reason::NoReplica));
-            continue;
-        };
-        if !group.leads() {
-            reply.send(failed(Reason::NotLeader, group.leader()));
-            continue;
-        }
-        if !clock.is_known() {
-            // The time is known shortly after the start. The other node tries again.
-            reply.send(slot.refusal(Reason::NoQuorum));
-            continue;
-        }
-        let slot = slot.clone();
-        propose_here(&group, stamped(&entry, clock.now_ms()).into(), move |result| {
-            reply.send(match result {
-                Ok(responses) if responses.is_gap => failed(Reason::Unknown, None),
-                Ok(responses) => call_response::Body::Proposed(Proposed {
-                    index: responses.index,
-                    responses: responses.shard,
-                    meta: responses.meta,
-                }),
-                Err(()) => slot.refusal(Reason::NoQuorum),
-            });
-        })
-        .await;
-    }
-}
-
-/// Proposes an entry to this node's replica. `ended` is called exactly once in any case.
-pub(crate) async fn propose_here(
-    group: &RaftGroup<Shard>,
-    payload: Payload,
-    ended: impl FnOnce(Result<Responses, ()>) + Send + 'static,
-) {
-    let ending = Ending(Some(Box::new(ended)));
-    let callback = Callback(Box::new(move |result: ClientWriteResult<TypeConfig>| {
-        ending.end(result.map(|response| response.data).map_err(drop));
-    }));
-    if let Err(error) = group.raft.client_write_ff(payload, Some(callback)).await {
-        // openraft has dropped the callback, which has reported the failure.
-        tracing::warn!(%error, group = group.id, "the shard's raft group refuses proposals");
-    }
-}
-
-/// Reports the outcome of an entry, even if openraft drops the callback.
-struct Ending(Option<Ended>);
-
-type Ended = Box<dyn FnOnce(Result<Responses, ()>) + Send>;
-
-impl Ending {
-    fn end(mut self, result: Result<Responses, ()>) {
-        if let Some(ended) = self.0.take() {
-            ended(result);
-        }
-    }
-}
-
-impl Drop for Ending {
-    fn drop(&mut self) {
-        if let Some(ended) = self.0.take() {
-            ended(Err(()));
-        }
-    }
-}
-
 /// Sends this node's entries to the leader of the shard.
 pub(crate) struct ShardTarget {
     pub(crate) node: NodeId,
     pub(crate) slot: Arc<Slot>,
-    pub(crate) clock: Arc<ClusterClock>,
     pub(crate) peers: Option<Peers>,
-    pub(crate) reserve: DiskReserve,
 }
 
 impl Target for ShardTarget {
     async fn send(self: Arc<Self>, proposer: Arc<Proposer>, entry: ProposedEntry) {
         let number = entry.number;
-        if let Some(group) = self.slot.led_here() {
-            // Do not propose while the disk is full: entries would pile up in the log's memory.
-            if !self.clock.is_known() || self.reserve.is_waited_for() {
-                return proposer.finished(number, Err(()));
+        if self.slot.led_here().is_some() {
+            if self.slot.intake.send(Arrival::Own(entry)).await.is_err() {
+                proposer.finished(number, Err(()));
             }
-            let payload = Payload {
-                is_transient: entry
-                    .clean_clients
-                    .is_some_and(|clients| group.machine.is_transient(&clients)),
-                bytes: stamped(&entry.encoded, self.clock.now_ms()),
-            };
-            return propose_here(&group, payload, move |result| {
-                let applied = result.ok().filter(|responses| !responses.is_gap);
-                proposer.finished(number, applied.map(|responses| responses.shard).ok_or(()));
-            })
-            .await;
+            return;
         }
         let leader = self.slot.leader().filter(|leader| *leader != self.node);
         let (Some(leader), Some(peers)) = (leader, &self.peers) else {
@@ -315,6 +213,8 @@ impl Target for ShardTarget {
         let propose = Propose {
             group: group_of(self.slot.id),
             entry: entry.encoded,
+            may_wait: entry.may_wait,
+            is_for_leader: entry.is_for_leader,
         };
         let body = call_request::Body::Propose(propose);
         // `call` has queued the request when it returns, so entries arrive in order.

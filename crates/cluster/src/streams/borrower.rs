@@ -17,6 +17,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::{Streams, record_body};
+use crate::time::Pace;
 
 /// Pause after a request without an answer.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -264,7 +265,12 @@ impl BorrowedPartition {
 
     /// Proposes the ended messages, as far as one log entry holds them. Requires `may_commit`.
     pub fn commit(&mut self) {
-        self.propose(Vec::new());
+        let pace = if self.has_dead_letters() {
+            Pace::AtOnce
+        } else {
+            Pace::Relaxed
+        };
+        self.propose(Vec::new(), pace);
     }
 
     /// Proposes a member's last commit now, with its unacknowledged messages. It repeats the open
@@ -272,17 +278,18 @@ impl BorrowedPartition {
     pub fn commit_last(&mut self, attempts: Vec<Attempt>) {
         self.end_commit(false);
         if !self.ended.is_empty() || !attempts.is_empty() {
-            self.propose(attempts);
+            self.propose(attempts, Pace::AtOnce);
         }
     }
 
-    fn propose(&mut self, attempts: Vec<Attempt>) {
+    fn propose(&mut self, attempts: Vec<Attempt>, pace: Pace) {
         let ended = self.ended.take_entry();
         let commands = ended.commands(self.stream, self.rewinds, attempts);
         let (done, has_succeeded) = oneshot::channel();
-        self.streams.shards.propose_batch(
+        self.streams.shards.propose_paced(
             self.shard,
             commands,
+            pace,
             // The member may have stopped waiting.
             Box::new(move |responses| _ = done.send(responses.is_ok())),
         );

@@ -219,7 +219,8 @@ impl Ledger {
         }
     }
 
-    /// Gives each member with room an equal run, which keeps the lists short. False: none got any.
+    /// Gives each member with room an equal run, which keeps the lists short. If all are fast, a
+    /// run is longer than their share, which saves calls. False: none got any.
     fn assign_in_turn(&mut self) -> bool {
         let count = self.members.len();
         let first = match self.strategy {
@@ -230,7 +231,9 @@ impl Ledger {
         let mut hungry: Vec<_> = members.filter(|(_, member)| member.room() > 0).collect();
         let earlier = hungry.partition_point(|(place, _)| *place < first);
         hungry.rotate_left(earlier);
-        let run = self.waiting.len().div_ceil(hungry.len().max(1) as u64);
+        let share = self.waiting.len().div_ceil(hungry.len().max(1) as u64);
+        let slowest = hungry.iter().map(|(_, member)| member.request.run).min();
+        let run = share.max(slowest.unwrap_or(0).into());
         let mut any = false;
         for (place, member) in hungry {
             if member.take_from(&mut self.waiting, run) {

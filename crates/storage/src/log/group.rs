@@ -9,7 +9,7 @@ use cluster_proto::raft::{Entry, LogId, Vote};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 
-use super::writer::{END, Kind, Operation, PURGED, Queued, VOTE, Writer};
+use super::writer::{END, Kind, Operation, PURGED, Queued, Urgency, VOTE, Writer};
 use super::{Flushed, GroupId, LogEngine, payload};
 use crate::StorageError;
 
@@ -176,13 +176,7 @@ impl GroupLog {
 
     /// Appends entries. The first one must directly follow the last entry of the log.
     pub fn append(&self, entries: Vec<Entry>, flushed: Flushed) {
-        self.append_as(entries, false, flushed);
-    }
-
-    /// Like `append`, for entries that nobody misses after a power failure. They are durable only
-    /// with the next sync of any group.
-    pub fn append_transient(&self, entries: Vec<Entry>, flushed: Flushed) {
-        self.append_as(entries, true, flushed);
+        self.append_as(entries, Urgency::AtOnce, flushed);
     }
 
     /// Syncs the log, and treats later transient entries like all others. Call it before another
@@ -192,7 +186,8 @@ impl GroupLog {
         self.sync(flushed);
     }
 
-    fn append_as(&self, entries: Vec<Entry>, are_transient: bool, flushed: Flushed) {
+    /// Like `append`, with a choice of the time of the sync.
+    pub fn append_as(&self, entries: Vec<Entry>, urgency: Urgency, flushed: Flushed) {
         let mut memory = self.group.memory.lock();
         let Some(last) = entries.last().and_then(|entry| entry.log_id) else {
             drop(memory);
@@ -212,7 +207,10 @@ impl GroupLog {
             group: self.group.clone(),
             entries,
             generation: memory.generation,
-            are_transient: are_transient && !memory.is_copied,
+            urgency: match urgency {
+                Urgency::Transient if memory.is_copied => Urgency::AtOnce,
+                urgency => urgency,
+            },
         };
         self.push(memory, kind, flushed);
     }

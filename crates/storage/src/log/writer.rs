@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cluster_proto::raft::{Entry, LogId};
 use parking_lot::{Condvar, Mutex};
@@ -37,6 +37,19 @@ pub(super) const END: &[u8] = b"e";
 const BATCH_BYTES_MAX: usize = 32 << 10;
 /// Number of reads from the disk at the same time.
 const READERS: usize = 4;
+/// The time for which entries wait to share their sync with those of other groups.
+const SHARING_DELAY: Duration = Duration::from_micros(400);
+
+/// When appended entries are synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Urgency {
+    /// With the next sync of any group, because nobody misses them after a power failure.
+    Transient,
+    /// After a fraction of a millisecond, in which entries of other groups are expected.
+    Soon,
+    /// Without delay.
+    AtOnce,
+}
 
 /// A change of a group's log. Operations are queued in the order in which the group's memory was
 /// changed.
@@ -45,13 +58,18 @@ pub(super) struct Operation {
     pub(super) flushed: Flushed,
 }
 
+impl Operation {
+    fn may_wait(&self) -> bool {
+        matches!(self.kind, Kind::Append { urgency, .. } if urgency == Urgency::Soon)
+    }
+}
+
 pub(super) enum Kind {
     Append {
         group: Arc<OpenLog>,
         entries: Vec<Entry>,
         generation: u64,
-        /// A power failure may take them.
-        are_transient: bool,
+        urgency: Urgency,
     },
     /// Stores a small value of a group, such as its vote.
     Put {
@@ -164,6 +182,7 @@ impl Writer {
         if let Some(reason) = queue.ended {
             return Queued::Refused(operation.flushed, reason);
         }
+        let wakes = queue.waiting.is_empty() || !operation.may_wait();
         for operation in queue.passenger.take().into_iter().chain([operation]) {
             queue.waiting.push(operation);
             queue.queued += 1;
@@ -173,7 +192,9 @@ impl Writer {
                 // Release the lock before waking the thread. Otherwise the thread may be given the
                 // lock before it runs, and all groups would wait until then.
                 drop(queue);
-                self.wake.notify_one();
+                if wakes {
+                    self.wake.notify_one();
+                }
                 Queued::Waits
             }
             Writing::Turns(_) => match std::mem::replace(&mut queue.turn_given, true) {
@@ -284,7 +305,11 @@ impl Writer {
             }
             self.wake.wait(&mut queue);
         }
-        Some(std::mem::take(&mut queue.waiting))
+        if queue.waiting.iter().all(Operation::may_wait) {
+            self.wake.wait_for(&mut queue, SHARING_DELAY);
+        }
+        // A failure has taken the operations, if it came meanwhile.
+        Some(std::mem::take(&mut queue.waiting)).filter(|operations| !operations.is_empty())
     }
 
     /// Writes queued operations. A callback may queue more, but does not write them itself: that
@@ -356,11 +381,12 @@ impl Writer {
                 Kind::Append {
                     group,
                     entries,
-                    are_transient,
+                    urgency,
                     ..
                 } => {
                     self.append(&mut batch, &mut batch_bytes, group.id(), entries)?;
-                    sync |= !are_transient && (self.sync || self.forced_sync.load(Ordering::Acquire));
+                    sync |= *urgency != Urgency::Transient
+                        && (self.sync || self.forced_sync.load(Ordering::Acquire));
                 }
                 Kind::Put { group, key, value } => {
                     batch.put(*group, key.to_vec(), value.clone())?;

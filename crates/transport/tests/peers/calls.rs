@@ -220,5 +220,6 @@ fn propose(request: usize, answer: usize) -> call_request::Body {
     call_request::Body::Propose(Propose {
         group: answer as u64,
         entry: Bytes::from(vec![1; request]),
+        ..Propose::default()
     })
 }

@@ -18,6 +18,7 @@ mod log;
 mod machine;
 mod net;
 mod operator;
+mod recorder;
 mod seeds;
 mod simulation;
 mod world;
@@ -28,6 +29,7 @@ pub use load::{Features, Load, QueueLimits, patterns_are_found, subscribe_to_man
 pub use log::RecordedLog;
 pub use machine::Setup;
 pub use operator::{Procedure, Sickness, operate};
+pub use recorder::{Counts, METRICS, NodeRecorder};
 pub use seeds::{for_seeds, for_seeds_up_to, is_caught, print_logs};
 pub use simulation::{Options, run, run_and_end_nodes, run_and_tell};
 pub use world::{World, wait_until};

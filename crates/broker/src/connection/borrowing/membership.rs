@@ -376,6 +376,7 @@ impl Membership {
             membership: self.id,
             number: self.requests,
             credit,
+            run: (self.pace.previous as u64 * cluster::ROUND.as_millis() as u64 / PACE_MS) as u32,
             is_qos_0: self.grant.qos == QoS::AtMostOnce,
             is_retiring: self.is_retiring,
             since_ms: *since_ms,
@@ -429,11 +430,8 @@ impl Membership {
                 ..start.clone()
             };
             let (shard, command) = track(&self.borrower, position);
-            self.borrower
-                .node
-                .cluster
-                .shards()
-                .propose_soon(shard, command, std::time::Duration::ZERO);
+            let shards = self.borrower.node.cluster.shards();
+            shards.propose_soon(shard, command, shards.until_next_round());
         }
     }
 

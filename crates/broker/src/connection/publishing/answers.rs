@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::order::{inbound_command, outbox_number, release_command};
-use super::{HeldPublish, Publishing};
+use super::{Cadence, HeldPublish, Publishing};
 use crate::connection::client::Failure;
 use crate::connection::handle::SessionHandle;
 use crate::connection::{Client, End};
@@ -48,7 +48,10 @@ impl Publishing {
 
     /// After a read: sends messages to receivers and other nodes, and commands to shards.
     pub(crate) fn flush(&mut self, handle: &SessionHandle) {
-        let Outgoing { proposals, forwards } = self.work.publisher.flush(&handle.node.dispatcher);
+        let Some(publisher) = &mut self.work.publisher else {
+            return;
+        };
+        let Outgoing { proposals, forwards } = publisher.flush(&handle.node.dispatcher);
         if std::mem::take(&mut self.order.has_unsent_qos_0) {
             for batch in &forwards {
                 self.order.note_forwarded(batch.node);
@@ -68,9 +71,12 @@ impl Publishing {
             let done = move |result: Result<Vec<ShardResponse>, ProposeError>| {
                 answer(&dispatcher, mailbox, acks, result, began);
             };
-            handle
-                .shards()
-                .propose_batch(proposal.shard, proposal.commands, Box::new(done));
+            handle.shards().propose_paced(
+                proposal.shard,
+                proposal.commands,
+                self.cadence.next_pace(),
+                Box::new(done),
+            );
         }
         for batch in forwards {
             self.work.congested |= batch.congested;
@@ -78,7 +84,7 @@ impl Publishing {
             let mailbox = Arc::clone(&handle.mailbox);
             batch.send(
                 &handle.node.dispatcher,
-                self.work.publisher.lane(),
+                publisher.lane(),
                 move |packet_ids, reason_code| {
                     mailbox.answer(Event::Committed {
                         packet_ids,
@@ -102,6 +108,7 @@ impl Publishing {
         began: Instant,
     ) -> Result<(), End> {
         self.work.batches_under_way -= 1;
+        self.cadence = Cadence::answered(client.steady);
         // The first publish of a batch stands for all of them.
         let Some(first) = packet_ids.first() else {
             return Ok(());

@@ -13,7 +13,7 @@ use tracing::debug;
 
 use super::answers::conclude;
 use super::order::CONFIRM_TIMEOUT;
-use super::{HeldPublish, Publishing};
+use super::{Cadence, HeldPublish, Publishing};
 use crate::connection::{Client, End};
 use crate::routing::distribute::{PublishedMessage, RoutingResult};
 use crate::routing::lookup::{LookedUp, look_up};
@@ -258,13 +258,14 @@ impl Publishing {
         let client_id: Arc<str> = (&**client.id()).into();
         let messages = run.iter().map(HeldPublish::summary).collect();
         self.order.has_earlier |= behind > 0 || run.iter().any(|held| held.message.qos > QoS::AtMostOnce);
-        let follows = self.order.has_earlier || self.work.publisher.follows_earlier();
+        let follows = self.order.has_earlier || self.work.publisher(client).follows_earlier();
         self.note_login(client);
         let retained = run.into_iter().map(|held| RetainedPublish {
             stored: held.stored(&client_id),
+            pace: self.cadence.next_pace(),
             published: PublishedMessage {
                 publisher: Arc::clone(&client_id),
-                login: self.work.publisher.login.clone(),
+                login: self.work.publisher(client).login.clone(),
                 follows_backlog: self.follows_backlog(&client.node, &held.message),
                 position: held.position,
                 message: held.message,
@@ -293,6 +294,7 @@ impl Publishing {
 
     /// Acknowledges or refuses a message whose result is known.
     fn published(&mut self, client: &mut Client, message: Summary, result: RoutingResult) -> Result<(), End> {
+        self.cadence = Cadence::answered(client.steady);
         if result.is_failed() {
             if message.packet_id.is_none() {
                 client.node.metrics.dropped(message.qos, 1);

@@ -2,6 +2,7 @@
 
 mod answers;
 mod authorization;
+mod cadence;
 mod held;
 mod order;
 
@@ -14,6 +15,7 @@ use mqtt_codec::{PacketId, Publication, Publish, QoS, ReasonCode};
 use mqtt_session::ProtocolError;
 use mqtt_topic::TopicName;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
@@ -30,22 +32,24 @@ use super::throttle::Throttle;
 use super::{Answer, Client, End, Operation};
 use answers::{PartialAck, acknowledge, refuse};
 pub(super) use authorization::AskedPublish;
+use cadence::Cadence;
 use held::{RetainedRun, RouteLookup};
 use order::Order;
 
 /// The messages that a client publishes.
 pub(super) struct Publishing {
     throttle: Throttle,
+    cadence: Cadence,
     order: Order,
     /// Number of the client's last released QoS 2 message in the shard's outbox; 0: none.
     released: Arc<AtomicU64>,
     work: Work,
 }
 
-/// Messages in progress, and caches. Of an idle connection, only the time that the publisher's QoS 0
-/// messages follow cannot be built again.
+/// Messages in progress, and caches.
 struct Work {
-    publisher: Publisher<PacketId>,
+    /// Made for the first message, and dropped when the client is idle.
+    publisher: Option<Box<Publisher<PacketId>>>,
     /// The topic that was translated last into the tenant's topic space.
     entered: Option<TopicName>,
     /// Publishes that wait for earlier messages, in order.
@@ -62,6 +66,14 @@ struct Work {
     releases_under_way: u32,
     /// A destination of the last batches is behind.
     congested: bool,
+}
+
+impl Work {
+    #[inline]
+    fn publisher(&mut self, client: &Client) -> &mut Publisher<PacketId> {
+        self.publisher
+            .get_or_insert_with(|| Box::new(Publisher::new((&**client.id()).into())))
+    }
 }
 
 /// A PUBLISH as the client has sent it.
@@ -115,9 +127,10 @@ impl Publishing {
         Self {
             throttle,
             order: Order::new(has_earlier, will_topic),
+            cadence: Cadence::answered(client.node.steady_ms_at(Instant::now())),
             released: Arc::default(),
             work: Work {
-                publisher: Publisher::new((&**client.id()).into()),
+                publisher: None,
                 entered: None,
                 held: VecDeque::new(),
                 run: None,
@@ -155,9 +168,23 @@ impl Publishing {
         self.work.batches_under_way == 0 && !self.is_publishing()
     }
 
+    /// Frees the routes and buffers of an idle client. The time that its QoS 0 messages follow cannot
+    /// be found again, so a publisher with one is kept.
+    pub(super) fn release_buffers(&mut self, client: &Client) {
+        self.flush(&client.handle);
+        if self.is_routed() {
+            self.work
+                .publisher
+                .take_if(|publisher| !publisher.follows_earlier());
+            self.work.held.shrink_to_fit();
+            self.work.parts.shrink_to_fit();
+        }
+    }
+
     /// Counts a PUBLISH that was read, and charges the rate limits for it.
     #[inline]
     pub(super) fn count(&mut self, client: &mut Client, publish: &Publish) {
+        self.cadence.note_publish(client.steady);
         client.tally.received.messages[publish.qos as usize] += 1;
         client.tally.received.payload_bytes += publish.publication.payload_len() as u64;
         let level = client.node.overload.level();
@@ -249,18 +276,18 @@ impl Publishing {
 
     /// The route of a topic, unless other nodes have to be asked for it.
     fn known_route(&mut self, client: &Client, topic: &TopicName) -> Option<Arc<Route>> {
-        let route = self.work.publisher.route(&client.node.dispatcher, topic);
+        let route = self.work.publisher(client).route(&client.node.dispatcher, topic);
         (!route.is_partial).then_some(route)
     }
 
     /// Gives the publisher the user name, if an integration may want it. Other connections do not
     /// spend the memory.
     fn note_login(&mut self, client: &Client) {
-        if self.work.publisher.login.is_none()
+        if self.work.publisher(client).login.is_none()
             && let Some(user) = client.access.user()
             && client.node.cluster.streams().has_integrations()
         {
-            self.work.publisher.login = Some(login_of(user));
+            self.work.publisher(client).login = Some(login_of(user));
         }
     }
 
@@ -282,24 +309,25 @@ impl Publishing {
         let ticket = packet_id.unwrap_or_else(|| PacketId::new(1).expect("one is not zero"));
         let size = message.publication.size();
         if self.order.has_earlier && message.qos == QoS::AtMostOnce {
-            if self.work.publisher.has_proposals() {
+            if self.work.publisher(client).has_proposals() {
                 self.flush(&client.handle);
             }
-            self.work.publisher.follow_earlier(dispatcher);
+            self.work.publisher(client).follow_earlier(dispatcher);
         }
         self.order.has_earlier = message.qos > QoS::AtMostOnce;
         self.order.has_unsent_qos_0 |= message.qos == QoS::AtMostOnce;
-        self.work.publisher.move_to(dispatcher, position);
-        self.work.publisher.follows_backlog = route.groups.iter().any(|group| group.backlog.is_some())
-            && self
-                .order
-                .note_for_group(message.publication.topic(), message.qos);
+        self.work.publisher(client).move_to(dispatcher, position);
+        self.work.publisher(client).follows_backlog =
+            route.groups.iter().any(|group| group.backlog.is_some())
+                && self
+                    .order
+                    .note_for_group(message.publication.topic(), message.qos);
         if !route.streams.is_empty() {
             self.note_login(client);
         }
         let routed = self
             .work
-            .publisher
+            .publisher(client)
             .publish(dispatcher, (message, route), ticket, None);
         if !routed.matched {
             client.node.metrics.no_subscribers.increment(1);

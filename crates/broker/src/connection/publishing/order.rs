@@ -160,7 +160,7 @@ impl Publishing {
             return false;
         }
         let routes = handle.node.cluster.routes();
-        let lane = self.work.publisher.lane();
+        let lane = handle.client();
         let confirmations = under_way.nodes.drain(..).map(|node| routes.forwarded(node, lane));
         let confirmed = tokio::time::timeout(within, join_all(confirmations));
         self.work.run = Some(RetainedRun::waiting_for(confirmed));

@@ -1,17 +1,7 @@
-//! The counted metrics, and the rows of the result.
+//! The rows of the result.
 
 use serde::Serialize;
-
-/// Entries, syncs, calls and log bytes. Of the histogram, the number of samples counts.
-pub(crate) const METRICS: [&str; 4] = [
-    "flotilla_storage_log_entries_total",
-    "flotilla_storage_sync_duration_seconds",
-    "flotilla_cluster_calls_received_total",
-    "flotilla_storage_log_bytes_total",
-];
-
-/// One node's values of [`METRICS`].
-pub(crate) type Counts = [f64; METRICS.len()];
+use simulator::{Counts, METRICS};
 
 /// The cost of one operation.
 #[derive(Serialize)]

@@ -5,7 +5,6 @@
 
 mod counts;
 mod processes;
-mod recorder;
 mod simulated;
 mod workload;
 

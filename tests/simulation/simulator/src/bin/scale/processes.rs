@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
 use harness::Client;
+use simulator::{Counts, METRICS};
 
-use crate::counts::{Counts, METRICS, Row};
+use crate::counts::Row;
 use crate::workload::{Nodes, Workload};
 
 /// Each list has one item for each node.

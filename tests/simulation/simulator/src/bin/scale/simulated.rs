@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::Client;
-use simulator::{Options, World};
+use simulator::{Counts, NodeRecorder, Options, World};
 use tokio::runtime::{self, Handle};
 
-use crate::counts::{Counts, Row};
-use crate::recorder::NodeRecorder;
+use crate::counts::Row;
 use crate::workload::{Nodes, Workload};
 
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -81,8 +80,7 @@ impl Size {
             memory.push(-allocation_counter::measure(end_node).bytes_current as f64);
         };
         let run = || outcome = simulator::run_and_end_nodes(&self.options(), story, weigh);
-        let leaked =
-            metrics::with_local_recorder(&recorder, || allocation_counter::measure(run)).bytes_current;
+        let leaked = recorder.record(|| allocation_counter::measure(run)).bytes_current;
         outcome?;
         let result = Rc::into_inner(result).and_then(OnceCell::into_inner);
         let heap = Heap {

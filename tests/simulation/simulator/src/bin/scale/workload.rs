@@ -8,10 +8,11 @@ use harness::{Client, ConnectOptions, Message};
 use mqtt_codec::ReasonCode;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use simulator::Counts;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::counts::{Counts, Row, subtract};
+use crate::counts::{Row, subtract};
 
 /// Devices that connect before anything is counted, so that the cluster finds their pattern.
 const WARM_UP_DEVICES: usize = 200;

@@ -10,15 +10,38 @@ use metrics::{Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Re
 use parking_lot::Mutex;
 use tokio::runtime::{self, Handle};
 
-use crate::counts::{Counts, METRICS};
+/// Entries, syncs, calls and log bytes. Of the histogram, the number of samples counts.
+pub const METRICS: [&str; 4] = [
+    "flotilla_storage_log_entries_total",
+    "flotilla_storage_sync_duration_seconds",
+    "flotilla_cluster_calls_received_total",
+    "flotilla_storage_log_bytes_total",
+];
+
+/// One node's values of [`METRICS`].
+pub type Counts = [f64; METRICS.len()];
 
 /// The counters by runtime and by their index in [`METRICS`].
 #[derive(Default)]
-pub(crate) struct NodeRecorder(Mutex<HashMap<(runtime::Id, usize), Arc<AtomicU64>>>);
+pub struct NodeRecorder(Mutex<HashMap<(runtime::Id, usize), Arc<AtomicU64>>>);
 
 impl NodeRecorder {
+    /// Runs a simulation, and counts the metrics of its nodes.
+    pub fn record<T>(&self, simulate: impl FnOnce() -> T) -> T {
+        metrics::with_local_recorder(self, simulate)
+    }
+
+    /// The counters of all nodes together.
+    pub fn totals(&self) -> Counts {
+        let mut totals = Counts::default();
+        for ((_, index), counter) in self.0.lock().iter() {
+            totals[*index] += counter.load(Ordering::Relaxed) as f64;
+        }
+        totals
+    }
+
     /// The counters of the node that runs on this runtime.
-    pub(crate) fn counts(&self, runtime: runtime::Id) -> Result<Counts> {
+    pub fn counts(&self, runtime: runtime::Id) -> Result<Counts> {
         let (counters, mut counts) = (self.0.lock(), Counts::default());
         for (index, metric) in METRICS.iter().enumerate() {
             let counter = counters.get(&(runtime, index));

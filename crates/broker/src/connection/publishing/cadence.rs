@@ -1,0 +1,39 @@
+//! Tells a device that reports now and then from a client that publishes as fast as it is answered.
+//! Only the first may wait for the cluster's rhythm: the other would lose most of its throughput.
+
+use cluster::{Pace, ROUND};
+
+/// A client that pauses this long after an answer did not wait for it.
+const PAUSE_MS: u64 = 5 * ROUND.as_millis() as u64;
+
+/// The way in which one client publishes. Times are those of the steady clock.
+pub(super) struct Cadence {
+    answered_at: u64,
+    /// `None`: the client has not published since the last answer.
+    pace: Option<Pace>,
+}
+
+impl Cadence {
+    /// Begins after an answer to a CONNECT or a PUBLISH.
+    pub(super) fn answered(steady: u64) -> Self {
+        Self {
+            answered_at: steady,
+            pace: None,
+        }
+    }
+
+    pub(super) fn note_publish(&mut self, steady: u64) {
+        let has_paused = steady >= self.answered_at + PAUSE_MS;
+        self.pace
+            .get_or_insert(if has_paused { Pace::Report } else { Pace::AtOnce });
+    }
+
+    /// The pace of the next proposal. A burst is one report, so one client starts no rhythm.
+    pub(super) fn next_pace(&mut self) -> Pace {
+        let pace = self.pace.unwrap_or(Pace::AtOnce);
+        if pace == Pace::Report {
+            self.pace = Some(Pace::Relaxed);
+        }
+        pace
+    }
+}

@@ -1,0 +1,105 @@
+//! The log entries, syncs and calls that a report causes, and its latency.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use simulator::{Fault, NodeRecorder, Options, World, for_seeds_up_to, is_caught, run};
+
+use super::fleet::Fleet;
+use super::{NODES, steady, three};
+
+/// Number of reports that are counted.
+const REPORTS: usize = 3000;
+/// Limit for the 99th percentile, from a device to a worker.
+const LATENCY_MAX: Duration = Duration::from_millis(30);
+
+/// The nodes' clocks, and the limits for one report on all nodes together.
+#[derive(Clone, Copy)]
+struct Case {
+    ahead_ms: [u64; NODES],
+    /// Each replica counts an entry.
+    entries_max: f64,
+    syncs_max: f64,
+    calls_max: f64,
+}
+
+const EQUAL_CLOCKS: Case = Case {
+    ahead_ms: [0; NODES],
+    entries_max: 1.5,
+    syncs_max: 0.6,
+    calls_max: 1.3,
+};
+
+/// The first two nodes still meet in a round, and the third misses it.
+const DIFFERENT_CLOCKS: Case = Case {
+    ahead_ms: [0, 2, 7],
+    entries_max: 1.5,
+    syncs_max: 1.1,
+    calls_max: 2.0,
+};
+
+async fn count(world: Arc<World>, recorder: Arc<NodeRecorder>, case: Case) -> Result<()> {
+    for (node, ahead_ms) in world.nodes().zip(case.ahead_ms) {
+        world.fault(Fault::ClockJump(node, Duration::from_millis(ahead_ms)));
+    }
+    steady(&world).await?;
+    let mut fleet = Fleet::without_devices().await?;
+    fleet.start_devices(world.options.seed).await?;
+
+    let first = fleet.reports.count();
+    let began_ms = world.elapsed_ms();
+    let before = recorder.totals();
+    fleet.reports.wait_for_more(REPORTS).await?;
+    let after = recorder.totals();
+    let reports = fleet.reports.count() - first;
+    let rate = reports as u64 * 1000 / (world.elapsed_ms() - began_ms);
+    let [entries, syncs, calls] =
+        [0_usize, 1, 2].map(|metric| (after[metric] - before[metric]) / reports as f64);
+
+    let mut latencies = fleet.finish().await?[first..first + reports].to_vec();
+    latencies.sort_unstable();
+    let p99 = latencies[reports * 99 / 100];
+    let figures = format!(
+        "{entries:.2} entries, {syncs:.2} syncs and {calls:.2} calls each at {rate} a second, p99 {p99:?}"
+    );
+    println!("{figures}");
+    ensure!(
+        entries > 0.0 && syncs > 0.0 && calls > 0.0,
+        "a metric is not counted: {figures}"
+    );
+    ensure!(
+        entries <= case.entries_max && syncs <= case.syncs_max && calls <= case.calls_max,
+        "reports cost too much: {figures}"
+    );
+    ensure!(p99 < LATENCY_MAX, "reports are late: {figures}");
+    Ok(())
+}
+
+fn check(options: &Options, case: Case) -> Result<()> {
+    let recorder = Arc::new(NodeRecorder::default());
+    recorder.record(|| run(options, |world| count(world, recorder.clone(), case)))
+}
+
+#[test]
+fn reports_share_entries_syncs_and_calls() {
+    for_seeds_up_to(1, "reports_share_entries_syncs_and_calls", |seed| {
+        check(&three(seed), EQUAL_CLOCKS)
+    });
+}
+
+#[test]
+fn reports_share_entries_if_clocks_differ() {
+    for_seeds_up_to(1, "reports_share_entries_if_clocks_differ", |seed| {
+        check(&three(seed), DIFFERENT_CLOCKS)
+    });
+}
+
+#[test]
+fn a_round_for_each_report_is_caught() {
+    is_caught("reports cost too much", |seed| {
+        let mut options = three(seed);
+        options.faults.no_rhythm = true;
+        check(&options, EQUAL_CLOCKS)
+    });
+}
