@@ -115,6 +115,8 @@ pub(super) struct Writer {
     on_fatal: OnFatal,
     writing: Writing,
     watermark: Mutex<Watermark>,
+    /// A small batch that the engine has emptied. The next write uses its buffers.
+    spare_batch: Mutex<Option<LogBatch>>,
     /// The number of the last write before the log was opened.
     pub(super) opened_at: u64,
     /// The watermark's last durable write. Its lock is held during a sync.
@@ -166,6 +168,7 @@ impl Writer {
             opened_at: watermark.written(),
             synced: AtomicU64::new(watermark.synced()),
             watermark: Mutex::new(watermark),
+            spare_batch: Mutex::default(),
             queue: Mutex::default(),
             written: AtomicU64::new(0),
             damage: OnceLock::new(),
@@ -374,7 +377,7 @@ impl Writer {
     }
 
     fn write(&self, operations: &[Operation]) -> raft_engine::Result<()> {
-        let mut batch = LogBatch::default();
+        let mut batch = self.spare_batch.lock().take().unwrap_or_default();
         let (mut sync, mut batch_bytes) = (false, 0);
         for operation in operations {
             match &operation.kind {
@@ -448,7 +451,9 @@ impl Writer {
         let mut watermark = self.watermark.lock();
         watermark.sign(&mut batch)?;
         let begun = sync.then(Instant::now);
+        let is_small = batch.approximate_size() <= BATCH_BYTES_MAX;
         let bytes = self.engine.write(&mut batch, sync)?;
+        *self.spare_batch.lock() = is_small.then_some(batch);
         watermark.wrote(sync);
         self.synced.store(watermark.synced(), Ordering::Release);
         self.measure.wrote(bytes, begun);
