@@ -11,6 +11,6 @@ pub(crate) use cluster_clock::ClockChange;
 pub use cluster_clock::ClusterClock;
 pub(crate) use record::ClockRecord;
 pub(crate) use rhythm::Rhythm;
-pub use rhythm::{Pace, ROUND};
+pub use rhythm::{CommitPace, ROUND};
 pub(crate) use ticks::Ticks;
 pub use ticks::{BEAT, next_tick};

@@ -175,7 +175,7 @@ async fn a_ping_frees_the_buffers_of_earlier_messages() {
     assert_eq!(connection.events.capacity() + of_mailbox.capacity(), 0);
 }
 
-/// Above 2,560 bytes, every idle client would take the allocator's next size, 3,072 bytes.
+/// Above 2,048 bytes, every idle client would take the allocator's next size, 2,560 bytes.
 #[test]
 fn a_connection_fits_its_size_of_allocation() {
     let size = size_of::<super::Connection<Box<dyn crate::net::Stream + Sync>>>();

@@ -280,6 +280,10 @@ impl<S: Stream> Connection<S> {
     async fn finish(mut self: Box<Self>, end: End, left_over: Vec<Event>) {
         if self.leaves_will(&end) {
             self.publishing.release_early(&self.client.handle);
+            if self.publishing.awaits_answers() {
+                // Otherwise the will would overtake messages that wait for a round.
+                self.client.handle.shards().hurry();
+            }
         }
         let client = &mut self.client;
         client.begin_turn();

@@ -1,6 +1,7 @@
 //! The handle by which a connection, and work that outlives it, addresses its session.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytestring::ByteString;
 use cluster::proto::{ShardResponse, shard_command::Command};
@@ -48,11 +49,8 @@ impl SessionHandle {
 
     /// Proposes a command whose answer nobody waits for.
     pub(super) fn propose_soon(&self, command: Command) {
-        self.shards().propose_soon(
-            self.shard,
-            cluster::command(command),
-            self.shards().until_next_round(),
-        );
+        self.shards()
+            .propose_soon(self.shard, cluster::command(command), Duration::ZERO);
     }
 
     /// Whether a shared subscription has another member, or another connected one.

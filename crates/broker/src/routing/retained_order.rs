@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::proto::{self, RetainedMessage, ShardCommand, ShardResponse, shard_command::Command};
-use cluster::{ForwardedRetained, NodeId, Pace, ProposeError, RetainedDone, ShardId};
+use cluster::{CommitPace, ForwardedRetained, NodeId, ProposeError, RetainedDone, ShardId};
 use foldhash::HashMap;
 use futures_util::future::join_all;
 use mqtt_codec::{QoS, ReasonCode};
@@ -40,7 +40,7 @@ const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A retained message in both forms: as the shard stores it, and as subscribers get it.
 pub(crate) struct RetainedPublish {
-    pub(crate) pace: Pace,
+    pub(crate) pace: CommitPace,
     pub(crate) stored: proto::Publication,
     pub(crate) published: PublishedMessage,
 }
@@ -131,7 +131,7 @@ async fn publish_there(
         source_shard: message.published.source.map(|source| u32::from(source.shard)),
         source_number: message.published.source.map_or(0, |source| source.number),
         follows: message.published.follows,
-        may_wait: message.pace != Pace::AtOnce,
+        may_wait: message.pace != CommitPace::AtOnce,
         follows_backlog: message.published.follows_backlog,
         login: message.published.login.as_deref().cloned(),
     });
@@ -177,8 +177,11 @@ pub(crate) fn publish_for_peer(
     let count = messages.len();
     let mut messages: Vec<RetainedPublish> = messages.into_iter().filter_map(from_peer).collect();
     // They are from one client, so they count as one report.
-    if let Some(first) = messages.first_mut().filter(|first| first.pace == Pace::Relaxed) {
-        first.pace = Pace::Report;
+    if let Some(first) = messages
+        .first_mut()
+        .filter(|first| first.pace == CommitPace::Relaxed)
+    {
+        first.pace = CommitPace::Report;
     }
     if messages.len() < count {
         // Dropping `answer` makes the other node publish them itself.
@@ -197,9 +200,9 @@ fn from_peer(message: RetainedMessage) -> Option<RetainedPublish> {
     let shard = message.source_shard.and_then(ShardId::decode);
     Some(RetainedPublish {
         pace: if message.may_wait {
-            Pace::Relaxed
+            CommitPace::Relaxed
         } else {
-            Pace::AtOnce
+            CommitPace::AtOnce
         },
         published: PublishedMessage {
             publisher: stored.publisher.as_str().into(),
@@ -225,7 +228,7 @@ fn publish_here(
 ) -> impl Future<Output = Vec<RoutingResult>> + Send + use<> {
     let count = messages.len();
     let (routed, is_routed) = oneshot::channel();
-    let mut commands: Vec<(ShardId, Pace, Vec<ShardCommand>)> = Vec::new();
+    let mut commands: Vec<(ShardId, CommitPace, Vec<ShardCommand>)> = Vec::new();
     let mut published = Vec::with_capacity(count);
     for message in messages {
         let shard = dispatcher.cluster.shards().shard_of_topic(&message.stored.topic);

@@ -265,7 +265,8 @@ impl Proposer {
             return done(Err(ProposeError::Busy));
         }
         // A full entry gains nothing by waiting.
-        let round = round.filter(|_| queue.bytes + bytes < BYTES_MAX && queue.waiting.len() < COMMANDS_MAX);
+        let is_full = queue.bytes + bytes >= BYTES_MAX || queue.waiting.len() >= COMMANDS_MAX;
+        let round = if is_full { None } else { round };
         let proposal = Proposal {
             commands,
             bytes,
@@ -279,15 +280,23 @@ impl Proposer {
     /// `within` at the latest. The limit on the queue does not apply, so use this for few commands
     /// only. A node that is stopping drops the command.
     pub(crate) fn propose_soon(&self, command: ShardCommand, within: Duration) {
+        self.enqueue_unless_stopping(Proposal::without_response(command), Instant::now() + within);
+    }
+
+    /// Like `propose_soon`, but the command waits for `round`, if there is one.
+    pub(crate) fn propose_soon_in(&self, round: Option<Instant>, command: ShardCommand) {
         let proposal = Proposal {
-            is_urgent: within.is_zero(),
+            is_urgent: round.is_none(),
             ..Proposal::without_response(command)
         };
+        self.enqueue_unless_stopping(proposal, round.unwrap_or_else(Instant::now));
+    }
+
+    fn enqueue_unless_stopping(&self, proposal: Proposal, due: Instant) {
         let mut queue = self.queue.lock();
-        if queue.stopping {
-            return;
+        if !queue.stopping {
+            self.enqueue(&mut queue, proposal, due);
         }
-        self.enqueue(&mut queue, proposal, Instant::now() + within);
     }
 
     fn enqueue(&self, queue: &mut Queue, proposal: Proposal, due: Instant) {

@@ -69,7 +69,7 @@ impl Shards {
         let number = entry.number;
         // Do not propose while the disk is full: entries would pile up in the log's memory.
         let may_write = self.local.clock.is_known() && !self.local.disk.reserve.is_waited_for();
-        let Some(group) = slot.led_here().filter(|_| may_write) else {
+        let (Some(group), true) = (slot.led_here(), may_write) else {
             return proposer.finished(number, Err(()));
         };
         let is_transient = entry

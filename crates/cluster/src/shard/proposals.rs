@@ -7,7 +7,7 @@ use cluster_proto::{ShardCommand, ShardId, ShardResponse, shard_command};
 use super::Shards;
 use crate::base::ProposeError;
 use crate::raft::BatchDone;
-use crate::time::Pace;
+use crate::time::CommitPace;
 
 /// Called once with the response to a command, after the command is committed and applied.
 pub type Done = Box<dyn FnOnce(Result<ShardResponse, ProposeError>) + Send>;
@@ -37,19 +37,34 @@ impl Shards {
         }
     }
 
-    /// The time for which a command without a response should wait, to follow the rhythm.
-    pub fn until_next_round(&self) -> Duration {
-        let round = self.rhythm.round_for(Pace::Relaxed);
-        round.map_or(Duration::ZERO, |round| round - tokio::time::Instant::now())
+    /// Like `propose_soon`, but the pace decides whether the command waits for the next round.
+    pub fn propose_soon_paced(&self, shard: ShardId, command: ShardCommand, pace: CommitPace) {
+        if let Some(slot) = self.slot(shard) {
+            slot.proposer
+                .propose_soon_in(self.rhythm.round_for(pace), command);
+        }
+    }
+
+    /// Proposes all commands that wait for a round now.
+    pub fn hurry(&self) {
+        for slot in self.slots.iter() {
+            drop(slot.proposer.flushed());
+        }
     }
 
     /// Proposes commands in one log entry. They are applied in this order.
     pub fn propose_batch(&self, shard: ShardId, commands: Vec<ShardCommand>, done: BatchDone) {
-        self.propose_paced(shard, commands, Pace::AtOnce, done);
+        self.propose_paced(shard, commands, CommitPace::AtOnce, done);
     }
 
     /// Like `propose_batch`, but the commands may wait for the next round of the rhythm.
-    pub fn propose_paced(&self, shard: ShardId, commands: Vec<ShardCommand>, pace: Pace, done: BatchDone) {
+    pub fn propose_paced(
+        &self,
+        shard: ShardId,
+        commands: Vec<ShardCommand>,
+        pace: CommitPace,
+        done: BatchDone,
+    ) {
         match self.slot(shard) {
             Some(slot) => slot
                 .proposer

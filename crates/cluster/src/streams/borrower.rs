@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::{Streams, record_body};
-use crate::time::Pace;
+use crate::time::CommitPace;
 
 /// Pause after a request without an answer.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -266,9 +266,9 @@ impl BorrowedPartition {
     /// Proposes the ended messages, as far as one log entry holds them. Requires `may_commit`.
     pub fn commit(&mut self) {
         let pace = if self.has_dead_letters() {
-            Pace::AtOnce
+            CommitPace::AtOnce
         } else {
-            Pace::Relaxed
+            CommitPace::Relaxed
         };
         self.propose(Vec::new(), pace);
     }
@@ -278,11 +278,11 @@ impl BorrowedPartition {
     pub fn commit_last(&mut self, attempts: Vec<Attempt>) {
         self.end_commit(false);
         if !self.ended.is_empty() || !attempts.is_empty() {
-            self.propose(attempts, Pace::AtOnce);
+            self.propose(attempts, CommitPace::AtOnce);
         }
     }
 
-    fn propose(&mut self, attempts: Vec<Attempt>, pace: Pace) {
+    fn propose(&mut self, attempts: Vec<Attempt>, pace: CommitPace) {
         let ended = self.ended.take_entry();
         let commands = ended.commands(self.stream, self.rewinds, attempts);
         let (done, has_succeeded) = oneshot::channel();

@@ -25,7 +25,7 @@ const REPORTS_MIN: u32 = 16;
 
 /// Whether a proposal may wait for the next round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pace {
+pub enum CommitPace {
     /// Further work waits for it.
     AtOnce,
     /// A message of a client that publishes now and then. Many of these start the rhythm.
@@ -85,14 +85,15 @@ impl Rhythm {
     }
 
     /// Counts a proposal, and returns the round for which it waits. `None`: it does not wait.
-    pub(crate) fn round_for(&self, pace: Pace) -> Option<Instant> {
-        if pace == Pace::AtOnce && !self.faults.all_wait() || self.faults.no_rhythm() {
+    pub(crate) fn round_for(&self, pace: CommitPace) -> Option<Instant> {
+        let is_urgent = pace == CommitPace::AtOnce && !self.faults.all_wait();
+        if is_urgent || self.faults.no_rhythm() {
             return None;
         }
         let mut period = self.period.lock();
         let now = Instant::now();
         period.advance(&*self.clock, now);
-        period.reports += u32::from(pace == Pace::Report);
+        period.reports += u32::from(pace == CommitPace::Report);
         let is_busy = period.reports.max(period.previous_reports) >= REPORTS_MIN;
         let waits = is_busy || self.faults.eager_rhythm() || self.faults.all_wait();
         waits.then(|| now + (ROUND - period.phase_at(now)))
@@ -103,7 +104,9 @@ impl Rhythm {
         let mut period = self.period.lock();
         let now = Instant::now();
         period.advance(&*self.clock, now);
-        let gathered = period.phase_at(now + GATHER);
-        (2 * GATHER).checked_sub(gathered).map(|rest| now + rest)
+        // Gathering lasts from `GATHER` before a round until `GATHER` after its beginning.
+        let elapsed = period.phase_at(now + GATHER);
+        let remaining = (2 * GATHER).checked_sub(elapsed)?;
+        Some(now + remaining)
     }
 }

@@ -431,7 +431,7 @@ impl Membership {
             };
             let (shard, command) = track(&self.borrower, position);
             let shards = self.borrower.node.cluster.shards();
-            shards.propose_soon(shard, command, shards.until_next_round());
+            shards.propose_soon_paced(shard, command, cluster::CommitPace::Relaxed);
         }
     }
 

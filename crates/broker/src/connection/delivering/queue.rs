@@ -1,6 +1,7 @@
 //! The replicated queue of a durable session: fetches its messages, and stores the client's
 //! acknowledgements.
 
+use cluster::CommitPace;
 use cluster::Fetch;
 use cluster::proto::{self, ReceiptKind, SequenceRange, shard_command::Command};
 use mqtt_session::{Delivery, DeliveryEnd, DeliveryOutcome};
@@ -190,6 +191,12 @@ impl Delivering {
             return;
         }
         self.work.acknowledge_at = None;
+        let are_many = client.session.finished_count() >= ACKNOWLEDGE_COUNT;
+        let pace = if are_many {
+            CommitPace::AtOnce
+        } else {
+            CommitPace::Relaxed
+        };
         let finished = client.session.take_finished();
         let mut outcomes = Vec::new();
         if finished.iter().any(|(.., end)| *end != DeliveryEnd::Acknowledged) {
@@ -197,17 +204,17 @@ impl Delivering {
         }
         // Lost acknowledgements mean repeated deliveries with DUP, which QoS 1 allows and QoS 2
         // catches.
-        client
-            .handle
-            .propose_soon(Command::Acknowledge(proto::Acknowledge {
-                client: client.id().to_string(),
-                epoch: client.handle.epoch.0,
-                outcomes,
-                ranges: finished
-                    .into_iter()
-                    .map(|(first, last, _)| SequenceRange { first, last })
-                    .collect(),
-            }));
+        let command = cluster::command(Command::Acknowledge(proto::Acknowledge {
+            client: client.id().to_string(),
+            epoch: client.handle.epoch.0,
+            outcomes,
+            ranges: finished
+                .into_iter()
+                .map(|(first, last, _)| SequenceRange { first, last })
+                .collect(),
+        }));
+        let handle = &client.handle;
+        handle.shards().propose_soon_paced(handle.shard, command, pace);
     }
 }
 

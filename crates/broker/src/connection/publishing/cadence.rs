@@ -1,7 +1,7 @@
 //! Tells a device that reports now and then from a client that publishes as fast as it is answered.
 //! Only the first may wait for the cluster's rhythm: the other would lose most of its throughput.
 
-use cluster::{Pace, ROUND};
+use cluster::{CommitPace, ROUND};
 
 /// A client that pauses this long after an answer did not wait for it.
 const PAUSE_MS: u64 = 5 * ROUND.as_millis() as u64;
@@ -10,7 +10,7 @@ const PAUSE_MS: u64 = 5 * ROUND.as_millis() as u64;
 pub(super) struct Cadence {
     answered_at: u64,
     /// `None`: the client has not published since the last answer.
-    pace: Option<Pace>,
+    pace: Option<CommitPace>,
 }
 
 impl Cadence {
@@ -24,15 +24,18 @@ impl Cadence {
 
     pub(super) fn note_publish(&mut self, steady: u64) {
         let has_paused = steady >= self.answered_at + PAUSE_MS;
-        self.pace
-            .get_or_insert(if has_paused { Pace::Report } else { Pace::AtOnce });
+        self.pace.get_or_insert(if has_paused {
+            CommitPace::Report
+        } else {
+            CommitPace::AtOnce
+        });
     }
 
     /// The pace of the next proposal. A burst is one report, so one client starts no rhythm.
-    pub(super) fn next_pace(&mut self) -> Pace {
-        let pace = self.pace.unwrap_or(Pace::AtOnce);
-        if pace == Pace::Report {
-            self.pace = Some(Pace::Relaxed);
+    pub(super) fn next_pace(&mut self) -> CommitPace {
+        let pace = self.pace.unwrap_or(CommitPace::AtOnce);
+        if pace == CommitPace::Report {
+            self.pace = Some(CommitPace::Relaxed);
         }
         pace
     }

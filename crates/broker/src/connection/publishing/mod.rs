@@ -316,19 +316,16 @@ impl Publishing {
         }
         self.order.has_earlier = message.qos > QoS::AtMostOnce;
         self.order.has_unsent_qos_0 |= message.qos == QoS::AtMostOnce;
-        self.work.publisher(client).move_to(dispatcher, position);
-        self.work.publisher(client).follows_backlog =
-            route.groups.iter().any(|group| group.backlog.is_some())
-                && self
-                    .order
-                    .note_for_group(message.publication.topic(), message.qos);
         if !route.streams.is_empty() {
             self.note_login(client);
         }
-        let routed = self
-            .work
-            .publisher(client)
-            .publish(dispatcher, (message, route), ticket, None);
+        let publisher = self.work.publisher(client);
+        publisher.move_to(dispatcher, position);
+        publisher.follows_backlog = route.groups.iter().any(|group| group.backlog.is_some())
+            && self
+                .order
+                .note_for_group(message.publication.topic(), message.qos);
+        let routed = publisher.publish(dispatcher, (message, route), ticket, None);
         if !routed.matched {
             client.node.metrics.no_subscribers.increment(1);
         }
