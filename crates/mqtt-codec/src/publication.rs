@@ -163,6 +163,18 @@ impl Publication {
         }
     }
 
+    /// Whether it has a response topic or correlation data. (4.10)
+    pub fn is_request_or_response(&self) -> bool {
+        let mut reader = Reader::new(&self.properties);
+        let mut properties = std::iter::from_fn(|| read_checked(&mut reader));
+        properties.any(|property| {
+            matches!(
+                property,
+                Property::ResponseTopic(_) | Property::CorrelationData(_)
+            )
+        })
+    }
+
     fn has_response_topic(&self) -> bool {
         let mut reader = Reader::new(&self.properties);
         let mut properties = std::iter::from_fn(|| read_checked(&mut reader));

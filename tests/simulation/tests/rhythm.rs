@@ -1,6 +1,7 @@
 //! The reports of many devices share rounds of replication. Other clients do not wait for those.
 
 mod cost;
+mod farewell;
 mod fleet;
 mod prompt;
 

@@ -158,6 +158,7 @@ impl<S: Stream> Connection<S> {
         self.client.report_due_repeats();
         let result = self.work(cx, began);
         self.operation.count_first_subscribes(&self.client);
+        self.publishing.expect_reply(&self.client);
         self.client.count_traffic();
         self.delivering.count_waiting(&self.client);
         match result {

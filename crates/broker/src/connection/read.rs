@@ -40,6 +40,11 @@ impl<S: Stream> Connection<S> {
                 return Ok(true);
             }
         }
+        self.read(cx)
+    }
+
+    /// Reads once, and decodes the input. Ok(true): something was done.
+    fn read(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let size = self.socket.packet_size();
         let Some(room) = self
             .socket
@@ -50,7 +55,7 @@ impl<S: Stream> Connection<S> {
         };
         let (read, has_arrived) = arrivals::during(|| self.contained(|this| this.socket.poll_read(cx, room)));
         if has_arrived || read.is_ready() {
-            self.client.session.data_received(steady);
+            self.client.session.data_received(self.client.steady);
         }
         match read {
             Poll::Pending => Ok(false),
@@ -75,7 +80,13 @@ impl<S: Stream> Connection<S> {
     /// Handles what the client had sent before another connection took over: acknowledgements, or a
     /// DISCONNECT.
     pub(super) fn handle_remaining_input(&mut self, cx: &mut Context<'_>) -> End {
-        let last = self.poll_input(cx);
+        // A DISCONNECT may be behind packets that wait for a commit. There is no later read.
+        let awaits_commit = self.publishing.pauses_reads() || self.operation.is_running();
+        let last = if awaits_commit && self.socket.can_read_ahead() {
+            self.read(cx)
+        } else {
+            self.poll_input(cx)
+        };
         self.settle();
         match last {
             Err(End::Left(packet)) => End::Left(packet),

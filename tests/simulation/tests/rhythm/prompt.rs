@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::fleet::{Fleet, Reports};
 use super::{NODES, steady, three};
-use crate::common::{REPORT_PAUSE, follow_rhythm};
+use crate::common::REPORT_PAUSE;
 
 /// Measurements on each node.
 const TRIES: u32 = 8;
@@ -24,6 +24,7 @@ const TOLERANCE: Duration = Duration::from_millis(2);
 struct Times {
     puback: Duration,
     command: Duration,
+    request: Duration,
     retained: Duration,
 }
 
@@ -70,6 +71,34 @@ async fn time_command() -> Result<Duration> {
     Ok(mean(total))
 }
 
+/// The time for each way of a request and its reply. Only the request has properties.
+async fn time_request() -> Result<Duration> {
+    let mut lock = connect_at_last(1, ConnectOptions::v5("lock").persistent()).await?;
+    lock.subscribe("lock/request", 1).await?;
+    let mut total = Duration::ZERO;
+    for node in 1..=NODES {
+        let mut app = connect_at_last(node, ConnectOptions::v5("app").persistent()).await?;
+        app.subscribe("lock/reply", 1).await?;
+        for attempt in 0..TRIES {
+            sleep(REPORT_PAUSE + cluster::ROUND * attempt / TRIES).await;
+            let began = Instant::now();
+            app.publish(
+                Message::new("lock/request", "open")
+                    .qos(1)
+                    .response_topic("lock/reply"),
+            )
+            .await?;
+            lock.receive().await?;
+            lock.publish(Message::new("lock/reply", "done").qos(1)).await?;
+            app.receive().await?;
+            total += began.elapsed();
+        }
+        app.disconnect().await?;
+    }
+    lock.disconnect().await?;
+    Ok(mean(total) / 2)
+}
+
 /// The time from a SUBSCRIBE to its retained message. With `reports`, each follows a report, whose
 /// commit the followers do not know yet.
 async fn time_retained(reports: Option<&Reports>) -> Result<Duration> {
@@ -101,12 +130,14 @@ async fn time_retained(reports: Option<&Reports>) -> Result<Duration> {
 async fn measure_usual(world: Arc<World>, usual: Rc<Cell<Times>>) -> Result<()> {
     steady(&world).await?;
     let command = time_command().await?;
+    let request = time_request().await?;
     let retained = time_retained(None).await?;
     let fleet = Fleet::without_devices().await?;
     let puback = time_puback(&fleet.reports).await?;
     usual.set(Times {
         puback,
         command,
+        request,
         retained,
     });
     Ok(())
@@ -141,6 +172,7 @@ async fn compare(world: Arc<World>, usual: Times) -> Result<()> {
         time_retained(None).await?,
         usual.retained,
     );
+    note("a request beside the fleet", time_request().await?, usual.request);
     fleet.finish().await?;
     ensure!(delays.is_empty(), "{}", delays.join("; "));
     Ok(())
@@ -174,8 +206,10 @@ fn a_publisher_that_waits_for_rounds_is_caught() {
     });
 }
 
-/// This also shows that `follow_rhythm` has an effect on the small loads of other tests.
+/// This also shows that `eager_rhythm` has an effect on the small loads of other tests.
 #[test]
 fn a_rhythm_on_a_quiet_cluster_is_caught() {
-    is_caught("a lone command is delayed", |seed| check(seed, follow_rhythm));
+    is_caught("a lone command is delayed", |seed| {
+        check(seed, |options| options.faults.eager_rhythm = true)
+    });
 }

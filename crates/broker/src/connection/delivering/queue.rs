@@ -1,9 +1,8 @@
 //! The replicated queue of a durable session: fetches its messages, and stores the client's
 //! acknowledgements.
 
-use cluster::CommitPace;
-use cluster::Fetch;
 use cluster::proto::{self, ReceiptKind, SequenceRange, shard_command::Command};
+use cluster::{CommitPace, Fetch};
 use mqtt_session::{Delivery, DeliveryEnd, DeliveryOutcome};
 use smallvec::SmallVec;
 

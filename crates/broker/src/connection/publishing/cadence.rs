@@ -2,6 +2,7 @@
 //! Only the first may wait for the cluster's rhythm: the other would lose most of its throughput.
 
 use cluster::{CommitPace, ROUND};
+use mqtt_codec::Publication;
 
 /// A client that pauses this long after an answer did not wait for it.
 const PAUSE_MS: u64 = 5 * ROUND.as_millis() as u64;
@@ -14,7 +15,7 @@ pub(super) struct Cadence {
 }
 
 impl Cadence {
-    /// Begins after an answer to a CONNECT or a PUBLISH.
+    /// Begins after an answer to a CONNECT or a PUBLISH, or after a message to the client.
     pub(super) fn answered(steady: u64) -> Self {
         Self {
             answered_at: steady,
@@ -22,13 +23,13 @@ impl Cadence {
         }
     }
 
-    pub(super) fn note_publish(&mut self, steady: u64) {
+    pub(super) fn note_publish(&mut self, steady: u64, publication: &Publication) {
         let has_paused = steady >= self.answered_at + PAUSE_MS;
-        self.pace.get_or_insert(if has_paused {
-            CommitPace::Report
+        if has_paused && !publication.is_request_or_response() {
+            self.pace.get_or_insert(CommitPace::Report);
         } else {
-            CommitPace::AtOnce
-        });
+            self.pace = Some(CommitPace::AtOnce);
+        }
     }
 
     /// The pace of the next proposal. A burst is one report, so one client starts no rhythm.

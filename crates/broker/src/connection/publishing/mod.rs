@@ -181,10 +181,17 @@ impl Publishing {
         }
     }
 
+    /// If the client got messages in this turn, its next one may be a reply that somebody waits for.
+    pub(super) fn expect_reply(&mut self, client: &Client) {
+        if client.tally.sent.messages.iter().any(|count| *count > 0) {
+            self.cadence = Cadence::answered(client.steady);
+        }
+    }
+
     /// Counts a PUBLISH that was read, and charges the rate limits for it.
     #[inline]
     pub(super) fn count(&mut self, client: &mut Client, publish: &Publish) {
-        self.cadence.note_publish(client.steady);
+        self.cadence.note_publish(client.steady, &publish.publication);
         client.tally.received.messages[publish.qos as usize] += 1;
         client.tally.received.payload_bytes += publish.publication.payload_len() as u64;
         let level = client.node.overload.level();

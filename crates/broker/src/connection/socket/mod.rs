@@ -104,6 +104,11 @@ impl<S: Stream> Socket<S> {
         capacity.map(|capacity| capacity - read)
     }
 
+    /// Whether it can read before the buffered packets are decoded.
+    pub(super) fn can_read_ahead(&self) -> bool {
+        self.input.len() <= CARRY_MAX && !self.waits_for_memory()
+    }
+
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, room: usize) -> Poll<std::io::Result<usize>> {
         poll_read(&mut self.stream, cx, &mut self.input, room)
     }
