@@ -693,7 +693,8 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Like `read_index`, for a reader that may wait until a follower has applied the index.
     pub(crate) async fn read_index_for_followers(&self) -> Result<LogIndex, Option<NodeId>> {
-        let index = self.read_index().await?;
+        // Boxed, because the callers' futures would be nested too deeply for the compiler.
+        let index = Box::pin(self.read_index()).await?;
         self.notices.note_read(index.0);
         Ok(index)
     }
