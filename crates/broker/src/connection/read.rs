@@ -14,6 +14,8 @@ use crate::routing::mailbox::Close;
 /// Unacknowledged messages of a client without Receive Maximum (before MQTT 5.0). Beyond that
 /// nothing is read.
 const UNACKNOWLEDGED_MAX: usize = 4096;
+/// A connection that is taken over stops reading after this many bytes.
+const LAST_BYTES_MAX: u64 = 16 << 10;
 
 impl<S: Stream> Connection<S> {
     pub(super) fn may_read(&self) -> bool {
@@ -80,18 +82,24 @@ impl<S: Stream> Connection<S> {
     /// Handles what the client had sent before another connection took over: acknowledgements, or a
     /// DISCONNECT.
     pub(super) fn handle_remaining_input(&mut self, cx: &mut Context<'_>) -> End {
-        // A DISCONNECT may be behind packets that wait for a commit. There is no later read.
-        let awaits_commit = self.publishing.pauses_reads() || self.operation.is_running();
-        let last = if awaits_commit && self.socket.can_read_ahead() {
-            self.read(cx)
-        } else {
-            self.poll_input(cx)
-        };
-        self.settle();
-        match last {
-            Err(End::Left(packet)) => End::Left(packet),
-            _ => End::Closed(Close::TakenOver),
+        // TLS and WebSocket may return a single packet for each read.
+        let limit = self.client.tally.received.bytes + LAST_BYTES_MAX;
+        while self.client.tally.received.bytes < limit {
+            // A DISCONNECT may be behind packets that wait for a commit. There is no later read.
+            let awaits_commit = self.publishing.pauses_reads() || self.operation.is_running();
+            let read = if awaits_commit && self.socket.can_read_ahead() {
+                self.read(cx)
+            } else {
+                self.poll_input(cx)
+            };
+            self.settle();
+            match read {
+                Ok(true) if !self.client.node.cluster.has_lapsed_at(Instant::now()) => {}
+                Err(End::Left(packet)) => return End::Left(packet),
+                _ => break,
+            }
         }
+        End::Closed(Close::TakenOver)
     }
 
     /// Handles complete packets, up to one that later packets have to wait for. The output is
