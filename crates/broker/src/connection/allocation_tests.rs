@@ -144,8 +144,8 @@ fn the_main_paths_take_few_allocations() {
             1.9,
         ),
         ("a persistent session", count("t/+", 1, false, |_| 0), 66.0),
-        ("a CONNECT", connect_count, 100.0),
-        ("bytes of a CONNECT", connect_bytes, 32_000.0),
+        ("a CONNECT", connect_count, 82.0),
+        ("bytes of a CONNECT", connect_bytes, 23_000.0),
     ];
     println!("{paths:?}");
     assert!(

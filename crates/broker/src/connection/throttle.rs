@@ -30,6 +30,12 @@ pub(super) struct Throttle {
     tenant_allowed_at_ms: u64,
 }
 
+impl Default for Throttle {
+    fn default() -> Self {
+        Self::new(0, 0, None)
+    }
+}
+
 impl Throttle {
     /// `messages` and `bytes` are limits per second; 0: no limit.
     pub(super) fn new(messages: u64, bytes: u64, tenant: Option<Arc<Tenant>>) -> Self {

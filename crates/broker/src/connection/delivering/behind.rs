@@ -47,7 +47,10 @@ impl Delivering {
             length_ms,
             sequence,
         };
-        let period = *self.work.behind.get_or_insert(starting(FIRST_CHECK_MS));
+        let period = self
+            .work
+            .behind
+            .get_or_insert_with(|| Box::new(starting(FIRST_CHECK_MS)));
         if client.steady < period.ends_at {
             return;
         }
@@ -58,7 +61,7 @@ impl Delivering {
         } else {
             period.length_ms
         };
-        self.work.behind = Some(starting(length_ms));
+        **period = starting(length_ms);
         if is_behind {
             mailbox.set_behind(true);
             hand_on(client, subscriptions);

@@ -57,7 +57,7 @@ struct Work {
     /// `None`: no QoS 0 message has had to wait for the queue yet.
     live_order: Option<Box<LiveOrder>>,
     /// `None`: the client has room for the messages of its groups.
-    behind: Option<behind::Period>,
+    behind: Option<Box<behind::Period>>,
     /// The current page of retained messages for new subscriptions.
     retained: VecDeque<Delivery>,
     /// `None`: no further pages follow.
@@ -157,7 +157,7 @@ impl Delivering {
         let deadlines = [
             paced,
             work.acknowledge_at,
-            work.behind.map(|period| period.ends_at),
+            work.behind.as_ref().map(|period| period.ends_at),
         ];
         deadlines.into_iter().flatten().min()
     }

@@ -286,10 +286,10 @@ impl Publishing {
             }
             retained_order::publish(&dispatcher, retained).await
         };
-        self.work.run = Some(RetainedRun {
+        self.work.run = Some(Box::new(RetainedRun {
             messages,
             published: Box::pin(published),
-        });
+        }));
     }
 
     /// Acknowledges or refuses a message whose result is known.

@@ -17,6 +17,7 @@ use mqtt_topic::TopicName;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::limits::overload::Level;
 use crate::limits::refusal::Limited;
 use crate::limits::retained_quota::Owner;
 use crate::node::Node;
@@ -38,7 +39,8 @@ use order::Order;
 
 /// The messages that a client publishes.
 pub(super) struct Publishing {
-    throttle: Throttle,
+    /// Made when the first limit applies.
+    throttle: Option<Box<Throttle>>,
     cadence: Cadence,
     order: Order,
     /// Number of the client's last released QoS 2 message in the shard's outbox; 0: none.
@@ -54,7 +56,7 @@ struct Work {
     entered: Option<TopicName>,
     /// Publishes that wait for earlier messages, in order.
     held: VecDeque<HeldPublish>,
-    run: Option<RetainedRun>,
+    run: Option<Box<RetainedRun>>,
     lookup: Option<Box<RouteLookup>>,
     /// Dropped when no publish waits any more, which wakes a waiting SUBSCRIBE.
     caught_up: Option<oneshot::Sender<()>>,
@@ -122,8 +124,12 @@ impl Publishing {
             .tenant
             .clone()
             .filter(|tenant| tenant.is_rate_limited());
-        let mut throttle = Throttle::new(messages, bytes, tenant);
-        throttle.restore_debt(debt);
+        let is_limited = messages > 0 || bytes > 0 || tenant.is_some();
+        let throttle = is_limited.then(|| {
+            let mut throttle = Throttle::new(messages, bytes, tenant);
+            throttle.restore_debt(debt);
+            Box::new(throttle)
+        });
         Self {
             throttle,
             order: Order::new(has_earlier, will_topic),
@@ -145,17 +151,27 @@ impl Publishing {
     }
 
     pub(super) fn debt(&self) -> [u64; 2] {
-        self.throttle.debt()
+        self.throttle.as_deref().map_or([0; 2], Throttle::debt)
     }
 
     pub(super) fn reload_limits(&mut self, client: &Client) {
         let (messages, bytes) = publish_rates(&client.node);
-        self.throttle.change(messages, bytes, client.steady);
+        if let Some(throttle) = self.throttle(messages > 0 || bytes > 0) {
+            throttle.change(messages, bytes, client.steady);
+        }
+    }
+
+    /// The throttle, if there is one or a limit needs one now.
+    fn throttle(&mut self, is_needed: bool) -> Option<&mut Throttle> {
+        if is_needed {
+            self.throttle.get_or_insert_default();
+        }
+        self.throttle.as_deref_mut()
     }
 
     /// The time until which rate limits pause reading.
     pub(super) fn throttled_until(&self, steady: u64) -> Option<u64> {
-        self.throttle.waits_until(steady)
+        self.throttle.as_ref()?.waits_until(steady)
     }
 
     /// Whether reading pauses because messages are held, or their destinations are behind.
@@ -195,9 +211,8 @@ impl Publishing {
         client.tally.received.messages[publish.qos as usize] += 1;
         client.tally.received.payload_bytes += publish.publication.payload_len() as u64;
         let level = client.node.overload.level();
-        if let Some(limited) = self
-            .throttle
-            .charge(publish.publication.size(), client.steady, level)
+        if let Some(throttle) = self.throttle(level != Level::Normal)
+            && let Some(limited) = throttle.charge(publish.publication.size(), client.steady, level)
         {
             client.node.metrics.limited(limited);
         }
@@ -350,7 +365,9 @@ impl Publishing {
     /// Charges the client's rate limit for stored copies; only applied while memory is short.
     fn charge_stored(&mut self, client: &Client, bytes: usize) {
         let level = client.node.overload.level();
-        if let Some(limited) = self.throttle.charge_stored(bytes, client.steady, level) {
+        if let Some(throttle) = self.throttle(level != Level::Normal)
+            && let Some(limited) = throttle.charge_stored(bytes, client.steady, level)
+        {
             client.node.metrics.limited(limited);
         }
     }

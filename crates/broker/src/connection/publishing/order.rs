@@ -163,7 +163,7 @@ impl Publishing {
         let lane = handle.client();
         let confirmations = under_way.nodes.drain(..).map(|node| routes.forwarded(node, lane));
         let confirmed = tokio::time::timeout(within, join_all(confirmations));
-        self.work.run = Some(RetainedRun::waiting_for(confirmed));
+        self.work.run = Some(Box::new(RetainedRun::waiting_for(confirmed)));
         true
     }
 

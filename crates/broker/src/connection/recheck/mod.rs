@@ -19,7 +19,7 @@ pub(super) struct AccessState {
     /// Generation of the cluster's users, rules and bans when they were last checked.
     generation: u64,
     /// The will's topic as the client wrote it.
-    will_topic: Option<TopicName>,
+    will_topic: Option<Box<TopicName>>,
     method: Option<Box<Method>>,
 }
 
@@ -27,7 +27,7 @@ impl AccessState {
     pub(super) fn new(will_topic: Option<TopicName>, method: Option<ByteString>) -> Self {
         Self {
             generation: 0,
-            will_topic,
+            will_topic: will_topic.map(Box::new),
             method: method.map(|name| Box::new(Method { name, exchange: None })),
         }
     }
