@@ -49,7 +49,7 @@ async fn large_messages_of_all_kinds_survive_backup_and_restore() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retained_message_of_the_largest_size_is_restored() -> Result<()> {
-    let config = "[limits]\npacket_size_max = 2048\n";
+    let config = "[limits]\npacket_size_max = '2KiB'\n";
     // The fixed header, the topic and the packet id take eight bytes.
     let payload = vec![b'x'; 2040];
     let old = Broker::with_config(config)?;

@@ -26,17 +26,17 @@ struct Case {
 
 const EQUAL_CLOCKS: Case = Case {
     ahead_ms: [0; NODES],
-    entries_max: 1.5,
-    syncs_max: 0.6,
-    calls_max: 1.3,
+    entries_max: 1.2,
+    syncs_max: 0.3,
+    calls_max: 0.75,
 };
 
 /// The first two nodes still meet in a round, and the third misses it.
 const DIFFERENT_CLOCKS: Case = Case {
     ahead_ms: [0, 2, 7],
-    entries_max: 1.5,
-    syncs_max: 1.1,
-    calls_max: 2.0,
+    entries_max: 1.2,
+    syncs_max: 0.8,
+    calls_max: 1.4,
 };
 
 async fn count(world: Arc<World>, recorder: Arc<NodeRecorder>, case: Case) -> Result<()> {
