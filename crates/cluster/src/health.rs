@@ -40,6 +40,8 @@ pub(crate) struct Health {
     reports: Mutex<BTreeMap<NodeId, (Instant, HealthReport)>>,
     /// The renewals that each member has sent to this node since the last observation.
     renewals: Mutex<BTreeMap<NodeId, u64>>,
+    /// The times at which this node has recently admitted members.
+    joined: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 #[derive(Default)]
@@ -86,6 +88,7 @@ impl Health {
             state: Mutex::default(),
             reports: Mutex::default(),
             renewals: Mutex::default(),
+            joined: Mutex::default(),
         }
     }
 
@@ -216,6 +219,21 @@ impl Health {
         self.state.lock().serving.clone()
     }
 
+    /// Records that a new incarnation of a node has joined.
+    pub(crate) fn note_join(&self, node: NodeId) {
+        self.joined.lock().insert(node, Instant::now());
+    }
+
+    /// A peer counts as unreachable after about a lease. So a new complaint about one that
+    /// has joined since then is about its restart, and must not take it out of service.
+    fn drop_outdated_complaints(&self, report: &mut HealthReport, previous: &HealthReport, lease: Duration) {
+        let mut joined = self.joined.lock();
+        joined.retain(|_, at| at.elapsed() < lease);
+        report
+            .unreachable_peers
+            .retain(|peer| !joined.contains_key(&NodeId(*peer)) || previous.unreachable_peers.contains(peer));
+    }
+
     /// Takes in a member's report, and names the sick nodes. Called on the meta group's leader.
     pub(crate) fn diagnose(&self, request: &RenewLease) -> Vec<Finding> {
         if self.local.is_alone() || self.local.config.faults.ignores_symptoms() {
@@ -230,12 +248,14 @@ impl Health {
         let now = Instant::now();
         let age_max = self.meta.agreed().lease;
         let mut reports = self.reports.lock();
-        reports.extend(
-            request
-                .health
-                .clone()
-                .map(|report| (request.node_id(), (now, report))),
-        );
+        if let Some(mut report) = request.health.clone() {
+            if let Some((_, previous)) = reports.get(&request.node_id())
+                && !self.local.config.faults.blames_restarts()
+            {
+                self.drop_outdated_complaints(&mut report, previous, age_max);
+            }
+            reports.insert(request.node_id(), (now, report));
+        }
         reports.retain(|node, (at, _)| now < *at + age_max && members.iter().any(|(id, _)| id == node));
         let reports = reports.iter().map(|(node, (_, report))| (*node, report.clone()));
         let live = members.iter().filter(|(_, down)| !down).map(|(node, _)| *node);

@@ -1,10 +1,11 @@
-//! A leader that restarts before the others notice its absence loses no acknowledged message.
+//! A leader that restarts before the others notice its absence loses no acknowledged message, and
+//! a restarted node stays in service.
 
 use std::time::Duration;
 
 use crash::Stream;
 use mqtt_codec::ProtocolVersion::{V3_1_1, V5};
-use simulator::{Fault, Load, Options, is_caught, run};
+use simulator::{Fault, Load, Options, for_seeds_up_to, is_caught, run, wait_until};
 use tokio::time::sleep;
 
 use crate::common::{START, sound};
@@ -47,5 +48,43 @@ fn a_restarted_leader_that_keeps_its_old_term_is_caught() {
         let mut options = sound(seed, 0);
         options.faults.leads_on = true;
         flickers(&options)
+    });
+}
+
+/// Nodes return just before their peers report them as unreachable.
+fn returns_late(options: &Options) -> anyhow::Result<()> {
+    run(options, async |world| {
+        world.settled(START).await?;
+        for (step, away_ms) in (2000..3500).step_by(125).enumerate() {
+            let node = 1 + step % 3;
+            let is_ready = || world.is_ready(node);
+            world.fault(Fault::Crash(node));
+            sleep(Duration::from_millis(away_ms)).await;
+            world.fault(Fault::Restart(node));
+            wait_until("the node is ready", START, is_ready).await?;
+            let stopped = wait_until("the node stops", Duration::from_secs(3), || !is_ready()).await;
+            anyhow::ensure!(
+                stopped.is_err(),
+                "a node is taken out again after {away_ms} ms of absence"
+            );
+            world.settled(START).await?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_restarted_node_stays_in_service() {
+    for_seeds_up_to(3, "a_restarted_node_stays_in_service", |seed| {
+        returns_late(&sound(seed, 0))
+    });
+}
+
+#[test]
+fn a_node_that_is_blamed_for_its_restart_is_caught() {
+    is_caught("taken out again", |seed| {
+        let mut options = sound(seed, 0);
+        options.faults.blames_restarts = true;
+        returns_late(&options)
     });
 }

@@ -137,6 +137,7 @@ impl Membership {
             .ok()?;
         if response.accepted {
             self.heartbeats.record_renewal(node, false);
+            self.health.note_join(node);
             info!(
                 target: "audit",
                 event = "member joined",
