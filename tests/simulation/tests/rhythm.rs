@@ -13,7 +13,7 @@ use simulator::{Fault, Options, World, wait_until};
 use crate::common::{START, sound};
 
 const NODES: usize = 3;
-/// With this limit, every message takes one step of a millisecond, as a sync does.
+/// A latency so low that every message takes one simulated millisecond, as a sync does.
 const LINK_LATENCY_MAX: Duration = Duration::from_micros(500);
 
 fn three(seed: u64) -> Options {

@@ -49,7 +49,7 @@ pub(crate) type VoteOf = openraft::type_config::alias::VoteOf<TypeConfig>;
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Payload {
     pub(crate) bytes: Bytes,
-    /// This is not stored.
+    /// The time at which the entry is synced. This is not stored.
     pub(crate) urgency: Urgency,
     /// No follower reads the entry's effects. This is not stored either.
     pub(crate) is_for_leader: bool,

@@ -40,14 +40,14 @@ const READERS: usize = 4;
 /// The time for which entries wait to share their sync with those of other groups.
 const SHARING_DELAY: Duration = Duration::from_micros(400);
 
-/// When appended entries are synced.
+/// The time at which appended entries are synced. The variants are in order of urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
-    /// With the next sync of any group, because nobody misses them after a power failure.
+    /// The entries need no sync of their own, because nobody misses them after a power failure.
     Transient,
-    /// After a fraction of a millisecond, in which entries of other groups are expected.
+    /// The sync waits a fraction of a millisecond for the entries of other groups.
     Soon,
-    /// Without delay.
+    /// The entries are synced without delay.
     AtOnce,
 }
 

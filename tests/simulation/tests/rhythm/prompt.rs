@@ -178,7 +178,7 @@ async fn compare(world: Arc<World>, usual: Times) -> Result<()> {
     Ok(())
 }
 
-/// With one shard, all clients share their log with the fleet.
+/// Compares the times with and without the rhythm. One shard makes all clients share a log.
 fn check(seed: u64, inject: fn(&mut Options)) -> Result<()> {
     let mut options = Options {
         shards: 1,

@@ -184,8 +184,8 @@ impl Publishing {
         self.work.batches_under_way == 0 && !self.is_publishing()
     }
 
-    /// Frees the routes and buffers of an idle client. The time that its QoS 0 messages follow cannot
-    /// be found again, so a publisher with one is kept.
+    /// Frees the routes and buffers of an idle client. The publisher is kept if it records that
+    /// QoS 0 messages must not overtake earlier ones: that record cannot be rebuilt.
     pub(super) fn release_buffers(&mut self, client: &Client) {
         self.flush(&client.handle);
         if self.is_routed() {
@@ -197,7 +197,7 @@ impl Publishing {
         }
     }
 
-    /// If the client got messages in this turn, its next one may be a reply that somebody waits for.
+    /// Keeps a possible reply out of the rhythm, if the client got messages in this turn.
     pub(super) fn expect_reply(&mut self, client: &Client) {
         if client.tally.sent.messages.iter().any(|count| *count > 0) {
             self.cadence = Cadence::answered(client.steady);
