@@ -22,8 +22,8 @@ cargo xtask COMMAND
   lint                   checks format, dependencies, clippy and documentation; changes no file
   fix                    applies the automatic fixes of clippy and rustfmt
   ci                     installs tools, and runs `lint`, `test`, and the tests with real clients, clusters and the chart
-  full [PART..]          installs tools, and runs all other tests: variants, seeds, five-nodes, upgrade, kafka,
-                         packages, browser, hostile, fuzz
+  full [PART..]          installs tools, and runs all other tests: variants, seeds, five-nodes, upgrade, kubernetes,
+                         kafka, packages, browser, hostile, fuzz
   tools [NAME..]         only installs tools
   crash [--rounds N]     kills a broker under load N times (default 100) and checks that all delivery guarantees hold
   hostile [--within MS]  runs the tests with hostile clients one by one; a well-behaved client must always be

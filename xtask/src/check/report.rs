@@ -13,6 +13,8 @@ use crate::step;
 const SLOW_SECONDS: u64 = 10;
 /// Jobs between two lines of progress.
 const PROGRESS_EVERY: usize = 100;
+/// Lines of a failed job that the summary repeats.
+const CAUSE_LINES: usize = 5;
 /// The opening of the reason of a test that lacks a tool or a right.
 const NEEDS: &str = "needs ";
 
@@ -60,6 +62,9 @@ impl Report {
         let mut failed = 0;
         let mut skipped = 0;
         let mut lacking = 0;
+        for job in self.ended.iter().filter(|job| has_failed(job)) {
+            print_causes(job);
+        }
         for (name, verdict) in self.ended.iter().flat_map(|job| &job.verdicts) {
             match verdict {
                 Verdict::Passed => passed += 1,
@@ -114,6 +119,16 @@ impl Report {
 fn print_output(job: &EndedJob) {
     for line in job.output.lines().filter(|line| !line.ends_with(" ... ok")) {
         println!("    {line}");
+    }
+}
+
+/// Repeats the causes of a job's failures, since a log is often cut to its end.
+fn print_causes(job: &EndedJob) {
+    let is_cause = |line: &&str| line.starts_with("Error: ") || line.contains("panicked at");
+    let lines = job.output.lines().skip_while(|line| !is_cause(line));
+    println!("{}:", name(job));
+    for line in lines.filter(|line| !line.is_empty()).take(CAUSE_LINES) {
+        println!("    {line:.200}");
     }
 }
 
