@@ -165,9 +165,7 @@ impl Publication {
 
     /// Whether it has a response topic or correlation data. (4.10)
     pub fn is_request_or_response(&self) -> bool {
-        let mut reader = Reader::new(&self.properties);
-        let mut properties = std::iter::from_fn(|| read_checked(&mut reader));
-        properties.any(|property| {
+        self.has_property(|property| {
             matches!(
                 property,
                 Property::ResponseTopic(_) | Property::CorrelationData(_)
@@ -176,9 +174,12 @@ impl Publication {
     }
 
     fn has_response_topic(&self) -> bool {
+        self.has_property(|property| matches!(property, Property::ResponseTopic(_)))
+    }
+
+    fn has_property(&self, is_wanted: impl Fn(&Property) -> bool) -> bool {
         let mut reader = Reader::new(&self.properties);
-        let mut properties = std::iter::from_fn(|| read_checked(&mut reader));
-        properties.any(|property| matches!(property, Property::ResponseTopic(_)))
+        std::iter::from_fn(|| read_checked(&mut reader)).any(|property| is_wanted(&property))
     }
 
     /// Lifetime that the publisher set, in seconds. (3.3.2.3.3)

@@ -175,14 +175,11 @@ pub(crate) fn publish_for_peer(
     answer: RetainedDone,
 ) {
     let count = messages.len();
-    let mut messages: Vec<RetainedPublish> = messages.into_iter().filter_map(from_peer).collect();
-    // They are from one client, so they count as one report.
-    if let Some(first) = messages
-        .first_mut()
-        .filter(|first| first.pace == CommitPace::Relaxed)
-    {
-        first.pace = CommitPace::Report;
-    }
+    let messages: Vec<RetainedPublish> = messages
+        .into_iter()
+        .enumerate()
+        .filter_map(|(place, message)| from_peer(message, place))
+        .collect();
     if messages.len() < count {
         // Dropping `answer` makes the other node publish them itself.
         return;
@@ -195,14 +192,15 @@ pub(crate) fn publish_for_peer(
     });
 }
 
-fn from_peer(message: RetainedMessage) -> Option<RetainedPublish> {
+/// `place`: its index among the messages of one client, which count as one report.
+fn from_peer(message: RetainedMessage, place: usize) -> Option<RetainedPublish> {
     let stored = message.publication?;
     let shard = message.source_shard.and_then(ShardId::decode);
     Some(RetainedPublish {
-        pace: if message.may_wait {
-            CommitPace::Relaxed
-        } else {
-            CommitPace::AtOnce
+        pace: match (message.may_wait, place) {
+            (false, _) => CommitPace::AtOnce,
+            (true, 0) => CommitPace::Report,
+            (true, _) => CommitPace::Relaxed,
         },
         published: PublishedMessage {
             publisher: stored.publisher.as_str().into(),

@@ -15,7 +15,6 @@ use mqtt_codec::{PacketId, Publication, Publish, QoS, ReasonCode};
 use mqtt_session::ProtocolError;
 use mqtt_topic::TopicName;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use crate::limits::overload::Level;
 use crate::limits::refusal::Limited;
@@ -133,7 +132,7 @@ impl Publishing {
         Self {
             throttle,
             order: Order::new(has_earlier, will_topic),
-            cadence: Cadence::answered(client.node.steady_ms_at(Instant::now())),
+            cadence: Cadence::answered(client.node.steady_ms()),
             released: Arc::default(),
             work: Work {
                 publisher: None,
