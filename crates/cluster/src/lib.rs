@@ -51,7 +51,9 @@ pub use ops::{
 };
 pub use raft::BatchDone;
 pub use routes::{Destinations, ForwardDone, Routes, Unannounced};
-pub use sessions::{ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom};
+pub use sessions::{
+    ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom, TAKEOVER_WAIT,
+};
 pub use shard::{
     Done, ForwardedRetained, NamedBody, OUTBOX_BATCH_MAX, RetainedBarrier, RetainedRead, RetainedRoom,
     Shards, command, retained_source,

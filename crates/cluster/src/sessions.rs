@@ -17,7 +17,7 @@ use crate::shard::Shards;
 
 pub use admission::{ConnectTicket, ConnectTurn, NotAdmitted, SubscribeRoom};
 pub(crate) use dead_nodes::SESSIONS_PER_BATCH;
-pub use takeover::PreviousConnection;
+pub use takeover::{PreviousConnection, TAKEOVER_WAIT};
 
 /// The sessions of all shards.
 pub struct Sessions {

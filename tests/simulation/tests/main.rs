@@ -23,6 +23,7 @@ mod retained_filters;
 mod rhythm;
 mod routes;
 mod shared;
+mod slow_takeover;
 mod storm;
 mod streams;
 mod transfers;

@@ -166,13 +166,13 @@ fn a_replica_that_campaigns_while_it_is_filled_is_caught() {
     );
 }
 
-/// The first two nodes have named each other as leaders, and lose their replicas of a shard.
+/// Former leaders lose their replicas of a shard.
 #[test]
-fn hints_that_lead_in_a_circle_are_caught() {
+fn asking_a_former_leader_for_ever_is_caught() {
     catches(
         "no packet came",
         &[Grow(2), MoveOne, MoveOne, Grow(MACHINES)],
-        |faults| faults.passes_on_hints = true,
+        |faults| faults.keeps_stale_hints = true,
     );
 }
 

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use cluster::TAKEOVER_WAIT;
 use cluster::proto::DisconnectReason as Reason;
 use mqtt_codec::{Disconnect, ReasonCode, WriteQueue};
 use mqtt_session::{Delivery, ProtocolError};
@@ -22,8 +23,10 @@ use super::{CLOSE_TIMEOUT, Connection, Stream, TURNS_MAX};
 /// Time for the client's last messages to reach their destinations. Electing a new shard leader
 /// takes less.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for that during a takeover. The new connection waits a little longer than this.
+/// Time limit for that during a takeover. It is renewed while packets are held up.
 const TAKEOVER_DRAIN_TIMEOUT: Duration = Duration::from_millis(700);
+/// Limit for those renewals. The new connection waits a little longer.
+const TAKEOVER_DRAIN_MAX: Duration = TAKEOVER_WAIT.saturating_sub(Duration::from_millis(300));
 /// After the last packet, reading ends when the client has been silent for this long.
 const SILENCE: Duration = Duration::from_millis(300);
 /// Size of the buffer for discarded input.
@@ -153,15 +156,22 @@ impl<S: Stream> Connection<S> {
         let mut deadline = Instant::now() + DRAIN_TIMEOUT;
         loop {
             let was_taken_over = rest.is_taken_over;
+            let mut until = deadline;
             if was_taken_over {
-                deadline = deadline.min(Instant::now() + TAKEOVER_DRAIN_TIMEOUT);
+                deadline = deadline.min(Instant::now() + TAKEOVER_DRAIN_MAX);
+                until = deadline.min(Instant::now() + TAKEOVER_DRAIN_TIMEOUT);
             }
+            let was_held_up = was_taken_over && self.delays_successor();
             let turns = std::future::poll_fn(|cx| self.poll_rest(cx, &mut rest));
             // `unconstrained`, because a read that yields to other tasks would look like the end of
             // the input.
-            let is_late = timeout_at(deadline, tokio::task::unconstrained(turns))
+            let is_late = timeout_at(until, tokio::task::unconstrained(turns))
                 .await
                 .is_err();
+            // Messages that were released just now get a whole period to arrive.
+            if is_late && until < deadline && (was_held_up || self.delays_successor()) {
+                continue;
+            }
             if is_late {
                 debug!(client_id = ?&**self.client.id(), "the client's last messages are not delivered yet");
             }
@@ -169,6 +179,16 @@ impl<S: Stream> Connection<S> {
                 return rest.end;
             }
         }
+    }
+
+    /// Whether the next connection has to wait for packets that are held up. Ending now would
+    /// drop them, including a DISCONNECT that cancels the will.
+    fn delays_successor(&self) -> bool {
+        let is_awaited = self.client.handle.mailbox.taken_by().is_some();
+        let has_blocked_input = self.operation.is_running() && self.socket.buffered() > 0;
+        is_awaited
+            && (self.publishing.has_unpublished() || has_blocked_input)
+            && !self.client.node.cluster.sessions().cuts_takeovers_short()
     }
 
     /// Ready when everything is delivered, or when a takeover begins.
@@ -280,7 +300,7 @@ impl<S: Stream> Connection<S> {
     async fn finish(mut self: Box<Self>, end: End, left_over: Vec<Event>) {
         if self.leaves_will(&end) {
             self.publishing.release_early(&self.client.handle);
-            if self.publishing.awaits_answers() {
+            if !self.publishing.is_routed() {
                 // Otherwise the will would overtake messages that wait for a round.
                 self.client.handle.shards().hurry();
             }
@@ -288,6 +308,7 @@ impl<S: Stream> Connection<S> {
         let client = &mut self.client;
         client.begin_turn();
         client.node.metrics.closed(end.metric());
+        self.publishing.count_abandoned(client);
         self.attachment.ending = (end.reason(), end.reason_code());
         if let End::Left(packet) = &end {
             self.attachment.left(packet);

@@ -110,8 +110,10 @@ flags! {
     judges_without_quorum,
     /// Shards expect the messages of shared subscriptions in the order of their outbox.
     shares_in_order,
-    /// A node without a replica names the leader that it has only heard of.
-    passes_on_hints,
+    /// A node without a replica keeps asking a node that neither leads nor knows the leader.
+    keeps_stale_hints,
+    /// A takeover drops the previous connection's messages that still wait for a commit.
+    cuts_takeovers_short,
     /// The meta group's leader finds no node sick.
     ignores_symptoms,
     /// A node is taken out although the others are no healthy majority.

@@ -19,13 +19,12 @@ use super::Node;
 use crate::base::KickedBy;
 use crate::local::{CANNOT_CATCH_UP, failed};
 use crate::raft::{META_GROUP, Machine, RaftGroup, rpc};
+use crate::sessions::TAKEOVER_WAIT;
 
 /// Time limit for a barrier. The node that asks repeats its request.
 const BARRIER_TIMEOUT: Duration = Duration::from_millis(900);
 /// Interval for checking whether all routes of a node that was alone are announced.
 const GROWN_PAUSE: Duration = Duration::from_millis(10);
-/// Time limit for closing a kicked connection.
-const KICK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The service for peers. It refuses requests once the node stops.
 pub(super) struct Service {
@@ -373,7 +372,7 @@ impl Node {
     }
 
     /// Closes a client's connection on this node. Answers once it has ended and its last commands
-    /// are committed, or after `KICK_TIMEOUT`.
+    /// are committed, or after `TAKEOVER_WAIT`.
     fn answer_kick(self: Arc<Self>, kick: Kick, reply: Reply) {
         let discards = kick.discards;
         let connection = |address| KickedBy::Connection { address, discards };
@@ -395,7 +394,7 @@ impl Node {
                 }
             };
             // The answer is the same after a timeout: the caller does not wait longer either.
-            let _ = tokio::time::timeout(KICK_TIMEOUT, gone).await;
+            let _ = tokio::time::timeout(TAKEOVER_WAIT, gone).await;
             let address = kicked.map(|kicked| kicked.address).unwrap_or_default();
             reply.send(call_response::Body::Kicked(Kicked { address }));
         });

@@ -9,8 +9,11 @@ use transport::{Channel, Peers};
 use super::Sessions;
 use crate::base::KickedBy;
 
-/// Time limit for one request to the previous owner's node.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for a client's previous connection to end. Its last messages may have to wait for a slow
+/// disk, or for the election of a leader.
+pub const TAKEOVER_WAIT: Duration = Duration::from_secs(5);
+/// A node that has not answered for this long may be unreachable.
+const SILENT_AFTER: Duration = Duration::from_secs(1);
 /// Pause between two requests to a node that cannot be reached.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -36,6 +39,11 @@ impl PreviousConnection {
 }
 
 impl Sessions {
+    /// Fault injection: whether a takeover drops the messages that still wait for a commit.
+    pub fn cuts_takeovers_short(&self) -> bool {
+        self.local.config.faults.cuts_takeovers_short()
+    }
+
     /// Closes the client's previous connection on another node. A node that cannot be reached may
     /// serve the client for as long as it renews its lease, so wait for the end of that.
     pub async fn kick(&self, previous: &Owner, client: &str, by: KickedBy) -> PreviousConnection {
@@ -59,6 +67,7 @@ impl Sessions {
     async fn await_lease_end(&self, node: NodeId) -> PreviousConnection {
         let begun = Instant::now();
         let agreed = self.meta.agreed();
+        let limit = (2 * agreed.down_after).max(TAKEOVER_WAIT);
         loop {
             let has_expired = match self.assumed_lease_end(agreed.lease) {
                 Some(assumed) => begun.elapsed() >= assumed,
@@ -68,11 +77,11 @@ impl Sessions {
                 return PreviousConnection::NodeDown;
             } else if has_expired {
                 return PreviousConnection::LeaseExpired;
-            } else if begun.elapsed() >= 2 * agreed.down_after || !self.local.lease.is_held() {
+            } else if begun.elapsed() >= limit || !self.local.lease.is_held() {
                 return PreviousConnection::MayBeOpen;
             }
             sleep(RETRY_DELAY).await;
-            if begun.elapsed() >= REQUEST_TIMEOUT {
+            if begun.elapsed() >= SILENT_AFTER {
                 self.membership.expired.note_awaited(node);
             }
         }
@@ -82,11 +91,11 @@ impl Sessions {
     fn assumed_lease_end(&self, lease: Duration) -> Option<Duration> {
         let faults = self.local.config.faults;
         if faults.no_lease_wait() {
-            return Some(REQUEST_TIMEOUT);
+            return Some(SILENT_AFTER);
         }
         faults
             .assumes_lease_ends()
-            .then_some(REQUEST_TIMEOUT + lease + 2 * RETRY_DELAY)
+            .then_some(SILENT_AFTER + lease + 2 * RETRY_DELAY)
     }
 }
 
@@ -94,7 +103,7 @@ impl Sessions {
 async fn ask(peers: &Peers, node: NodeId, question: Kick) -> String {
     loop {
         let body = call_request::Body::Kick(question.clone());
-        match peers.call(node, Channel::Data, body, REQUEST_TIMEOUT).await {
+        match peers.call(node, Channel::Data, body, TAKEOVER_WAIT).await {
             Ok(call_response::Body::Kicked(kicked)) => return kicked.address,
             Ok(_) => return String::new(),
             // The process has exited, and its connections with it.

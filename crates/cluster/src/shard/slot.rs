@@ -126,11 +126,7 @@ impl Slot {
     /// A refusal for another node. It names a leader only if this node's replica follows one. Nodes
     /// that passed on hints could send a caller in a circle for ever.
     pub(crate) fn refusal(&self, reason: Reason) -> call_response::Body {
-        if self.faults.passes_on_hints() {
-            failed(reason, self.leader())
-        } else {
-            failed(reason, self.replica().and_then(|group| group.leader()))
-        }
+        failed(reason, self.replica().and_then(|group| group.leader()))
     }
 
     fn next_candidate(&self) -> Option<NodeId> {
@@ -142,6 +138,9 @@ impl Slot {
     /// Records what a node answered about the leader. `None`: it neither leads nor knows the
     /// leader.
     pub(crate) fn learn_leader(&self, leader: Option<NodeId>) {
+        if leader.is_none() && self.faults.keeps_stale_hints() {
+            return;
+        }
         self.hint
             .store(leader.map_or(0, |leader| leader.0), Ordering::Relaxed);
         if leader.is_none() {
@@ -205,9 +204,7 @@ impl Target for ShardTarget {
         let leader = self.slot.leader().filter(|leader| *leader != self.node);
         let (Some(leader), Some(peers)) = (leader, &self.peers) else {
             // A hint that names this node is out of date.
-            if !self.slot.faults.passes_on_hints() {
-                self.slot.learn_leader(None);
-            }
+            self.slot.learn_leader(None);
             return proposer.finished(number, Err(()));
         };
         let propose = Propose {
@@ -244,5 +241,23 @@ impl Target for ShardTarget {
             };
             proposer.finished(number, result);
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::Config;
+
+    /// Two such nodes that name each other would send a caller in a circle.
+    #[test]
+    fn a_node_without_a_replica_does_not_pass_on_its_hint() {
+        let config = Config::default();
+        let (slot, _) = Slot::new(ShardId(0), Proposer::new(NodeId(1), 1, &config), config.faults);
+
+        slot.learn_leader(Some(NodeId(2)));
+
+        assert_eq!(slot.leader(), Some(NodeId(2)));
+        assert_eq!(slot.refusal(Reason::NotLeader), failed(Reason::NotLeader, None));
     }
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytestring::ByteString;
 use cluster::proto::{self, Connected, rejected::Reason, shard_response::Response};
 use cluster::{
-    ConnectTicket, ConnectTurn, Ending, Epoch, KickedBy, NodeId, PreviousConnection, is_other_user,
+    ConnectTicket, ConnectTurn, Ending, Epoch, KickedBy, NodeId, PreviousConnection, TAKEOVER_WAIT,
+    is_other_user,
 };
 use config::{ClientIds, Limits};
 use mqtt_codec::{DecodeLimits, Decoder, PacketId, ProtocolVersion, ReasonCode, WriteQueue};
@@ -30,8 +31,6 @@ use crate::routing::registry::{Claim, Connected as Registered, ConnectionInfo};
 use super::waiting::not_admitted;
 use super::{CheckedConnect, NO_SHARD, PendingConnection, Refusal, SHORT_OF_MEMORY};
 
-/// Time for the client's previous connection on this node to end.
-const TAKEOVER_WAIT: Duration = Duration::from_secs(1);
 /// A CONNECT that has waited this long does not close a connection that was opened meanwhile. Its
 /// client may have given up, and opened that one.
 const OVERTAKEN_AFTER: Duration = Duration::from_secs(2);
@@ -69,9 +68,8 @@ impl<S: Stream> PendingConnection<'_, S> {
         // The login may have taken long. A client that has given up must not close a connection.
         self.unless_gone(std::future::ready(())).await?;
         self.check_user(&connect)?;
-        let takes_over = self.close_previous(&connect).await;
         let claim = node.registry.claim(connect.client.clone());
-        let connected = self.take_session(&connect, &ticket, &claim, takes_over).await?;
+        let connected = self.take_session(&connect, &ticket, &claim).await?;
         // A resumed session stays in its shard, even if it is to end with this connection.
         let durable = connected.session_present || connect.handshake.session_expiry_interval > 0;
         let (mut attachment, facts) = self.register(claim, &mut connect, Epoch(connected.epoch), durable)?;
@@ -308,23 +306,23 @@ impl<S: Stream> PendingConnection<'_, S> {
         ))
     }
 
-    /// Makes this connection the owner of its session. A connection on another node is asked to
-    /// close first, so that its last acknowledgements are committed before this one reads the
-    /// session. If that node loses its lease instead, a message may be repeated.
+    /// Makes this connection the owner of its session. The previous one is asked to close first, so
+    /// that its last acknowledgements are committed before this one reads the session. If its node
+    /// loses its lease instead, a message may be repeated.
     async fn take_session(
         &mut self,
         connect: &CheckedConnect,
         ticket: &ConnectTicket,
         claim: &Claim<'_>,
-        mut takes_over: bool,
     ) -> Result<Connected, Refusal> {
+        let begun = Instant::now();
+        let mut takes_over = self.close_previous(connect).await;
         let handshake = &connect.handshake;
         // Counts towards the quota of sessions until the shard has answered.
         let mut coming = None;
         let mut owner = self.known_owner(connect);
         // Epoch of the latest connection whose node has answered.
         let mut answered = 0;
-        let begun = Instant::now();
         // Only the shard knows for certain who owns the session.
         for tried in 0..=KICKS_MAX {
             if let Some(owner) = &owner

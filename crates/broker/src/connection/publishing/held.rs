@@ -94,10 +94,17 @@ impl Publishing {
         self.work.run.is_some() || !self.work.held.is_empty()
     }
 
-    /// Whether a SUBSCRIBE has to wait for messages before it.
+    /// Whether messages are held or being stored. A SUBSCRIBE and a takeover wait for them.
     pub(crate) fn has_unpublished(&self) -> bool {
         let run = self.work.run.as_ref();
         !self.work.held.is_empty() || run.is_some_and(|run| !run.messages.is_empty())
+    }
+
+    /// Counts the QoS 0 messages that are still held when the connection ends. For the others,
+    /// the client misses an acknowledgement.
+    pub(crate) fn count_abandoned(&self, client: &Client) {
+        let abandoned = self.work.held.iter().filter(|held| held.packet_id.is_none());
+        client.node.metrics.dropped(QoS::AtMostOnce, abandoned.count());
     }
 
     /// Holds new messages back until the shard's outbox has sent the client's earlier ones, up to
