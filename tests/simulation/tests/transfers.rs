@@ -43,6 +43,12 @@ fn led_by_the_first(world: &World) -> bool {
     })
 }
 
+/// The node that a load balancer would choose. Simulated TCP repeats no lost segment, so a short cut
+/// silences a link for five seconds, and one of its ends may rightly be taken out of service.
+fn ready_node(world: &World) -> usize {
+    world.nodes().find(|node| world.is_ready(*node)).unwrap_or(1)
+}
+
 async fn handed_over(world: &World) -> Result<()> {
     world.settled(START).await?;
     let mut random = SmallRng::seed_from_u64(world.options.seed);
@@ -74,7 +80,7 @@ async fn handed_over(world: &World) -> Result<()> {
         world.note(format_args!("round {round}: all links work"));
         let begun = Instant::now();
         let mut writer = || format!("writer {}", random.random::<u64>());
-        while let Err(error) = accepted_everywhere(1, &writer()).await {
+        while let Err(error) = accepted_everywhere(ready_node(world), &writer()).await {
             ensure!(
                 begun.elapsed() < LED_TIMEOUT,
                 "round {round}: not every shard accepts messages within {LED_TIMEOUT:?}: {error:#}"
@@ -82,7 +88,7 @@ async fn handed_over(world: &World) -> Result<()> {
             sleep(Duration::from_millis(50)).await;
         }
         wait_until("each shard is led by its preferred node", START, || {
-            led_by_the_first(world)
+            led_by_the_first(world) && world.nodes().all(|node| world.is_ready(node))
         })
         .await?;
     }
