@@ -38,6 +38,12 @@ pub(crate) fn installed(name: &str) -> Result<PathBuf> {
     find(name).with_context(|| format!("{name} is still missing after its installation"))
 }
 
+/// Installs a tool into `target/tools`, where it wins over another version in the `PATH`.
+pub(crate) fn installed_locally(name: &str) -> Result<PathBuf> {
+    in_own_folder(name)?;
+    installed(name)
+}
+
 /// The path of a tool, if it is installed.
 pub(crate) fn find(name: &str) -> Option<PathBuf> {
     test_tools::find(name, &folder())

@@ -17,13 +17,15 @@ pub(super) fn merge_tool() -> Result<PathBuf> {
     let compiler = step::output("rustc", &["-vV"])?;
     let wanted = llvm_major(&compiler).context("rustc does not report its LLVM version")?;
     let advice = format!("llvm-profdata {wanted} is needed: run `rustup component add llvm-tools`");
-    let tool = tools::installed("llvm-profdata").with_context(|| advice.clone())?;
-    let version = step::output_of(Command::new(&tool).args(["merge", "--version"]))?;
-    ensure!(
-        llvm_major(&version) == Some(wanted),
-        "{} has another version; {advice}",
-        tool.display()
-    );
+    let fits = |tool: &PathBuf| {
+        let version = step::output_of(Command::new(tool).args(["merge", "--version"]));
+        version.is_ok_and(|version| llvm_major(&version) == Some(wanted))
+    };
+    if let Some(tool) = tools::find("llvm-profdata").filter(fits) {
+        return Ok(tool);
+    }
+    let tool = tools::installed_locally("llvm-profdata").with_context(|| advice.clone())?;
+    ensure!(fits(&tool), "{} has another version; {advice}", tool.display());
     Ok(tool)
 }
 
