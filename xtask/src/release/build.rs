@@ -11,6 +11,9 @@ use crate::step::{self, cargo};
 const CROSS_TARGET: &str = "aarch64-unknown-linux-gnu";
 const CROSS_COMPILER: &str = "aarch64-linux-gnu-gcc";
 const CROSS_CXX: &str = "aarch64-linux-gnu-g++";
+/// The compiler keeps unused code in an instrumented binary. Some of it names versioned symbols that
+/// a static glibc lacks, so the linker has to drop it.
+const INSTRUMENTATION: &[&str] = &["-Cprofile-generate", "-Clink-arg=-Wl,--gc-sections"];
 /// The features of published builds.
 pub(super) const FEATURES: &str = "flotilla/kafka-static";
 
@@ -91,10 +94,10 @@ impl Build<'_> {
             "releases are built on Linux with glibc, not on {host}"
         );
         let merge_tool = profile::merge_tool()?;
-        let instrumented = self.compile(cargo(), &host, "instrumented", Some("-Cprofile-generate"))?;
+        let instrumented = self.compile(cargo(), &host, "instrumented", INSTRUMENTATION)?;
         let profile = profile::record(&instrumented, &merge_tool)?;
         let flag = format!("-Cprofile-use={}", profile.display());
-        self.compile(cargo(), &host, "static", Some(&flag))
+        self.compile(cargo(), &host, "static", &[&flag])
     }
 
     /// Builds without a profile: the binary cannot run here, and the host's symbols differ.
@@ -108,18 +111,12 @@ impl Build<'_> {
             ("HOST_CC", "cc"),
             ("HOST_CXX", "c++"),
         ]);
-        self.compile(command, CROSS_TARGET, "static", None)
+        self.compile(command, CROSS_TARGET, "static", &[])
     }
 
     /// Links glibc statically. The explicit target keeps the flags away from build scripts and
     /// macros. Local paths are removed from the binary.
-    fn compile(
-        &self,
-        mut cargo: Command,
-        target: &str,
-        folder: &str,
-        pgo_flag: Option<&str>,
-    ) -> Result<PathBuf> {
+    fn compile(&self, mut cargo: Command, target: &str, folder: &str, pgo_flags: &[&str]) -> Result<PathBuf> {
         let folder = step::target_dir().join(folder);
         let home = std::env::var_os("CARGO_HOME")
             .map(PathBuf::from)
@@ -131,7 +128,7 @@ impl Build<'_> {
             format!("--remap-path-prefix={}=target", folder.display()),
             format!("--remap-path-prefix={}=cargo", home.display()),
         ];
-        flags.extend(pgo_flag.map(str::to_owned));
+        flags.extend(pgo_flags.iter().copied().map(str::to_owned));
         cargo
             .args(["build", "--release", "--locked", "--bin", "flotilla"])
             .args(["--features", self.features])
