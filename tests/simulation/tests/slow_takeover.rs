@@ -8,9 +8,8 @@ use harness::{ConnectOptions, Message};
 use simulator::{Fault, Options, World, connect_at_last, for_seeds, is_caught, run};
 use tokio::time::sleep;
 
-use crate::common::{START, sound};
+use crate::common::{DISCONNECT, START, sound};
 
-const DISCONNECT: [u8; 2] = [0xe0, 0];
 /// Time for the device's packets to reach its node.
 const ARRIVAL: Duration = Duration::from_millis(100);
 
@@ -20,7 +19,7 @@ fn set_sync_time(world: &World, time: Option<Duration>) {
     }
 }
 
-/// The device returns to the last node, which is the same one if it is alone.
+/// The device connects to the first node, and returns to the last node.
 async fn return_during_a_stall(world: Arc<World>) -> Result<()> {
     world.settled(START).await?;
     let mut watcher = connect_at_last(1, ConnectOptions::v5("watcher")).await?;
@@ -70,7 +69,7 @@ fn a_takeover_waits_for_messages_behind_a_slow_commit() {
 }
 
 #[test]
-fn a_takeover_that_drops_them_is_caught() {
+fn a_takeover_that_drops_waiting_messages_is_caught() {
     is_caught("expected plain", |seed| {
         let mut options = cluster_of(1, seed);
         options.faults.cuts_takeovers_short = true;

@@ -43,8 +43,8 @@ fn led_by_the_first(world: &World) -> bool {
     })
 }
 
-/// The node that a load balancer would choose. Simulated TCP repeats no lost segment, so a short cut
-/// silences a link for five seconds, and one of its ends may rightly be taken out of service.
+/// The node that a load balancer would choose. Simulated TCP repeats no lost segment, so even a
+/// brief partition silences a link for five seconds. That may take a node out of service.
 fn ready_node(world: &World) -> usize {
     world.nodes().find(|node| world.is_ready(*node)).unwrap_or(1)
 }

@@ -122,7 +122,7 @@ fn print_output(job: &EndedJob) {
     }
 }
 
-/// Repeats the causes of a job's failures, since a log is often cut to its end.
+/// Repeats the first error in a job's output, since a log is often cut to its end.
 fn print_causes(job: &EndedJob) {
     let is_cause = |line: &&str| line.starts_with("Error: ") || line.contains("panicked at");
     let lines = job.output.lines().skip_while(|line| !is_cause(line));

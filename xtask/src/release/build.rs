@@ -11,8 +11,8 @@ use crate::step::{self, cargo};
 const CROSS_TARGET: &str = "aarch64-unknown-linux-gnu";
 const CROSS_COMPILER: &str = "aarch64-linux-gnu-gcc";
 const CROSS_CXX: &str = "aarch64-linux-gnu-g++";
-/// The compiler keeps unused code in an instrumented binary. Some of it names versioned symbols that
-/// a static glibc lacks, so the linker has to drop it.
+/// The compiler keeps unused code in an instrumented binary. Some of it names versioned symbols
+/// that a static glibc lacks, so the linker has to drop it.
 const INSTRUMENTATION: &[&str] = &["-Cprofile-generate", "-Clink-arg=-Wl,--gc-sections"];
 /// The features of published builds.
 pub(super) const FEATURES: &str = "flotilla/kafka-static";

@@ -9,9 +9,8 @@ use simulator::{World, connect_at_last, for_seeds_up_to, run};
 use tokio::time::sleep;
 
 use super::{steady, three};
-use crate::common::REPORT_PAUSE;
+use crate::common::{DISCONNECT, REPORT_PAUSE};
 
-const DISCONNECT: [u8; 2] = [0xe0, 0];
 /// Long enough for the node to read each packet on its own.
 const GAP: Duration = Duration::from_millis(2);
 
