@@ -124,8 +124,10 @@ fn install_and_build(part: &Part) -> Result<(Result<()>, Vec<Executable>)> {
 }
 
 fn run(jobs: Vec<Job>, skipped: Vec<EndedJob>, has_tools: bool) -> Result<()> {
-    // Otherwise the first brokers share the disk with gigabytes that the build has left unwritten.
-    step::run("sync", &mut Command::new("sync"))?;
+    if jobs.iter().any(|job| !job.tests.is_empty()) {
+        // Otherwise the first brokers share the disk with gigabytes that the build has left unwritten.
+        step::run("sync", &mut Command::new("sync"))?;
+    }
     println!("\n==> {} jobs", jobs.len());
     let mut report = Report::new(jobs.len() + skipped.len());
     for job in skipped {
