@@ -153,32 +153,47 @@ impl<S: Stream> Connection<S> {
             is_taken_over: matches!(end, End::Closed(Close::TakenOver)),
             end,
         };
-        let mut deadline = Instant::now() + DRAIN_TIMEOUT;
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        let mut is_done = false;
+        if !rest.is_taken_over {
+            is_done = self.drain_until(deadline, &mut rest).await;
+        }
+        // The takeover may have begun meanwhile.
+        if rest.is_taken_over {
+            let deadline = deadline.min(Instant::now() + TAKEOVER_DRAIN_MAX);
+            is_done = self.drain_for_takeover(deadline, &mut rest).await;
+        }
+        if !is_done {
+            debug!(client_id = ?&**self.client.id(), "the client's last messages are not delivered yet");
+        }
+        rest.end
+    }
+
+    /// Drains for a short period, and for more of them while packets are held up. Returns false if
+    /// the time ran out.
+    async fn drain_for_takeover(&mut self, deadline: Instant, rest: &mut DrainState) -> bool {
         loop {
-            let was_taken_over = rest.is_taken_over;
-            let mut until = deadline;
-            if was_taken_over {
-                deadline = deadline.min(Instant::now() + TAKEOVER_DRAIN_MAX);
-                until = deadline.min(Instant::now() + TAKEOVER_DRAIN_TIMEOUT);
+            let was_held_up = self.delays_successor();
+            let period_end = deadline.min(Instant::now() + TAKEOVER_DRAIN_TIMEOUT);
+            if self.drain_until(period_end, rest).await {
+                return true;
             }
-            let was_held_up = was_taken_over && self.delays_successor();
-            let turns = std::future::poll_fn(|cx| self.poll_rest(cx, &mut rest));
-            // `unconstrained`, because a read that yields to other tasks would look like the end of
-            // the input.
-            let is_late = timeout_at(until, tokio::task::unconstrained(turns))
-                .await
-                .is_err();
             // Messages that were released just now get a whole period to arrive.
-            if is_late && until < deadline && (was_held_up || self.delays_successor()) {
-                continue;
-            }
-            if is_late {
-                debug!(client_id = ?&**self.client.id(), "the client's last messages are not delivered yet");
-            }
-            if is_late || rest.is_taken_over == was_taken_over {
-                return rest.end;
+            let needs_more_time = was_held_up || self.delays_successor();
+            if period_end == deadline || !needs_more_time {
+                return false;
             }
         }
+    }
+
+    /// Drains until everything is delivered or a takeover begins. Returns false at the deadline.
+    async fn drain_until(&mut self, deadline: Instant, rest: &mut DrainState) -> bool {
+        let turns = std::future::poll_fn(|cx| self.poll_rest(cx, rest));
+        // `unconstrained`, because a read that yields to other tasks would look like the end of the
+        // input.
+        timeout_at(deadline, tokio::task::unconstrained(turns))
+            .await
+            .is_ok()
     }
 
     /// Whether the next connection has to wait for packets that are held up. Ending now would
@@ -187,7 +202,7 @@ impl<S: Stream> Connection<S> {
         let is_awaited = self.client.handle.mailbox.taken_by().is_some();
         let has_blocked_input = self.operation.is_running() && self.socket.buffered() > 0;
         is_awaited
-            && (self.publishing.has_unpublished() || has_blocked_input)
+            && (self.publishing.has_unpublished() || self.operation.holds_message() || has_blocked_input)
             && !self.client.node.cluster.sessions().cuts_takeovers_short()
     }
 

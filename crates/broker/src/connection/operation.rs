@@ -30,6 +30,8 @@ pub(super) struct Operation {
     request: Option<BoxFuture<'static, Answer>>,
     /// The request goes to the login service, so its duration says nothing about a shard.
     asks_service: bool,
+    /// The request is about a PUBLISH, which would be dropped together with it.
+    is_for_message: bool,
     /// Held while a new connection has a request.
     subscribe_room: Option<SubscribeRoom>,
     /// `None`: nobody but the client is changing its subscriptions.
@@ -40,11 +42,21 @@ impl Operation {
     pub(super) fn start(&mut self, request: impl Future<Output = Answer> + Send + 'static) {
         self.request = Some(Box::pin(request));
         self.asks_service = false;
+        self.is_for_message = false;
     }
 
     pub(super) fn ask_service(&mut self, request: impl Future<Output = Answer> + Send + 'static) {
         self.start(request);
         self.asks_service = true;
+    }
+
+    /// Marks the request that has just started as one about a PUBLISH.
+    pub(super) fn hold_message(&mut self) {
+        self.is_for_message = true;
+    }
+
+    pub(super) fn holds_message(&self) -> bool {
+        self.is_for_message && self.is_running()
     }
 
     pub(super) fn is_running(&self) -> bool {

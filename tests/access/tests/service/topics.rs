@@ -1,6 +1,7 @@
 //! A service that decides on topics while it is slow, is down, or changes its answers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use axum::http::StatusCode;
@@ -135,6 +136,28 @@ async fn only_the_asking_client_waits_and_its_messages_stay_in_order() -> Result
     expect_topics(&mut reader, &["cached", "meanwhile"]).await?;
     service.set(Mode::Up);
     expect_topics(&mut reader, &topics).await
+}
+
+#[tokio::test]
+async fn a_takeover_waits_for_the_decision_on_the_last_message() -> Result<()> {
+    /// Longer than a takeover waits for a connection whose packets are not held up.
+    const DECISION_TIME: Duration = Duration::from_millis(1200);
+    let service = permissive().await?;
+    let world = service.world("timeout = '60s'\n")?;
+    let mut reader = world.client(ANNA, ConnectOptions::v5("reader")).await?;
+    ensure!(reader.subscribe("#", 1).await? == ReasonCode::GrantedQoS1);
+    let mut previous = world.client(ANNA, ConnectOptions::v5("device")).await?;
+    service.set(Mode::Holding("slow"));
+    previous.send_publish(Message::new("slow", "x")).await?;
+    service.wait_asked("slow").await?;
+
+    let mut next = Box::pin(world.client(ANNA, ConnectOptions::v5("device")));
+    let early = tokio::time::timeout(DECISION_TIME, &mut next).await;
+    ensure!(early.is_err(), "the new connection did not wait");
+    service.set(Mode::Up);
+
+    ensure!(may_send(&mut next.await?, "back").await?);
+    expect_topics(&mut reader, &["slow", "back"]).await
 }
 
 #[tokio::test]

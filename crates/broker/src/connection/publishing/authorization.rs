@@ -97,6 +97,7 @@ fn ask(client: &mut Client, operation: &mut Operation, publish: NewPublish) {
             generation,
         }))
     });
+    operation.hold_message();
 }
 
 #[cold]

@@ -260,6 +260,7 @@ impl Publishing {
                     node.count(uncounted).await;
                     Answer::Counted(Box::new(publish))
                 });
+                operation.hold_message();
                 return Ok(());
             }
         }
