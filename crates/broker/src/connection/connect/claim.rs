@@ -466,7 +466,8 @@ impl<S: Stream> PendingConnection<'_, S> {
                 None => unopened(version),
             }),
             Err(error) => {
-                info!(client_id = ?client, %error, "connection refused: the session's shard is not available");
+                // The audit log has this refusal, too, and limits its lines in a storm.
+                debug!(client_id = ?client, %error, "connection refused: the session's shard is not available");
                 Err(Refusal::unavailable(version, NO_SHARD))
             }
         }
