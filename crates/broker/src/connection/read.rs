@@ -79,19 +79,21 @@ impl<S: Stream> Connection<S> {
         }
     }
 
-    /// Handles what the client had sent before another connection took over: acknowledgements, or a
-    /// DISCONNECT.
+    /// Handles what the client had sent before another connection took over: messages,
+    /// acknowledgements, or a DISCONNECT.
     pub(super) fn handle_remaining_input(&mut self, cx: &mut Context<'_>) -> End {
         // TLS and WebSocket may return a single packet for each read.
         let limit = self.client.tally.received.bytes + LAST_BYTES_MAX;
         while self.client.tally.received.bytes < limit {
             // A DISCONNECT may be behind packets that wait for a commit. There is no later read.
             let awaits_commit = self.publishing.pauses_reads() || self.operation.is_running();
-            let read = if awaits_commit && self.socket.can_read_ahead() {
-                self.read(cx)
-            } else {
-                self.poll_input(cx)
-            };
+            let read = arrivals::as_last_reads(|| {
+                if awaits_commit && self.socket.can_read_ahead() {
+                    self.read(cx)
+                } else {
+                    self.poll_input(cx)
+                }
+            });
             self.settle();
             match read {
                 Ok(true) if !self.client.node.cluster.has_lapsed_at(Instant::now()) => {}
@@ -189,5 +191,50 @@ impl<S: Stream> Connection<S> {
             Action::Disconnect(packet) => return Err(self.attachment.end_for(packet)),
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::task::Waker;
+    use std::time::Duration;
+
+    use mqtt_codec::ProtocolVersion;
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::connection::testing::connect_over;
+    use crate::net::handshakes::Handshakes;
+    use crate::testing::node;
+
+    const DISCONNECT: [u8; 2] = [0xE0, 0];
+
+    /// A new socket is read at once, so its CONNECT can overtake the runtime's report of older input.
+    #[tokio::test]
+    async fn a_takeover_reads_input_that_the_runtime_has_not_reported() {
+        let (_files, node) = node().await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let accepted = listener.accept().await.unwrap().0.into_std().unwrap();
+        let stream = TcpStream::from_std(accepted.try_clone().unwrap()).unwrap();
+        let stream = Handshakes::new(1).take().await.watch(stream);
+        let mut connection = connect_over(stream, &mut client, &node, "c", ProtocolVersion::V5, true).await;
+        let cx = &mut Context::from_waker(Waker::noop());
+        assert!(connection.poll(cx).is_pending());
+
+        // Nothing below awaits, so the runtime cannot notice the packet.
+        let mut client = client.into_std().unwrap();
+        client.write_all(&DISCONNECT).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(10);
+        while accepted.peek(&mut [0]).is_err() {
+            assert!(Instant::now() < deadline, "the DISCONNECT did not arrive");
+            std::thread::yield_now();
+        }
+        assert!(connection.poll(cx).is_pending(), "an ordinary read has found it");
+        connection.client.handle.mailbox.take_over(None);
+
+        let end = connection.poll(cx);
+        assert!(matches!(end, Poll::Ready(End::Left(_))), "{end:?}");
     }
 }

@@ -24,6 +24,19 @@ pub(super) async fn connect(
     clean: bool,
 ) -> (Box<Connection<DuplexStream>>, DuplexStream) {
     let (stream, mut client) = tokio::io::duplex(64 * 1024);
+    let connection = connect_over(stream, &mut client, node, client_id, version, clean).await;
+    (connection, client)
+}
+
+/// Like [`connect`], with the two ends of any stream.
+pub(super) async fn connect_over<S: Stream>(
+    stream: S,
+    client: &mut impl Stream,
+    node: &Arc<Node>,
+    client_id: &str,
+    version: ProtocolVersion,
+    clean: bool,
+) -> Box<Connection<S>> {
     let mut connect = Connect::new(version, client_id.into());
     connect.clean_start = clean;
     if version == ProtocolVersion::V5 && !clean {
@@ -42,7 +55,7 @@ pub(super) async fn connect(
         .expect("the node is ready");
     let origin = Origin::new("127.0.0.1:1".parse().unwrap(), "test".into(), Protocol::Tcp, true);
     let accepted = accept(node, stream, origin, Duration::from_secs(30), None).await;
-    (accepted.expect("the client is let in"), client)
+    accepted.expect("the client is let in")
 }
 
 /// Enters a subscription into the router, without a SUBSCRIBE.

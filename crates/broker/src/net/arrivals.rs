@@ -1,11 +1,11 @@
-//! Detects raw bytes from a client, for the keep alive. A read through TLS or WebSocket returns
-//! nothing until a record or frame is complete, so the socket below sets a thread-local flag. This
-//! works because a read begins and ends on one thread.
+//! Signals between a connection and its socket, with TLS or WebSocket in between. They are
+//! thread-local flags, which works because a read begins and ends on one thread.
 
 use std::cell::Cell;
 
 thread_local! {
     static HAS_ARRIVED: Cell<bool> = const { Cell::new(false) };
+    static IS_LAST_READ: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Records that bytes were read from a client's socket.
@@ -13,11 +13,32 @@ pub(crate) fn note() {
     HAS_ARRIVED.set(true);
 }
 
-/// Runs a read, and returns whether raw bytes arrived during it.
+/// Runs a read, and returns whether raw bytes arrived during it. They count for the keep alive,
+/// although TLS and WebSocket return nothing until a record or frame is complete.
 pub(crate) fn during<T>(read: impl FnOnce() -> T) -> (T, bool) {
     HAS_ARRIVED.set(false);
     let result = read();
     (result, HAS_ARRIVED.get())
+}
+
+/// Runs reads after which there are no more. They also return bytes that the kernel has received
+/// and the runtime has not reported yet.
+pub(crate) fn as_last_reads<T>(reads: impl FnOnce() -> T) -> T {
+    /// Also clears the flag after a panic, which ends only one task of the thread.
+    struct Reset;
+    impl Drop for Reset {
+        fn drop(&mut self) {
+            IS_LAST_READ.set(false);
+        }
+    }
+    IS_LAST_READ.set(true);
+    let _reset = Reset;
+    reads()
+}
+
+/// Whether the present read runs within [`as_last_reads`].
+pub(crate) fn is_last_read() -> bool {
+    IS_LAST_READ.get()
 }
 
 #[cfg(test)]

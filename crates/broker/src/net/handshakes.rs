@@ -4,7 +4,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Read};
 use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -329,6 +329,18 @@ impl HandshakeSocket {
         let peeked = SockRef::from(&self.stream).peek(&mut [MaybeUninit::uninit()]);
         peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
+
+    /// Reads from the kernel without waiting for the runtime to report data.
+    #[cold]
+    fn read_unreported(&self, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.is_silent() {
+            return Poll::Pending;
+        }
+        let socket = SockRef::from(&self.stream);
+        let length = (&*socket).read(buffer.initialize_unfilled())?;
+        buffer.advance(length);
+        Poll::Ready(Ok(()))
+    }
 }
 
 impl AsyncRead for HandshakeSocket {
@@ -338,7 +350,10 @@ impl AsyncRead for HandshakeSocket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let known = buffer.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        let mut read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        if read.is_pending() && arrivals::is_last_read() {
+            read = self.read_unreported(buffer);
+        }
         if read.is_ready() {
             arrivals::note();
         }
