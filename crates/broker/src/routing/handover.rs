@@ -1,6 +1,7 @@
 //! Hand-over: a message of a shared subscription goes to another member, on any node, if the chosen
 //! one did not get it or left without acknowledging it. [MQTT-4.8.2-5]
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytestring::ByteString;
@@ -51,7 +52,7 @@ impl Handover {
                 publication: delivery.publication,
                 qos: delivery.qos,
                 retain: delivery.retain,
-                expires_at: delivery.expires_at,
+                expires_at: delivery.expires_at.and_then(NonZeroU64::new),
                 timer: None,
             },
             publisher: "".into(),
@@ -121,7 +122,7 @@ pub(crate) async fn hand_over(dispatcher: &Arc<Dispatcher>, mut handover: Handov
     if handover
         .message
         .expires_at
-        .is_some_and(|at| at <= dispatcher.clock.now_ms())
+        .is_some_and(|at| at.get() <= dispatcher.clock.now_ms())
     {
         dispatcher.metrics.dropped_expired.increment(1);
         return ReasonCode::Success;
@@ -253,7 +254,7 @@ pub(crate) fn delivery_for(message: &LiveMessage, grant: &DeliveryOptions, group
         qos: message.qos.min(grant.qos),
         retain: message.retain && grant.retain_as_published,
         subscription_ids: grant.subscription_ids.clone(),
-        expires_at: message.expires_at,
+        expires_at: message.expires_at.map(u64::from),
         share: Some(Arc::clone(group)),
     }
 }

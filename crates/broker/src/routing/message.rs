@@ -1,5 +1,6 @@
 //! Conversion of messages between their MQTT form and the form in the replicated state.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytestring::ByteString;
@@ -11,10 +12,9 @@ use crate::limits::retained_quota::Owner;
 use crate::routing::mailbox::LiveMessage;
 
 /// Expiry of a message that arrived at `now_ms`, in milliseconds since the Unix epoch.
-pub(crate) fn expires_at(publication: &Publication, now_ms: u64) -> Option<u64> {
-    publication
-        .message_expiry_interval()
-        .map(|seconds| now_ms + u64::from(seconds) * 1000)
+pub(crate) fn expires_at(publication: &Publication, now_ms: u64) -> Option<NonZeroU64> {
+    let seconds = publication.message_expiry_interval()?;
+    NonZeroU64::new(now_ms + u64::from(seconds) * 1000)
 }
 
 /// Converts a message for the replicated state.
@@ -25,7 +25,7 @@ pub(crate) fn to_stored(message: &LiveMessage, publisher: &str) -> proto::Public
         payload: message.publication.payload(),
         qos: u32::from(message.qos as u8),
         retain: message.retain,
-        expires_at_ms: message.expires_at.unwrap_or(0),
+        expires_at_ms: message.expires_at.map_or(0, u64::from),
         publisher: publisher.to_owned(),
         timer: message.timer.clone(),
         ..proto::Publication::default()
@@ -46,7 +46,7 @@ pub(crate) fn to_owned(message: &LiveMessage, publisher: &str, owner: &Owner) ->
 /// placeholder for a QoS 2 message that was released early.
 pub(crate) fn from_stored(stored: &proto::Publication) -> Option<LiveMessage> {
     let topic = TopicName::parse(ByteString::from(stored.topic.as_str())).ok()?;
-    let expires_at = (stored.expires_at_ms != 0).then_some(stored.expires_at_ms);
+    let expires_at = NonZeroU64::new(stored.expires_at_ms);
     // Marks that there is an interval. The rest of it is computed from `expires_at` for each
     // receiver.
     let interval = expires_at.map(|_| 0);

@@ -177,7 +177,7 @@ pub(super) fn delivery_of(
         qos: message.qos.max(lowest).min(grant.qos),
         retain: message.retain && grant.retain_as_published,
         subscription_ids: grant.subscription_ids.clone(),
-        expires_at: message.expires_at,
+        expires_at: message.expires_at.map(u64::from),
         share: None,
     });
     let delivery = delivery.filter(|delivery| client.may_receive(delivery))?;

@@ -199,9 +199,9 @@ impl Delivering {
                 publication,
                 qos,
                 retain,
-                expires_at,
                 ..
             } = message;
+            let expires_at = message.expires_at.map(u64::from);
             let qos = (*qos).min(grant.qos);
             // A durable session gets messages above QoS 0 from its replicated queue.
             if client.session.is_durable() && qos > QoS::AtMostOnce {
@@ -218,11 +218,11 @@ impl Delivering {
                     qos,
                     retain,
                     subscription_ids: &grant.subscription_ids,
-                    expires_at: *expires_at,
+                    expires_at,
                 };
                 let outcome = client
                     .session
-                    .send_now(sending, client.now_for(*expires_at), &mut client.out);
+                    .send_now(sending, client.now_for(expires_at), &mut client.out);
                 let topic = publication.topic().as_str();
                 self.note(
                     client,
@@ -248,7 +248,7 @@ impl Delivering {
                 qos,
                 retain,
                 subscription_ids: grant.subscription_ids.clone(),
-                expires_at: *expires_at,
+                expires_at,
                 share: None,
             };
             if is_held {

@@ -131,7 +131,7 @@ impl Delivering {
             qos,
             retain: queued.retain,
             subscription_ids: SmallVec::from_vec(queued.subscription_ids),
-            expires_at: message.expires_at,
+            expires_at: message.expires_at.map(u64::from),
             share: None,
         });
         // Rules may have changed since it was queued.

@@ -149,7 +149,7 @@ fn add(handle: &SessionHandle, part: &mut Part, stored: Publication) {
         qos,
         retain: true,
         subscription_ids: SmallVec::from_iter(identifier),
-        expires_at: message.expires_at,
+        expires_at: message.expires_at.map(u64::from),
         share: None,
     });
 }

@@ -222,7 +222,7 @@ impl Publishing {
             return;
         };
         if let Some(route) = self.known_route(client, first.message.publication.topic()) {
-            return self.route(client, first, route);
+            return self.route(client, first.message, first.packet_id, first.position, route);
         }
         let is_free = |held: &&HeldPublish| held.is_plain() && !self.follows_qos_2(&held.message);
         let run = [&first]
@@ -249,7 +249,7 @@ impl Publishing {
                 break;
             };
             match routes.get(held.message.publication.topic()) {
-                Some(route) => self.route(client, held, route),
+                Some(route) => self.route(client, held.message, held.packet_id, held.position, route),
                 None => self.published(
                     client,
                     held.summary(),

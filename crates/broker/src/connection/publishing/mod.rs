@@ -72,9 +72,13 @@ struct Work {
 impl Work {
     #[inline]
     fn publisher(&mut self, client: &Client) -> &mut Publisher<PacketId> {
-        self.publisher
-            .get_or_insert_with(|| Box::new(Publisher::new((&**client.id()).into())))
+        self.publisher.get_or_insert_with(|| new_publisher(client))
     }
+}
+
+#[cold]
+fn new_publisher(client: &Client) -> Box<Publisher<PacketId>> {
+    Box::new(Publisher::new((&**client.id()).into()))
 }
 
 /// A PUBLISH as the client has sent it.
@@ -289,7 +293,13 @@ impl Publishing {
         }
         let waits = !publish.is_plain() || self.is_publishing() || self.follows_qos_2(&publish.message);
         if !waits && let Some(route) = self.known_route(client, publish.message.publication.topic()) {
-            self.route(client, publish, route);
+            self.route(
+                client,
+                publish.message,
+                publish.packet_id,
+                publish.position,
+                route,
+            );
         } else {
             self.work.held.push_back(publish);
         }
@@ -320,13 +330,14 @@ impl Publishing {
         node.dispatcher.router.groups() > 0 && self.order.note_for_group(topic, message.qos)
     }
 
-    fn route(&mut self, client: &mut Client, publish: HeldPublish, route: Arc<Route>) {
-        let HeldPublish {
-            message,
-            packet_id,
-            position,
-            ..
-        } = publish;
+    fn route(
+        &mut self,
+        client: &mut Client,
+        message: LiveMessage,
+        packet_id: Option<PacketId>,
+        position: Position,
+        route: Arc<Route>,
+    ) {
         let dispatcher = &client.node.dispatcher;
         let ticket = packet_id.unwrap_or_else(|| PacketId::new(1).expect("one is not zero"));
         let size = message.publication.size();

@@ -1,5 +1,6 @@
 //! Messages on their way to mailboxes. All receivers share them.
 
+use std::num::NonZeroU64;
 use std::sync::{Arc, OnceLock};
 
 use memory::Reservation;
@@ -17,10 +18,13 @@ pub(crate) struct LiveMessage {
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
     /// Milliseconds since the Unix epoch.
-    pub(crate) expires_at: Option<u64>,
+    pub(crate) expires_at: Option<NonZeroU64>,
     /// If set, its only destination is the shard that keeps it until it is due.
     pub(crate) timer: Option<Box<cluster::proto::Timer>>,
 }
+
+// A message is moved several times. Above this size, each move becomes a call of `memcpy`.
+const _: () = assert!(size_of::<LiveMessage>() <= 128);
 
 /// The earlier messages of a publisher that its QoS 0 messages must not overtake.
 #[derive(Clone, Copy, Debug)]
