@@ -17,6 +17,8 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
 const LIMIT: Duration = Duration::from_secs(60);
+/// Chromium's errors for an expression whose document is replaced before it has a value.
+const NAVIGATION_ERRORS: [&str; 2] = ["Inspected target navigated", "Execution context was destroyed"];
 
 /// A running browser. It ends with this value.
 pub struct Browser {
@@ -153,10 +155,25 @@ impl Page {
         Ok(answer["result"]["value"].clone())
     }
 
-    /// Waits until an expression is true.
+    /// Whether an expression is true. It is not if the page loads another document meanwhile.
+    async fn holds(&mut self, expression: &str) -> Result<bool> {
+        match self.eval(expression).await {
+            Ok(value) => Ok(value == true),
+            Err(error)
+                if NAVIGATION_ERRORS
+                    .iter()
+                    .any(|text| error.to_string().contains(text)) =>
+            {
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits until an expression is true, in this document or in one that replaces it.
     pub async fn wait(&mut self, expression: &str) -> Result<()> {
         let deadline = tokio::time::Instant::now() + LIMIT;
-        while self.eval(expression).await? != true {
+        while !self.holds(expression).await? {
             if tokio::time::Instant::now() > deadline {
                 let text = self.eval("document.body.innerText").await?;
                 bail!("never true: {expression}\n{:?}\n{text}", self.complaints);

@@ -133,6 +133,21 @@ async fn the_dashboard_of_any_node_shows_the_whole_cluster() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn a_wait_goes_on_in_the_next_document() -> Result<()> {
+    let browser = browser().await?;
+    let broker = Broker::start(BrokerOptions::default())?;
+    let mut page = browser.page(1440, 900, false).await?;
+    let leave = format!(
+        "new Promise(() => location.assign('http://{}/'))",
+        broker.admin_addr()
+    );
+    page.wait(&format!("location.protocol === 'http:' || {leave}"))
+        .await?;
+    page.expect("Nothing to report").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
 async fn the_page_of_a_client_shows_its_live_trace() -> Result<()> {
     let browser = browser().await?;
     let broker = Broker::start(BrokerOptions::default())?;
