@@ -34,8 +34,8 @@ pub(crate) fn budget(args: &[String]) -> Result<()> {
     )
 }
 
-/// `cargo xtask storm`: a fleet that reconnects at once. The clients are optimized, too.
-pub(crate) fn storm(args: &[String]) -> Result<()> {
+/// `cargo xtask storm --restart`: a fleet that reconnects at once. The clients are optimized, too.
+pub(crate) fn restart_storm(args: &[String]) -> Result<()> {
     let env = numbers(args, &[("--clients", "FLOTILLA_STORM_CLIENTS", 20_000)])?;
     let targets = "--workspace --locked --release --test hostile-stories".split(' ');
     step::run(

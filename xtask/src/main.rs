@@ -23,7 +23,7 @@ cargo xtask COMMAND
   fix                    applies the automatic fixes of clippy and rustfmt
   ci                     installs tools, and runs `lint`, `test`, and the tests with real clients, clusters and the chart
   full [PART..]          installs tools, and runs all other tests: variants, seeds, five-nodes, upgrade, kubernetes,
-                         kafka, packages, browser, hostile, fuzz
+                         kafka, packages, browser, hostile, libraries, fuzz
   tools [NAME..]         only installs tools
   crash [--rounds N]     kills a broker under load N times (default 100) and checks that all delivery guarantees hold
   hostile [--within MS]  runs the tests with hostile clients one by one; a well-behaved client must always be
@@ -31,7 +31,10 @@ cargo xtask COMMAND
   budget [--scale N] [--seed N] [--backlog MIB]
                          checks the memory budget: random rollouts at N times the usual size (default 10), and a
                          new node that copies a backlog (default 5120 MiB)
-  storm [--clients N]    restarts a broker and reconnects N clients at once (default 20000)
+  storm [--only passwords|handshakes] [--times N,N,..] [--seconds N] [--rsa-bits N] [--no-mosquitto] [--flotilla FILE]
+                         measures admissions of slow, impatient devices at 1, 3 and 10 times a broker's capacity
+  storm --restart [--clients N]
+                         restarts a broker and reconnects N clients at once (default 20000)
   simulate [--seeds N] [--first N] [--only NAME]
                          runs every simulation of a cluster with N seeds (default 100) and prints a table
   upgrade [--from COMMIT | --program FILE] [--write LAYOUT]
@@ -99,7 +102,10 @@ fn dispatch(args: &[String]) -> anyhow::Result<()> {
         "crash" => loads::crash(rest),
         "hostile" => loads::hostile(rest),
         "budget" => loads::budget(rest),
-        "storm" => loads::storm(rest),
+        "storm" => match rest {
+            [first, flags @ ..] if first == "--restart" => loads::restart_storm(flags),
+            _ => measure::run(command, rest),
+        },
         "simulate" => simulate::run(rest),
         "upgrade" => upgrade::run(rest),
         "fuzz" => fuzz::run(rest),

@@ -3,8 +3,8 @@
 mod cases;
 mod cluster;
 mod everyday;
-mod files;
-mod peer;
+pub(crate) mod files;
+pub(crate) mod peer;
 mod results;
 mod rounds;
 pub(crate) mod training;

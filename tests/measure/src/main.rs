@@ -9,6 +9,7 @@ mod page;
 mod programs;
 mod scale;
 mod server;
+mod storm;
 mod streams;
 
 use anyhow::{Result, anyhow};
@@ -25,6 +26,8 @@ enum Task {
     Growth(growth::Options),
     /// Counts the work for a device on real and simulated clusters.
     Scale(scale::Options),
+    /// Measures admissions of slow, impatient devices under overload, beside Mosquitto.
+    Storm(storm::Options),
     /// Measures durable groups, and JetStream.
     Streams(streams::Options),
     /// Runs the training loads of a profile-guided build.
@@ -43,6 +46,7 @@ fn main() -> Result<()> {
         Task::Compare(options) => compare::run(&options),
         Task::Growth(options) => growth::run(&options),
         Task::Scale(options) => scale::run(&options),
+        Task::Storm(options) => storm::run(&options),
         Task::Streams(options) => streams::run(&options),
         Task::Train(flotilla) => compare::training::run(&flotilla),
     }

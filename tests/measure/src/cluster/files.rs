@@ -111,6 +111,8 @@ global
 defaults
     mode tcp
     timeout connect 5s
+    # Tries another node if one has stopped, and the health check has not noticed yet.
+    option redispatch 1
     # Must exceed the longest keep alive, so that idle MQTT clients are not disconnected.
     timeout client 12h
     timeout server 12h

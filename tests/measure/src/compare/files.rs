@@ -18,7 +18,7 @@ const RULES: &str = "pattern read devices/%c/command/#\npattern write devices/%c
 
 /// Writes the files for a broker on a loopback port. A secured one has TLS, users and rules.
 /// Returns the placeholders of a peer's command, with their values.
-pub(super) fn write(directory: &Path, port: u16, is_secured: bool) -> Result<Vec<(String, String)>> {
+pub(crate) fn write(directory: &Path, port: u16, is_secured: bool) -> Result<Vec<(String, String)>> {
     if is_secured {
         Certificate::create(directory)?;
         fs::write(directory.join("users"), USERS)?;

@@ -16,20 +16,20 @@ const SETTLE: Duration = Duration::from_millis(500);
 
 /// A broker, and how to start it.
 #[derive(Clone)]
-pub(super) struct Peer {
+pub(crate) struct Peer {
     /// The heading of its column.
-    pub(super) name: String,
+    pub(crate) name: String,
     pub(super) program: PathBuf,
     arguments: String,
 }
 
 impl Peer {
-    pub(super) fn flotilla(program: &Path) -> Self {
+    pub(crate) fn flotilla(program: &Path) -> Self {
         Self::new("Flotilla", program, "start --config {flotilla.toml}")
     }
 
     /// Reads the value of `--peer`.
-    pub(super) fn parse(text: &str) -> Result<Self> {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
         if text == "mosquitto" {
             let program = programs::installed_server(text)?;
             // Mosquitto prints its version only with its help, and then exits with an error.
@@ -54,10 +54,20 @@ impl Peer {
     /// Starts the broker in an empty directory, and waits until it listens.
     pub(super) fn start(&self, directory: &Path, address: SocketAddr, is_secured: bool) -> Result<Server> {
         let placeholders = files::write(directory, address.port(), is_secured)?;
+        self.start_with(directory, address, &placeholders)
+    }
+
+    /// Starts the broker with files that are already written, and waits until it listens.
+    pub(crate) fn start_with(
+        &self,
+        directory: &Path,
+        address: SocketAddr,
+        placeholders: &[(String, String)],
+    ) -> Result<Server> {
         let mut command = Command::new(&self.program);
         for word in self.arguments.split_whitespace() {
             let mut word = word.to_owned();
-            for (placeholder, value) in &placeholders {
+            for (placeholder, value) in placeholders {
                 word = word.replace(placeholder, value);
             }
             command.arg(word);
