@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -78,9 +78,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -98,9 +98,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/cluster-tls.yaml
@@ -112,9 +112,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
     helm.sh/resource-policy: keep
 type: kubernetes.io/tls
@@ -127,14 +127,14 @@ data:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: flotilla-config-969b0519
+  name: flotilla-config-8f654ef4
   namespace: mqtt
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false
@@ -178,9 +178,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -203,9 +203,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
     app.kubernetes.io/component: admin
 spec:
   type: ClusterIP
@@ -226,9 +226,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
     app.kubernetes.io/component: mqtt
 spec:
   type: ClusterIP
@@ -249,9 +249,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
     app.kubernetes.io/component: ws
 spec:
   type: ClusterIP
@@ -272,11 +272,11 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
-    checksum/pods: d5ecd515ae2afa54a0026318702fafb01fc6bec59f87381abe4e6c52251c962b
+    checksum/pods: 102c4bdfc3bf82c210a384523ca7950c0461bdb4509502c700e9a81e1a9e58ee
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -333,7 +333,7 @@ spec:
               app.kubernetes.io/instance: flotilla
       containers:
         - name: flotilla
-          image: flotilla:0.3.0
+          image: flotilla:0.4.0
           imagePullPolicy: IfNotPresent
           args: [start, --config, /etc/flotilla/config/flotilla.toml]
           env:
@@ -420,7 +420,7 @@ spec:
       volumes:
         - name: config
           configMap:
-            name: flotilla-config-969b0519
+            name: flotilla-config-8f654ef4
         - name: cluster-tls
           secret:
             secretName: flotilla-cluster-tls
@@ -449,9 +449,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -492,9 +492,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -556,7 +556,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: smoke-test
-      image: flotilla:0.3.0
+      image: flotilla:0.4.0
       imagePullPolicy: IfNotPresent
       args:
         - smoke-test
@@ -586,9 +586,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: flotilla
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -618,7 +618,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: flotilla
-          image: flotilla:0.3.0
+          image: flotilla:0.4.0
           imagePullPolicy: IfNotPresent
           args:
             - prepare-upgrade

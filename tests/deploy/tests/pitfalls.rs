@@ -3,6 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use deploy::{broker_config, object, read, render, render_case, root, run, tool};
 
+const IMAGE: &str = concat!("image: flotilla:", env!("CARGO_PKG_VERSION"));
+
 /// Renders the chart with these values.
 fn with(values: &str) -> Result<String> {
     render(&tool("helm"), &["--set", values])
@@ -45,7 +47,7 @@ fn a_new_version_of_the_chart_alone_does_not_change_the_stateful_set() -> Result
     let chart = read("helm/flotilla/Chart.yaml")?;
     std::fs::write(
         newer.join("Chart.yaml"),
-        chart.replace("version: 0.3.0", "version: 9.9.9"),
+        chart.replace(concat!("version: ", env!("CARGO_PKG_VERSION")), "version: 9.9.9"),
     )?;
     let today = render(&helm, &[])?;
     let said = run(
@@ -312,7 +314,7 @@ fn the_chart_depends_on_no_other_chart_or_image() -> Result<()> {
         .map(str::trim)
         .collect();
     ensure!(
-        images.len() >= 2 && images.iter().all(|image| *image == "image: flotilla:0.3.0"),
+        images.len() >= 2 && images.iter().all(|image| *image == IMAGE),
         "{images:?}"
     );
     Ok(())
