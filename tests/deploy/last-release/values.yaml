@@ -1,131 +1,142 @@
 # The values of the last release, as `helm upgrade --reuse-values` brings them. A release puts its own here.
-# `helm install flotilla helm/flotilla` works without any of these. The table in README.md is made from the comments here.
+# `helm install flotilla helm/flotilla` works without any of these values. The tables in README.md are
+# generated from the comments here.
 
 ## @section The cluster
 
-## @param replicaCount Nodes. Three stand the loss of one; an even number stands no more than the odd one below it
+## @param replicaCount Number of nodes. Three survive the loss of one; an even number survives no more than the odd one below it
 replicaCount: 3
-## @param config Any other part of the broker's configuration by section and key, as `limits: {connections_max: 500}`; what the keys mean is in docs/configuration.md
+## @param config Configuration of the broker by section and key, such as `limits: {connections_max: 500}`. See docs/reference/configuration.md
 config: {}
-## @param zoneFromPodLabel Label of the pod that says where it stands, so that copies go to different zones. Kubernetes 1.35 sets this one by itself; empty: no zones
+## @extra config.streams List of declared streams and groups, such as `[{name: "$share/workers/jobs/#"}]`. Removing an entry deletes nothing
+## @extra config.integrations Bridges, HTTP endpoints, PostgreSQL tables and Kafka topics by name, each with the keys of `[integrations.NAME]`. A change restarts no pod
+## @param integrationSecrets Names of secrets for `config.integrations`. Each key is the file `/etc/flotilla/integrations/SECRET/KEY`, reloaded when it changes
+integrationSecrets: []
+## @param zoneFromPodLabel Label of the pod with its zone. Copies are placed in different zones. Kubernetes 1.35 and later sets this label; empty: no zones
 zoneFromPodLabel: topology.kubernetes.io/zone
 ## @param clusterDomain DNS domain of the Kubernetes cluster
 clusterDomain: cluster.local
-## @param bindAddress Address that listeners bind to: `0.0.0.0`, or `[::]` where pods have IPv6 addresses
+## @param bindAddress Address that listeners bind to: `0.0.0.0` for IPv4, or `[::]` for IPv6 and IPv4. IPv6 clusters need `[::]`
 bindAddress: 0.0.0.0
 cluster:
-  ## @param cluster.port Port on which nodes reach each other
+  ## @param cluster.port Port for connections between nodes
   port: 7883
   tls:
-    ## @param cluster.tls.mode Where the certificates between nodes come from: `chart` (made at the first install and kept), `cert-manager`, `existing-secret`, or `none` (plain text)
+    ## @param cluster.tls.mode Source of the certificates between nodes: `chart` (created at the first install and kept), `cert-manager`, `existing-secret`, or `none` (not encrypted)
     mode: chart
     ## @param cluster.tls.existingSecret Secret with `ca.crt`, `tls.crt` and `tls.key`, for the mode `existing-secret`
     existingSecret: ""
-    ## @param cluster.tls.validityDays Days that certificates made by the chart are valid
+    ca:
+      ## @param cluster.tls.ca.existingSecret Secret whose `ca.crt` lists the CAs that nodes accept, instead of their own. Needed to change the CA (docs/operation/kubernetes.md)
+      existingSecret: ""
+    ## @param cluster.tls.validityDays Validity of certificates created by the chart, in days
     validityDays: 3650
     certManager:
-      ## @param cluster.tls.certManager.issuerRef Issuer to use in the mode `cert-manager`; empty: an authority for this cluster alone is made
+      ## @param cluster.tls.certManager.issuerRef Issuer for the mode `cert-manager`; empty: a CA for this cluster alone is created
       issuerRef: {}
-      ## @param cluster.tls.certManager.duration How long a certificate is valid
+      ## @param cluster.tls.certManager.duration Validity of a certificate
       duration: 2160h
-      ## @param cluster.tls.certManager.renewBefore How long before its end it is renewed; nodes take the new one without a restart
+      ## @param cluster.tls.certManager.renewBefore Time before expiry at which it is renewed. Nodes load the new one without a restart
       renewBefore: 720h
 
 ## @section Listeners
-## Names are free. What is written as NAME below holds for each, the predefined ones included.
+## You can add listeners under any name. The values for NAME below apply to all listeners.
 
 listeners:
   mqtt:
     ## @param listeners.mqtt.enabled MQTT over TCP, within the Kubernetes cluster
     enabled: true
-    ## @param listeners.mqtt.protocol What it speaks below MQTT
+    ## @param listeners.mqtt.protocol Protocol
     protocol: tcp
-    ## @param listeners.mqtt.port Port of the node and of the service
+    ## @param listeners.mqtt.port Port of the node and the service
     port: 1883
-    ## @param listeners.mqtt.insecure Plain text and unknown clients are let in: there is no other way to start without certificates. Turn the listener off when you have some
+    ## @param listeners.mqtt.insecure Permits unencrypted connections and anonymous clients, so that the chart works without certificates. Disable the listener when you have some
     insecure: true
   ws:
     ## @param listeners.ws.enabled MQTT over WebSocket, within the Kubernetes cluster
     enabled: true
-    ## @param listeners.ws.protocol What it speaks below MQTT
+    ## @param listeners.ws.protocol Protocol
     protocol: ws
-    ## @param listeners.ws.port Port of the node and of the service
+    ## @param listeners.ws.port Port of the node and the service
     port: 8083
-    ## @param listeners.ws.insecure As of `mqtt`
+    ## @param listeners.ws.insecure The same as for `mqtt`
     insecure: true
   mqtts:
     ## @param listeners.mqtts.enabled MQTT over TLS
     enabled: false
-    ## @param listeners.mqtts.protocol What it speaks below MQTT
+    ## @param listeners.mqtts.protocol Protocol
     protocol: tls
-    ## @param listeners.mqtts.port Port of the node and of the service
+    ## @param listeners.mqtts.port Port of the node and the service
     port: 8883
   wss:
     ## @param listeners.wss.enabled MQTT over secure WebSocket
     enabled: false
-    ## @param listeners.wss.protocol What it speaks below MQTT
+    ## @param listeners.wss.protocol Protocol
     protocol: wss
-    ## @param listeners.wss.port Port of the node and of the service
+    ## @param listeners.wss.port Port of the node and the service
     port: 8084
-## @extra listeners.NAME.enabled Whether it is there. Default: true for listeners you add
+## @extra listeners.NAME.enabled Whether the listener exists. Default: true for listeners that you add
 ## @extra listeners.NAME.protocol `tcp`, `tls`, `ws` or `wss`
-## @extra listeners.NAME.port Port of the node, and of the service unless `service.port` differs
-## @extra listeners.NAME.insecure Permits plain text and unknown clients
-## @extra listeners.NAME.allowAnonymous Permits unknown clients over TLS
-## @extra listeners.NAME.path Path of the WebSocket. Default: `/mqtt`
-## @extra listeners.NAME.allowedOrigins Origins of web pages of other hosts that may connect by WebSocket, as `https://app.example`; `*`: any
+## @extra listeners.NAME.port Port of the node, and of the service unless `service.port` is set
+## @extra listeners.NAME.insecure Permits unencrypted connections and anonymous clients
+## @extra listeners.NAME.allowAnonymous Permits anonymous clients over TLS, and if users are configured
+## @extra listeners.NAME.path Path of the WebSocket, such as `/mqtt`; others get 404. Default: any path
+## @extra listeners.NAME.allowedOrigins Origins of web pages on other hosts that may connect by WebSocket, such as `https://app.example`; `*`: all
 ## @extra listeners.NAME.proxyProtocol PROXY protocol of the load balancer, versions 1 and 2: `off`, `optional` or `required`
-## @extra listeners.NAME.proxyTrusted Blocks of addresses whose PROXY headers are believed; needed unless it is `off`
-## @extra listeners.NAME.tcpKeepalive Time after which an idle connection is probed; below the idle limit of the load balancer. Default: `1m`
-## @extra listeners.NAME.tcpUserTimeout Time that sent bytes may stay unacknowledged. Default: `1m`
+## @extra listeners.NAME.proxyTrusted Address blocks whose PROXY headers, and for WebSocket `X-Forwarded-For`, are trusted. Required unless `proxyProtocol` is `off`
+## @extra listeners.NAME.tcpKeepalive Idle time before TCP probes; must be below the idle timeout of the load balancer. Default: `1m` for clients without a keep alive, else none
+## @extra listeners.NAME.tcpUserTimeout Time that sent bytes may stay unacknowledged; at least 1.5 times the client's keep alive. Default: `1m`
 ## @extra listeners.NAME.tls.existingSecret Secret with `tls.crt` and `tls.key`
-## @extra listeners.NAME.tls.certManager.issuerRef Issuer of cert-manager that makes the certificate instead
-## @extra listeners.NAME.tls.certManager.dnsNames Names in the certificate, besides those of the service
-## @extra listeners.NAME.tls.certManager.duration How long it is valid. Default: `2160h`
-## @extra listeners.NAME.tls.certManager.renewBefore How long before its end it is renewed. Default: `720h`
-## @extra listeners.NAME.tls.clientCa.existingSecret Secret with the certificates of those who sign client certificates: a client has to show one then, unless it is optional
+## @extra listeners.NAME.tls.certManager.issuerRef Issuer of cert-manager for the certificate, instead of a secret
+## @extra listeners.NAME.tls.certManager.dnsNames Names in the certificate, in addition to those of the service
+## @extra listeners.NAME.tls.certManager.duration Validity of the certificate. Default: `2160h`
+## @extra listeners.NAME.tls.certManager.renewBefore Time before expiry at which it is renewed. Default: `720h`
+## @extra listeners.NAME.tls.clientCa.existingSecret Secret with the CAs of client certificates. Clients then need a certificate, unless `optional` is set
 ## @extra listeners.NAME.tls.clientCa.key Key in that secret. Default: `ca.crt`
-## @extra listeners.NAME.tls.clientCa.crlKey Key in that secret with the lists of revoked certificates; none by default
-## @extra listeners.NAME.tls.clientCa.optional Whether a client without a certificate is known otherwise, as by a password. Default: false
-## @extra listeners.NAME.allowFrom Peers (as in a NetworkPolicy) that may connect. Default: the namespace's pods; everybody for `LoadBalancer` and `NodePort`
-## @extra listeners.NAME.service.enabled Whether it has a service. Default: true
-## @extra listeners.NAME.service.type `ClusterIP`, `LoadBalancer` or `NodePort`: each listener is internal or external on its own
-## @extra listeners.NAME.service.exposePlainText Has to be true for a plain-text listener to be given to the outside, as behind a load balancer that ends TLS
-## @extra listeners.NAME.service.port Port of the service, where it differs
+## @extra listeners.NAME.tls.clientCa.crlKey Key in that secret with revocation lists. Default: none
+## @extra listeners.NAME.tls.clientCa.optional Whether clients without a certificate can authenticate in another way, such as a password. Default: false
+## @extra listeners.NAME.allowFrom Peers (as in a NetworkPolicy) that may connect. Default: pods of the namespace; everybody for `LoadBalancer` and `NodePort`
+## @extra listeners.NAME.service.enabled Whether the listener has a service. Default: true
+## @extra listeners.NAME.service.type `ClusterIP`, `LoadBalancer` or `NodePort`
+## @extra listeners.NAME.service.exposePlainText Required to expose an unencrypted listener, for example behind a load balancer that terminates TLS
+## @extra listeners.NAME.service.port Port of the service, if it differs
 ## @extra listeners.NAME.service.nodePort Port on the Kubernetes nodes
-## @extra listeners.NAME.service.annotations Annotations, as those for the cloud's load balancer
-## @extra listeners.NAME.service.labels More labels
+## @extra listeners.NAME.service.annotations Annotations, such as those for the load balancer of your cloud
+## @extra listeners.NAME.service.labels Additional labels
 ## @extra listeners.NAME.service.loadBalancerClass Class of the load balancer
-## @extra listeners.NAME.service.loadBalancerIP Address asked of the load balancer
-## @extra listeners.NAME.service.loadBalancerSourceRanges Blocks of addresses that may connect
-## @extra listeners.NAME.service.allocateLoadBalancerNodePorts Whether node ports are made for a load balancer
-## @extra listeners.NAME.service.externalTrafficPolicy `Cluster`, or `Local` to keep the client's address
+## @extra listeners.NAME.service.loadBalancerIP Requested address of the load balancer
+## @extra listeners.NAME.service.loadBalancerSourceRanges Address blocks that may connect
+## @extra listeners.NAME.service.allocateLoadBalancerNodePorts Whether node ports are allocated for a load balancer
+## @extra listeners.NAME.service.externalTrafficPolicy `Cluster`, or `Local` to keep the address of the client
 ## @extra listeners.NAME.service.internalTrafficPolicy `Cluster` or `Local`
-## @extra listeners.NAME.service.ipFamilyPolicy `SingleStack`, `PreferDualStack` or `RequireDualStack`
+## @extra listeners.NAME.service.ipFamilyPolicy `SingleStack`, `PreferDualStack` (set `bindAddress` too) or `RequireDualStack`
 
-## @section Who may come in, and what they may do
-## Files are mounted from secrets of yours, and taken without a restart when they change. The rest is in `config.auth` and `config.access`.
+## @section Authentication and access
+## Files come from existing secrets, and are reloaded without a restart when they change. Other settings are in
+## `config.auth` and `config.access`.
 
 auth:
+  ## @param auth.clusterUsers Authenticates with the users of `flotilla ctl users`. Anonymous clients are refused even before the first user exists
+  clusterUsers: false
   passwords:
-    ## @param auth.passwords.existingSecret Secret with a file of users and their passwords, as `flotilla passwd` makes it
+    ## @param auth.passwords.existingSecret Secret with a password file, as created by `flotilla passwd`
     existingSecret: ""
     ## @param auth.passwords.key Key in that secret
     key: users
   jwt:
-    ## @param auth.jwt.existingSecret Secret with keys for JSON Web Tokens; how they sign is said by `config.auth.jwt_algorithms`
+    ## @param auth.jwt.existingSecret Secret with keys for JSON Web Tokens. Also set `config.auth.jwt_algorithms`
     existingSecret: ""
-    ## @param auth.jwt.keys Keys in that secret, each a public key in PEM, a key set (JWKS), or a secret of 32 bytes or more
+    ## @param auth.jwt.keys Keys in that secret: public keys in PEM, key sets (JWKS), or secrets of at least 32 bytes
     keys: [jwks.json]
   serviceCa:
-    ## @param auth.serviceCa.existingSecret Secret with the certificates of those who sign for `config.auth.jwt_keys_url` and `config.auth.http.url`
+    ## @param auth.serviceCa.existingSecret Secret with the CAs for `config.auth.jwt_keys_url` and `config.auth.http.url`
     existingSecret: ""
     ## @param auth.serviceCa.key Key in that secret
     key: ca.crt
 access:
-  ## @param access.rules Rules, one a line, of which the first that matches decides. Empty, and no secret: everything is allowed but publishing to `$` topics
+  ## @param access.rules Access rules, one per line; the first that matches decides. Without rules everything is permitted, except publishing to `$SYS`, `$share` and `$queue`
   rules: ""
-  ## @param access.existingSecret Secret with the rules instead
+  ## @param access.existingSecret Secret with the access rules, instead of `access.rules`
   existingSecret: ""
   ## @param access.key Key in that secret
   key: rules
@@ -133,41 +144,66 @@ access:
 ## @section Stopping
 
 drain:
-  ## @param drain.loadBalancerSeconds Time between the pod's removal from its services and the stop, for load balancers to notice
+  ## @param drain.loadBalancerSeconds Time for load balancers to notice that a pod stops, before its clients are disconnected
   loadBalancerSeconds: 8
-  ## @param drain.stopSeconds Time the node may take to say goodbye to its clients, hand over what it leads and write its checkpoint
+  ## @param drain.stopSeconds Time for a node to disconnect its clients, hand over its shards and write a checkpoint
   stopSeconds: 30
-  ## @param drain.terminationGracePeriodSeconds Default: the sum of both and 20. Less is refused
+  ## @param drain.terminationGracePeriodSeconds Default: the sum of both plus 20. Lower values are refused
   terminationGracePeriodSeconds: null
 
 ## @section Storage
 
 persistence:
-  ## @param persistence.enabled Whether data outlives the pod. Without it a pod that moves comes back as a new node
+  ## @param persistence.enabled Whether data is kept when a pod is replaced. Otherwise the new pod copies it from the other nodes
   enabled: true
   ## @param persistence.size Size of each node's volume
   size: 10Gi
-  ## @param persistence.storageClass Storage class; empty: the cluster's default
+  ## @param persistence.storageClass Storage class; empty: the default of the Kubernetes cluster
   storageClass: ""
   ## @param persistence.accessModes Access modes of the volumes
   accessModes: [ReadWriteOnce]
   ## @param persistence.annotations Annotations of the claims
   annotations: {}
-  ## @param persistence.whenScaled What becomes of the claims of pods that are scaled away
+  ## @param persistence.whenScaled What happens to the claims of removed pods
   whenScaled: Retain
-  ## @param persistence.whenDeleted What becomes of the claims when the StatefulSet is deleted
+  ## @param persistence.whenDeleted What happens to the claims when the StatefulSet is deleted
   whenDeleted: Retain
+
+## @section Backup
+## `flotilla ctl backup` writes all that the cluster stores to a volume of its own. This needs `admin.tokens`.
+
+backup:
+  ## @param backup.enabled Creates a CronJob for backups
+  enabled: false
+  ## @param backup.schedule Schedule in cron syntax
+  schedule: "0 2 * * *"
+  ## @param backup.timeZone Time zone of the schedule
+  timeZone: Etc/UTC
+  ## @param backup.keep Number of backups to keep. The volume needs room for one more
+  keep: 7
+  ## @param backup.timeoutSeconds Time after which a backup is stopped, so that the next one can start
+  timeoutSeconds: 21600
+  ## @param backup.existingClaim Claim for the backups; empty: the chart creates one, which `helm uninstall` leaves in place
+  existingClaim: ""
+  ## @param backup.size Size of the created claim
+  size: 20Gi
+  ## @param backup.storageClass Storage class of the created claim; empty: the default of the Kubernetes cluster
+  storageClass: ""
+  ## @param backup.resources Resources of the backup and restore jobs; empty: 100m of CPU and 128Mi of memory, with a limit of 1Gi
+  resources: {}
+  ## @param backup.restore File on the volume to restore, or `latest`. While it is set, services lead no clients to the nodes and backups pause (docs/operation/kubernetes.md)
+  restore: ""
 
 ## @section Image
 
 image:
-  ## @param image.repository Image, made by `docker build -f deploy/Dockerfile -t flotilla:TAG .`
+  ## @param image.repository Image, built by `docker build -f deploy/Dockerfile -t flotilla:TAG .`
   repository: flotilla
   ## @param image.tag Tag; empty: the chart's appVersion
   tag: ""
-  ## @param image.digest Digest (`sha256:...`), which goes before the tag
+  ## @param image.digest Digest (`sha256:...`); overrides the tag
   digest: ""
-  ## @param image.pullPolicy When it is pulled
+  ## @param image.pullPolicy Pull policy
   pullPolicy: IfNotPresent
   ## @param image.pullSecrets Names of secrets for the registry
   pullSecrets: []
@@ -176,31 +212,36 @@ image:
 
 resources:
   requests:
-    ## @param resources.requests.cpu CPU that is set aside
+    ## @param resources.requests.cpu Reserved CPU
     cpu: 250m
-    ## @param resources.requests.memory Memory that is set aside
+    ## @param resources.requests.memory Reserved memory
     memory: 512Mi
-  # No limit on CPU: a node that is throttled misses its heartbeats.
+  # No CPU limit: a throttled node misses its heartbeats.
   limits:
-    ## @param resources.limits.memory Memory beyond which the process is ended
+    ## @param resources.limits.memory Memory limit; see docs/operation/planning.md
     memory: 2Gi
-## @param minReadySeconds Time a new pod has to be ready before the next is stopped, so that clients settle
+## @param minReadySeconds Time that a new pod has to be ready before the next one is replaced
 minReadySeconds: 10
-## @param updatePartition Pods below this ordinal stay as they are in an update
+## @param updateStrategy `RollingUpdate`, or `OnDelete`: a pod is updated only when you delete it
+updateStrategy: RollingUpdate
+## @param updatePartition Pods with lower ordinals are not updated
 updatePartition: 0
+upgradeHook:
+  ## @param upgradeHook.enabled Runs a Job before upgrades and rollbacks that checks the values and moves data off surplus pods
+  enabled: true
 podDisruptionBudget:
-  ## @param podDisruptionBudget.enabled As many pods may be evicted at once as a shard can lose copies; where that is none, there is no budget
+  ## @param podDisruptionBudget.enabled Permits as many evictions at once as a shard can lose copies. With one or two nodes there is no budget
   enabled: true
   ## @param podDisruptionBudget.unhealthyPodEvictionPolicy Whether pods that are not ready may always be evicted
   unhealthyPodEvictionPolicy: AlwaysAllow
 topologySpread:
-  ## @param topologySpread.hostname How pods are kept on different machines: `ScheduleAnyway`, `DoNotSchedule` or `off`
+  ## @param topologySpread.hostname Placement on different machines: `ScheduleAnyway`, `DoNotSchedule` or `off`
   hostname: ScheduleAnyway
-  ## @param topologySpread.zone How pods are kept in different zones: `ScheduleAnyway`, `DoNotSchedule` or `off`
+  ## @param topologySpread.zone Placement in different zones: `ScheduleAnyway`, `DoNotSchedule` or `off`
   zone: ScheduleAnyway
-  ## @param topologySpread.extra More constraints, as Kubernetes has them
+  ## @param topologySpread.extra Additional topology spread constraints
   extra: []
-## @param nodeSelector Labels of machines to run on
+## @param nodeSelector Labels of machines that pods may run on
 nodeSelector: {}
 ## @param tolerations Tolerations of the pods
 tolerations: []
@@ -219,138 +260,149 @@ dnsConfig: {}
 
 probes:
   startup:
-    ## @param probes.startup.periodSeconds How often `/startupz` is asked: whether the node was ready once
+    ## @param probes.startup.periodSeconds Interval of the startup probe (`/startupz`): the node has been ready once
     periodSeconds: 5
-    ## @param probes.startup.failureThreshold How often it may fail. An hour by default: reading a large store takes time, and waiting for the other nodes is not mended by a restart
+    ## @param probes.startup.failureThreshold Failures before a restart. The default permits an hour: reading a large store takes time, and a restart does not help while other nodes are missing
     failureThreshold: 720
   readiness:
-    ## @param probes.readiness.periodSeconds How often `/readyz` is asked: joined, holds its lease, not stopping
+    ## @param probes.readiness.periodSeconds Interval of the readiness probe (`/readyz`): the node is a member, holds its lease and is not stopping
     periodSeconds: 3
-    ## @param probes.readiness.failureThreshold How often it may fail before clients are sent elsewhere
+    ## @param probes.readiness.failureThreshold Failures before the pod gets no new clients
     failureThreshold: 2
-    ## @param probes.readiness.timeoutSeconds How long an answer may take
+    ## @param probes.readiness.timeoutSeconds Timeout of the readiness probe
     timeoutSeconds: 2
   liveness:
-    ## @param probes.liveness.periodSeconds How often `/livez` is asked: whether the process answers at all. It knows nothing of the cluster, so a partition restarts nobody
+    ## @param probes.liveness.periodSeconds Interval of the liveness probe (`/livez`): the process responds. It ignores the cluster, so a partition restarts no pod
     periodSeconds: 10
-    ## @param probes.liveness.failureThreshold How often it may fail before the container is restarted
+    ## @param probes.liveness.failureThreshold Failures before the container is restarted
     failureThreshold: 6
-    ## @param probes.liveness.timeoutSeconds How long an answer may take
+    ## @param probes.liveness.timeoutSeconds Timeout of the liveness probe
     timeoutSeconds: 5
 
 ## @section Security
 
 serviceAccount:
-  ## @param serviceAccount.create Whether a service account is made; its token is not mounted
+  ## @param serviceAccount.create Whether a service account is created. Its token is not mounted
   create: true
-  ## @param serviceAccount.name Name of the service account, made or there
+  ## @param serviceAccount.name Name of the service account, created or existing
   name: ""
   ## @param serviceAccount.annotations Annotations of the service account
   annotations: {}
 podSecurityContext:
-  ## @param podSecurityContext.runAsNonRoot Never as root
+  ## @param podSecurityContext.runAsNonRoot Refuses to run as root
   runAsNonRoot: true
-  ## @param podSecurityContext.runAsUser User
+  ## @param podSecurityContext.runAsUser User. OpenShift assigns the user and both groups, unless you change one of them
   runAsUser: 65532
   ## @param podSecurityContext.runAsGroup Group
   runAsGroup: 65532
-  ## @param podSecurityContext.fsGroup Group that volumes belong to
+  ## @param podSecurityContext.fsGroup Group of the volumes
   fsGroup: 65532
-  ## @param podSecurityContext.fsGroupChangePolicy When the files of a volume are given to it
+  ## @param podSecurityContext.fsGroupChangePolicy When the files of a volume are changed to that group
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
-    ## @param podSecurityContext.seccompProfile.type Which system calls are permitted
+    ## @param podSecurityContext.seccompProfile.type Seccomp profile
     type: RuntimeDefault
 containerSecurityContext:
-  ## @param containerSecurityContext.allowPrivilegeEscalation Whether it may gain more rights
+  ## @param containerSecurityContext.allowPrivilegeEscalation Whether processes may gain privileges
   allowPrivilegeEscalation: false
-  ## @param containerSecurityContext.readOnlyRootFilesystem It writes to its volume alone
+  ## @param containerSecurityContext.readOnlyRootFilesystem The node only writes to its volume
   readOnlyRootFilesystem: true
   capabilities:
-    ## @param containerSecurityContext.capabilities.drop Capabilities that it does without
+    ## @param containerSecurityContext.capabilities.drop Dropped capabilities
     drop: [ALL]
 networkPolicy:
-  ## @param networkPolicy.enabled Whether only what is needed may talk to the pods, and they to others
+  ## @param networkPolicy.enabled Restricts connections to and from the pods to those that are needed
   enabled: true
-  ## @param networkPolicy.adminFrom Peers that reach health, metrics, the API and the dashboard; the latter two ask for a token. Default: pods of every namespace
+  ## @param networkPolicy.adminFrom Peers that may connect to the admin port. Default: pods of all namespaces. API and dashboard need a token in addition
   adminFrom: []
-  ## @param networkPolicy.extraIngress More ingress rules
+  ## @param networkPolicy.extraIngress Additional ingress rules
   extraIngress: []
-  ## @param networkPolicy.extraEgress More egress rules
+  ## @param networkPolicy.extraEgress Additional egress rules, such as those for the targets of `config.integrations`
   extraEgress: []
 
 ## @section Watching
 
 admin:
-  ## @param admin.port Port of health, metrics, the API and the dashboard
+  ## @param admin.port Port for health, metrics, API and dashboard
   port: 9100
   tokens:
-    ## @param admin.tokens.existingSecret Secret with the tokens for API and dashboard. Without it they answer within the pod only
+    ## @param admin.tokens.existingSecret Secret with the tokens for API and dashboard. Without it, they answer within the pod only
     existingSecret: ""
-    ## @param admin.tokens.writeKey Key in that secret with tokens that permit to look and to change, one a line; `flotilla ctl` in the pods uses the first
+    ## @param admin.tokens.writeKey Key in that secret with tokens for reading and writing, one per line. `flotilla ctl` in the pods uses the first
     writeKey: write
-    ## @param admin.tokens.readKey Key in that secret with tokens that permit to look; none by default
+    ## @param admin.tokens.readKey Key in that secret with tokens for reading. Default: none
     readKey: ""
-  ## @param admin.annotations Annotations of its service
+    ## @param admin.tokens.publishKey Key in that secret with tokens that may only publish, as lines `TOKEN FILTER...`. Default: none
+    publishKey: ""
+  tls:
+    ## @param admin.tls.existingSecret Secret with `tls.crt` and `tls.key`. With it, API, dashboard and metrics use HTTPS
+    existingSecret: ""
+    ## @param admin.tls.serverName Host in that certificate, which Prometheus and `flotilla ctl` in the pods expect
+    serverName: ""
+    ## @param admin.tls.caKey Key in that secret with the certificate's CA. Empty: a public CA
+    caKey: ca.crt
+  ## @param admin.annotations Annotations of the admin service
   annotations: {}
 metrics:
   serviceMonitor:
-    ## @param metrics.serviceMonitor.enabled Whether the Prometheus operator finds the nodes by their service
+    ## @param metrics.serviceMonitor.enabled Creates a ServiceMonitor for the Prometheus operator
     enabled: false
     ## @param metrics.serviceMonitor.labels Labels that your Prometheus selects by
     labels: {}
-    ## @param metrics.serviceMonitor.namespace Namespace to put it into; empty: the release's
+    ## @param metrics.serviceMonitor.namespace Namespace; empty: that of the release
     namespace: ""
-    ## @param metrics.serviceMonitor.interval How often it scrapes
+    ## @param metrics.serviceMonitor.interval Scrape interval
     interval: 15s
-    ## @param metrics.serviceMonitor.scrapeTimeout How long a scrape may take
+    ## @param metrics.serviceMonitor.scrapeTimeout Scrape timeout
     scrapeTimeout: 10s
-    ## @param metrics.serviceMonitor.relabelings More relabelings
+    ## @param metrics.serviceMonitor.relabelings Additional relabelings
     relabelings: []
     ## @param metrics.serviceMonitor.metricRelabelings Relabelings of metrics
     metricRelabelings: []
   podMonitor:
-    ## @param metrics.podMonitor.enabled Whether it finds the pods instead. One of both is enough
+    ## @param metrics.podMonitor.enabled Creates a PodMonitor instead. One of both is enough
     enabled: false
     ## @param metrics.podMonitor.labels Labels that your Prometheus selects by
     labels: {}
-    ## @param metrics.podMonitor.namespace Namespace to put it into; empty: the release's
+    ## @param metrics.podMonitor.namespace Namespace; empty: that of the release
     namespace: ""
-    ## @param metrics.podMonitor.interval How often it scrapes
+    ## @param metrics.podMonitor.interval Scrape interval
     interval: 15s
-    ## @param metrics.podMonitor.scrapeTimeout How long a scrape may take
+    ## @param metrics.podMonitor.scrapeTimeout Scrape timeout
     scrapeTimeout: 10s
-    ## @param metrics.podMonitor.relabelings More relabelings
+    ## @param metrics.podMonitor.relabelings Additional relabelings
     relabelings: []
     ## @param metrics.podMonitor.metricRelabelings Relabelings of metrics
     metricRelabelings: []
   prometheusRule:
-    ## @param metrics.prometheusRule.enabled Whether the alert rules are installed
+    ## @param metrics.prometheusRule.enabled Installs the alert rules
     enabled: false
     ## @param metrics.prometheusRule.labels Labels that your Prometheus selects by
     labels: {}
-    ## @param metrics.prometheusRule.namespace Namespace to put it into; empty: the release's
+    ## @param metrics.prometheusRule.namespace Namespace; empty: that of the release
     namespace: ""
-    ## @param metrics.prometheusRule.runbookUrl Address of the folder with the runbooks, where yours are; empty: `docs/runbooks` in the source
+    ## @param metrics.prometheusRule.runbookUrl URL of `/runbooks` on the admin service, or of a copy of `docs/runbooks`; empty: a port-forward to port 9100
     runbookUrl: ""
-    ## @param metrics.prometheusRule.extraGroups More groups of rules
+    ## @param metrics.prometheusRule.extraGroups Additional groups of rules
     extraGroups: []
   grafanaDashboard:
-    ## @param metrics.grafanaDashboard.enabled Whether the dashboard is there for Grafana's sidecar
+    ## @param metrics.grafanaDashboard.enabled Creates a ConfigMap with the dashboard for Grafana's sidecar
     enabled: false
     labels:
-      ## @param metrics.grafanaDashboard.labels.grafana_dashboard Label that the sidecar selects by; add yours beside it
+      ## @param metrics.grafanaDashboard.labels.grafana_dashboard Label that the sidecar selects by
       grafana_dashboard: "1"
-    ## @param metrics.grafanaDashboard.annotations Annotations, as the folder's name
+    ## @param metrics.grafanaDashboard.annotations Annotations, such as the name of the folder
     annotations: {}
-    ## @param metrics.grafanaDashboard.namespace Namespace to put it into; empty: the release's
+    ## @param metrics.grafanaDashboard.namespace Namespace; empty: that of the release
     namespace: ""
 
 ## @section Everything else
 
-## @param nameOverride Name in place of the chart's
+## @extra enabled For the `condition` of a parent chart that has this chart as a dependency
+## @extra global Values that a parent chart shares with its subcharts. This chart uses none of them
+## @param nameOverride Replaces the name of the chart
 nameOverride: ""
-## @param fullnameOverride Name of all objects in place of the release's and the chart's
+## @param fullnameOverride Replaces the name of all objects
 fullnameOverride: ""
 ## @param commonLabels Labels of all objects
 commonLabels: {}
@@ -360,22 +412,27 @@ commonAnnotations: {}
 podLabels: {}
 ## @param podAnnotations Annotations of the pods
 podAnnotations: {}
-## @param restartOnConfigChange Whether a changed configuration rolls the pods where a restart is what it takes; what the broker reads again while it runs, as limits and rules, rolls nobody
+## @param restartOnConfigChange Restarts the pods, one at a time, when a setting changes that needs it. Limits, access rules and other reloadable settings never restart pods
 restartOnConfigChange: true
-## @param extraEnv More environment variables
+## @param extraEnv Additional environment variables
 extraEnv: []
-## @param extraEnvFrom More sources of environment variables
+## @param extraEnvFrom Additional sources of environment variables
 extraEnvFrom: []
-## @param extraVolumes More volumes
+## @param extraVolumes Additional volumes
 extraVolumes: []
-## @param extraVolumeMounts More mounts in the container
+## @param extraVolumeMounts Additional mounts in the container
 extraVolumeMounts: []
-## @param extraContainers More containers in the pods
+## @param extraContainers Additional containers in the pods
 extraContainers: []
-## @param initContainers Containers that run first
+## @param initContainers Init containers
 initContainers: []
-## @param extraObjects More objects, as templates
+## @param extraObjects Additional objects, as templates
 extraObjects: []
 test:
-  ## @param test.messages Whether `helm test` also sends messages through the first plain listener, besides looking at the cluster
+  ## @param test.messages Whether `helm test` also sends messages through the first unencrypted listener
   messages: true
+  ## @param test.topic Topic of these messages; access rules have to permit it
+  topic: flotilla-smoke-test
+  user:
+    ## @param test.user.existingSecret Secret with `username` and `password` (type `kubernetes.io/basic-auth`) for these messages. Without it, a refused anonymous client counts as success
+    existingSecret: ""

@@ -373,13 +373,15 @@ fn an_upgrade_renders_with_the_values_of_the_previous_release() -> Result<()> {
     let chart = copy.path().join("flotilla").display().to_string();
     let copied = deploy::run("cp".as_ref(), ["-r", "helm/flotilla", &chart])?;
     ensure!(copied.success, "{}", copied.err);
-    std::fs::write(
-        copy.path().join("flotilla/values.yaml"),
-        read("tests/deploy/last-release/values.yaml")?,
-    )?;
-    let template = ["template", "flotilla", &chart, "--namespace", "mqtt"];
-    let said = deploy::run(&helm, template)?;
-    ensure!(said.success, "{}", said.err);
+    for values in ["values.yaml", "inherited.yaml"] {
+        std::fs::write(
+            copy.path().join("flotilla/values.yaml"),
+            read(&format!("tests/deploy/last-release/{values}"))?,
+        )?;
+        let template = ["template", "flotilla", &chart, "--namespace", "mqtt"];
+        let said = deploy::run(&helm, template)?;
+        ensure!(said.success, "{values}: {}", said.err);
+    }
     Ok(())
 }
 

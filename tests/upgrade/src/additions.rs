@@ -6,6 +6,7 @@ use std::ops::Range;
 use anyhow::{Context, Result, ensure};
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Message, wait_for};
 use mqtt_codec::ReasonCode;
+use serde_json::Value;
 use tokio::task::block_in_place;
 
 use crate::contents::{MOMENT, WITHIN, kept, publish, restart_all};
@@ -17,7 +18,7 @@ const EARLY: Range<usize> = 0..600;
 const LATE: Range<usize> = 600..650;
 /// Readings that the group has finished.
 const FINISHED: usize = 10;
-const GROUP: &str = "$share/ingest/meters/#";
+pub(crate) const GROUP: &str = "$share/ingest/meters/#";
 const FAULTY_GROUP: &str = "$share/faulty/faults";
 /// A cluster finds a pattern in 64 filters.
 const DEVICES: usize = 70;
@@ -29,7 +30,7 @@ const RULES: [&str; 3] = [
 const PASSWORD: &str = "secret";
 
 /// Options of a cluster that has an integration, and admits anonymous clients beside its users.
-pub fn options_for_additions(webhook: &Webhook) -> ClusterOptions {
+pub(crate) fn options_for_additions(webhook: &Webhook) -> ClusterOptions {
     let anonymous = "FLOTILLA__LISTENERS__MQTT__ALLOW_ANONYMOUS";
     ClusterOptions {
         config: format!(
@@ -42,7 +43,7 @@ pub fn options_for_additions(webhook: &Webhook) -> ClusterOptions {
 }
 
 /// Stores the additions. The restarts here and in `write` move their messages to segments.
-pub async fn write_additions(cluster: &mut Cluster) -> Result<()> {
+pub(crate) async fn write_additions(cluster: &mut Cluster) -> Result<()> {
     write_access(cluster)?;
     ctl(cluster, "integrations pause billing")?;
     ctl(cluster, "streams declare readings meters/# --keep-for 3650d")?;
@@ -55,11 +56,12 @@ pub async fn write_additions(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Stores the last messages of the streams. Call it after `write`.
-pub async fn write_late_additions(cluster: &Cluster) -> Result<()> {
+pub(crate) async fn write_late_additions(cluster: &Cluster) -> Result<()> {
     write_readings(cluster, LATE).await
 }
 
 fn write_access(cluster: &Cluster) -> Result<()> {
+    ctl(cluster, "rules add 'allow subscribe $SYS/receipts/#'")?;
     ctl(cluster, &format!("rules add '{}' '{}'", RULES[1], RULES[2]))?;
     ctl(cluster, &format!("rules add --before 1 '{}'", RULES[0]))?;
     ctl(cluster, "users add anna --group family")?;
@@ -121,7 +123,7 @@ async fn write_devices(cluster: &Cluster) -> Result<()> {
 }
 
 /// Checks all additions. The integration delivers its backlog to `webhook`.
-pub async fn check_additions(cluster: &Cluster, webhook: &Webhook) -> Result<()> {
+pub(crate) async fn check_additions(cluster: &Cluster, webhook: &Webhook) -> Result<()> {
     // First, because the cluster would soon find a lost pattern again.
     ensure!(has_pattern(cluster), "the route pattern is missing");
     check_devices(cluster).await.context("keyed routes")?;
@@ -192,18 +194,20 @@ async fn check_group(cluster: &Cluster) -> Result<()> {
     worker.expect_no_publish(MOMENT).await
 }
 
-/// A repeated declaration does not switch on a default of the new version.
+/// A repeated declaration does not switch on `raise_qos_0`, which is the default since protocol 5.
 async fn check_repeated_declaration(cluster: &Cluster) -> Result<()> {
-    let has_new_protocol = async || ctl(cluster, "shares declare $queue/new --raise-qos-0 true").is_ok();
-    wait_for(has_new_protocol, WITHIN).await?;
-    let raising = || streams(cluster).matches("\"raise_qos_0\":true").count();
-    let before = raising();
+    let has_protocol_5 = async || ctl(cluster, "shares declare $queue/new --raise-qos-0 true").is_ok();
+    wait_for(has_protocol_5, WITHIN).await?;
     ctl(cluster, &format!("shares declare {GROUP}"))?;
-    ensure!(raising() == before, "{}", streams(cluster));
+    ensure!(!raises_qos_0(cluster, GROUP)?, "{}", streams(cluster));
     ctl(cluster, "shares delete $queue/new").map(drop)
 }
 
 async fn check_dead_letter(cluster: &Cluster) -> Result<()> {
+    let letters = dead_letters(cluster, FAULTY_GROUP)?;
+    let is_listed =
+        matches!(&letters[..], [letter] if letter["topic"] == "faults" && letter["deliveries"] == 3);
+    ensure!(is_listed, "{letters:?}");
     let mut worker = connect_to_last(cluster, "mended").await?;
     worker.subscribe(FAULTY_GROUP, 1).await?;
     worker.expect_no_publish(MOMENT).await?;
@@ -236,7 +240,7 @@ async fn expect_numbers(client: &mut Client, numbers: Range<usize>) -> Result<()
     Ok(())
 }
 
-async fn connect_to_last(cluster: &Cluster, name: &str) -> Result<Client> {
+pub(crate) async fn connect_to_last(cluster: &Cluster, name: &str) -> Result<Client> {
     let last = cluster.mqtt_addr(cluster.all().len() - 1);
     Client::connect(last, ConnectOptions::v5(name)).await
 }
@@ -260,6 +264,24 @@ fn streams(cluster: &Cluster) -> String {
     block_in_place(|| cluster.admin_get(0, "/api/v1/streams")).unwrap_or_default()
 }
 
-fn ctl(cluster: &Cluster, line: &str) -> Result<String> {
+/// Whether a group delivers its QoS 0 messages with QoS 1.
+pub fn raises_qos_0(cluster: &Cluster, group: &str) -> Result<bool> {
+    let shown = ctl(cluster, &format!("shares show {group}"))?;
+    let line = shown.lines().find(|line| line.starts_with("raise QoS 0"));
+    Ok(line.with_context(|| shown.clone())?.ends_with("yes"))
+}
+
+pub(crate) fn dead_letters(cluster: &Cluster, group: &str) -> Result<Vec<Value>> {
+    list(cluster, &format!("shares dead-letters list {group}"))
+}
+
+/// The items that a command of `flotilla ctl` lists.
+pub(crate) fn list(cluster: &Cluster, line: &str) -> Result<Vec<Value>> {
+    let text = ctl(cluster, &format!("{line} --output json"))?;
+    let page: Value = serde_json::from_str(&text)?;
+    page["items"].as_array().cloned().context(text)
+}
+
+pub(crate) fn ctl(cluster: &Cluster, line: &str) -> Result<String> {
     block_in_place(|| harness::ctl(cluster.admin_addr(0), line, PASSWORD))
 }

@@ -16,7 +16,7 @@ pub(crate) const WITHIN: Duration = Duration::from_secs(20);
 const FOR_EVER: u32 = u32::MAX;
 const AN_HOUR: u32 = 3600;
 /// Expiry and will delay of half an hour, in seconds.
-const SOON: u32 = 1800;
+pub(crate) const SOON: u32 = 1800;
 const LARGE: usize = 200_000;
 const JOBS: usize = 10;
 /// Packet id of a QoS 2 PUBLISH without PUBREL.
@@ -92,7 +92,7 @@ fn picky() -> SubscriptionOptions {
 
 /// Stores an example of everything in the cluster, partly in checkpoints and partly in logs.
 /// Returns clients that must stay connected until the nodes stop.
-pub async fn write(cluster: &mut Cluster) -> Result<Vec<Client>> {
+pub(crate) async fn write(cluster: &mut Cluster) -> Result<Vec<Client>> {
     write_sessions(cluster).await?;
     write_retained(cluster.mqtt_addr(0)).await?;
     restart_all(cluster)?;
@@ -194,17 +194,23 @@ async fn write_wills(cluster: &Cluster) -> Result<Vec<Client>> {
     let will = |topic: &str| Message::new(topic, "gone").qos(1);
     let waits = kept("mortal").delayed_will(will("wills/waits"), AN_HOUR);
     drop(Client::connect(cluster.mqtt_addr(0), waits).await?);
-    let is_away = async || {
-        let client = block_in_place(|| cluster.admin_get(0, "/api/v1/clients/mortal"));
-        client.is_ok_and(|client| client.contains("\"connected\":false"))
-    };
-    wait_for(is_away, WITHIN).await.context("the will waits")?;
+    wait_until_away(cluster, "mortal").await?;
     let mut connected = Vec::new();
     for node in cluster.all() {
         let options = kept(&format!("cut off {node}")).will(will(&format!("wills/{node}")));
         connected.push(Client::connect(cluster.mqtt_addr(node), options).await?);
     }
     Ok(connected)
+}
+
+pub(crate) async fn wait_until_away(cluster: &Cluster, client_id: &str) -> Result<()> {
+    let is_away = async || {
+        let client = block_in_place(|| cluster.admin_get(0, &format!("/api/v1/clients/{client_id}")));
+        client.is_ok_and(|client| client.contains("\"connected\":false"))
+    };
+    wait_for(is_away, WITHIN)
+        .await
+        .with_context(|| format!("{client_id} is still connected"))
 }
 
 /// Checks all contents through all nodes.

@@ -4,14 +4,18 @@
 mod additions;
 mod archive;
 mod contents;
+mod declined;
+mod examples;
+mod receipts;
 mod roamer;
+mod timers;
+mod version;
 mod webhook;
 
-pub use additions::{check_additions, options_for_additions, write_additions, write_late_additions};
+pub use additions::raises_qos_0;
 pub use archive::{Written, pack, unpack};
-pub use contents::{Away, check, write};
+pub use contents::{Away, check};
+pub use examples::Examples;
 pub use roamer::{roam, roamer_options};
+pub use version::{old_program, protocol_of};
 pub use webhook::Webhook;
-
-/// Environment variable with the path of another build of `flotilla`.
-pub const OLD_PROGRAM: &str = "FLOTILLA_OLD_PROGRAM";

@@ -6,15 +6,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use harness::{Cluster, ClusterOptions};
 use tokio::task::block_in_place;
-use upgrade_tests::{
-    Away, OLD_PROGRAM, Webhook, check, check_additions, options_for_additions, pack, unpack, write,
-    write_additions, write_late_additions,
-};
+use upgrade_tests::{Away, Examples, Webhook, old_program, pack, protocol_of, unpack};
 
-/// The folders with data that version 0.1.0 wrote.
-const FIRST_LAYOUTS: [&str; 2] = ["layout-2", "layout-2-protocol-3"];
-/// The folders of later versions. They also have the additions.
-const LATER_LAYOUTS: [&str; 1] = ["layout-3"];
+/// The folders with archives, and the protocol of the version that wrote each.
+const LAYOUTS: [(&str, u32); 4] = [
+    ("layout-2", 1),
+    ("layout-2-protocol-3", 3),
+    ("layout-3", 4),
+    ("layout-3-protocol-5", 5),
+];
 /// Environment variable with the name of the layout to write.
 const LAYOUT: &str = "FLOTILLA_WRITE_LAYOUT";
 
@@ -51,8 +51,8 @@ impl Archive {
         data.join(layout).join(format!("{}.tar.gz", self.name))
     }
 
-    fn cluster(self, webhook: &Webhook) -> Result<Cluster> {
-        let mut options = options_for_additions(webhook);
+    fn cluster(self, examples: Examples, webhook: &Webhook) -> Result<Cluster> {
+        let mut options = examples.options(webhook);
         options.config += "[limits]\nsession_expiry_max = \"49710d6h28m14s\"\n";
         Cluster::prepare(ClusterOptions {
             nodes: self.nodes,
@@ -62,18 +62,23 @@ impl Archive {
     }
 
     async fn open(self, away: Away) -> Result<()> {
-        for layout in FIRST_LAYOUTS.into_iter().chain(LATER_LAYOUTS) {
+        self.open_since(1, away).await
+    }
+
+    async fn open_since(self, protocol_min: u32, away: Away) -> Result<()> {
+        for (layout, protocol) in LAYOUTS {
+            if protocol < protocol_min {
+                continue;
+            }
+            let examples = Examples { protocol };
             let webhook = Webhook::start().await?;
-            let mut cluster = self.cluster(&webhook)?;
+            let mut cluster = self.cluster(examples, &webhook)?;
             let written = unpack(&cluster, &self.path(layout))?;
             if let Some(duration) = away.duration() {
                 written.opened_after(&cluster, duration)?;
             }
             block_in_place(|| cluster.launch_all(START_TIMEOUT))?;
-            if LATER_LAYOUTS.contains(&layout) {
-                check_additions(&cluster, &webhook).await.context(layout)?;
-            }
-            check(&cluster, away).await.context(layout)?;
+            examples.check(&cluster, &webhook, away).await.context(layout)?;
         }
         Ok(())
     }
@@ -99,6 +104,12 @@ async fn expiries_and_wills_due_during_downtime_take_effect() -> Result<()> {
     THREE.open(Away::TwoHours).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn timers_due_during_downtime_fire_on_a_single_node() -> Result<()> {
+    KILLED.open_since(5, Away::TwoHours).await?;
+    STOPPED.open_since(5, Away::TwoHours).await
+}
+
 /// The time since the archive was written is unknown, as after an upgrade from the first release. It
 /// did not record the cluster's time.
 #[tokio::test(flavor = "multi_thread")]
@@ -109,19 +120,20 @@ async fn archived_data_can_be_read_without_a_recorded_time() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "writes archives for the tests above: cargo xtask upgrade --from COMMIT --write layout-N"]
 async fn writes_the_archives() -> Result<()> {
-    let program = PathBuf::from(std::env::var_os(OLD_PROGRAM).context(OLD_PROGRAM)?);
+    let program = old_program()?;
     let layout = std::env::var(LAYOUT).context(LAYOUT)?;
+    let examples = Examples {
+        protocol: protocol_of(&program)?,
+    };
     for archive in [KILLED, STOPPED, THREE] {
         let webhook = Webhook::start().await?;
-        let mut cluster = archive.cluster(&webhook)?;
+        let mut cluster = archive.cluster(examples, &webhook)?;
         cluster
             .all()
             .into_iter()
             .for_each(|node| cluster.set_program(node, &program));
         block_in_place(|| cluster.launch_all(START_TIMEOUT))?;
-        write_additions(&mut cluster).await?;
-        let connected = write(&mut cluster).await?;
-        write_late_additions(&cluster).await?;
+        let connected = examples.write(&mut cluster).await?;
         for &node in archive.killed {
             cluster.kill9(node);
         }

@@ -1,17 +1,15 @@
 //! Nodes of two versions found a cluster together, and fill each other's empty disks.
 
-use std::path::PathBuf;
-
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cluster_tests::{RECOVERY, client, expect_text, persistent, publish, subscribe};
 use harness::{Cluster, ClusterOptions};
 use tokio::task::block_in_place;
-use upgrade_tests::OLD_PROGRAM;
+use upgrade_tests::old_program;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a build of an older commit: cargo xtask upgrade --from COMMIT"]
 async fn nodes_of_both_versions_found_a_cluster_and_join_one_by_one() -> Result<()> {
-    let old = PathBuf::from(std::env::var_os(OLD_PROGRAM).context(OLD_PROGRAM)?);
+    let old = old_program()?;
     let new = harness::program()?;
     // The first node has the smallest address, so it founds the cluster.
     for programs in [[&old, &new, &new], [&new, &old, &old]] {

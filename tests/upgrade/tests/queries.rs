@@ -1,16 +1,14 @@
 //! Queries of operators in a cluster with nodes of two versions.
 
-use std::path::PathBuf;
-
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use cluster_tests::{RECOVERY, connect_consumers, ctl, expect_consumers};
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions};
-use upgrade_tests::OLD_PROGRAM;
+use upgrade_tests::old_program;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a build of an older commit: cargo xtask upgrade --from COMMIT"]
 async fn a_new_node_shows_subscriptions_and_refusals_of_an_old_one() -> Result<()> {
-    let old = PathBuf::from(std::env::var_os(OLD_PROGRAM).context(OLD_PROGRAM)?);
+    let old = old_program()?;
     let mut cluster = Cluster::prepare(ClusterOptions::default())?;
     cluster.set_program(0, &old);
     cluster.launch_all(RECOVERY)?;

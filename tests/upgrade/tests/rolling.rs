@@ -1,24 +1,19 @@
 //! Nodes of an older version are upgraded one by one under load, and some are downgraded again.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::{Load, RECOVERY};
-use harness::{Broker, BrokerOptions, Client, Cluster};
+use harness::{Broker, BrokerOptions, Client, Cluster, is_audited, wait_for};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
-use upgrade_tests::{
-    Away, OLD_PROGRAM, Webhook, check, check_additions, options_for_additions, roam, roamer_options, write,
-    write_additions, write_late_additions,
-};
+use upgrade_tests::{Away, Examples, Webhook, old_program, protocol_of, roam, roamer_options};
 
 /// Acknowledged messages between two steps.
 const PROGRESS: usize = 1000;
 
-/// A node, and whether it gets the new version. The way back ends with the last node, because the
-/// cluster then raises its protocol.
+/// A node, and whether it gets the new version.
 const STEPS: [(usize, bool); 7] = [
     (0, true),
     (0, false),
@@ -28,28 +23,36 @@ const STEPS: [(usize, bool); 7] = [
     (1, true),
     (2, true),
 ];
+/// The last node can go back only if its upgrade does not raise the protocol.
+const STEPS_WITH_ONE_PROTOCOL: [(usize, bool); 2] = [(2, false), (2, true)];
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a build of an older commit: cargo xtask upgrade --from COMMIT"]
 async fn nodes_are_upgraded_one_by_one_and_every_promise_is_kept() -> Result<()> {
-    let old = PathBuf::from(std::env::var_os(OLD_PROGRAM).context(OLD_PROGRAM)?);
+    let old = old_program()?;
     let new = harness::program()?;
+    let examples = Examples {
+        protocol: protocol_of(&old)?,
+    };
+    let new_protocol = protocol_of(&new)?;
+    let mut steps = STEPS.to_vec();
+    if new_protocol == examples.protocol {
+        steps.extend(STEPS_WITH_ONE_PROTOCOL);
+    }
     let webhook = Webhook::start().await?;
-    let mut cluster = Cluster::prepare(options_for_additions(&webhook))?;
+    let mut cluster = Cluster::prepare(examples.options(&webhook))?;
     cluster
         .all()
         .into_iter()
         .for_each(|node| cluster.set_program(node, &old));
     block_in_place(|| cluster.launch_all(RECOVERY))?;
-    write_additions(&mut cluster).await?;
-    let connected = write(&mut cluster).await?;
-    write_late_additions(&cluster).await?;
+    let connected = examples.write(&mut cluster).await?;
 
     let load = Load::start(&cluster, &cluster.all()).await?;
     let addresses = cluster.all().into_iter().map(|node| cluster.mqtt_addr(node));
     let (end, over) = watch::channel(false);
     let roamer = tokio::spawn(roam(addresses.collect(), over));
-    for (node, is_new) in STEPS {
+    for &(node, is_new) in &steps {
         load.progress(PROGRESS, RECOVERY).await?;
         println!("{}: {}", cluster.name(node), if is_new { "new" } else { "old" });
         load.move_clients(&cluster, node, (node + 1) % 3);
@@ -60,14 +63,24 @@ async fn nodes_are_upgraded_one_by_one_and_every_promise_is_kept() -> Result<()>
         block_in_place(|| cluster.restart(node))?;
         load.move_clients(&cluster, node, node);
     }
+    if new_protocol > examples.protocol {
+        wait_for_protocol(&cluster, new_protocol).await?;
+    }
     load.progress(PROGRESS, RECOVERY).await?;
     end.send_replace(true);
     let times = roamer.await??;
-    ensure!(times > STEPS.len(), "the client connected {times} times");
+    ensure!(times > steps.len(), "the client connected {times} times");
     load.judge(&cluster).await?;
     drop(connected);
-    check_additions(&cluster, &webhook).await?;
-    check(&cluster, Away::AMinute).await
+    examples.check(&cluster, &webhook, Away::AMinute).await
+}
+
+async fn wait_for_protocol(cluster: &Cluster, protocol: u32) -> Result<()> {
+    let version = format!("version={protocol}");
+    let has_raised = |node| is_audited(&cluster.log(node), "protocol raised", &[&version]);
+    wait_for(async || cluster.all().into_iter().any(has_raised), RECOVERY)
+        .await
+        .with_context(|| format!("the protocol was not raised to {protocol}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]

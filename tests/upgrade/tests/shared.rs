@@ -1,13 +1,12 @@
 //! Messages that wait for absent members of a shared subscription survive a rolling upgrade.
 
 use std::ops::Range;
-use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::{RECOVERY, client, expect_text, persistent, publish, subscribe};
 use harness::{Cluster, ClusterOptions};
 use tokio::task::block_in_place;
-use upgrade_tests::OLD_PROGRAM;
+use upgrade_tests::old_program;
 
 const GROUP: &str = "$share/workers/jobs";
 const WORKERS: [&str; 2] = ["worker 1", "worker 2"];
@@ -19,7 +18,7 @@ const FIRST_NEW: usize = 3 * BATCH;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a build of an older commit: cargo xtask upgrade --from COMMIT"]
 async fn shared_messages_wait_while_nodes_are_upgraded_one_by_one() -> Result<()> {
-    let old = PathBuf::from(std::env::var_os(OLD_PROGRAM).context(OLD_PROGRAM)?);
+    let old = old_program()?;
     let mut cluster = Cluster::prepare(ClusterOptions::default())?;
     for node in cluster.all() {
         cluster.set_program(node, &old);

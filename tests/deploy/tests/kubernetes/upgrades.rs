@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use deploy::{kubernetes, run};
 
 use super::load::Load;
-use super::release::{CTL, Release, UPGRADE, with_release};
+use super::release::{Release, UPGRADE, with_release};
 
 /// Values that no pod could run with, and a part of the refusal.
 const HARMFUL: [(&str, &str); 7] = [
@@ -68,17 +68,18 @@ fn the_last_release_is_upgraded_and_its_claims_are_used_again() -> Result<()> {
         install_last_release(release)?;
         release.wait_for_members(4)?;
         let load = Load::start(release.mqtt_address()?)?;
-        release.expect_refusal(
-            &format!("{UPGRADE} --set replicaCount=3"),
-            "previous replicaCount first",
-        )?;
-        release.shell(&format!("{CTL} cluster scale-in --to 3"))?;
+        // The new hook needs the answers of the old nodes for this refusal.
+        release.expect_refusal(&format!("{UPGRADE} --set replicaCount=2"), "3 copies")?;
+        // Revision 3: the old hook scales in, which leaves a claim with data of the old version.
         release.set("replicaCount: 3")?;
         release.shell(&UPGRADE.replace("helm/flotilla", "./old"))?;
+        release.wait_for_members(3)?;
+        release.shell("kubectl -n mqtt get pvc data-flotilla-3")?;
 
         release
             .shell("helm upgrade flotilla helm/flotilla -n mqtt --reuse-values --set updatePartition=3")?;
         add_listener_to_the_last_pod(release)?;
+        // Two pods still run the old version, so the protocol cannot have been raised.
         release.shell("helm rollback flotilla 3 -n mqtt")?;
         release.shell("kubectl -n mqtt rollout status statefulset/flotilla")?;
         release.upgrade("updatePartition: 0")?;
@@ -104,6 +105,10 @@ fn install_last_release(release: &Release<'_>) -> Result<()> {
     ensure!(said.success, "{}", said.err);
     release.shell("tar -xf old.tar")?;
     let version = release.shell("helm show chart ./old | sed -n 's/^appVersion: //p'")?;
+    ensure!(
+        version != env!("CARGO_PKG_VERSION"),
+        "the old image would replace the new one: raise the version above {version}"
+    );
     let image = format!("registry.test/flotilla:{version}");
     kubernetes::import_flotilla(
         release.sandbox,
