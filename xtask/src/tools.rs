@@ -72,6 +72,7 @@ fn debian_packages(names: &[&str]) -> Result<()> {
     let needed = names.iter().flat_map(|name| match catalog::known(name).source {
         Source::Python(_) => vec!["python3"],
         Source::Npm(_) => vec!["node", "npm"],
+        Source::Maven(_) => vec!["javac", "mvn"],
         _ => vec![*name],
     });
     let missing: Vec<&str> = needed.filter(|name| find(name).is_none()).collect();
@@ -115,6 +116,8 @@ fn in_own_folder(name: &str) -> Result<()> {
         Source::Python(package) => python_package(package, &folder),
         Source::Npm(package) => npm_package(package, &folder),
         Source::Conda(package) => conda_package(package, &folder),
+        Source::Maven(artifacts) => maven_artifacts(artifacts, &folder),
+        Source::Go(packages) => go_packages(packages, &folder),
     };
     if result.is_err() {
         std::fs::remove_dir_all(&folder).ok();
@@ -148,4 +151,35 @@ fn conda_package(package: &str, folder: &Path) -> Result<()> {
     micromamba.args(package.split(' '));
     step::run(package, micromamba.arg("--prefix").arg(folder))
         .with_context(|| format!("put {package} or micromamba into the PATH"))
+}
+
+fn maven_artifacts(artifacts: &str, folder: &Path) -> Result<()> {
+    let mut dependencies = String::new();
+    for artifact in artifacts.split(' ') {
+        let [group, name, version] = artifact.split(':').collect::<Vec<_>>()[..] else {
+            anyhow::bail!("`{artifact}` is not GROUP:ARTIFACT:VERSION");
+        };
+        dependencies += &format!(
+            "<dependency><groupId>{group}</groupId><artifactId>{name}</artifactId>\
+             <version>{version}</version></dependency>"
+        );
+    }
+    let project = format!(
+        "<project><modelVersion>4.0.0</modelVersion><groupId>tools</groupId><artifactId>tools</artifactId>\
+         <version>1</version><dependencies>{dependencies}</dependencies></project>\n"
+    );
+    std::fs::create_dir_all(folder)?;
+    std::fs::write(folder.join("pom.xml"), project)?;
+    let mut maven = Command::new("mvn");
+    maven.args(["--batch-mode", "--quiet", "-DoutputDirectory=jars"]);
+    maven.arg("org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies");
+    step::run(artifacts, maven.current_dir(folder))
+}
+
+fn go_packages(packages: &str, folder: &Path) -> Result<()> {
+    let mut go = Command::new(installed("go")?);
+    std::fs::create_dir_all(folder)?;
+    std::fs::write(folder.join("go.mod"), "module tools\n")?;
+    go.arg("get").args(packages.split(' '));
+    step::run(packages, go.current_dir(folder))
 }

@@ -103,10 +103,11 @@ pub fn find(name: &str, tools: &Path) -> Option<PathBuf> {
         Source::Machine => machine_has(name).then(|| name.into()),
         Source::Debian(_) if name == "postgresql" => postgresql_programs(),
         Source::Debian(_) => in_path(tool.file),
-        Source::Python(_) | Source::Npm(_) | Source::Conda(_) if installed.exists() => Some(installed),
+        _ if installed.exists() => Some(installed),
         Source::Python(_) | Source::Npm(_) | Source::Conda(_) => {
             in_path(name).filter(|program| name != "helm" || is_helm_4(program))
         }
+        Source::Maven(_) | Source::Go(_) => None,
     }
 }
 

@@ -64,7 +64,7 @@ pub(crate) static TEST: Part = Part {
 pub(crate) static CI: Part = Part {
     name: "ci",
     tools: "cargo-deny pkg-config libssl ip ps openssl strace mbedtls haproxy nginx nginx-stream \
-            mosquitto mosquitto_pub paho paho-1.6 node mqttjs node-red postgresql pgbouncer \
+            mosquitto mosquitto_pub mosquitto-recent paho paho-1.6 node mqttjs node-red postgresql pgbouncer \
             helm kubernetes-validate readme-generator prometheus promtool actionlint \
             kubernetes containerd cni-plugins iptables curl clickhouse-server influxd victoria-metrics",
     tests: &[
@@ -91,7 +91,7 @@ pub(crate) static CI: Part = Part {
 };
 
 /// The parts of `cargo xtask full`.
-pub(crate) static FULL: [Part; 10] = [
+pub(crate) static FULL: [Part; 11] = [
     Part {
         name: "variants",
         tests: &[BROKEN_VARIANTS],
@@ -155,6 +155,12 @@ pub(crate) static FULL: [Part; 10] = [
         ..EMPTY
     },
     Part {
+        name: "libraries",
+        tools: "haproxy paho mypy node mqttjs tsc javac java-clients go paho-go",
+        tests: &["tests/clients::fleet::libraries::"],
+        ..EMPTY
+    },
+    Part {
         name: "packages",
         tools: "dpkg ip ps mosquitto_pub systemd-analyze dockerd docker-compose hadolint helm checkov \
                 openapi-spec-validator",
@@ -205,9 +211,10 @@ pub(crate) enum Load {
 }
 
 /// The load of all tests that are not light. The first pattern counts.
-const LOADS: [(&str, Load); 11] = [
+const LOADS: [(&str, Load); 12] = [
     ("tests/simulation::", Load::Background),
     ("tests/conformance::", Load::SharedBroker),
+    ("tests/clients::fleet::", Load::Cluster),
     ("tests/cluster::", Load::Cluster),
     ("tests/crash::", Load::Cluster),
     ("tests/deploy::kubernetes::", Load::Cluster),
