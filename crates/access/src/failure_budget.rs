@@ -53,10 +53,14 @@ impl FailureBudget {
         self.failures_max.saturating_sub(failures).max(1)
     }
 
-    /// Counts a failure.
+    /// Counts a failure. An address goes on failing beyond its budget, so its count ends there.
     pub fn failed(&mut self, key: Key, now: Duration) {
         self.forget_forgiven(now);
-        let free_at = now + self.owed(&key, now) + self.forgiven_after;
+        let mut owed = self.owed(&key, now) + self.forgiven_after;
+        if matches!(key, Key::Address(_)) {
+            owed = owed.min(self.forgiven_after.saturating_mul(self.failures_max));
+        }
+        let free_at = now + owed;
         if let Some(before) = self.free_at.remove(&key) {
             self.by_time.remove(&(before, key.clone()));
         }

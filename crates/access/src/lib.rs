@@ -10,9 +10,9 @@ pub mod der;
 pub mod failure_budget;
 pub mod http_auth;
 pub mod jwt;
-pub mod known_logins;
 pub mod password;
 mod principal;
+mod recent;
 pub mod rules;
 pub mod scram;
 pub mod secret_text;
@@ -21,6 +21,7 @@ pub use certificate::{Certificate, NameSource, common_names};
 pub use cidr::{Cidr, CidrError};
 pub use client_id::ClientIdRule;
 pub use principal::Principal;
+pub use recent::RecentMap;
 
 /// Maximum number of invalid lines named in an error.
 const LINES_NAMED_MAX: usize = 5;

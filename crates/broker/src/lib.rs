@@ -40,7 +40,7 @@ use tracing::{debug, info};
 use crate::auth::Authenticator;
 use crate::auth::gate;
 use crate::auth::gate::Gates;
-use crate::limits::overload::account::Accountant;
+use crate::limits::capacity::memory_budget;
 use crate::limits::queue_memory::QueueMemory;
 use crate::limits::quotas::Quotas;
 use crate::net::certificates::Certificates;
@@ -389,10 +389,7 @@ async fn open_node(
     let certificates = Certificates::open(&config).map_err(BrokerError::PeerTls)?;
     let opened = cluster_config(&config, certificates.peers());
     // Replaying the log needs memory before the first check.
-    let budget = Accountant::default().update(config.overload.memory_max.get(), 0);
-    opened
-        .memory
-        .set_budget(budget.map_or(u64::MAX, |account| account.budget));
+    opened.memory.set_budget(memory_budget(&config));
     let memory = QueueMemory::new(opened.queue_memory_bytes, Arc::clone(&opened.memory));
     let quotas = Quotas::new(&config, memory);
     let cluster = open(opened, clock, observer).await?;

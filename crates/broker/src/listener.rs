@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::Certificate;
+use admission::{HANDSHAKE_WAIT, Queue};
 use cluster::{Clock, RefusalKind};
 use config::{ClientCertificate, Listener, Protocol, ProxyProtocol};
 use rustls::HandshakeKind;
@@ -16,7 +17,7 @@ use tokio_tungstenite::tungstenite::Error;
 use tracing::{debug, warn};
 
 use crate::connection;
-use crate::limits::connection_slots::QuotaScope;
+use crate::limits::capacity::Capacity;
 use crate::limits::descriptors::DescriptorLimit;
 use crate::limits::refusal::{Limited, Rejected};
 use crate::net::ListenerError;
@@ -100,24 +101,34 @@ fn listen(address: SocketAddr, is_ipv6_only: bool) -> std::io::Result<TcpListene
     TcpListener::from_std(socket.into())
 }
 
-/// Accepts connections until the node stops. With too many unfinished handshakes, the one that has
-/// been silent the longest is dropped. If none is silent, new connections wait in the kernel. Each
-/// listener has its own limit.
+/// The parts of a running listener that its unfinished connections share.
+struct Entrance {
+    node: Arc<Node>,
+    listener: Listener,
+    tls: Option<Arc<ListenerTls>>,
+    proxy: ProxyCheck,
+    handshakes: Arc<Handshakes>,
+    tls_turns: Queue,
+}
+
+/// Accepts connections until the node stops. They wait for their handshakes here and not in the
+/// kernel, whose queue would keep them until their clients have given up.
 pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
-    let handshakes = Handshakes::new(node.config.limits.handshakes_max);
-    let Bound {
-        listener,
-        socket,
-        tls,
-        address,
-        ..
-    } = bound;
-    let listener = Arc::new(listener);
+    let capacity = Capacity::of_this_machine(&node.config);
+    let entrance = Arc::new(Entrance {
+        node: Arc::clone(&node),
+        listener: bound.listener,
+        tls: bound.tls,
+        proxy: ProxyCheck::new(),
+        handshakes: Handshakes::new(capacity.handshakes),
+        tls_turns: Queue::new(capacity.tls_turns, capacity.handshakes, HANDSHAKE_WAIT),
+    });
+    let listener = &entrance.listener;
     let name: Arc<str> = listener.name.as_str().into();
-    let proxy = Arc::new(ProxyCheck::new());
     let mut descriptors = DescriptorLimit::default();
     for count in 1_u64.. {
-        if count.is_multiple_of(ACCEPTS_PER_TURN) {
+        // With TLS, `tls_turns` lets the other tasks go first.
+        if entrance.tls.is_none() && count.is_multiple_of(ACCEPTS_PER_TURN) {
             give_way().await;
         }
         tokio::select! {
@@ -125,7 +136,7 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
             () = node.stopping.cancelled() => return,
         }
         let accepted = tokio::select! {
-            accepted = socket.accept() => accepted,
+            accepted = bound.socket.accept() => accepted,
             () = node.stopping.cancelled() => return,
         };
         let (stream, peer) = match accepted {
@@ -140,30 +151,39 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
         node.quotas.accepts.lock().charge(1, node.steady_ms() * 1000);
         let permits_anonymous = listener.permits_anonymous(&node.config.auth);
         let origin = Origin {
-            port: address.port(),
+            port: bound.address.port(),
             ..Origin::new(peer, Arc::clone(&name), listener.protocol, permits_anonymous)
         };
         if !descriptors.leaves_reserve(&stream) {
             refuse_without_descriptor(&node, &origin);
+            entrance.handshakes.make_room();
             continue;
         }
-        // Taken after a connection has come: taking a slot may drop another connection.
-        let place = tokio::select! {
-            place = handshakes.take() => place,
-            () = node.stopping.cancelled() => return,
-        };
-        let task = AcceptedSocket {
-            node: Arc::clone(&node),
-            listener: Arc::clone(&listener),
-            tls: tls.clone(),
-            proxy: Arc::clone(&proxy),
-            awaits_address: listener.trusts_forwarded_for(peer.ip()),
-            is_reencrypted: listener.client_certificate == ClientCertificate::Proxy,
-            origin,
-            place,
-        };
-        tokio::spawn(task.run(stream));
+        tokio::spawn(admit(Arc::clone(&entrance), stream, origin));
     }
+}
+
+/// Waits for a slot, and runs the handshakes of a connection.
+async fn admit(entrance: Arc<Entrance>, stream: TcpStream, origin: Origin) {
+    let Entrance { node, listener, .. } = &*entrance;
+    let Ok(place) = entrance.handshakes.take().await else {
+        node.metrics.rejected(Rejected::Handshakes);
+        let cause = Cause::rejected(
+            Rejected::Handshakes,
+            "too many connections wait for their handshake",
+        );
+        return node.audit.refusals.note(Refused::connect(&origin, cause));
+    };
+    let socket = AcceptedSocket {
+        node,
+        listener,
+        entrance: &entrance,
+        awaits_address: listener.trusts_forwarded_for(origin.peer.ip()),
+        is_reencrypted: listener.client_certificate == ClientCertificate::Proxy,
+        origin,
+        place,
+    };
+    socket.run(stream).await;
 }
 
 /// Counts a connection that is closed at once, because it took a reserved file descriptor.
@@ -212,11 +232,10 @@ fn configure(socket: &TcpListener, listener: &Listener) {
     }
 }
 
-struct AcceptedSocket {
-    node: Arc<Node>,
-    listener: Arc<Listener>,
-    tls: Option<Arc<ListenerTls>>,
-    proxy: Arc<ProxyCheck>,
+struct AcceptedSocket<'a> {
+    node: &'a Arc<Node>,
+    listener: &'a Listener,
+    entrance: &'a Entrance,
     /// The peer is a trusted proxy that may name the client in the WebSocket request.
     awaits_address: bool,
     /// A proxy has terminated the client's connection, so the TLS handshake is the proxy's own.
@@ -225,7 +244,7 @@ struct AcceptedSocket {
     place: HandshakeSlot,
 }
 
-impl AcceptedSocket {
+impl AcceptedSocket<'_> {
     async fn run(mut self, mut stream: TcpStream) {
         let limit = self.node.live().limits.connect_timeout.get();
         let deadline = Instant::now() + limit;
@@ -244,9 +263,9 @@ impl AcceptedSocket {
         self.identify();
         let within = deadline.saturating_duration_since(Instant::now());
         let origin = self.origin.clone();
-        let accepting = connection::accept(&self.node, stream, origin, within, Some(&mut self.place));
+        let accepting = connection::accept(self.node, stream, origin, within, Some(&mut self.place));
         if let Some(accepted) = Box::pin(accepting).await {
-            let probing = TcpProbes::of_client(&self.listener, accepted.keep_alive_s());
+            let probing = TcpProbes::of_client(self.listener, accepted.keep_alive_s());
             self.place.arrived(probing);
             // A new task, because this one is large and the connection may be idle for years.
             tokio::spawn(connection::serve(accepted));
@@ -261,7 +280,7 @@ impl AcceptedSocket {
         deadline: Instant,
     ) -> Option<(BoxedStream, Instant)> {
         // Handshakes are boxed to keep the task of a plain connection small.
-        match (self.listener.protocol, self.tls.take()) {
+        match (self.listener.protocol, self.entrance.tls.clone()) {
             (Protocol::Tcp, _) => Some((Box::new(stream) as BoxedStream, deadline)),
             (Protocol::Ws, _) => Box::pin(self.open_websocket(stream, deadline)).await,
             (Protocol::Tls, Some(tls)) => {
@@ -288,10 +307,9 @@ impl AcceptedSocket {
 
     /// Applies the limit per address to unfinished connections. They are counted apart, since it is
     /// not known yet which of them replace another connection.
-    fn is_one_of_few(&self) -> bool {
+    fn is_one_of_few(&mut self) -> bool {
         let max = self.node.live().limits.connections_per_address_max;
-        let of = QuotaScope::address(self.origin.peer.ip());
-        let is_welcome = max == 0 || self.place.count_for(&of, max);
+        let is_welcome = max == 0 || self.place.count_for(self.origin.peer.ip(), max);
         if !is_welcome {
             self.node.metrics.rejected(Rejected::ConnectionsPerAddress);
             debug!(address = %self.origin.peer, "too many unfinished connections of this address");
@@ -312,6 +330,7 @@ impl AcceptedSocket {
         let cluster = &self.node.cluster;
         let handshake = tls.accept(
             stream,
+            &self.entrance.tls_turns,
             Arc::clone(cluster.ticket_keys()),
             cluster.clock().now_ms(),
         );
@@ -332,6 +351,15 @@ impl AcceptedSocket {
                 Cause::rejected(
                     Rejected::Handshakes,
                     "silent during the TLS handshake while others waited",
+                )
+            }
+            Some(Err(error)) if error.kind() == std::io::ErrorKind::ResourceBusy => {
+                metrics.rejected(Rejected::Handshakes);
+                let advice = "if it lasts, add cores or nodes, or use a certificate with an ECDSA key";
+                Cause::new(
+                    RefusalKind::Limit,
+                    "too many TLS handshakes wait for the CPU",
+                    advice,
                 )
             }
             Some(Err(error)) => {
@@ -357,8 +385,9 @@ impl AcceptedSocket {
     async fn ask_proxy(&mut self, stream: &mut TcpStream, deadline: Instant) -> bool {
         let peer = self.origin.peer;
         match self
+            .entrance
             .proxy
-            .read_proxy_header(&self.listener, stream, peer, deadline)
+            .read_proxy_header(self.listener, stream, peer, deadline)
             .await
         {
             Ok(Some(header)) => {
@@ -373,7 +402,7 @@ impl AcceptedSocket {
             Ok(None) => false,
             Err(rejection) => {
                 self.node.metrics.proxy_rejected(rejection);
-                self.proxy.report(&self.listener.name, peer, rejection);
+                self.entrance.proxy.report(&self.listener.name, peer, rejection);
                 let advice = "connect through the proxy, or check proxy_protocol and proxy_trusted";
                 self.record(Cause::new(RefusalKind::Proxy, rejection.to_string(), advice));
                 false
@@ -401,7 +430,7 @@ impl AcceptedSocket {
     /// continue.
     fn apply_forwarded(&mut self, forwarded: &ForwardedFor) -> bool {
         if self.awaits_address {
-            self.origin.peer = forwarded.client(self.origin.peer, &self.listener);
+            self.origin.peer = forwarded.client(self.origin.peer, self.listener);
             self.is_reencrypted = true;
         }
         // The certificate may belong to the client, or to a proxy that is not trusted.
@@ -439,7 +468,7 @@ impl AcceptedSocket {
         let mut forwarded = None;
         let upgrade = websocket::accept(
             stream,
-            &self.listener,
+            self.listener,
             self.origin.permits_anonymous,
             &mut forwarded,
         );

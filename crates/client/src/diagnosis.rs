@@ -26,7 +26,10 @@ pub(crate) fn of_error(target: &Target, error: &anyhow::Error) -> Failure {
             "connection refused. Check that the broker runs, and listens on this address (-h, -p)".to_owned()
         }
         (_, _, Some(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)) => {
-            format!("closed without an answer. {}", other_transports(target))
+            format!(
+                "closed without an answer. {}. Or the broker takes no clients now: see `flotilla ctl refusals`",
+                other_transports(target)
+            )
         }
         _ => format!("{cause}. Check the address (-h, -p)"),
     };

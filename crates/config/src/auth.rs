@@ -79,21 +79,22 @@ section! {
         /// client that may read some topics. `deny` refuses it. `filter` accepts it if the rules
         /// allow a part of it, and delivers only the allowed messages, as Mosquitto does.
         wide_subscriptions: WideSubscriptions = WideSubscriptions::Deny;
-        /// Threads that verify passwords. Further logins wait.
-        hashing_threads: u16 = 2, 1 => 256;
-        /// Logins waiting for password verification. Further ones are refused with 0x89 (server
-        /// busy).
-        hashing_waiting_max: u32 = 1000, 1 => 1_000_000;
+        /// Threads that verify passwords. Further logins wait. 0: one for each core, up to one for
+        /// each 256 MiB of the memory budget, and at least two.
+        hashing_threads: u16 = 0, 0 => 256;
+        /// Logins waiting for password verification. Further ones are turned away, and so are those
+        /// that would wait over five seconds. 0: as many as `limits.handshakes_max`.
+        hashing_waiting_max: u32 = 0, 0 => 1_000_000;
         /// Failed logins for one user name from one address before a back-off starts. The back-off
-        /// is one second and doubles with each further failure; logins during it are refused with
-        /// 0x9F (connection rate exceeded). Repeating the same wrong password delays only the
-        /// client that repeats it. The number of logins verified in parallel is limited as well:
-        /// this value plus one, and one more for each success.
+        /// is one second and doubles with each further failure; logins during it are not checked.
+        /// Repeating the same wrong password delays only the client that repeats it. The number of
+        /// logins verified in parallel is limited as well: this value plus one, and one more for
+        /// each success.
         failures_free: u32 = 10, 0 => 1_000_000;
-        /// Failed logins from one address with any user names, or for one user name from any
-        /// addresses, before further ones are refused in the same way. One failure is forgiven per
-        /// second. User names that have logged in from their address before are not affected. The
-        /// higher of this and `failures_free` counts.
+        /// Failed logins for one user name from any addresses before further ones are not checked.
+        /// After as many from one address with any user names, its logins are checked last and at a
+        /// bounded rate. One failure is forgiven per second. User names that have logged in from
+        /// their address before are not affected. The higher of this and `failures_free` counts.
         failures_shared_free: u32 = 300, 1 => 1_000_000;
         /// Longest back-off after failed logins. Failures are forgotten after ten times this
         /// period, or with the next success.

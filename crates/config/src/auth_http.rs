@@ -50,12 +50,12 @@ section! {
         /// Allows plain `http` beyond loopback: everybody on the network path can read passwords
         /// and forge answers that admit any client. Logged at each start.
         insecure: bool = false;
-        /// Time limit for one request, including the connection. After that, the client is
-        /// refused.
+        /// Time limit for one request, including the connection. When the service begins to fail,
+        /// logins and packets are held for this time, and their requests are repeated.
         timeout: TimeSpan = TimeSpan::from_secs(5), TimeSpan::from_millis(10) => TimeSpan::from_secs(60);
-        /// Concurrent requests. Further ones wait up to `timeout`; the client is then refused with
-        /// 0x89 (server busy), and the service does not count as failing. Requests for one address
-        /// are limited like its parallel logins: see `auth.failures_free`.
+        /// Concurrent requests about logins, and as many about topics. Further ones wait up to
+        /// `timeout`, connected clients first; that does not count as a failure of the service.
+        /// Requests for one address are limited like its parallel logins: see `auth.failures_free`.
         requests_max: u32 = 100, 1 => 10_000;
         /// Cached answers about logins, and as many about topics. The oldest are dropped when the
         /// cache is full. 0: no cache.
@@ -64,12 +64,12 @@ section! {
         allow_for: TimeSpan = TimeSpan::from_secs(60), TimeSpan::ZERO => TimeSpan::from_days(1);
         /// Time that a `deny` or an `ignore` is cached. 0s: not at all.
         deny_for: TimeSpan = TimeSpan::from_secs(5), TimeSpan::ZERO => TimeSpan::from_days(1);
-        /// Failed requests in a row after which the service is not called for `pause`. Refusals,
+        /// Failed requests in a row after which the node pauses between its probes. Refusals,
         /// such as status 401, are not failures. Status 500 and invalid answers count once for each
         /// user name. For topics, only timeouts and failed connections count.
         failures_max: u32 = 5, 1 => 1_000_000;
-        /// Time without requests after `failures_max` failures; clients are refused at once. Then
-        /// one login is tried.
+        /// Longest pause between two probes of a failing service. A pause is a quarter of the
+        /// outage so far, and at least 100 ms.
         pause: TimeSpan = TimeSpan::from_secs(10), TimeSpan::from_millis(10) => TimeSpan::from_secs(3600);
     }
 }

@@ -116,11 +116,13 @@ section! {
     pub struct Drain {
         /// Delay between failing the readiness check and the first disconnect, so that load
         /// balancers can send clients elsewhere. New clients are accepted during the delay and
-        /// refused after it. It is part of `node.stop_timeout` and has to be shorter.
-        load_balancer_wait: TimeSpan = TimeSpan::ZERO, TimeSpan::ZERO => TimeSpan::from_secs(600);
+        /// turned away after it. It is part of `node.stop_timeout`, has to be shorter, and is at
+        /// most 10m. Not set: five seconds or a third of `node.stop_timeout`, whichever is less,
+        /// and no delay if no other node serves.
+        load_balancer_wait: Option<TimeSpan> = None;
         /// Clients disconnected per second, so that the other nodes can take them. A shutdown on
         /// SIGTERM disconnects faster if it has to: ten seconds of `node.stop_timeout`, or half of
-        /// it if that is less, are reserved for the steps after the drain.
+        /// the time after the delay if that is less, are reserved for the steps after the drain.
         connections_per_second: u32 = 500, 1 => 1_000_000;
     }
 }
@@ -228,11 +230,12 @@ section! {
         /// Longest keep alive, in whole seconds (Server Keep Alive in CONNACK). 0s: the client's
         /// choice, including none.
         keep_alive_max: TimeSpan = TimeSpan::ZERO, TimeSpan::ZERO => TimeSpan::from_secs(65_535);
-        /// Connections of one listener that have not finished CONNECT. At the limit, a new
-        /// connection replaces the one that has been silent longest: for at least 100 ms if it has
-        /// sent nothing, or one second otherwise. If there is none, the new connection waits in the
-        /// kernel's accept queue. Other listeners are not affected.
-        handshakes_max: u32 = 1000, 1 => 1_000_000;
+        /// Connections of one listener that have not finished CONNECT. Further ones wait, or are
+        /// closed if that would take over two seconds. They replace connections that have sent
+        /// nothing for 100 ms, no complete request for a second, or no answer for ten seconds.
+        /// 0: one for each 512 KiB of the memory budget, up to a quarter of the limit of open
+        /// files, and at least 1,000.
+        handshakes_max: u32 = 0, 0 => 1_000_000;
         /// Connections accepted per second on all listeners of this node, with bursts of one
         /// second's worth. Further ones wait in the kernel's accept queue, so that a reconnecting
         /// fleet does not slow down connected clients. 0: no limit.
@@ -317,6 +320,10 @@ section! {
         /// Whether a message to `$delayed/SECONDS/TOPIC` sets a timer that publishes it to `TOPIC`
         /// later. See `docs/guides/timers.md`.
         delayed_messages: bool = false;
+        /// Whether a client gets a CONNACK with 0x88, 0x89, 0x9C or 0x9F if it is refused for a
+        /// passing reason, such as a start, a drain or overload. Otherwise its connection is only
+        /// closed, because some libraries never reconnect after a refusing CONNACK.
+        refuse_with_connack: bool = false;
     }
 }
 
@@ -561,11 +568,15 @@ impl Config {
                 "must be a whole number of seconds".to_owned(),
             ));
         }
-        if self.drain.load_balancer_wait >= self.node.stop_timeout {
+        let wait = self.drain.load_balancer_wait.unwrap_or(TimeSpan::ZERO);
+        if wait > TimeSpan::from_secs(600) {
+            let message = format!("{wait} is out of range (0s to 10m)");
+            problems.push(Problem::new("drain.load_balancer_wait", message));
+        } else if wait >= self.node.stop_timeout {
             let message = format!(
-                "{} has to be shorter than `node.stop_timeout` ({}), which includes it: raise \
+                "{wait} has to be shorter than `node.stop_timeout` ({}), which includes it: raise \
                  `node.stop_timeout`",
-                self.drain.load_balancer_wait, self.node.stop_timeout
+                self.node.stop_timeout
             );
             problems.push(Problem::new("drain.load_balancer_wait", message));
         }
@@ -609,13 +620,13 @@ mod tests {
 
     #[test]
     fn load_balancer_wait_is_shorter_than_stop_timeout() {
-        let problems = problems_of(|config| config.drain.load_balancer_wait = TimeSpan::from_secs(15));
+        let problems = problems_of(|config| config.drain.load_balancer_wait = Some(TimeSpan::from_secs(15)));
         assert_eq!(problems.len(), 1, "{problems:?}");
         assert!(
             problems[0].starts_with("drain.load_balancer_wait: 15s has to be shorter"),
             "{problems:?}"
         );
-        let problems = problems_of(|config| config.drain.load_balancer_wait = TimeSpan::from_secs(14));
+        let problems = problems_of(|config| config.drain.load_balancer_wait = Some(TimeSpan::from_secs(14)));
         assert_eq!(problems, [""; 0]);
     }
 

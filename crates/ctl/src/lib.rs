@@ -22,6 +22,7 @@ pub mod http;
 mod integrations;
 mod leave;
 mod list;
+mod login_time;
 mod migration;
 mod node;
 mod overview;

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::arguments::ProgressFlag;
 use super::backup_output::BackupOutput;
 use super::http::escaped;
+use super::login_time;
 use super::progress::Progress;
 use super::rules::{preview, print_warnings};
 use super::{Ctl, parse};
@@ -96,6 +97,9 @@ pub(super) fn import_users(
             user.name
         );
         user.scram = Some(true);
+    }
+    if let Some(note) = login_time::note(&all, fast_hash) {
+        eprintln!("note: {note}");
     }
     let count = all.len();
     let row = |user: &UserRequest| json!({"name": user.name, "password_hash": user.password_hash, "groups": user.groups});

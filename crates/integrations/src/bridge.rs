@@ -161,8 +161,14 @@ impl Bridge {
         // The settings may have changed since the last run. With two-way topics, a repeated
         // retained message could replace a newer one in the backlog, which would be worse.
         let mut is_session_unknown = !self.settings.topics.may_loop;
+        let mut needs_no_fallback = false;
         loop {
-            let connecting = connect::connect(&self.settings, context, &mut is_session_unknown);
+            let connecting = connect::connect(
+                &self.settings,
+                context,
+                &mut is_session_unknown,
+                &mut needs_no_fallback,
+            );
             let failure = match context.closing.run_until_cancelled(connecting).await {
                 None => return,
                 Some(Err(failure)) => Arc::new(failure),

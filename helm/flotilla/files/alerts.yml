@@ -108,7 +108,7 @@ groups:
           severity: critical
         annotations:
           summary: Node {{ $labels.instance }} refuses connections to save memory
-          description: Level {{ $value | printf "%.0f" }}. New connections are refused with 0x89 (server busy). At level 3, QoS 0 messages are dropped as well.
+          description: Level {{ $value | printf "%.0f" }}. New connections are turned away. At level 3, QoS 0 messages are dropped as well.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaOverloadShedding.md'
       - alert: FlotillaConfigReloadFailed
         expr: flotilla_config_last_reload_successful{job="flotilla"} == 0

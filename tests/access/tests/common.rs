@@ -97,6 +97,12 @@ impl World {
         Ok(connack.reason_code)
     }
 
+    /// Expects the connection to be closed without a CONNACK, and a refusal with this text.
+    pub(crate) async fn turns_away(&self, options: ConnectOptions, reason: &str) -> Result<()> {
+        Client::expect_turned_away(self.broker.mqtt_addr(), options).await?;
+        self.refused_for(reason).await
+    }
+
     /// Waits until the recent refusals, as JSON, contain a text.
     pub(crate) async fn refused_for(&self, text: &str) -> Result<()> {
         let refusals = || self.broker.admin_get("/api/v1/refusals").unwrap_or_default();

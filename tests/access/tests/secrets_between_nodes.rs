@@ -163,7 +163,8 @@ async fn comings(cluster: &Cluster, good: &str, forged: &str) -> Result<()> {
     is_refused(cluster, 0, ("anna", WRONG), ReasonCode::BadUserNameOrPassword).await?;
     is_refused(cluster, 1, ("", forged), ReasonCode::BadUserNameOrPassword).await?;
     is_refused(cluster, 1, ("fred", ASKED), ReasonCode::BadUserNameOrPassword).await?;
-    is_refused(cluster, 2, ("eve", ASKED), ReasonCode::ServerUnavailable).await
+    let eve = ConnectOptions::v5("refused").credentials("eve", ASKED.as_bytes());
+    Client::expect_turned_away(cluster.mqtt_addr(2), eve).await
 }
 
 /// Uses each API token on each node.

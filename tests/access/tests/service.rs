@@ -1,6 +1,7 @@
 //! An HTTPS service that authenticates clients, and one that publishes token keys.
 
 mod emqx;
+mod hiccups;
 mod mock;
 mod topics;
 mod vernemq;
@@ -174,7 +175,7 @@ async fn an_authentication_service_with_an_untrusted_certificate_is_refused() ->
     );
     let world = start(files, &config, BrokerOptions::default())?;
     let anna = ConnectOptions::v5("c-1").credentials("anna", PLANTED.as_bytes());
-    ensure!(world.refusal(anna).await? == ReasonCode::ServerUnavailable);
+    world.turns_away(anna, "has not decided").await?;
     let says = "the auth.http service is failing";
     wait_for(
         async || world.broker.log().contains(says),

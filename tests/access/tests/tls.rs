@@ -235,3 +235,33 @@ async fn a_failed_handshake_is_listed_with_its_cause() -> Result<()> {
     ensure!(!refusals.contains("closed the connection"), "{refusals}");
     Ok(())
 }
+
+#[tokio::test]
+async fn new_handshakes_do_not_evict_devices_that_compute() -> Result<()> {
+    const COMPUTING: Duration = Duration::from_secs(2);
+    let (world, certificate) = listeners("[limits]\nhandshakes_max = 4")?;
+    let mut devices = tokio::task::JoinSet::new();
+    let connector = certificate.connector()?;
+    for number in 0..8 {
+        let (near, mut far) = tokio::io::duplex(1 << 16);
+        let handshake = tokio::spawn(connector.connect(ServerName::try_from("localhost")?, near));
+        let mut hello = Vec::with_capacity(1 << 16);
+        far.read_buf(&mut hello).await?;
+        let mut stream = TcpStream::connect(world.broker.address("usual")).await?;
+        stream.write_all(&hello).await?;
+        // Delays the node's answer, as if the device took long to check it.
+        tokio::spawn(async move {
+            stream.peek(&mut [0]).await?;
+            tokio::time::sleep(COMPUTING).await;
+            tokio::io::copy_bidirectional(&mut stream, &mut far).await
+        });
+        devices.spawn(async move {
+            let mut client = Client::on(handshake.await??);
+            client
+                .handshake(ConnectOptions::v5(format!("device-{number}")))
+                .await
+                .map(drop)
+        });
+    }
+    timeout(LIMIT, devices.join_all()).await?.into_iter().collect()
+}

@@ -80,8 +80,12 @@ async fn repeated_wrong_passwords_cause_an_exponential_back_off() -> Result<()> 
         ensure!(refused == ReasonCode::BadUserNameOrPassword, "{refused:?}");
     }
     let right = || ConnectOptions::v5("c").credentials(ANNA.0, ANNA.1.as_bytes());
-    let refused = world.refusal(right()).await?;
+    let refused = world
+        .refusal(ConnectOptions::v5("c").credentials("anna", b"guess 0"))
+        .await?;
     ensure!(refused == ReasonCode::ConnectionRateExceeded, "{refused:?}");
+    // These credentials have not failed, so the back-off may be the fault of others.
+    world.turns_away(right(), "too many failed logins").await?;
     harness::wait_for(
         async || {
             world
@@ -131,9 +135,9 @@ async fn parallel_guesses_do_not_bypass_the_back_off() -> Result<()> {
     }
     let mut judged = 0;
     for client in &mut clients {
-        match client.expect_connack().await?.reason_code {
-            ReasonCode::BadUserNameOrPassword => judged += 1,
-            ReasonCode::ConnectionRateExceeded => {}
+        match client.connack_code().await? {
+            Some(ReasonCode::BadUserNameOrPassword) => judged += 1,
+            None => {}
             other => anyhow::bail!("{other:?}"),
         }
     }

@@ -113,7 +113,7 @@ async fn check_refusals_after_leaving(cluster: &Cluster, node: usize, name: &str
     let output = ctl(cluster, node, &["refusals", "--client", "late"])?;
     let table = printed(&output);
     ensure!(
-        table.contains(LEFT) && table.contains(name) && table.contains("0x88"),
+        table.contains(LEFT) && table.contains(name) && !table.contains("0x88"),
         "{table}"
     );
     ensure!(!said(&output).contains("majority"), "{output:?}");

@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::*;
 use harness::{Client, Cluster, ClusterOptions, ConnectOptions, peer_keys, wait_for};
-use mqtt_codec::ReasonCode;
 use tempfile::TempDir;
 use tokio::task::block_in_place;
 
@@ -49,11 +48,7 @@ async fn is_refused(cluster: &mut Cluster, node: usize) -> Result<()> {
         !block_in_place(|| cluster.is_ready(node)),
         "a node with a retired id is ready"
     );
-    let mut late = Client::open(cluster.mqtt_addr(node)).await?;
-    late.send_connect(ConnectOptions::v5("late")).await?;
-    let refused = late.expect_connack().await?.reason_code;
-    ensure!(refused == ReasonCode::ServerUnavailable, "{refused:?}");
-    Ok(())
+    Client::expect_turned_away(cluster.mqtt_addr(node), ConnectOptions::v5("late")).await
 }
 
 /// Resumes a session and expects a message with this text in it.

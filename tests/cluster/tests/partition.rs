@@ -54,14 +54,7 @@ async fn the_minority_is_silent_and_heals(cut: Cut, farewell: Farewell) -> Resul
     // Before MQTT 5.0 a server cannot give a reason.
     old.expect_closed().await?;
     for version in [ProtocolVersion::V5, ProtocolVersion::V3_1_1] {
-        let mut late = Client::open(cluster.mqtt_addr(0)).await?;
-        late.send_connect(ConnectOptions::new(version, "late")).await?;
-        let refused = late.expect_connack().await?;
-        ensure!(
-            refused.reason_code == ReasonCode::ServerUnavailable,
-            "{refused:?}"
-        );
-        late.expect_closed().await?;
+        Client::expect_turned_away(cluster.mqtt_addr(0), ConnectOptions::new(version, "late")).await?;
     }
     load.progress(300, RECOVERY).await?;
 

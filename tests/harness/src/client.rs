@@ -97,6 +97,13 @@ impl Client {
         Ok(client.expect_connack().await?.reason_code)
     }
 
+    /// Connects over TCP, and expects the connection to be closed without a CONNACK.
+    pub async fn expect_turned_away(address: SocketAddr, options: ConnectOptions) -> Result<()> {
+        let mut client = Client::open(address).await?;
+        client.send_connect(options).await?;
+        client.expect_closed().await
+    }
+
     /// Sends CONNECT and waits for a CONNACK that accepts it.
     pub async fn handshake(&mut self, options: ConnectOptions) -> Result<ConnAck> {
         self.send_connect(options).await?;
@@ -386,6 +393,17 @@ impl Client {
             }
             other => Err(unexpected("CONNACK", &other)),
         }
+    }
+
+    /// The reason code of the CONNACK. `None`: the connection was closed without one.
+    pub async fn connack_code(&mut self) -> Result<Option<ReasonCode>> {
+        let Some(packet) = self.read_packet(LIMIT).await? else {
+            return Ok(None);
+        };
+        let Packet::ConnAck(connack) = packet else {
+            return Err(unexpected("CONNACK", &packet));
+        };
+        Ok(Some(self.connack.insert(*connack).reason_code))
     }
 
     /// Expects PUBACK for this packet id.

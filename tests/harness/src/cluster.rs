@@ -524,6 +524,10 @@ impl Cluster {
         if let Some(zone) = self.options.zones.get(node) {
             command.env("FLOTILLA__CLUSTER__ZONE", zone);
         }
+        // Few tests have a load balancer. Those name the key, if only in a comment.
+        if !self.options.config.contains("load_balancer_wait") {
+            command.env("FLOTILLA__DRAIN__LOAD_BALANCER_WAIT", "0s");
+        }
         command.envs(self.options.env.iter().map(|(name, value)| (name, value)));
         command
     }

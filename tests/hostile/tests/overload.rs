@@ -108,11 +108,9 @@ async fn a_node_short_of_memory_refuses_clients_drops_qos_0_and_keeps_acknowledg
         "{node}"
     );
     press(&scene, &mut budget, 2.0).await?;
-    let code = Client::probe(scene.broker.mqtt_addr(), ConnectOptions::v5("newcomer")).await?;
-    ensure!(code == ReasonCode::ServerBusy, "{code:?}");
+    Client::expect_turned_away(scene.broker.mqtt_addr(), ConnectOptions::v5("newcomer")).await?;
     press(&scene, &mut budget, 2.0).await?;
-    let code = Client::probe(scene.broker.mqtt_addr(), ConnectOptions::v311("newcomer")).await?;
-    ensure!(code == ReasonCode::ServerUnavailable, "{code:?}");
+    Client::expect_turned_away(scene.broker.mqtt_addr(), ConnectOptions::v311("newcomer")).await?;
     ensure!(scene.metric("flotilla_connects_rejected_total{reason=\"overload\"}")? == 2.0);
     press(&scene, &mut budget, 2.0).await?;
     let medium = |topic: &str| Message::new(topic, &payload[..ALWAYS_FINISHED]).qos(1);
@@ -145,7 +143,7 @@ async fn a_node_short_of_memory_refuses_clients_drops_qos_0_and_keeps_acknowledg
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_too_little_memory_refuses_all_clients_and_logs_the_reason() -> Result<()> {
-    let config = "[overload]\nmemory_max = \"1MiB\"\n";
+    let config = "[overload]\nmemory_max = \"1MiB\"\n[mqtt]\nrefuse_with_connack = true\n";
     let broker = tokio::task::block_in_place(|| Broker::with_config(config))?;
     let refused = async || {
         let code = Client::probe(broker.mqtt_addr(), ConnectOptions::v5("anybody")).await;
@@ -160,14 +158,15 @@ async fn a_node_with_too_little_memory_refuses_all_clients_and_logs_the_reason()
     Ok(())
 }
 
-/// Fills one session after the other until the node refuses another client id.
-async fn hoard(address: SocketAddr, number: usize) -> Result<ReasonCode> {
+/// Fills one session after the other until the node refuses another client id. `None`: the client
+/// was turned away.
+async fn hoard(address: SocketAddr, number: usize) -> Result<Option<ReasonCode>> {
     let will = Message::new("hoard/will", [7; 40 * 1024]).qos(1);
     let options = ConnectOptions::v5(format!("hoard-{number}")).persistent();
     let mut client = Client::open(address).await?;
     client.send_connect(options.delayed_will(will, 86_400)).await?;
-    let code = client.expect_connack().await?.reason_code;
-    if code != ReasonCode::Success {
+    let code = client.connack_code().await?;
+    if code != Some(ReasonCode::Success) {
         return Ok(code);
     }
     let names: Vec<String> = (0..50)
@@ -186,7 +185,7 @@ async fn hoard(address: SocketAddr, number: usize) -> Result<ReasonCode> {
         .into_iter()
         .chain([retained])
         .find(|code| *code as u8 >= 0x80);
-    Ok(refused.unwrap_or(ReasonCode::Success))
+    Ok(refused.or(code))
 }
 
 /// Starts a node with this much room and the session `known`, and fills it with more sessions.
@@ -199,8 +198,8 @@ async fn full_node(room_mib: u64) -> Result<Scene> {
     let mut refused = 0;
     for number in 0..4_000 {
         match hoard(address, number).await? {
-            ReasonCode::Success => refused = 0,
-            ReasonCode::ServerBusy | ReasonCode::QuotaExceeded => refused += 1,
+            Some(ReasonCode::Success) => refused = 0,
+            None | Some(ReasonCode::QuotaExceeded) => refused += 1,
             other => bail!("{number}: {other:?}"),
         }
         if refused == 200 {

@@ -330,3 +330,19 @@ async fn a_message_that_takes_longer_than_the_timeout_crosses_a_slow_line_on_one
     ensure!(next_message(&mut here).await?.1.len() == 800_000);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bridge_keeps_its_session_when_the_broker_closes_without_a_connack() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let keys = "kind = 'mqtt'\nversion = '3.1.1'\nfrom = ['up']\nretain = true";
+    let edge = node_with(&format!("{keys}\nurl = '{}'", listener.local_addr()?))?;
+    let (mut peer, _) = accept(&listener, ReasonCode::Success).await?;
+    publish(edge.mqtt_addr(), "meter", [Message::new("up", "1")]).await?;
+    from_client(&mut peer).await?;
+    drop(peer);
+    for _ in 0..2 {
+        let (_closed, connect) = accept_with(&listener, None).await?;
+        ensure!(!connect.clean_start);
+    }
+    Ok(())
+}

@@ -35,7 +35,7 @@ fn broker(config: &str) -> Result<(Broker, Api)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drained_node_disconnects_clients_refuses_new_ones_and_can_be_undrained() -> Result<()> {
-    let (broker, api) = broker("")?;
+    let (broker, api) = broker("[mqtt]\nrefuse_with_connack = true\n")?;
     let address = broker.mqtt_addr();
     let mut modern = Client::connect(address, ConnectOptions::v5("modern")).await?;
     let mut old = Client::connect(address, ConnectOptions::v311("old")).await?;
@@ -196,6 +196,8 @@ async fn clients_of_a_drained_node_continue_on_other_nodes() -> Result<()> {
         .await?;
     let late = Client::probe(cluster.mqtt_addr(0), device().resume()).await?;
     assert_eq!(late, ReasonCode::UseAnotherServer);
+    // Before MQTT 5.0, a CONNACK cannot name another server.
+    Client::expect_turned_away(cluster.mqtt_addr(0), ConnectOptions::v311("late")).await?;
     let mut client = Client::connect(cluster.mqtt_addr(1), device().resume()).await?;
     assert!(client.connack().session_present);
     assert_eq!(
@@ -263,5 +265,22 @@ async fn rebalance_moves_excess_clients_to_other_nodes() -> Result<()> {
     }
     let again = Api::at(cluster.admin_addr(2)).ask("POST", "/api/v1/rebalance?rate=0", None)?;
     assert_eq!(again.status, 400);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_a_drain_gives_the_balancer_time_and_then_sends_no_connack() -> Result<()> {
+    let options = ClusterOptions::of(3, "# load_balancer_wait has its default.\n");
+    let cluster = tokio::task::spawn_blocking(|| Cluster::start(options)).await??;
+    let api = Api::at(cluster.admin_addr(0));
+    let begun = std::time::Instant::now();
+    order(&api, "/api/v1/node/drain").await?;
+    assert_eq!(api.ask("GET", "/readyz", None)?.status, 503);
+    let mut client = Client::connect(cluster.mqtt_addr(0), ConnectOptions::v5("early")).await?;
+    client.expect_disconnect(ReasonCode::UseAnotherServer).await?;
+    assert!(begun.elapsed() >= Duration::from_secs(5));
+    Client::expect_turned_away(cluster.mqtt_addr(0), ConnectOptions::v5("late")).await?;
+    let refusals = api.get("/api/v1/refusals?client=late")?.to_string();
+    assert!(refusals.contains("out of service"), "{refusals}");
     Ok(())
 }

@@ -165,7 +165,7 @@ async fn changed_limits_apply_to_new_clients_and_changed_rates_to_all() -> Resul
     reload("[overload]\nmemory_max = \"1MiB\"\n")?.good()?;
     let short = async || broker.metric("flotilla_overload_level").ok() == Some(3.0);
     wait_for(short, LIMIT).await?;
-    ensure!(arrives(&broker, "third").await.err() == Some(ReasonCode::ServerBusy));
+    Client::expect_turned_away(broker.mqtt_addr(), ConnectOptions::v5("third")).await?;
     first.ping().await?;
     reload("")?.good()?;
     let enough = async || broker.metric("flotilla_overload_level").ok() == Some(0.0);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{ConnectOptions, Message};
-use simulator::{Fault, Options, World, connect, for_seeds, is_caught, run, wait_until};
+use simulator::{Fault, Options, World, connect, for_seeds, is_caught, open, run, wait_until};
 use tokio::time::{sleep, timeout};
 
 use crate::common::{START, sound};
@@ -65,6 +65,44 @@ fn closing_connections_at_a_lapse_is_caught() {
         let mut options = sound(seed, 6500);
         options.faults.closes_at_lapse = true;
         run(&options, async |world| long_election(&world).await)
+    });
+}
+
+/// Clients arrive twice a second at a node whose lease has lapsed, until it is back.
+async fn arrive_during_a_lapse(world: &World) -> Result<()> {
+    let (leader, others) = leader_and_others(world).await?;
+    let node = others[0];
+    let absent = [leader, others[1]];
+    absent.iter().for_each(|node| world.fault(Fault::Hold(*node)));
+    wait_until("the lease has lapsed", START, || !world.is_ready(node)).await?;
+    let arrive = async |id: String| {
+        let mut client = open(node).await?;
+        client.send_connect(ConnectOptions::v5(id)).await?;
+        anyhow::Ok(client)
+    };
+    arrive("early".to_owned()).await?.expect_closed().await?;
+    absent.iter().for_each(|node| world.fault(Fault::Release(*node)));
+    for number in 0..60 {
+        let mut client = arrive(format!("device-{number}")).await?;
+        sleep(Duration::from_millis(500)).await;
+        if world.is_ready(node) {
+            let code = client.connack_code().await?;
+            ensure!(
+                code == Some(mqtt_codec::ReasonCode::Success),
+                "not held: {code:?}"
+            );
+            return Ok(());
+        }
+    }
+    anyhow::bail!("the node has not got its lease back")
+}
+
+#[test]
+fn a_node_that_is_not_ready_holds_a_connect_or_closes_it() {
+    for_seeds("a_node_that_is_not_ready_holds_a_connect_or_closes_it", |seed| {
+        run(&sound(seed, 6550), async |world| {
+            arrive_during_a_lapse(&world).await
+        })
     });
 }
 

@@ -93,11 +93,11 @@ async fn arrive(node: usize, number: u64, failures: &Failures) -> Result<Client>
         // Large wills let a small fleet fill the entries of the log.
         let will = Message::new("wills", [0; 2048]);
         let mut client = send_connect(node, options.delayed_will(will, 600)).await?;
-        let count = match timeout(PATIENCE, client.expect_connack()).await {
+        let count = match timeout(PATIENCE, client.connack_code()).await {
             Err(_) => &failures.unanswered,
-            Ok(connack) => match connack?.reason_code {
-                ReasonCode::ServerBusy => &failures.refused,
-                ReasonCode::Success => match client.subscribe(&filter, 1).await {
+            Ok(code) => match code? {
+                None => &failures.refused,
+                Some(ReasonCode::Success) => match client.subscribe(&filter, 1).await {
                     Ok(ReasonCode::GrantedQoS1) => return Ok(client),
                     _ => &failures.unsubscribed,
                 },
@@ -224,8 +224,7 @@ async fn lose_a_shard(world: &World) -> Result<()> {
         connected.context("a client of a healthy shard was held up")??;
     }
     for client in &mut stranded {
-        let code = client.expect_connack().await?.reason_code;
-        ensure!(code == ReasonCode::ServerUnavailable, "{code:?}");
+        client.expect_closed().await?;
     }
     Ok(())
 }

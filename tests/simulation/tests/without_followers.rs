@@ -67,14 +67,14 @@ fn client_of(world: &World, shard: u16, from: usize) -> Result<String> {
     found.context("no client id belongs to this shard")
 }
 
-/// Reason code of the CONNACK, which must arrive before the time limit.
-async fn answer_to_connect(node: usize, options: ConnectOptions) -> Result<ReasonCode> {
+/// Reason code of the CONNACK, or `None` for a closed connection. Either must come in time.
+async fn answer_to_connect(node: usize, options: ConnectOptions) -> Result<Option<ReasonCode>> {
     let begun = Instant::now();
     let mut client: Client = open(node).await?;
     client.send_connect(options).await?;
     loop {
-        match client.expect_connack().await {
-            Ok(connack) => return Ok(connack.reason_code),
+        match client.connack_code().await {
+            Ok(code) => return Ok(code),
             Err(error) if !format!("{error:#}").contains("no packet came") => return Err(error),
             Err(_) => {}
         }
@@ -99,7 +99,7 @@ async fn refuse_clients(world: &World, scene: &Scene) -> Result<()> {
         }
         for asked in asking {
             let reason = asked.await?.with_context(|| format!("round {round}"))?;
-            ensure!((reason as u8) >= 0x80, "accepted without a majority: {reason:?}");
+            ensure!(reason.is_none(), "a CONNACK without a majority: {reason:?}");
         }
         world.note(format_args!("round {round} is answered"));
     }

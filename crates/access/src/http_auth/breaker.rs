@@ -1,33 +1,39 @@
-//! Circuit breaker for the authentication service. After repeated failures logins fail at once, and
-//! the service is not flooded when it is back.
+//! Circuit breaker for the authentication service. After repeated failures it pauses the requests.
+//! The pauses grow with the outage, so that they never make a short one much longer.
 
 use foldhash::HashSet;
 
 /// Maximum number of remembered users with failed requests. Failures of further ones all count.
 const FAILED_USERS_MAX: usize = 10_000;
+/// The first pause.
+const PAUSE_MIN_MS: u64 = 100;
+/// Later pauses are the duration of the outage, divided by this.
+const PAUSE_DIVISOR: u64 = 4;
 
 /// State of the circuit breaker. Times are in milliseconds since 1970.
 #[derive(Debug, Clone)]
 pub struct CircuitBreaker {
     failures_max: u32,
-    pause_ms: u64,
+    pause_max_ms: u64,
     failures: u32,
     /// Hashes of the user names that `failed_for` has counted since the last success.
     failed_users: HashSet<u64>,
     /// The time of the next trial request, if the circuit is open.
     next_try_ms: Option<u64>,
+    /// The time at which the circuit was last opened.
+    opened_ms: u64,
 }
 
 impl CircuitBreaker {
-    /// Creates a closed circuit breaker. It opens for `pause_ms` after `failures_max` failures in a
-    /// row.
-    pub fn new(failures_max: u32, pause_ms: u64) -> Self {
+    /// Creates a closed circuit breaker. It opens after `failures_max` failures in a row.
+    pub fn new(failures_max: u32, pause_max_ms: u64) -> Self {
         Self {
             failures_max,
-            pause_ms,
+            pause_max_ms,
             failures: 0,
             failed_users: HashSet::default(),
             next_try_ms: None,
+            opened_ms: 0,
         }
     }
 
@@ -43,7 +49,7 @@ impl CircuitBreaker {
             None => true,
             Some(at) if now_ms < at => false,
             Some(_) => {
-                self.next_try_ms = Some(now_ms.saturating_add(self.pause_ms));
+                self.pause(now_ms);
                 true
             }
         }
@@ -75,8 +81,18 @@ impl CircuitBreaker {
         if self.failures < self.failures_max {
             return false;
         }
-        let at = now_ms.saturating_add(self.pause_ms);
-        self.next_try_ms.replace(at).is_none()
+        let was_closed = self.next_try_ms.is_none();
+        if was_closed {
+            self.opened_ms = now_ms;
+        }
+        self.pause(now_ms);
+        was_closed
+    }
+
+    fn pause(&mut self, now_ms: u64) {
+        let outage_ms = now_ms.saturating_sub(self.opened_ms);
+        let pause_ms = (outage_ms / PAUSE_DIVISOR).max(PAUSE_MIN_MS);
+        self.next_try_ms = Some(now_ms.saturating_add(pause_ms.min(self.pause_max_ms)));
     }
 }
 
@@ -91,12 +107,12 @@ mod tests {
         assert!(!breaker.succeeded(), "it was never open");
         assert!(!breaker.failed(0) && !breaker.failed(0) && breaker.may_ask(0));
         assert!(breaker.failed(1_000), "the third in a row");
-        assert!(breaker.is_open(10_999) && !breaker.may_ask(10_999));
-        assert!(!breaker.is_open(11_000), "looking takes no turn");
+        assert!(breaker.is_open(1_099) && !breaker.may_ask(1_099));
+        assert!(!breaker.is_open(1_100), "looking takes no turn");
         assert!(breaker.may_ask(11_000), "one may try");
         assert!(!breaker.may_ask(11_000), "and nobody else meanwhile");
         assert!(!breaker.failed(12_000), "it is open already");
-        assert!(!breaker.may_ask(21_999) && breaker.may_ask(22_000));
+        assert!(!breaker.may_ask(14_749) && breaker.may_ask(14_750));
         assert!(breaker.succeeded());
         assert!(breaker.may_ask(22_000) && breaker.may_ask(22_000));
     }
@@ -105,7 +121,7 @@ mod tests {
     fn one_user_neither_opens_the_circuit_nor_keeps_it_open() {
         let mut breaker = CircuitBreaker::new(2, 10_000);
         assert!((0..10).all(|_| !breaker.failed_for(1, 0)) && breaker.may_ask(0));
-        assert!(breaker.failed_for(2, 0) && !breaker.may_ask(9_999));
+        assert!(breaker.failed_for(2, 0) && !breaker.may_ask(99));
         assert!(breaker.may_ask(10_000) && !breaker.failed_for(1, 10_001));
         assert!(breaker.may_ask(10_001), "the trial goes to the next client");
     }
@@ -113,7 +129,7 @@ mod tests {
     #[test]
     fn a_trial_request_without_result_does_not_keep_the_circuit_open() {
         let mut breaker = CircuitBreaker::new(1, 10_000);
-        assert!(breaker.failed(0) && breaker.may_ask(10_000));
-        assert!(!breaker.may_ask(19_999) && breaker.may_ask(20_000));
+        assert!(breaker.failed(0) && breaker.may_ask(100_000));
+        assert!(!breaker.may_ask(109_999) && breaker.may_ask(110_000));
     }
 }

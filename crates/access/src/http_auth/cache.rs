@@ -4,9 +4,9 @@
 use std::fmt;
 
 use aws_lc_rs::hmac;
-use foldhash::HashMap;
 
 use super::AuthResponse;
+use crate::RecentMap;
 
 /// Keyed hash of a request, and the number of times that the cache had been cleared.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -26,16 +26,14 @@ pub struct ResponseCache {
     secret: hmac::Key,
     allow_ms: u64,
     other_ms: u64,
-    half: usize,
     /// Number of times that the cache was cleared.
     epoch: u64,
-    young: HashMap<[u8; 32], CachedVerdict>,
-    old: HashMap<[u8; 32], CachedVerdict>,
+    responses: RecentMap<[u8; 32], CachedVerdict>,
 }
 
 impl fmt::Debug for ResponseCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} responses", self.young.len() + self.old.len())
+        write!(f, "{} responses", self.responses.len())
     }
 }
 
@@ -47,10 +45,8 @@ impl ResponseCache {
             secret: hmac::Key::new(hmac::HMAC_SHA256, &secret),
             allow_ms,
             other_ms,
-            half: entries_max.div_ceil(2),
             epoch: 0,
-            young: HashMap::default(),
-            old: HashMap::default(),
+            responses: RecentMap::new(entries_max),
         }
     }
 
@@ -75,7 +71,7 @@ impl ResponseCache {
     }
 
     fn valid(&self, key: &Key, now_ms: u64) -> Option<&CachedVerdict> {
-        let kept = self.young.get(&key.hash).or_else(|| self.old.get(&key.hash))?;
+        let kept = self.responses.get(&key.hash)?;
         (now_ms < kept.until_ms).then_some(kept)
     }
 
@@ -92,20 +88,17 @@ impl ResponseCache {
             AuthResponse::Deny | AuthResponse::Refuse(_) | AuthResponse::Ignore => (self.other_ms, u64::MAX),
         };
         let until_ms = now_ms.saturating_add(keep_ms.min(keep_ms_max)).min(end_ms);
-        if until_ms <= now_ms || self.half == 0 || key.epoch != self.epoch {
+        if until_ms <= now_ms || key.epoch != self.epoch {
             return;
         }
-        if self.young.len() >= self.half {
-            self.old = std::mem::take(&mut self.young);
-        }
-        self.young.insert(key.hash, CachedVerdict { answer, until_ms });
+        self.responses
+            .insert(key.hash, CachedVerdict { answer, until_ms });
     }
 
     /// Removes all responses. Those to pending requests will not be stored.
     pub fn clear(&mut self) {
         self.epoch += 1;
-        self.young.clear();
-        self.old.clear();
+        self.responses.clear();
     }
 }
 
@@ -160,7 +153,7 @@ mod tests {
         for number in 0..1000_u32 {
             let key = cache.key(&number.to_be_bytes());
             cache.put(key, AuthResponse::Deny, 0);
-            assert!(cache.young.len() + cache.old.len() <= 10);
+            assert!(cache.responses.len() <= 10);
             assert!(cache.get(&key, 0).is_some());
         }
         let mut none = ResponseCache::new([7; 32], 0, 1, 1);

@@ -3,6 +3,7 @@
 
 mod breaker;
 mod cache;
+mod denials;
 mod dialect;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,8 @@ use crate::Certificate;
 use crate::jwt::claims::{flatten, words};
 
 pub use breaker::CircuitBreaker;
-pub use cache::ResponseCache;
+pub use cache::{Key, ResponseCache};
+pub use denials::StoredDenials;
 pub use dialect::Dialect;
 
 /// Maximum length of a response in bytes.

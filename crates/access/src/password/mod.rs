@@ -6,6 +6,7 @@ mod hash;
 mod memory;
 mod renewal;
 mod salted;
+mod verified;
 
 pub use file::{
     NEIGHBOURS, OWN_FILE_LINE, PasswordCheck, PasswordFile, check_hashes, check_user_name, with_user,
@@ -15,3 +16,4 @@ pub use hash::{ArgonCost, PasswordHash};
 pub use memory::release_idle_memory;
 pub use renewal::{Renewal, with_renewals};
 pub use salted::SaltedHash;
+pub use verified::VerifiedPasswords;

@@ -119,6 +119,8 @@ pub struct Denial {
     pub reason_code: ReasonCode,
     /// Details for operators, if there are any. The client must not get them.
     pub cause: Option<DenialCause>,
+    /// Whether it is a back-off after these very credentials have failed.
+    pub is_own_backoff: bool,
 }
 
 /// The explanation of a refused login.
@@ -240,6 +242,7 @@ impl Authenticator for Anonymous {
             Err(Denial {
                 reason_code: ReasonCode::NotAuthorized,
                 cause: None,
+                is_own_backoff: false,
             })
         };
         Box::pin(std::future::ready(judgement))

@@ -2,11 +2,13 @@
 
 use access::Principal;
 use access::http_auth::{AuthRequest, CertificateNames};
+use admission::Priority;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::json;
 use template::{Placeholder, Value, Values};
+use tokio::time::Instant;
 
 use super::Secret;
 
@@ -29,6 +31,7 @@ impl Wish {
 #[derive(Clone, Debug)]
 pub struct Question {
     pub(crate) wish: Wish,
+    pub(crate) priority: Priority,
     /// The client. Its user name is not verified yet if the question is about a login.
     pub(crate) principal: Principal,
     pub(crate) port: u16,
@@ -47,14 +50,23 @@ pub struct Question {
 #[derive(Clone, Debug)]
 pub struct TopicAnswer {
     pub(crate) is_allowed: bool,
-    /// Time for which the connection may use it again.
-    pub(crate) valid_for_ms: u64,
+    pub(crate) valid_until: Instant,
+}
+
+impl TopicAnswer {
+    /// The time for which the connection may still use it.
+    pub(crate) fn left_ms(&self) -> u64 {
+        self.valid_until
+            .saturating_duration_since(Instant::now())
+            .as_millis() as u64
+    }
 }
 
 impl Question {
-    pub(crate) fn new(wish: Wish, principal: Principal, port: u16) -> Self {
+    pub(crate) fn new(wish: Wish, principal: Principal, port: u16, priority: Priority) -> Self {
         Self {
             wish,
+            priority,
             principal,
             port,
             protocol: None,

@@ -1,13 +1,18 @@
 //! The decisions of the login service that one connection remembers.
 
 use foldhash::{HashMap, HashSet};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use mqtt_codec::QoS;
 use mqtt_topic::{TopicFilter, TopicName};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::question::TopicAnswer;
 
 /// Topics whose decisions a connection keeps. The node's cache has further ones.
 const TOPICS_MAX: usize = 64;
+/// A permission is renewed if it is used in the last third of its time.
+const RENEWAL_DIVISOR: u64 = 3;
 
 #[derive(Default)]
 pub(crate) struct ServiceGrants {
@@ -18,12 +23,48 @@ pub(crate) struct ServiceGrants {
     pub(crate) subscribed: HashSet<(TopicFilter, u8)>,
 }
 
-struct Decision {
+pub(crate) struct Decision {
     qos: QoS,
     retain: bool,
     is_allowed: bool,
     /// The time at which it expires, on the node's steady clock.
     until_ms: u64,
+    /// The time from which a use starts a renewal. `None`: one has been started.
+    renew_from_ms: Option<u64>,
+    renewal: Option<AbortOnDropHandle<Option<TopicAnswer>>>,
+}
+
+impl Decision {
+    fn new(qos: QoS, retain: bool, answer: &TopicAnswer, steady: u64) -> Self {
+        let left_ms = answer.left_ms();
+        Self {
+            qos,
+            retain,
+            is_allowed: answer.is_allowed,
+            until_ms: steady + left_ms,
+            renew_from_ms: Some(steady + left_ms - left_ms / RENEWAL_DIVISOR),
+            renewal: None,
+        }
+    }
+
+    /// Applies a finished renewal, and starts one that is due. If the service fails or denies, the
+    /// permission ends at its time.
+    pub(crate) fn renew(
+        &mut self,
+        steady: u64,
+        ask: impl FnOnce() -> BoxFuture<'static, Option<TopicAnswer>>,
+    ) {
+        if let Some(renewal) = self.renewal.take_if(|renewal| renewal.is_finished())
+            && let Some(Ok(Some(answer))) = renewal.now_or_never()
+            && answer.is_allowed
+        {
+            *self = Self::new(self.qos, self.retain, &answer, steady);
+        }
+        if steady < self.until_ms && self.renew_from_ms.is_some_and(|from| from <= steady) {
+            self.renew_from_ms = None;
+            self.renewal = Some(AbortOnDropHandle::new(tokio::spawn(ask())));
+        }
+    }
 }
 
 impl ServiceGrants {
@@ -31,6 +72,12 @@ impl ServiceGrants {
     pub(crate) fn may_publish(&self, topic: &TopicName, qos: QoS, retain: bool, steady: u64) -> Option<bool> {
         let known = self.published.get(topic)?;
         (known.qos == qos && known.retain == retain && steady < known.until_ms).then_some(known.is_allowed)
+    }
+
+    /// The permission for an earlier message like this one. It may have expired.
+    pub(crate) fn permission(&mut self, topic: &TopicName, qos: QoS, retain: bool) -> Option<&mut Decision> {
+        let known = self.published.get_mut(topic)?;
+        (known.is_allowed && known.qos == qos && known.retain == retain).then_some(known)
     }
 
     pub(crate) fn note_publish(
@@ -41,18 +88,13 @@ impl ServiceGrants {
         answer: &TopicAnswer,
         steady: u64,
     ) {
-        if answer.valid_for_ms == 0 {
+        if answer.left_ms() == 0 {
             return;
         }
         if self.published.len() >= TOPICS_MAX {
             self.published.clear();
         }
-        let decision = Decision {
-            qos,
-            retain,
-            is_allowed: answer.is_allowed,
-            until_ms: steady + answer.valid_for_ms,
-        };
+        let decision = Decision::new(qos, retain, answer, steady);
         self.published.insert(topic.compact(), decision);
     }
 

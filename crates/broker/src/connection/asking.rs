@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use admission::Priority;
 use futures_util::future::{BoxFuture, join_all};
 use mqtt_codec::{Publication, QoS};
 use mqtt_topic::TopicFilter;
@@ -27,6 +28,7 @@ pub(super) fn about_message(
     publication: &Publication,
     qos: QoS,
     retain: bool,
+    priority: Priority,
 ) -> BoxFuture<'static, Option<TopicAnswer>> {
     node.authenticator.ask_about_topic(Question {
         topic: publication.topic().as_str().to_owned(),
@@ -37,6 +39,7 @@ pub(super) fn about_message(
             Wish::Publish,
             access.admission.principal.clone(),
             origin.peer.port(),
+            priority,
         )
     })
 }
@@ -47,12 +50,14 @@ pub(super) fn about_filters(
     access: &ClientAccess,
     origin: &Origin,
     wanted: Vec<Wanted>,
+    priority: Priority,
 ) -> BoxFuture<'static, Option<Vec<(Wanted, bool)>>> {
     let authenticator = Arc::clone(&node.authenticator);
     let question = Question::new(
         Wish::Subscribe,
         access.admission.principal.clone(),
         origin.peer.port(),
+        priority,
     );
     Box::pin(async move {
         let mut decided = Vec::new();

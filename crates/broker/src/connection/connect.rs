@@ -3,6 +3,7 @@
 //! A future is as large as its largest branch, so the steps that few clients take are boxed.
 
 mod claim;
+mod refusal;
 mod stored_filters;
 mod waiting;
 mod will;
@@ -15,29 +16,27 @@ use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
 use cluster::LeaveState;
 use mqtt_codec::{
-    Auth, ConnAck, Connect, DecodeLimits, Decoder, Limit, Packet, PacketCounts, ProtocolVersion, ReasonCode,
-    WriteQueue, encode, encoded_len,
+    Auth, Connect, DecodeLimits, Decoder, Limit, Packet, PacketCounts, ProtocolVersion, ReasonCode,
+    WriteQueue, encode,
 };
 use mqtt_session::{Handshake, ProtocolError};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
-use tracing::{debug, info};
 
 use crate::auth::client_access::ClientAccess;
 use crate::auth::{Admission, Login, Secret, Step, bans};
 use crate::limits::connection_slots::{ConnectionSlot, QuotaScope};
 use crate::limits::refusal::Rejected;
 use crate::limits::tenants::Tenant;
-use crate::net::handshakes::{self, HandshakeSlot};
+use crate::net::handshakes::HandshakeSlot;
 use crate::net::{Origin, Stream};
 use crate::node::{Node, ReloadableSettings};
 use crate::observe::cause::{Cause, HAS_LEFT, SLOW_LOGIN};
-use crate::observe::refusals::Refused;
 use crate::observe::trace::event;
 
-use super::ending::close;
-use super::{CLOSE_TIMEOUT, Connection};
+use super::Connection;
+use refusal::{Refusal, rejection_of};
 
 const SHORT_OF_MEMORY: &str = "this node is short of memory";
 const NO_SHARD: &str = "the session's shard is not available";
@@ -60,7 +59,7 @@ pub(crate) async fn accept<S: Stream>(
     slot: Option<&mut HandshakeSlot>,
 ) -> Option<Box<Connection<S>>> {
     let mut arrival = PendingConnection::new(node, stream, origin);
-    let checked = match tokio::time::timeout(within, arrival.check_connect()).await {
+    let checked = match tokio::time::timeout(within, arrival.check_connect(slot.as_deref())).await {
         Err(_) if arrival.read.packets.is_empty() => Err(Refusal::Silent(
             Rejected::Timeout,
             "no CONNECT within the time allowed",
@@ -85,41 +84,6 @@ pub(crate) async fn accept<S: Stream>(
             Box::pin(arrival.refuse(refusal)).await;
             None
         }
-    }
-}
-
-/// Why a connection is not accepted.
-enum Refusal {
-    /// Closed without a CONNACK.
-    Silent(Rejected, &'static str),
-    /// Closed without a CONNACK, because the client's bytes are not a readable packet.
-    Unreadable(Rejected, Cause),
-    /// CONNACK with this reason code, in this version.
-    Answer(Rejected, ProtocolVersion, ProtocolError),
-}
-
-impl Refusal {
-    const CLOSED: Self = Self::Silent(Rejected::Closed, "closed before the CONNECT was complete");
-
-    fn of_read(error: &std::io::Error) -> Self {
-        let why = match handshakes::was_evicted(error) {
-            true => Rejected::Handshakes,
-            false => Rejected::Closed,
-        };
-        Cause::unreadable(error).map_or(Self::CLOSED, |cause| Self::Unreadable(why, cause))
-    }
-
-    fn new(why: Rejected, version: ProtocolVersion, reason_code: ReasonCode, detail: &'static str) -> Self {
-        Self::Answer(why, version, ProtocolError::new(reason_code, detail))
-    }
-
-    fn unavailable(version: ProtocolVersion, detail: &'static str) -> Self {
-        Self::new(
-            Rejected::Unavailable,
-            version,
-            ReasonCode::ServerUnavailable,
-            detail,
-        )
     }
 }
 
@@ -183,8 +147,14 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     }
 
     /// Reads the CONNECT, authenticates the client and checks the limits.
-    async fn check_connect(&mut self) -> Result<Box<CheckedConnect>, Refusal> {
+    async fn check_connect(&mut self, slot: Option<&HandshakeSlot>) -> Result<Box<CheckedConnect>, Refusal> {
         let mut connect = self.read_connect().await?;
+        if connect.properties.authentication_method.is_none() {
+            slot.inspect(|slot| slot.complete());
+        }
+        if !self.node.cluster.is_ready() {
+            Box::pin(self.await_readiness()).await?;
+        }
         self.check_node(connect.version)?;
         let handshake = self.negotiate(&connect)?;
         // Before the login, which is expensive, and again with the verified names.
@@ -192,6 +162,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         // If users or rules are reloaded from here on, `claim` has the connection checked again.
         let generation = self.node.authenticator.generation();
         let (mut admission, authentication_data) = self.authenticate(&connect, &handshake).await?;
+        slot.inspect(|slot| slot.complete());
         let (client, tenant) = self.assign_tenant(&admission, &handshake)?;
         self.check_bans(
             connect.version,
@@ -212,17 +183,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             tenant,
         );
         let will = match connect.will.take() {
-            Some(will) => Some(
-                Box::pin(will::check(
-                    self.node,
-                    &self.origin,
-                    &will,
-                    &handshake,
-                    &access,
-                    &client,
-                ))
-                .await?,
-            ),
+            Some(will) => Some(Box::pin(self.check_will(&will, &handshake, &access, &client)).await?),
             None => None,
         };
         let slots = self.take_slots(&access, &client, handshake.version)?;
@@ -326,8 +287,6 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         connect: &Connect,
         handshake: &Handshake,
     ) -> Result<(Admission, Option<Bytes>), Refusal> {
-        let refuse =
-            |reason_code, detail| Refusal::new(Rejected::Credentials, connect.version, reason_code, detail);
         let mut login = Login::new(&self.origin, &handshake.client_id);
         let (admission, data) = match &connect.properties.authentication_method {
             Some(method) => Box::pin(self.exchange(connect, method, login)).await?,
@@ -335,19 +294,19 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                 login.username = connect.username.as_ref().map(ToString::to_string);
                 login.clean_start = connect.clean_start;
                 login.password = connect.password.clone().map(Secret);
-                let admission = self.node.authenticator.login(login).await;
-                let admission = admission.map_err(|denial| {
-                    self.private_cause = denial
-                        .cause
-                        .map(|cause| Cause::new(cluster::RefusalKind::Login, cause.reason, cause.advice));
-                    refuse(denial.reason_code, refusal_detail(denial.reason_code))
-                })?;
-                (admission, None)
+                let node = self.node;
+                let judgement = self.unless_gone(node.authenticator.login(login)).await?;
+                (
+                    judgement.map_err(|denial| self.denied(denial, connect.version))?,
+                    None,
+                )
             }
         };
         // The users may have been reloaded since the login began.
         if !self.node.authenticator.still_admits(&admission) {
-            return Err(refuse(
+            return Err(Refusal::new(
+                Rejected::Credentials,
+                connect.version,
                 ReasonCode::NotAuthorized,
                 "the user was changed or removed during the login",
             ));
@@ -443,8 +402,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         method: &ByteString,
         login: Login,
     ) -> Result<(Admission, Option<Bytes>), Refusal> {
-        let refuse =
-            |why, reason, detail| Refusal::Answer(why, connect.version, ProtocolError::new(reason, detail));
+        let refuse = |why, reason, detail| Refusal::new(why, connect.version, reason, detail);
         let Some(mut exchange) = self.node.authenticator.exchange(method, &login) else {
             // [MQTT-4.12.0-1]
             return Err(refuse(
@@ -561,97 +519,4 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         }
         let _ = stream.flush().await;
     }
-
-    /// The CONNACK of a refusal. Its reason string is left out if the packet would be too large for
-    /// the client. [MQTT-3.2.2-19]
-    fn refusal(&self, version: ProtocolVersion, error: ProtocolError) -> Packet {
-        let mut explained = ConnAck::new(false, error.reason_code);
-        explained.properties.reason_string = Some(error.detail.into());
-        if error.reason_code == ReasonCode::UseAnotherServer {
-            explained.properties.server_reference = self.node.server_reference();
-        }
-        let explained = Packet::ConnAck(Box::new(explained));
-        let fits = encoded_len(&explained, version).is_ok_and(|len| len <= self.packet_size_max as usize);
-        if fits {
-            return explained;
-        }
-        Packet::ConnAck(Box::new(ConnAck::new(false, error.reason_code)))
-    }
-
-    /// Logs a refusal, and keeps it for the list of recent ones.
-    fn record_refusal(&self, why: Rejected, error: &ProtocolError) {
-        let (client_id, user) = &self.unverified;
-        // Failed logins are logged by the authenticator.
-        if why != Rejected::Credentials
-            && let Some(left_out) = self.node.audit.connect_refusals(why).line()
-        {
-            info!(target: "audit", event = "connect refused", reason = why.as_str(), reason_code = ?error.reason_code,
-                client_id = ?&**client_id, user = ?&**user, address = %self.origin.peer,
-                listener = %self.origin.listener, left_out);
-        }
-        let cause = self.private_cause.clone();
-        self.record(
-            cause.unwrap_or_else(|| Cause::connack(why, error)),
-            Some(error.reason_code),
-        );
-    }
-
-    fn record(&self, cause: Cause, reason_code: Option<ReasonCode>) {
-        debug!(address = %self.origin.peer, reason = &*cause.reason, ?reason_code, "connection refused");
-        let (client_id, user) = &self.unverified;
-        self.node.audit.refused(Refused {
-            client_id: client_id.to_string(),
-            user: user.to_string(),
-            reason_code,
-            ..Refused::connect(&self.origin, cause)
-        });
-    }
-
-    async fn refuse(&mut self, refusal: Refusal) {
-        let (Refusal::Silent(why, _) | Refusal::Unreadable(why, _) | Refusal::Answer(why, ..)) = refusal;
-        self.node.metrics.rejected(why);
-        let traffic = &self.node.metrics.traffic;
-        traffic.count(|sums| sums.received.add_packets(&self.read.packets));
-        let farewell = async {
-            match refusal {
-                // Health checks close the connection without sending a byte.
-                Refusal::Silent(Rejected::Closed, _) if self.read.bytes == 0 => {}
-                Refusal::Silent(_, SLOW_LOGIN) => self.record(Cause::slow_login(), None),
-                Refusal::Silent(_, detail) => self.record(Cause::rejected(why, detail), None),
-                Refusal::Unreadable(_, cause) => self.record(cause, None),
-                Refusal::Answer(_, version, error) => {
-                    self.record_refusal(why, &error);
-                    let connack = self.refusal(version, error);
-                    self.write(&connack, version).await;
-                }
-            }
-            if let Some(stream) = &mut self.stream {
-                close(stream).await;
-            }
-        };
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, farewell).await;
-    }
-}
-
-/// Explains a refused login, without details that would help an attacker.
-fn refusal_detail(reason: ReasonCode) -> &'static str {
-    match reason {
-        ReasonCode::BadUserNameOrPassword => "user name or password is wrong",
-        ReasonCode::NotAuthorized => "authentication required",
-        ReasonCode::ClientIdentifierNotValid => "this user may not use this client id",
-        ReasonCode::ConnectionRateExceeded => "too many failed logins: try again later",
-        ReasonCode::ServerUnavailable => "authentication is not available: try again later",
-        ReasonCode::ServerBusy => "too many logins are waiting: try again later",
-        _ => "login refused",
-    }
-}
-
-/// The reason for the metric: `Limit` if a limit was exceeded, which is also counted on its
-/// own.
-fn rejection_of(node: &Node, error: &ProtocolError, otherwise: Rejected) -> Rejected {
-    let Some(limit) = error.limit else {
-        return otherwise;
-    };
-    node.metrics.exceeded(limit);
-    Rejected::Limit
 }

@@ -1,6 +1,7 @@
 //! Limits for clients, tenants and this node: rates, connections, sessions, retained messages and
 //! memory.
 
+pub(crate) mod capacity;
 pub(crate) mod connection_slots;
 pub(crate) mod descriptors;
 pub(crate) mod log_limit;

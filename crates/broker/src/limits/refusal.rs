@@ -7,8 +7,7 @@ pub(crate) enum Rejected {
     Timeout,
     /// The client closed before its CONNECT was complete.
     Closed,
-    /// Closed because it was silent while `limits.handshakes_max` was reached and another client
-    /// was waiting.
+    /// Too many handshakes: it was silent while others waited, or would have waited too long.
     Handshakes,
     Tls,
     WebSocket,

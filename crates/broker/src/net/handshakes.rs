@@ -1,42 +1,44 @@
-//! Limit on the connections of a listener that have not finished CONNECT. At the limit, a new
-//! connection replaces the one that has been silent for the longest time, so that silent
-//! connections cannot block active clients.
+//! Limit on the connections of a listener that have not finished CONNECT. At the limit, new
+//! connections wait in an admission queue. They replace silent ones, which therefore cannot block
+//! active clients. A handshake that the node has answered gets the time to finish.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::mem::MaybeUninit;
+use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use access::backoff::Key;
+use admission::{HANDSHAKE_WAIT, PATIENCE, Priority, Queue, Turn, TurnedAway};
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
-use crate::limits::connection_slots::QuotaScope;
 use crate::net::arrivals;
 use crate::net::probing::TcpProbes;
 
 /// Silence after which a connection without any data can be replaced. Clients send their first
 /// bytes together with the connection or right after it.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(100);
-/// Silence after which a connection that has sent data can be replaced. It is longer, because the
-/// client may be far away or slow at TLS.
+/// Time after which a connection with an incomplete first request can be replaced.
 const NEXT_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of replies that restart the silence timer: the handshakes of TLS 1.2, WebSocket and AUTH
 /// need several. The limit keeps a client from extending its time with pings.
 const REPLIES_MAX: u8 = 4;
-/// Number of connections closed at once, since more clients are usually waiting.
+/// The least number of connections closed at once, since more clients are usually coming.
 const CLOSED_PER_BATCH: usize = 16;
-/// Interval between two searches for a silent connection while the limit is reached.
-const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+/// Shortest interval between two searches for silent connections.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(20);
+/// Accepted sockets that may wait for a slot. Nothing is read from them, so they take little memory.
+const WAITING_MAX: usize = 16_384;
 /// Time for which a CONNECT that waits for the cluster keeps its slot. Until then it slows the
 /// listener down. Later it must not, since other shards may be able to take clients.
 const CLUSTER_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -49,28 +51,33 @@ const EXTENSION_MAX: u32 = 6;
 
 /// The unfinished connections of one listener.
 pub(crate) struct Handshakes {
-    free: Arc<Semaphore>,
+    slots: Queue,
     next: AtomicU64,
-    /// Unfinished connections by number, in the order of their arrival.
-    unfinished: Mutex<BTreeMap<u64, Arc<Mutex<HandshakeState>>>>,
+    unfinished: Mutex<BTreeMap<SlotId, Arc<Mutex<HandshakeState>>>>,
+    /// The earliest time of the next search for silent connections.
+    next_search: Mutex<Instant>,
+    /// Held by the one waiting connection that searches for all.
+    searcher: tokio::sync::Mutex<()>,
 }
+
+/// A connection's address, if `limits.connections_per_address_max` is set, and its number.
+type SlotId = (Option<Key>, u64);
 
 /// A slot for an unfinished connection. It is released on drop: when CONNECT is complete or the
 /// connection is closed.
 pub(crate) struct HandshakeSlot {
     handshakes: Arc<Handshakes>,
-    number: u64,
+    id: SlotId,
     state: Arc<Mutex<HandshakeState>>,
     taken: Instant,
     /// `None`: the CONNECT has waited long for the cluster.
-    permit: Option<OwnedSemaphorePermit>,
+    turn: Option<Turn>,
 }
 
 /// State of the handshake on one connection.
 struct HandshakeState {
-    /// Start of the client's silence: the accept, its first bytes, or the last reply to it. Further
-    /// bytes do not restart the timer, so that a client cannot extend its time by sending single
-    /// bytes.
+    /// Start of the client's silence: the accept, or the last reply to it. Its bytes do not restart
+    /// the timer, so that a client cannot extend its time by sending single ones.
     silent_since: Instant,
     has_sent: bool,
     /// Whether data was received since the last reply.
@@ -81,8 +88,6 @@ struct HandshakeState {
     close_if_silent: bool,
     /// The client has sent all that it has to, so its silence does not count.
     is_complete: bool,
-    /// Scope in which the connection is counted, if `limits.connections_per_address_max` is set.
-    of: Option<QuotaScope>,
     /// Bytes transferred in both directions.
     bytes: u64,
     /// Whether the slot was released.
@@ -92,39 +97,49 @@ struct HandshakeState {
 }
 
 impl Handshakes {
-    pub(crate) fn new(max: u32) -> Arc<Self> {
+    pub(crate) fn new(max: usize) -> Arc<Self> {
         Arc::new(Self {
-            free: Arc::new(Semaphore::new(max as usize)),
+            slots: Queue::new(max, WAITING_MAX, HANDSHAKE_WAIT),
             next: AtomicU64::default(),
             unfinished: Mutex::default(),
+            next_search: Mutex::new(Instant::now()),
+            searcher: tokio::sync::Mutex::default(),
         })
     }
 
-    /// Takes a slot for an accepted connection. If there is none, silent connections are closed
-    /// until one is free.
-    pub(crate) async fn take(self: &Arc<Self>) -> HandshakeSlot {
-        if let Ok(permit) = Arc::clone(&self.free).try_acquire_owned() {
-            return self.place(permit);
-        }
-        loop {
-            close_silent(self.unfinished.lock().values(), CLOSED_PER_BATCH);
-            let freed = timeout(RETRY_INTERVAL, Arc::clone(&self.free).acquire_owned());
-            if let Ok(Ok(permit)) = freed.await {
-                return self.place(permit);
-            }
-        }
-    }
-
-    fn place(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> HandshakeSlot {
+    /// Waits for a slot for an accepted connection. Silent connections are closed meanwhile.
+    pub(crate) async fn take(self: &Arc<Self>) -> Result<HandshakeSlot, TurnedAway> {
         let state = Arc::new(Mutex::new(HandshakeState::new()));
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        self.unfinished.lock().insert(number, Arc::clone(&state));
-        HandshakeSlot {
+        let searching = async {
+            let _searcher = self.searcher.lock().await;
+            loop {
+                self.make_room();
+                sleep(SEARCH_INTERVAL).await;
+            }
+        };
+        let turn = tokio::select! {
+            biased;
+            turn = self.slots.turn(Priority::New) => turn?,
+            never = searching => never,
+        };
+        let id = (None, self.next.fetch_add(1, Ordering::Relaxed));
+        self.unfinished.lock().insert(id.clone(), Arc::clone(&state));
+        Ok(HandshakeSlot {
             handshakes: Arc::clone(self),
-            number,
+            id,
             state,
             taken: Instant::now(),
-            permit: Some(permit),
+            turn: Some(turn),
+        })
+    }
+
+    /// Closes a silent connection for each one that waits, unless that has just been done.
+    pub(crate) fn make_room(&self) {
+        let mut next_search = self.next_search.lock();
+        if Instant::now() >= *next_search {
+            let count = self.slots.waiting().max(CLOSED_PER_BATCH);
+            close_silent(self.unfinished.lock().values(), count);
+            *next_search = Instant::now() + SEARCH_INTERVAL;
         }
     }
 }
@@ -132,16 +147,16 @@ impl Handshakes {
 impl HandshakeSlot {
     /// Counts the connection for its client's address. If the address already has `max` unfinished
     /// connections, a silent one is closed. Returns `false` if none is silent.
-    pub(crate) fn count_for(&self, of: &QuotaScope, max: u32) -> bool {
-        let unfinished = self.handshakes.unfinished.lock();
-        let is_of = |state: &&Arc<Mutex<HandshakeState>>| {
-            let state = state.lock();
-            state.of.as_ref() == Some(of) && !state.close_if_silent
-        };
-        let has_room = unfinished.values().filter(is_of).count() < max as usize
-            || close_silent(unfinished.values().filter(is_of), 1);
+    pub(crate) fn count_for(&mut self, address: IpAddr, max: u32) -> bool {
+        let id = |number| (Some(Key::address(address)), number);
+        let mut unfinished = self.handshakes.unfinished.lock();
+        let of_address = unfinished.range(id(0)..=id(u64::MAX)).map(|(_, state)| state);
+        let open = of_address.filter(|state| !state.lock().close_if_silent);
+        let has_room = open.clone().count() < max as usize || close_silent(open, 1);
         if has_room {
-            self.state.lock().of = Some(of.clone());
+            unfinished.remove(&self.id);
+            self.id = id(self.id.1);
+            unfinished.insert(self.id.clone(), Arc::clone(&self.state));
         }
         has_room
     }
@@ -184,15 +199,19 @@ impl HandshakeSlot {
         }
     }
 
+    /// Records that the client has sent all that it has to. It is not replaced from here on.
+    pub(crate) fn complete(&self) {
+        self.state.lock().complete();
+    }
+
     /// Waits for the cluster's answer to a complete CONNECT. If that takes long, another connection
     /// gets the slot: the admission of the CONNECT's shard bounds those that wait.
     pub(crate) async fn await_cluster<T>(&mut self, mut answer: impl Future<Output = T> + Unpin) -> T {
-        self.state.lock().complete();
         if let Ok(answer) = timeout(CLUSTER_WAIT_MAX, &mut answer).await {
             return answer;
         }
-        self.handshakes.unfinished.lock().remove(&self.number);
-        drop(self.permit.take());
+        self.handshakes.unfinished.lock().remove(&self.id);
+        self.turn = None;
         answer.await
     }
 
@@ -204,7 +223,7 @@ impl HandshakeSlot {
 
 impl Drop for HandshakeSlot {
     fn drop(&mut self) {
-        self.handshakes.unfinished.lock().remove(&self.number);
+        self.handshakes.unfinished.lock().remove(&self.id);
         self.state.lock().is_released = true;
     }
 }
@@ -219,7 +238,6 @@ impl HandshakeState {
             pending_read: None,
             close_if_silent: false,
             is_complete: false,
-            of: None,
             bytes: 0,
             is_released: false,
             probing: None,
@@ -228,7 +246,9 @@ impl HandshakeState {
 
     /// Time that the client has been silent, if that is long enough to replace it.
     fn overdue(&self) -> Option<Duration> {
-        let within = if self.has_sent {
+        let within = if self.replies > 0 {
+            PATIENCE
+        } else if self.has_sent {
             NEXT_BYTES_TIMEOUT
         } else {
             FIRST_BYTES_TIMEOUT
@@ -246,10 +266,7 @@ impl HandshakeState {
         self.pending_read = None;
         self.close_if_silent = false;
         self.awaits_reply = true;
-        if !self.has_sent {
-            self.has_sent = true;
-            self.silent_since = Instant::now();
-        }
+        self.has_sent = true;
     }
 
     fn replied(&mut self) {
@@ -326,8 +343,17 @@ impl HandshakeSocket {
     /// Whether the kernel has no data to read. It may have some that the runtime has not reported
     /// yet.
     fn is_silent(&self) -> bool {
+        self.peek() == Err(io::ErrorKind::WouldBlock)
+    }
+
+    /// Whether the client has closed the connection, and all its data has been read.
+    pub(crate) fn is_closed(&self) -> bool {
+        !matches!(self.peek(), Ok(1..) | Err(io::ErrorKind::WouldBlock))
+    }
+
+    fn peek(&self) -> Result<usize, io::ErrorKind> {
         let peeked = SockRef::from(&self.stream).peek(&mut [MaybeUninit::uninit()]);
-        peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        peeked.map_err(|error| error.kind())
     }
 
     /// Reads from the kernel without waiting for the runtime to report data.
@@ -440,9 +466,10 @@ mod tests {
     async fn connect_that_waits_for_the_cluster_passes_its_slot_on_and_stays_open() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let handshakes = Handshakes::new(1);
-        let mut place = handshakes.take().await;
+        let mut place = handshakes.take().await.unwrap();
         let (mut client, mut stream) = pair(&listener, &place).await;
         let begun = Instant::now();
+        place.complete();
         let waiting = tokio::spawn(async move { place.await_cluster(pin!(stream.read_u8())).await });
         let _second = timeout(Duration::from_secs(10), handshakes.take()).await.unwrap();
         assert!(begun.elapsed() >= CLUSTER_WAIT_MAX);
@@ -456,14 +483,14 @@ mod tests {
         let handshakes = Handshakes::new(3);
         let (mut clients, mut served) = (Vec::new(), Vec::new());
         for sends in [&b"incomplete"[..], b"", b""] {
-            let place = handshakes.take().await;
+            let place = handshakes.take().await.unwrap();
             let (mut client, stream) = pair(&listener, &place).await;
             client.write_all(sends).await.unwrap();
             clients.push(client);
             served.push(serve(place, stream));
         }
         tokio::time::sleep(2 * FIRST_BYTES_TIMEOUT).await;
-        let _fourth = handshakes.take().await;
+        let _fourth = handshakes.take().await.unwrap();
         for silent in served.drain(1..) {
             assert!(was_evicted(&silent.await.unwrap().unwrap_err()));
         }
@@ -476,7 +503,7 @@ mod tests {
     async fn slow_trickle_of_bytes_does_not_keep_a_slot() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let handshakes = Handshakes::new(1);
-        let place = handshakes.take().await;
+        let place = handshakes.take().await.unwrap();
         let (mut client, stream) = pair(&listener, &place).await;
         let served = serve(place, stream);
         tokio::spawn(async move {
@@ -486,6 +513,18 @@ mod tests {
         });
         let _next = timeout(10 * NEXT_BYTES_TIMEOUT, handshakes.take()).await.unwrap();
         assert!(was_evicted(&served.await.unwrap().unwrap_err()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answered_handshake_has_time_to_compute() {
+        let mut state = HandshakeState::new();
+        state.received();
+        state.replied();
+        state.pending_read = Some(Waker::noop().clone());
+        sleep(PATIENCE - NEXT_BYTES_TIMEOUT).await;
+        assert_eq!(state.overdue(), None);
+        sleep(NEXT_BYTES_TIMEOUT).await;
+        assert!(state.overdue().is_some());
     }
 
     #[test]
@@ -515,32 +554,32 @@ mod tests {
     async fn connection_the_node_does_not_read_from_keeps_its_slot() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let handshakes = Handshakes::new(1);
-        let place = handshakes.take().await;
+        let place = handshakes.take().await.unwrap();
         // Nothing reads from the connection, as while a password is being verified.
         let (_client, _stream) = pair(&listener, &place).await;
         assert!(timeout(5 * FIRST_BYTES_TIMEOUT, handshakes.take()).await.is_err());
         drop(place);
-        handshakes.take().await;
+        handshakes.take().await.unwrap();
     }
 
     #[tokio::test]
     async fn limit_per_address_replaces_silent_connections_of_the_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let handshakes = Handshakes::new(10);
-        let of = |last: u8| QuotaScope::address([10, 0, 0, last].into());
-        let silent = handshakes.take().await;
+        let of = |last: u8| IpAddr::from([10, 0, 0, last]);
+        let mut silent = handshakes.take().await.unwrap();
         let (_client, stream) = pair(&listener, &silent).await;
-        assert!(silent.count_for(&of(1), 1));
+        assert!(silent.count_for(of(1), 1));
         let served = serve(silent, stream);
-        let next = handshakes.take().await;
+        let mut next = handshakes.take().await.unwrap();
         assert!(
-            !next.count_for(&of(1), 1),
+            !next.count_for(of(1), 1),
             "the other connection is too new to be closed"
         );
-        assert!(next.count_for(&of(2), 1), "another address");
+        assert!(next.count_for(of(2), 1), "another address");
         tokio::time::sleep(2 * FIRST_BYTES_TIMEOUT).await;
-        let third = handshakes.take().await;
-        assert!(third.count_for(&of(1), 1));
+        let mut third = handshakes.take().await.unwrap();
+        assert!(third.count_for(of(1), 1));
         assert!(was_evicted(&served.await.unwrap().unwrap_err()));
     }
 }

@@ -14,6 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use access::Certificate;
+use admission::{Priority, Queue};
 use arc_swap::ArcSwap;
 use cluster::TicketKeys;
 use config::{ClientCertificate, Listener};
@@ -27,7 +28,7 @@ use tokio_rustls::server::TlsStream;
 use tracing::warn;
 
 use crate::net::ListenerError;
-use crate::net::Stream;
+use crate::net::handshakes::HandshakeSocket;
 
 pub(crate) use failure::{describe, is_plain_text};
 use handshake::Handshake;
@@ -118,14 +119,25 @@ impl ListenerTls {
     }
 
     /// Performs the server side of a TLS handshake, and limits the record size if the client
-    /// requests it. `now_ms` is the cluster's time.
-    pub(crate) async fn accept<S: Stream>(
+    /// requests it. The costly answer to the ClientHello waits for one of the `turns`; if that would
+    /// take too long, the error is `ResourceBusy`. `now_ms` is the cluster's time.
+    pub(crate) async fn accept(
         self: Arc<Self>,
-        stream: S,
+        stream: HandshakeSocket,
+        turns: &Queue,
         keys: Arc<TicketKeys>,
         now_ms: u64,
-    ) -> io::Result<(TlsStream<S>, Option<PeerCertificate>)> {
+    ) -> io::Result<(TlsStream<HandshakeSocket>, Option<PeerCertificate>)> {
         let greeted = client_hello::read(stream).await?;
+        let turn = turns
+            .turn(Priority::New)
+            .await
+            .map_err(|_| io::ErrorKind::ResourceBusy)?;
+        // Other tasks run first. Further handshakes then wait in `turns`, not in front of them.
+        tokio::task::yield_now().await;
+        if greeted.handshake.io.is_closed() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
         let listener = &self.listener;
         let files = self.files.load_full();
         let configured = listener.tls_record_size_max.as_usize();
@@ -143,7 +155,10 @@ impl ListenerTls {
             session: Mutex::default(),
         });
         let config = self.config(&files, &handshake).map_err(io::Error::other)?;
-        let stream = greeted.handshake.into_stream(config).await?;
+        // This call exchanges the keys and signs. Its future waits for the client.
+        let answered = greeted.handshake.into_stream(config);
+        drop(turn);
+        let stream = answered.await?;
         let chain = handshake.finish(stream.get_ref().1.peer_certificates())?;
         Ok((
             stream,

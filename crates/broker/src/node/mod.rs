@@ -8,6 +8,7 @@ pub(crate) mod sys_topics;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use access::http_auth::StoredDenials;
 use access::rules::AutoSubscription;
 use arc_swap::{ArcSwap, Guard};
 use bytestring::ByteString;
@@ -16,6 +17,7 @@ use config::{ByteSize, Config, Limits, Queues, WhenFull};
 use mqtt_codec::QoS;
 use mqtt_session::ServerLimits;
 use mqtt_topic::TopicFilter;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -57,6 +59,7 @@ pub(crate) struct Node {
     live: ArcSwap<ReloadableSettings>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) authenticator: Arc<dyn Authenticator>,
+    pub(crate) stored_denials: Mutex<StoredDenials>,
     pub(crate) cluster: Cluster,
     pub(crate) dispatcher: Arc<Dispatcher>,
     pub(crate) registry: Arc<Registry>,
@@ -120,6 +123,7 @@ impl Node {
             audit: Audit::new(Arc::clone(&clock), Arc::clone(&metrics)),
             clock,
             authenticator,
+            stored_denials: Mutex::default(),
             cluster,
             dispatcher: Arc::new(dispatcher),
             registry,

@@ -17,9 +17,11 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 /// Interval between two searches for connected clients, once all known ones were asked to
 /// disconnect.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
-/// Part of `node.stop_timeout` reserved for the steps after the drain; half of the timeout, if that
-/// is less.
+/// Part of `node.stop_timeout` reserved for the steps after the drain; half of the time after the
+/// wait for load balancers, if that is less.
 const STOP_RESERVE: Duration = Duration::from_secs(10);
+/// The default wait for load balancers: two failed checks at intervals of two seconds, and a margin.
+const BALANCER_WAIT: Duration = Duration::from_secs(5);
 
 /// Carries out drain requests until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -49,7 +51,7 @@ async fn run_request(node: &Arc<Node>, request: Option<Request>) {
     node.metrics.draining.set(1.0);
     node.metrics.drain_remaining.set(node.registry.len() as f64);
     if !node.drain.is_asking() {
-        let wait_until = Instant::now() + node.config.drain.load_balancer_wait.get();
+        let wait_until = Instant::now() + balancer_wait(node);
         sleep_until(request.until.map_or(wait_until, |until| until.min(wait_until))).await;
         node.drain.enter(request, DrainPhase::HandingOver);
     }
@@ -75,6 +77,18 @@ async fn run_request(node: &Arc<Node>, request: Option<Request>) {
         })
         .await;
     }
+}
+
+/// The time that load balancers get to notice a drain. By default there is none if they have no
+/// other node, or send no clients here anyway.
+fn balancer_wait(node: &Node) -> Duration {
+    if let Some(configured) = node.config.drain.load_balancer_wait {
+        return configured.get();
+    }
+    if !node.cluster.is_ready() || !node.cluster.ops().others_serve() {
+        return Duration::ZERO;
+    }
+    BALANCER_WAIT.min(node.config.node.stop_timeout.get() / 3)
 }
 
 /// Clients to disconnect, with the rate limit for that.
@@ -137,7 +151,8 @@ impl Disconnector {
 /// Drains the node for a shutdown, within its part of `node.stop_timeout`.
 pub(crate) async fn to_stop(node: &Node) {
     let stop_timeout = node.config.node.stop_timeout.get();
-    let until = Instant::now() + stop_timeout.saturating_sub(STOP_RESERVE.min(stop_timeout / 2));
+    let reserve = STOP_RESERVE.min(stop_timeout.saturating_sub(balancer_wait(node)) / 2);
+    let until = Instant::now() + (stop_timeout - reserve);
     let configured = node.live().connections_per_second;
     node.drain.begin(configured, Some(until));
     let mut state = node.drain.state.subscribe();

@@ -17,14 +17,22 @@ const READ_BYTES: usize = 32 << 10;
 
 /// Sets `is_session_unknown` if a CONNECT stays unanswered. It may have replaced an expired session
 /// by an empty one, which the next CONNACK reports as present.
+///
+/// Sets `needs_no_fallback` once the broker has accepted the complete CONNECT. If it closes the
+/// connection later, it is only restarting or busy, and a fallback would cost the session.
 pub(super) async fn connect(
     settings: &Settings,
     context: &Context,
     is_session_unknown: &mut bool,
+    needs_no_fallback: &mut bool,
 ) -> Result<(Connection, Accepted), Failure> {
     let mut connect = packet(settings, context);
     let error = match attempt(settings, connect.clone(), is_session_unknown).await {
-        Ok(connected) => return Ok(connected),
+        Ok(connected) => {
+            *needs_no_fallback = true;
+            return Ok(connected);
+        }
+        Err(error) if *needs_no_fallback && error.failure.kind != Kind::Blocked => return Err(error.failure),
         Err(error) => error,
     };
     // A bridge that only sends can do without a session, which some brokers refuse.

@@ -82,12 +82,13 @@ async fn a_service_for_emqx_5_decides_on_logins_topics_and_wills() -> Result<()>
         ("anna", "wrong", ReasonCode::BadUserNameOrPassword),
         ("stranger", PASSWORD, ReasonCode::BadUserNameOrPassword),
         ("renamed", PASSWORD, ReasonCode::BadUserNameOrPassword),
-        ("garbled", PASSWORD, ReasonCode::ServerUnavailable),
     ] {
         let code = world.refusal(login(user, password)).await?;
         ensure!(code == expected, "{user}: {code:?}");
     }
-    Ok(())
+    world
+        .turns_away(login("garbled", PASSWORD), "has not decided")
+        .await
 }
 
 #[tokio::test]

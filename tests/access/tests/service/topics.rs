@@ -1,7 +1,7 @@
 //! A service that decides on topics while it is slow, is down, or changes its answers.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use axum::http::StatusCode;
@@ -14,12 +14,12 @@ use serde_json::json;
 use super::mock::{MockService, Mode, reply};
 use crate::common::*;
 
-/// Each decision needs a request. No status may start the pause, which would outlast the test.
+/// Each decision needs a request.
 const UNCACHED: &str = "allow_for = '0s'\ndeny_for = '0s'\nfailures_max = 2\npause = '60s'\n";
 const DOWN: Mode = Mode::Failing(StatusCode::SERVICE_UNAVAILABLE);
 
 /// A service that allows everything. Without a preset, `is_superuser` must have no effect.
-async fn permissive() -> Result<Arc<MockService>> {
+pub(super) async fn permissive() -> Result<Arc<MockService>> {
     MockService::start(|_| Some(reply(json!({"result": "allow", "is_superuser": true})))).await
 }
 
@@ -52,7 +52,7 @@ async fn an_outage_neither_passes_nor_confirms_a_message() -> Result<()> {
     let with_will = ConnectOptions::v5("will")
         .credentials(ANNA.0, ANNA.1.as_bytes())
         .will(Message::new("lost", "x"));
-    ensure!(world.refusal(with_will).await? == ReasonCode::ServerUnavailable);
+    world.turns_away(with_will, "has not decided").await?;
 
     let old = ConnectOptions::v311("old").persistent();
     let mut device = world.client(ANNA, old.clone()).await?;
@@ -94,10 +94,18 @@ async fn a_session_keeps_its_queue_in_an_outage_but_gets_no_denied_messages() ->
     }
     for mode in [DOWN, Mode::Failing(StatusCode::UNAUTHORIZED)] {
         service.set(mode);
-        ensure!(world.refusal(options.clone()).await? == ReasonCode::ServerUnavailable);
+        world.turns_away(options.clone(), "has not decided").await?;
     }
     service.set(Mode::Denying("revoked/#"));
-    let mut device = world.client(ANNA, options.clone()).await?;
+    world.turns_away(options.clone(), "newly denies").await?;
+    // The denial is believed after a minute.
+    let deadline = Instant::now() + Duration::from_secs(60) + LIMIT;
+    let mut device = loop {
+        match world.client(ANNA, options.clone()).await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(Duration::from_millis(500)).await,
+            result => break result?,
+        }
+    };
     ensure!(device.connack().session_present);
     ensure!(may_send(&mut writer, "kept/3").await?);
     expect_topics(&mut device, &["kept/1", "kept/2", "kept/3"]).await?;

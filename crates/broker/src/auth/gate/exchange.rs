@@ -1,5 +1,5 @@
-//! SCRAM-SHA-256 in AUTH packets. The server only computes two HMACs, so this needs neither the
-//! hashing threads nor the login queue.
+//! SCRAM-SHA-256 in AUTH packets. The server only computes two HMACs, so this needs no hashing
+//! thread, and does not wait in the login queue.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use access::scram::{ExchangeStep, Server};
 use bytes::Bytes;
 use mqtt_codec::ReasonCode;
 
-use super::login_queue::LoginKeys;
+use super::login_queue::{Attempt, LoginKeys, Progress};
 use super::{GateState, LoginResult, Refusal};
 use crate::auth::{Admission, Exchange, Login, Step};
 
@@ -38,11 +38,10 @@ impl ScramExchange {
         // This reason code is valid in both CONNACK and DISCONNECT, unlike 0x86.
         let refusal = || Refusal::new(ReasonCode::NotAuthorized, LoginResult::Refused);
         let address = self.login.address.ip();
-        // Keep the lock until the message is processed: of many proofs that arrive at once, each is
-        // checked after the failures of those before it are counted.
-        let mut failures = self.gate.login_queue.lock_failures();
+        let login_queue = &self.gate.login_queue;
+        let mut attempt = Attempt::new(login_queue, LoginKeys::new(address, self.user.as_deref()));
         if self.user.is_some() {
-            failures.check(&LoginKeys::new(address, self.user.as_deref()))?;
+            attempt.take_slots()?;
         }
         let find_user = |name: &str| {
             let passwords = self.gate.passwords(name).file;
@@ -50,15 +49,13 @@ impl ScramExchange {
             passwords.scram(name)
         };
         let scram_step = panics::contained(|| self.server.step(message, find_user));
-        let keys = LoginKeys::new(address, self.user.as_deref());
         match scram_step {
             ExchangeStep::Continue(challenge) => {
-                failures.check(&keys)?;
+                login_queue.check(&LoginKeys::new(address, self.user.as_deref()))?;
                 Ok(Step::Continue(challenge.into()))
             }
             ExchangeStep::Success { user, message } => {
-                failures.succeeded(&keys);
-                drop(failures);
+                attempt.succeed();
                 let admission = Admission {
                     mark: self.mark,
                     ..Admission::new(self.login.principal(Some(user)), "scram")
@@ -67,7 +64,7 @@ impl ScramExchange {
                 Ok(Step::Success(Some(message.into()), Box::new(admission)))
             }
             ExchangeStep::Failed(_) => {
-                failures.failed(keys);
+                attempt.set(Progress::Failed);
                 Err(refusal())
             }
         }

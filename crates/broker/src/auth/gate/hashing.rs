@@ -2,81 +2,76 @@
 //! not run on threads that serve connections, and its concurrency is limited.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
-use access::password::{ArgonCost, PasswordCheck, PasswordHash};
-use tokio::sync::Semaphore;
+use access::password::{ArgonCost, PasswordFile, PasswordHash, VerifiedPasswords};
+use admission::{CONNECT_WAIT, Priority, Queue, Turn, TurnedAway};
+use parking_lot::Mutex;
 
+use super::login_queue::{Attempt, Progress};
 use crate::auth::Secret;
-
-/// Too many logins are waiting, or the node is stopping.
-pub(super) struct Busy;
+use crate::limits::capacity::Capacity;
 
 pub(super) struct Hashing {
-    threads: Arc<Semaphore>,
-    waiting: AtomicU32,
-    waiting_max: u32,
-}
-
-/// A place in the queue; released on drop, however the wait ends.
-struct WaitingPlace<'a>(&'a AtomicU32);
-
-impl Drop for WaitingPlace<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
+    pub(super) threads: Queue,
+    verified: Mutex<VerifiedPasswords>,
 }
 
 impl Hashing {
-    pub(super) fn new(threads: u16, waiting_max: u32) -> Self {
+    pub(super) fn new(capacity: &Capacity) -> Self {
+        let verified = VerifiedPasswords::new(rand::random(), capacity.verified_passwords);
         Self {
-            threads: Arc::new(Semaphore::new(usize::from(threads))),
-            waiting: AtomicU32::new(0),
-            waiting_max,
+            threads: Queue::new(capacity.hashing_threads, capacity.hashing_waiting, CONNECT_WAIT),
+            verified: Mutex::new(verified),
         }
     }
 
-    /// Occupies all threads until the permit is dropped.
-    #[cfg(test)]
-    pub(super) async fn hold(&self) -> tokio::sync::OwnedSemaphorePermit {
-        let all = self.threads.available_permits() as u32;
-        Arc::clone(&self.threads)
-            .acquire_many_owned(all)
-            .await
-            .expect("the semaphore is never closed")
-    }
-
-    /// Verifies a password. If the caller stops waiting, as after `limits.connect_timeout`, a
-    /// verification that has started is still completed.
-    pub(super) async fn run(&self, check: PasswordCheck, password: Secret) -> Result<bool, Busy> {
-        let place = WaitingPlace(&self.waiting);
-        if self.waiting.fetch_add(1, Ordering::Relaxed) >= self.waiting_max {
-            return Err(Busy);
+    /// Verifies a password. One that was correct before needs no hash. A wrong one always gets it,
+    /// or the time would tell whether the user exists.
+    pub(super) async fn verify(
+        self: &Arc<Self>,
+        file: &PasswordFile,
+        user: &str,
+        password: &Secret,
+        attempt: &Arc<Attempt>,
+    ) -> Result<bool, TurnedAway> {
+        let revision = file.revision(user).unwrap_or_default();
+        if self.verified.lock().matches(user, revision, &password.0) {
+            return Ok(true);
         }
-        let permit = Arc::clone(&self.threads)
-            .acquire_owned()
-            .await
-            .map_err(|_| Busy)?;
-        drop(place);
-        let verified = tokio::task::spawn_blocking(move || {
+        attempt.set(Progress::Hashing);
+        let turn = self.threads.turn(attempt.priority).await?;
+        let check = file.check(user);
+        let hashing = Arc::clone(self);
+        let attempt = Arc::clone(attempt);
+        let user = user.to_owned();
+        let password = password.clone();
+        let verify = move || {
             let is_correct = panics::contained(|| check.run(&password.0));
-            drop(permit);
+            if is_correct {
+                hashing.verified.lock().insert(&user, revision, &password.0);
+            } else {
+                attempt.set(Progress::Failed);
+            }
             is_correct
-        });
-        verified.await.map_err(|_| Busy)
+        };
+        run(turn, verify).await
     }
 
-    /// Hashes a password with argon2id, in the same queue as verifications.
-    pub(super) async fn hash(&self, password: Secret) -> Result<PasswordHash, Busy> {
-        let permit = Arc::clone(&self.threads)
-            .acquire_owned()
-            .await
-            .map_err(|_| Busy)?;
-        let hashed = tokio::task::spawn_blocking(move || {
-            let hash = PasswordHash::argon2id(&password.0, rand::random(), ArgonCost::default());
-            drop(permit);
-            hash
-        });
-        hashed.await.map_err(|_| Busy)
+    /// Hashes a password with argon2id, when no login waits.
+    pub(super) async fn hash(&self, password: Secret) -> Result<PasswordHash, TurnedAway> {
+        let hash = move || PasswordHash::argon2id(&password.0, rand::random(), ArgonCost::default());
+        run(self.threads.turn(Priority::Last).await?, hash).await
     }
+}
+
+/// Completes work on another thread, even if the caller stops waiting.
+async fn run<T: Send + 'static>(
+    turn: Turn,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, TurnedAway> {
+    let done = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        work()
+    });
+    done.await.map_err(|_| TurnedAway)
 }

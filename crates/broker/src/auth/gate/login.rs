@@ -8,11 +8,12 @@ use access::backoff::Key;
 use access::http_auth::AuthResponse as ServiceAnswer;
 use access::jwt;
 use access::rules::Permissions;
+use admission::Priority;
 use config::{AuthMethod, ServicePreset};
 use mqtt_codec::ReasonCode;
 use tokio::time::Instant;
 
-use super::login_queue::LoginKeys;
+use super::login_queue::{Attempt, LoginKeys, Progress};
 use super::policy::{Policy, Tokens};
 use super::sources::Passwords;
 use super::{BackendVerdict, GateState, LoginResult, Refusal, causes};
@@ -56,22 +57,20 @@ impl GateState {
             result = Err(refusal);
         }
         self.note(&login, login.username.as_deref(), &result);
-        result.map_err(
-            |Refusal {
-                 reason_code, cause, ..
-             }| Denial { reason_code, cause },
-        )
+        result.map_err(|refusal| Denial {
+            reason_code: refusal.reason_code,
+            cause: refusal.cause,
+            is_own_backoff: refusal.is_own_backoff,
+        })
     }
 
     async fn authenticate(&self, login: &Login) -> Result<Admission, Refusal> {
         let has_credentials = login.username.is_some() || login.password.is_some();
-        let keys = self.keys(login);
-        // The queue slots are held until the login is decided.
-        let _queue_slots = if has_credentials && self.knows_users() {
-            self.login_queue.wait_for_slots(&keys).await?
-        } else {
-            Vec::new()
-        };
+        let mut attempt = Attempt::new(&self.login_queue, self.keys(login));
+        if has_credentials && self.knows_users() {
+            attempt.wait_for_slots().await?;
+        }
+        let attempt = Arc::new(attempt);
         let policy = self.policy.load_full();
         let mut was_checked = false;
         let mut is_denied = false;
@@ -80,17 +79,19 @@ impl GateState {
             let started = Instant::now();
             let decision = match method {
                 AuthMethod::Certificate => Ok(self.by_certificate(login)),
-                AuthMethod::Password => self.by_password(login).await,
+                AuthMethod::Password => self.by_password(login, &attempt).await,
                 AuthMethod::Jwt => self.by_token(&policy, login).await,
-                AuthMethod::Http => self.by_service(&policy, login).await,
+                AuthMethod::Http => self.by_service(&policy, login, &attempt).await,
             };
             self.measure(*method, &decision, started);
-            match decision? {
+            let decision = decision?;
+            attempt.set(Progress::Open);
+            match decision {
                 Decision::Known(admission) => {
                     // A certificate does not prove the user name in CONNECT, so failures for that
                     // name stay.
                     if *method != AuthMethod::Certificate {
-                        self.login_queue.lock_failures().succeeded(&keys);
+                        attempt.succeed();
                     }
                     return Ok(*admission);
                 }
@@ -103,7 +104,7 @@ impl GateState {
             }
         }
         if was_checked {
-            self.login_queue.lock_failures().failed(keys);
+            attempt.set(Progress::Failed);
         }
         // If no method checks user names, a client that sends one is still anonymous.
         let claims_identity = is_denied || (has_credentials && self.knows_users());
@@ -118,6 +119,7 @@ impl GateState {
             },
             result: LoginResult::Refused,
             cause,
+            is_own_backoff: false,
         })
     }
 
@@ -141,6 +143,7 @@ impl GateState {
             user.and_then(|user| self.stored_hashes(user)),
         );
         let mut keys = LoginKeys::new(address, is_guess.then(|| user.unwrap_or_default()));
+        keys.guess = self.hasher.hash_one((user, password));
         keys.credentials = Some(Key::Credentials(self.hasher.hash_one(credentials)));
         keys
     }
@@ -158,7 +161,7 @@ impl GateState {
         }
     }
 
-    async fn by_password(&self, login: &Login) -> Result<Decision, Refusal> {
+    async fn by_password(&self, login: &Login, attempt: &Arc<Attempt>) -> Result<Decision, Refusal> {
         if !self.has_passwords() {
             return Ok(Decision::NotMine);
         }
@@ -170,7 +173,7 @@ impl GateState {
             return Ok(Decision::NotMine);
         }
         let Passwords { file, is_stored } = self.passwords(user);
-        let verified = self.hashing.run(file.check(user), password.clone()).await;
+        let verified = self.hashing.verify(&file, user, password, attempt).await;
         let is_correct = verified.map_err(|_| Refusal::busy())?;
         if is_correct
             && !is_stored
@@ -249,7 +252,12 @@ impl GateState {
 
     /// Asks the authentication service, if the client has sent any credentials. Services for other
     /// brokers expect to be asked about every client.
-    async fn by_service(&self, policy: &Policy, login: &Login) -> Result<Decision, Refusal> {
+    async fn by_service(
+        &self,
+        policy: &Policy,
+        login: &Login,
+        attempt: &Arc<Attempt>,
+    ) -> Result<Decision, Refusal> {
         let (Some(service), Some(endpoint)) = (&self.service, policy.endpoint(Wish::Login)) else {
             return Ok(Decision::NotMine);
         };
@@ -258,21 +266,25 @@ impl GateState {
         {
             return Ok(Decision::NotMine);
         }
-        let question = |wish| Question {
+        let question = |wish, priority| Question {
             password: login.password.clone(),
             clean_start: login.clean_start,
             ..Question::new(
                 wish,
                 login.principal(login.username.clone()),
                 login.address.port(),
+                priority,
             )
         };
         // Boxed, so that other logins do not carry its state.
-        let (answer, _) = Box::pin(service.ask(endpoint, question(Wish::Login))).await?;
+        let (answer, _) =
+            Box::pin(service.ask(endpoint, question(Wish::Login, attempt.priority), Some(attempt))).await?;
         Ok(match answer {
             ServiceAnswer::Allow(mut allowed) => {
                 if let Some(endpoint) = policy.endpoint(Wish::Superuser) {
-                    let (answer, _) = Box::pin(service.ask(endpoint, question(Wish::Superuser))).await?;
+                    let (answer, _) =
+                        Box::pin(service.ask(endpoint, question(Wish::Superuser, Priority::Begun), None))
+                            .await?;
                     allowed.is_superuser = matches!(answer, ServiceAnswer::Allow(_));
                 }
                 let mut principal = login.principal(allowed.user.or_else(|| login.username.clone()));

@@ -2,25 +2,31 @@
 //! the number of logins checked at the same time is limited to the number of failures that are
 //! still free; further logins wait. Concurrent guesses therefore count like sequential ones. Each
 //! success allows one more concurrent login, so that a fleet behind one address connects quickly.
+//!
+//! An address with too many failures is not refused, since a whole fleet may share it. Its logins
+//! are checked last, and each failure keeps one of its slots for a while.
+
+mod attempt;
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use access::RecentMap;
 use access::backoff::{Backoff, BackoffPolicy, Key};
 use access::failure_budget::FailureBudget;
-use access::known_logins::KnownLogins;
+use admission::{CONNECT_WAIT, Priority, Queue, Turn};
 use cluster::Clock;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::Refusal;
+pub(super) use attempt::{Attempt, Progress};
 
 /// Time in which the shared budget of an address or a user name regains one failure.
 const BUDGET_REFILL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The login was refused because of recent failures.
-pub(super) struct TooSoon;
 
 /// The keys that count the failures of a login.
 #[derive(Clone, Debug)]
@@ -28,6 +34,8 @@ pub(super) struct LoginKeys {
     /// The exact credentials from this address. A device that repeats an outdated password is
     /// delayed by this key alone.
     pub(super) credentials: Option<Key>,
+    /// Hash of the user name and the password alone.
+    pub(super) guess: u64,
     /// The user name together with the address: the main back-off.
     login: Option<Key>,
     /// The address alone and the user name alone, with high limits, because honest clients share
@@ -42,6 +50,7 @@ impl LoginKeys {
         let by_name = user.filter(|name| !name.is_empty()).map(Key::user);
         Self {
             credentials: None,
+            guess: 0,
             login: user.map(|name| Key::login(address, name)),
             shared: std::iter::once(Key::address(address)).chain(by_name).collect(),
         }
@@ -66,7 +75,10 @@ struct QueueState {
     /// Concurrent logins allowed for an address or a user name before any succeeds.
     shared_concurrent_max: u32,
     /// Clients that have logged in before are exempt from the shared budgets.
-    proven: KnownLogins,
+    proven: RecentMap<u64, ()>,
+    /// The guesses that were counted although their attempt did not finish.
+    unfinished: RecentMap<u64, ()>,
+    hasher: RandomState,
     queues: HashMap<Key, KeyQueue>,
 }
 
@@ -74,7 +86,8 @@ impl QueueState {
     fn wait(&self, key: &Key, now: Duration) -> Duration {
         match key {
             Key::Login(..) | Key::Credentials(_) => self.backoff.wait(key, now),
-            Key::Address(_) | Key::User(_) => self.budget.wait(key, now),
+            Key::User(_) => self.budget.wait(key, now),
+            Key::Address(_) => Duration::ZERO,
         }
     }
 
@@ -83,7 +96,8 @@ impl QueueState {
             Key::Login(..) | Key::Credentials(_) => self.backoff.parallel_attempts(key, now),
             // Limit the share of one address: if it tries many user names, it must not occupy all
             // hashing threads or service requests.
-            Key::Address(_) | Key::User(_) => self
+            Key::Address(_) => self.shared_concurrent_max,
+            Key::User(_) => self
                 .budget
                 .parallel_attempts(key, now)
                 .min(self.shared_concurrent_max),
@@ -92,7 +106,9 @@ impl QueueState {
 
     /// The keys whose queues a login has to pass.
     fn queue_keys(&self, keys: &LoginKeys) -> Vec<Key> {
-        let is_proven = keys.own().is_some_and(|key| self.proven.has(key));
+        let is_proven = keys
+            .own()
+            .is_some_and(|key| self.proven.get(&self.hasher.hash_one(key)).is_some());
         if is_proven {
             return keys.login.iter().cloned().collect();
         }
@@ -105,23 +121,21 @@ impl QueueState {
 /// waits longer than `limits.connect_timeout`.
 struct KeyQueue {
     count: usize,
-    permits: Arc<Semaphore>,
-    /// Number of slots, free or in use.
-    permits_total: u32,
+    slots: Queue,
     /// Successes since the last failure.
     proven: u32,
 }
 
 /// An entry in the queue of a key. On drop, its slot goes to the next one.
-pub(super) struct QueueSlot<'a> {
-    login_queue: &'a LoginQueue,
+struct QueueSlot {
+    login_queue: Arc<LoginQueue>,
     key: Key,
     /// `None` while the entry is waiting.
-    permit: Option<OwnedSemaphorePermit>,
+    turn: Option<Turn>,
 }
 
-/// Locked access to the counts of failures, for checks that need no waiting.
-pub(super) struct LockedFailures<'a> {
+/// Locked access to the counts of failures.
+struct LockedFailures<'a> {
     inner: MutexGuard<'a, QueueState>,
     now: Duration,
 }
@@ -134,7 +148,9 @@ impl LoginQueue {
                 shared_concurrent_max: patience.free_failures.saturating_add(1),
                 backoff: Backoff::new(patience),
                 budget: FailureBudget::new(failures_max, BUDGET_REFILL_INTERVAL, patience.keys_max),
-                proven: KnownLogins::new(patience.keys_max),
+                proven: RecentMap::new(2 * patience.keys_max),
+                unfinished: RecentMap::new(patience.keys_max),
+                hasher: RandomState::new(),
                 queues: HashMap::new(),
             }),
             clock,
@@ -142,27 +158,16 @@ impl LoginQueue {
     }
 
     /// Locks the counts of failures.
-    pub(super) fn lock_failures(&self) -> LockedFailures<'_> {
+    fn lock_failures(&self) -> LockedFailures<'_> {
         LockedFailures {
             inner: self.inner.lock(),
             now: Duration::from_millis(self.clock.now_ms()),
         }
     }
 
-    /// Waits for a slot in each queue. Call `failed` or `succeeded` before dropping the slots.
-    pub(super) async fn wait_for_slots(&self, keys: &LoginKeys) -> Result<Vec<QueueSlot<'_>>, TooSoon> {
-        let queues = {
-            let failures = self.lock_failures();
-            failures.check(keys)?;
-            failures.inner.queue_keys(keys)
-        };
-        let mut slots = Vec::with_capacity(queues.len());
-        for key in &queues {
-            slots.push(self.wait_for_slot(key).await?);
-        }
-        // Logins checked in the meantime may have failed.
-        let checked = self.lock_failures().check(keys);
-        checked.map(|()| slots)
+    /// Checks that no back-off applies to a login.
+    pub(super) fn check(&self, keys: &LoginKeys) -> Result<(), Refusal> {
+        self.lock_failures().check(keys)
     }
 
     /// Whether no login is being checked or waiting.
@@ -171,54 +176,70 @@ impl LoginQueue {
         self.inner.lock().queues.is_empty()
     }
 
-    async fn wait_for_slot(&self, key: &Key) -> Result<QueueSlot<'_>, TooSoon> {
-        let (mut slot, permits) = {
-            let mut failures = self.lock_failures();
-            failures.may_try(key)?;
-            let concurrent_max = failures.inner.concurrent_max(key, failures.now);
-            let queue = failures
-                .inner
-                .queues
-                .entry(key.clone())
-                .or_insert_with(|| KeyQueue::new(concurrent_max));
+    async fn wait_for_slot(self: &Arc<Self>, key: Key, priority: Priority) -> Result<QueueSlot, Refusal> {
+        let slots = {
+            let LockedFailures { mut inner, now } = self.lock_failures();
+            let concurrent_max = inner.concurrent_max(&key, now);
+            let queue = inner.queues.entry(key.clone()).or_insert_with(|| KeyQueue {
+                count: 0,
+                slots: Queue::new(concurrent_max as usize, usize::MAX, CONNECT_WAIT),
+                proven: 0,
+            });
             queue.count += 1;
-            let permits = Arc::clone(&queue.permits);
-            let slot = QueueSlot {
-                login_queue: self,
-                key: key.clone(),
-                permit: None,
-            };
-            (slot, permits)
+            queue.slots.clone()
         };
-        slot.permit = permits.acquire_owned().await.ok();
+        let mut slot = QueueSlot {
+            login_queue: Arc::clone(self),
+            key,
+            turn: None,
+        };
+        slot.turn = Some(slots.turn(priority).await.map_err(|_| Refusal::busy())?);
         Ok(slot)
     }
 }
 
 impl LockedFailures<'_> {
-    /// Checks whether the login is allowed now.
-    pub(super) fn check(&self, keys: &LoginKeys) -> Result<(), TooSoon> {
+    fn check(&self, keys: &LoginKeys) -> Result<(), Refusal> {
         let queues = self.inner.queue_keys(keys);
-        keys.credentials
-            .iter()
-            .chain(&queues)
-            .try_for_each(|key| self.may_try(key))
+        let mut all = keys.credentials.iter().chain(&queues);
+        if all.any(|key| !self.inner.wait(key, self.now).is_zero()) {
+            return Err(Refusal::backed_off(self.is_repeated(keys)));
+        }
+        Ok(())
     }
 
-    fn may_try(&self, key: &Key) -> Result<(), TooSoon> {
-        if self.inner.wait(key, self.now).is_zero() {
-            Ok(())
-        } else {
-            Err(TooSoon)
+    /// Whether these very credentials have failed before.
+    fn is_repeated(&self, keys: &LoginKeys) -> bool {
+        let has_failed = |key| self.inner.backoff.has_failed(key, self.now);
+        keys.credentials.as_ref().is_some_and(has_failed)
+    }
+
+    /// Whether the key is an address that has used up its budget.
+    fn is_suspect(&self, key: &Key) -> bool {
+        matches!(key, Key::Address(_)) && !self.inner.budget.wait(key, self.now).is_zero()
+    }
+
+    /// Counts a guess for its user. The password may be right, so neither these credentials nor
+    /// their address are marked.
+    fn unfinished(&mut self, keys: &LoginKeys) {
+        if self.inner.unfinished.get(&keys.guess).is_some() {
+            return;
         }
+        self.inner.unfinished.insert(keys.guess, ());
+        let mut keys = keys.clone();
+        keys.credentials = None;
+        keys.shared.retain(|key| !matches!(key, Key::Address(_)));
+        self.failed(keys);
     }
 
     /// Counts a failed login.
-    pub(super) fn failed(&mut self, keys: LoginKeys) {
+    fn failed(&mut self, keys: LoginKeys) {
+        let is_repeated = self.is_repeated(&keys);
         let LoginKeys {
             credentials,
             login,
             shared,
+            ..
         } = keys;
         for key in login.iter().chain(&shared) {
             if let Some(queue) = self.inner.queues.get_mut(key) {
@@ -226,9 +247,6 @@ impl LockedFailures<'_> {
             }
         }
         let backoff = &mut self.inner.backoff;
-        let is_repeated = credentials
-            .as_ref()
-            .is_some_and(|credentials| backoff.has_failed(credentials, self.now));
         if let Some(credentials) = credentials {
             backoff.failed(credentials, self.now);
         }
@@ -247,45 +265,23 @@ impl LockedFailures<'_> {
 
     /// Resets the client's own back-off. The shared budgets stay, so that an attacker with a valid
     /// account cannot reset them.
-    pub(super) fn succeeded(&mut self, keys: &LoginKeys) {
+    fn succeeded(&mut self, keys: &LoginKeys) {
         for key in keys.login.iter().chain(&keys.shared) {
             if let Some(queue) = self.inner.queues.get_mut(key) {
                 queue.proven = queue.proven.saturating_add(1);
             }
         }
+        for key in keys.login.iter().chain(&keys.credentials) {
+            self.inner.backoff.succeeded(key);
+        }
         if let Some(own) = keys.own() {
-            self.inner.backoff.succeeded(own);
-            self.inner.proven.note(own);
+            let hash = self.inner.hasher.hash_one(own);
+            self.inner.proven.insert(hash, ());
         }
     }
 }
 
-impl KeyQueue {
-    fn new(permits: u32) -> Self {
-        Self {
-            count: 0,
-            permits: Arc::new(Semaphore::new(permits as usize)),
-            permits_total: permits,
-            proven: 0,
-        }
-    }
-
-    /// Releases a slot, and adjusts the number of slots to the current limit.
-    fn release(&mut self, permit: Option<OwnedSemaphorePermit>, concurrent_max: u32) {
-        let wanted = concurrent_max.saturating_add(self.proven);
-        if let Some(permit) = permit
-            && self.permits_total > wanted
-        {
-            permit.forget();
-            self.permits_total -= 1;
-        }
-        let more = wanted.saturating_sub(self.permits_total);
-        self.permits.add_permits(more as usize);
-        self.permits_total += more;
-    }
-}
-
-impl Drop for QueueSlot<'_> {
+impl Drop for QueueSlot {
     fn drop(&mut self) {
         let LockedFailures { mut inner, now } = self.login_queue.lock_failures();
         let concurrent_max = inner.concurrent_max(&self.key, now);
@@ -293,7 +289,10 @@ impl Drop for QueueSlot<'_> {
             return;
         };
         queue.count -= 1;
-        queue.release(self.permit.take(), concurrent_max);
+        queue
+            .slots
+            .set_slots(concurrent_max.saturating_add(queue.proven) as usize);
+        self.turn = None;
         if queue.count == 0 {
             inner.queues.remove(&self.key);
         }

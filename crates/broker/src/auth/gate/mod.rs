@@ -9,6 +9,7 @@ mod hashing;
 mod key_sets;
 mod login;
 mod login_queue;
+mod outage;
 mod policy;
 mod renewal;
 mod service;
@@ -38,11 +39,12 @@ use tracing::info;
 
 use crate::auth::question::{Question, TopicAnswer};
 use crate::auth::{Admission, Authenticator, DenialCause, Exchange, Judgement, Login};
+use crate::limits::capacity::Capacity;
 use crate::limits::log_limit::LogLimit;
 use exchange::ScramExchange;
 use hashing::Hashing;
 use key_sets::KeySets;
-use login_queue::{LoginQueue, TooSoon};
+use login_queue::LoginQueue;
 use policy::Policy;
 use renewal::Renewals;
 use service::Service;
@@ -80,7 +82,7 @@ struct GateState {
     key_sets: Option<Arc<KeySets>>,
     /// Replaces old hashes in the password file.
     renewals: Option<Arc<Renewals>>,
-    login_queue: LoginQueue,
+    login_queue: Arc<LoginQueue>,
     clock: Arc<dyn Clock>,
     /// Seed for the fake hashes that unknown users are checked against; constant for the life of
     /// the process.
@@ -99,6 +101,7 @@ struct Refusal {
     result: LoginResult,
     /// Details for operators.
     cause: Option<DenialCause>,
+    is_own_backoff: bool,
 }
 
 impl Refusal {
@@ -107,6 +110,15 @@ impl Refusal {
             reason_code,
             result,
             cause: None,
+            is_own_backoff: false,
+        }
+    }
+
+    /// Recent failures keep the login from being checked. They may be those of other clients.
+    fn backed_off(is_own_backoff: bool) -> Self {
+        Self {
+            is_own_backoff,
+            ..Self::new(ReasonCode::ConnectionRateExceeded, LoginResult::BackedOff)
         }
     }
 
@@ -181,8 +193,7 @@ impl Gate {
         let other = other.map(|(gate, _)| &gate.inner);
         let secret = other.map_or_else(rand::random, |other| other.secret);
         let hashing = other.map(|other| Arc::clone(&other.hashing));
-        let hashing =
-            hashing.unwrap_or_else(|| Arc::new(Hashing::new(auth.hashing_threads, auth.hashing_waiting_max)));
+        let hashing = hashing.unwrap_or_else(|| Arc::new(Hashing::new(&Capacity::of_this_machine(config))));
         let same_file = other.filter(|other| other.auth.password_file == auth.password_file);
         let renewals = match same_file {
             Some(other) => other.renewals.clone(),
@@ -216,11 +227,11 @@ impl Gate {
             key_sets: KeySets::new(&auth, Arc::clone(&clock), &metrics.key_fetches),
             renewals,
             hashing,
-            login_queue: LoginQueue::new(
+            login_queue: Arc::new(LoginQueue::new(
                 patience,
                 auth.failures_shared_free.max(auth.failures_free),
                 Arc::clone(&clock),
-            ),
+            )),
             clock,
             secret,
             hasher: RandomState::new(),
@@ -447,12 +458,6 @@ impl GateState {
             info!(target: "audit", event = "login refused", result = outcome.as_str(), reason_code = ?refusal.reason_code,
                 ?client_id, user = ?user.unwrap_or_default(), %address, %listener, reason, left_out);
         }
-    }
-}
-
-impl From<TooSoon> for Refusal {
-    fn from(_: TooSoon) -> Self {
-        Self::new(ReasonCode::ConnectionRateExceeded, LoginResult::BackedOff)
     }
 }
 

@@ -126,6 +126,9 @@ impl Renewals {
                             new,
                         },
                     });
+                } else {
+                    // The threads are busy. The user's next login asks again.
+                    self.marks.lock().remove(&request.mark);
                 }
                 if batch.len() >= BATCH_MAX {
                     break;

@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
-use access::http_auth::{AuthResponse, CircuitBreaker, Dialect, Received, ResponseCache, ResponseError};
+use access::http_auth::{AuthResponse, CircuitBreaker, Dialect, Key, Received, ResponseCache, ResponseError};
+use admission::{CONNECT_WAIT, Priority, Queue};
 use bytes::Bytes;
 use cluster::Clock;
 use config::{AuthHttp, Config, Protocol};
@@ -13,22 +14,23 @@ use hyper::header::CACHE_CONTROL;
 use hyper::{Request, StatusCode};
 use metrics::Counter;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::endpoint::Endpoint;
+use super::login_queue::{Attempt, Progress};
+use super::outage::Outage;
 use crate::auth::http_client::{HttpClient, HttpError, HttpResponse};
 use crate::auth::question::{Question, Wish};
 
 /// Reason why the service gave no answer.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ServiceError {
-    /// All request slots were in use until the timeout. No request was sent, so this says nothing
+    /// The wait for a request slot was too long. No request was sent, so this says nothing
     /// about the service.
     #[error("all of auth.http.requests_max are in use")]
     Busy,
-    #[error("no requests are sent during auth.http.pause, after repeated failures")]
+    #[error("requests are paused after repeated failures, whose cause is in the log")]
     Paused,
     #[error("no response within auth.http.timeout")]
     Timeout,
@@ -47,7 +49,9 @@ pub(super) struct Service {
     breaker: Mutex<CircuitBreaker>,
     /// Hashes user names for the circuit breaker.
     hasher: RandomState,
-    request_slots: Arc<Semaphore>,
+    /// The connections bound its waiters, since each has a limited number of questions.
+    pub(super) request_slots: Queue,
+    outage: Outage,
     clock: Arc<dyn Clock>,
     from_cache: Counter,
 }
@@ -69,7 +73,8 @@ impl Service {
             cache: Mutex::new(cache),
             breaker: Mutex::new(breaker),
             hasher: RandomState::new(),
-            request_slots: Arc::new(Semaphore::new(settings.requests_max as usize)),
+            request_slots: Queue::new(settings.requests_max as usize, usize::MAX, CONNECT_WAIT),
+            outage: Outage::new(settings.timeout.get()),
             clock,
             from_cache: from_cache.clone(),
             settings,
@@ -81,55 +86,60 @@ impl Service {
         self.cache.lock().clear();
     }
 
-    /// Occupies all request slots until the permit is dropped.
-    #[cfg(test)]
-    pub(super) async fn hold(&self) -> tokio::sync::SemaphorePermit<'_> {
-        let all = self.settings.requests_max;
-        self.request_slots
-            .acquire_many(all)
-            .await
-            .expect("the semaphore is never closed")
-    }
-
-    /// Returns the cached answer or asks the service. A request that was sent is completed even if
-    /// the client disconnects, so that its answer can be cached. Also returns the milliseconds for
-    /// which the answer stays in the cache.
+    /// Returns the cached answer or asks the service. Also returns the milliseconds for which the
+    /// answer stays in the cache.
     pub(super) async fn ask(
         self: &Arc<Self>,
         endpoint: &Endpoint,
         mut question: Question,
+        attempt: Option<&Arc<Attempt>>,
     ) -> Result<(AuthResponse, u64), ServiceError> {
         let listener = question.principal.listener.as_deref().unwrap_or_default();
         question.protocol = self.protocols.get(listener).map(|protocol| protocol.as_str());
-        let sends_payload = endpoint.sends_payload();
-        if !sends_payload {
+        if !endpoint.sends_payload() {
             question.payload = Bytes::new();
         }
-        // Another login method may be able to use what a request cannot hold.
-        let unfit = if question.wish == Wish::Login {
-            AuthResponse::Ignore
-        } else {
-            AuthResponse::Deny
-        };
         let Some(identity) = endpoint.cache_key(&question) else {
-            return Ok((unfit, 0));
+            return Ok((answer_without_request(question.wish), 0));
         };
-        let (key, now_ms) = {
-            let cache = self.cache.lock();
-            let key = cache.key(&identity);
-            let now_ms = self.clock.now_ms();
-            if let Some(answer) = cache.get(&key, now_ms) {
-                self.from_cache.increment(1);
-                return Ok((answer, cache.left_ms(&key, now_ms)));
-            }
-            (key, now_ms)
-        };
-        if self.breaker.lock().is_open(now_ms) {
+        let key = self.cache.lock().key(&identity);
+        if let Some(cached) = self.cached(&key, question.priority) {
+            self.from_cache.increment(1);
+            return Ok(cached);
+        }
+        self.outage
+            .outlast(|| self.request(endpoint, question.clone(), key, attempt.cloned()))
+            .await
+    }
+
+    fn cached(&self, key: &Key, priority: Priority) -> Option<(AuthResponse, u64)> {
+        let cache = self.cache.lock();
+        let now_ms = self.clock.now_ms();
+        let answer = cache.get(key, now_ms)?;
+        let left_ms = cache.left_ms(key, now_ms);
+        // A renewal has no use for the permission that it replaces.
+        let ends_soon = left_ms <= self.settings.allow_for.get().as_millis() as u64 / 2;
+        if priority == Priority::Renewal && ends_soon {
+            return None;
+        }
+        Some((answer, left_ms))
+    }
+
+    /// Asks the service once. A request that was sent is completed even if the client disconnects,
+    /// so that its answer is cached, and counts for the login's `attempt`.
+    async fn request(
+        self: &Arc<Self>,
+        endpoint: &Endpoint,
+        question: Question,
+        key: Key,
+        attempt: Option<Arc<Attempt>>,
+    ) -> Result<(AuthResponse, u64), ServiceError> {
+        if self.breaker.lock().is_open(self.clock.now_ms()) {
             return Err(ServiceError::Paused);
         }
         let slot = timeout(
             self.settings.timeout.get(),
-            Arc::clone(&self.request_slots).acquire_owned(),
+            self.request_slots.turn(question.priority),
         );
         let Ok(Ok(slot)) = slot.await else {
             return Err(ServiceError::Busy);
@@ -138,8 +148,9 @@ impl Service {
             return Err(ServiceError::Paused);
         }
         let Some(request) = endpoint.request(&question) else {
-            return Ok((unfit, 0));
+            return Ok((answer_without_request(question.wish), 0));
         };
+        let sends_payload = endpoint.sends_payload();
         let service = Arc::clone(self);
         // An answer may repeat the payload, in Base64 with escaped slashes.
         let client = endpoint.client.with_room_for(3 * question.payload.len());
@@ -148,6 +159,11 @@ impl Service {
             service.record(answer.as_ref().err(), &question);
             let (answer, max_age_ms) = answer?;
             drop(slot);
+            if let Some(attempt) = attempt
+                && !matches!(answer, AuthResponse::Allow(_))
+            {
+                attempt.set(Progress::Failed);
+            }
             let keep_ms_max = max_age_ms.unwrap_or(if sends_payload { 0 } else { u64::MAX });
             let now_ms = service.clock.now_ms();
             let mut cache = service.cache.lock();
@@ -232,10 +248,17 @@ impl Service {
             _ => breaker.failed(now_ms),
         };
         if has_opened {
-            warn!(%problem, pause = %self.settings.pause,
-                "the auth.http service is failing: sending no requests during the pause, and refusing \
-                 clients that depend on it");
+            warn!(%problem, "the auth.http service is failing: clients that depend on it wait or are turned away");
         }
+    }
+}
+
+/// The answer to a question that no request can hold. Another login method may be able to use it.
+fn answer_without_request(wish: Wish) -> AuthResponse {
+    if wish == Wish::Login {
+        AuthResponse::Ignore
+    } else {
+        AuthResponse::Deny
     }
 }
 

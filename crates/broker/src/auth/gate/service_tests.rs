@@ -250,7 +250,7 @@ async fn answers_are_cached_until_expiry_or_reload() {
 
 #[tokio::test]
 async fn failing_service_is_paused_and_clients_are_refused() {
-    let server = Server::start(Reply::Status(500)).await;
+    let server = Server::start(Reply::Status(415)).await;
     let mut world = server.world();
     world.config.auth.http.failures_max = 2;
     // If the service cannot decide, no other method is tried: the service might have denied the
@@ -388,12 +388,13 @@ async fn full_request_slots_refuse_with_server_busy_without_tripping_the_breaker
     world.config.auth.http.timeout = TimeSpan::from_millis(50);
     world.config.auth.http.failures_max = 1;
     let gate = world.gate();
-    let places = gate.inner.service.as_ref().unwrap().hold().await;
+    let slots = &gate.inner.service.as_ref().unwrap().request_slots;
+    slots.set_slots(0);
     for _ in 0..3 {
         assert_eq!(login(&gate, "carl", "x").await, Err(ReasonCode::ServerBusy));
     }
     assert_eq!(server.count(), 0);
-    drop(places);
+    slots.set_slots(1);
     assert_eq!(login(&gate, "carl", "x").await, accepted("carl"));
 }
 

@@ -212,28 +212,64 @@ async fn repeated_outdated_password_delays_only_that_device() {
     assert!(refused < 6, "{refused} of 120 correct ones were refused");
 }
 
-#[tokio::test]
-async fn trying_many_users_delays_the_address_but_not_known_users() {
+#[tokio::test(start_paused = true)]
+async fn an_address_over_its_budget_is_checked_at_a_bounded_rate() {
     let mut world = World::new();
     world.config.auth.failures_shared_free = 50;
     let gate = world.gate();
     assert!(login(&gate, "anna", "secret").await.is_ok());
-    let mut judged = 0;
-    for number in 0..200 {
-        let refused = login(&gate, &format!("user-{number}"), "123456").await;
-        judged += usize::from(refused == Err(ReasonCode::BadUserNameOrPassword));
+    let guess = |number| from("10.0.0.1", Some((&format!("user-{number}"), "123456")));
+    let begun = tokio::time::Instant::now();
+    let timed = async |user, password| {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert!(login(&gate, user, password).await.is_ok());
+        begun.elapsed().as_millis()
+    };
+    let (judged, known, new) = tokio::join!(
+        burst(&gate, (0..200).map(guess)),
+        timed("anna", "secret"),
+        timed("bob", "pencil")
+    );
+    assert_eq!(judged, [0, 200, 0]);
+    assert!(known < 200, "she has logged in before: {known} ms");
+    assert!(
+        (2500..3000).contains(&new),
+        "150 failures at 55 a second: {new} ms"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_device_goes_ahead_of_retired_ones_at_its_address() {
+    let mut world = World::new();
+    world.config.auth.failures_shared_free = 50;
+    let gate = world.gate();
+    let retired = || (0..200).map(|number| from("10.0.0.1", Some((&format!("retired-{number}"), "old"))));
+    burst(&gate, retired()).await;
+    let newcomer = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::timeout(Duration::from_millis(250), login(&gate, "anna", "secret")).await
+    };
+    let (_, admitted) = tokio::join!(burst(&gate, retired()), newcomer);
+    assert!(matches!(admitted, Ok(Ok(_))), "{admitted:?}");
+}
+
+#[tokio::test]
+async fn a_verified_password_needs_no_hash_and_gives_no_free_guesses() {
+    let mut world = World::new();
+    world.config.auth.failures_free = 2;
+    let gate = world.gate();
+    assert!(login(&gate, "anna", "secret").await.is_ok());
+    gate.inner.hashing.threads.set_slots(0);
+    assert!(login(&gate, "anna", "secret").await.is_ok());
+    for guess in ["a", "b", "c"] {
+        let abandoned = std::pin::pin!(login(&gate, "anna", guess));
+        assert!(futures_util::poll!(abandoned).is_pending());
     }
-    assert_eq!(judged, 50);
+    assert_eq!(gate.inner.hashing.threads.waiting(), 0);
     assert_eq!(
-        login(&gate, "bob", "pencil").await,
+        login(&gate, "anna", "secret").await,
         Err(ReasonCode::ConnectionRateExceeded)
     );
-    assert!(
-        login(&gate, "anna", "secret").await.is_ok(),
-        "she has logged in before"
-    );
-    world.pass_ms(1_000);
-    assert!(login(&gate, "bob", "pencil").await.is_ok());
 }
 
 #[tokio::test]
@@ -445,7 +481,7 @@ async fn full_hashing_queue_refuses_with_server_busy() {
     world.config.auth.hashing_threads = 1;
     world.config.auth.hashing_waiting_max = 1;
     let gate = world.gate();
-    let held = gate.inner.hashing.hold().await;
+    let held = gate.inner.hashing.threads.try_turn().unwrap();
     let waiting = login(&gate, "anna", "secret");
     tokio::pin!(waiting);
     // Polled once, so that it takes the only waiting place.

@@ -1,6 +1,9 @@
 //! Asks the login service about the topics that no access rule matches.
 
+use std::time::Duration;
+
 use access::http_auth::AuthResponse;
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::{BackendVerdict, GateState};
@@ -12,7 +15,7 @@ impl GateState {
         let policy = self.policy.load_full();
         let endpoint = policy.endpoint(question.wish)?;
         let client_id = question.principal.client_id.clone();
-        let answer = self.topic_service.ask(endpoint, question).await;
+        let answer = self.topic_service.ask(endpoint, question, None).await;
         let (verdict, problem) = match &answer {
             Ok((AuthResponse::Allow(_), _)) => (BackendVerdict::Allow, None),
             Ok((AuthResponse::Ignore, _)) => (BackendVerdict::Ignore, None),
@@ -37,7 +40,7 @@ impl GateState {
         let (_, valid_for_ms) = answer.ok()?;
         Some(TopicAnswer {
             is_allowed,
-            valid_for_ms,
+            valid_until: Instant::now() + Duration::from_millis(valid_for_ms),
         })
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
+use admission::Priority;
 use bytestring::ByteString;
 use cluster::proto::{self, Connected, rejected::Reason, shard_response::Response};
 use cluster::{
@@ -74,8 +75,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let durable = connected.session_present || connect.handshake.session_expiry_interval > 0;
         let (mut attachment, facts) = self.register(claim, &mut connect, Epoch(connected.epoch), durable)?;
         if asks {
-            let asked = self.ask_about_stored(&mut connect, &connected.subscriptions, &connected.streams);
-            Box::pin(asked)
+            Box::pin(self.ask_after_claim(&mut connect, &connected))
                 .await
                 .inspect_err(|_| attachment.suppress_will())?;
         }
@@ -113,7 +113,7 @@ impl<S: Stream> PendingConnection<'_, S> {
     }
 
     /// Whether sessions belong to the users who created them.
-    fn binds_users(&self) -> bool {
+    pub(super) fn binds_users(&self) -> bool {
         self.node.config.auth.client_ids == ClientIds::FirstUser
     }
 
@@ -332,7 +332,8 @@ impl<S: Stream> PendingConnection<'_, S> {
                 takes_over = true;
             }
             let has_waited = begun.elapsed() > OVERTAKEN_AFTER;
-            let turn = self.await_turn(ticket, handshake.version).await?;
+            let priority = if tried > 0 { Priority::Begun } else { Priority::New };
+            let turn = self.await_turn(ticket, priority, handshake.version).await?;
             if begun.elapsed() > OVERTAKEN_AFTER && claim.is_overtaken() {
                 return Err(Refusal::unavailable(handshake.version, OVERTAKEN));
             }

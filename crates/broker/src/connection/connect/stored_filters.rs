@@ -1,47 +1,102 @@
-//! Asks the login service about the subscriptions of a resumed session. Without an answer the
-//! client is refused, so that its session stays as it is.
+//! Asks the login service about the subscriptions of a resumed session. Without an answer, or with
+//! a new denial, the client is turned away, so that its session stays as it is.
 
-use cluster::proto::{StreamPosition, Subscription};
+use admission::Priority;
+use cluster::proto::{Connected, StreamPosition, Subscription};
+use cluster::{RefusalKind, is_other_user};
 use mqtt_topic::{StreamFilter, SubscriptionFilter};
 
 use super::{CheckedConnect, PendingConnection, Refusal};
 use crate::auth::client_access::ClientAccess;
 use crate::connection::asking::{self, UNDECIDED, Wanted};
 use crate::net::Stream;
+use crate::observe::cause::Cause;
+
+/// A denial does not keep a client from claiming a session that expires within this time. The claim
+/// starts the expiry again, so that the doubt does not cost the whole session.
+const EXPIRY_MARGIN_MS: u64 = 15_000;
 
 impl<S: Stream> PendingConnection<'_, S> {
     /// Asks before the session is claimed, while a refusal closes no other connection.
     pub(super) async fn ask_before_claim(&mut self, connect: &mut CheckedConnect) -> Result<(), Refusal> {
         let session = self.node.cluster.ops().session(&connect.client, 0).await;
         // The question after the claim covers what is not known here.
-        let mut stored = session
-            .ok()
-            .flatten()
-            .map(|session| session.subscriptions)
-            .unwrap_or_default();
+        let Ok(Some(session)) = session else {
+            return Ok(());
+        };
+        let user = connect.access.user().unwrap_or_default();
+        if self.binds_users() && is_other_user(&session.facts.user, user) {
+            // The claim will be refused.
+            return Ok(());
+        }
+        let mut stored = session.subscriptions;
+        // The filters of streams are known only after the claim.
         stored.retain(|subscription| StreamFilter::parse(&subscription.filter).is_none());
-        self.ask_about_stored(connect, &stored, &[]).await
+        let decided = self.ask_about_stored(connect, &stored, &[]).await?;
+        let soon_ms = self.node.clock.now_ms() + EXPIRY_MARGIN_MS;
+        if session.facts.expires_at_ms.is_none_or(|at| at > soon_ms) {
+            self.doubt_denials(connect, session.facts.owner.map(|owner| owner.epoch), &decided)?;
+        }
+        asking::note(&mut connect.access, decided);
+        Ok(())
     }
 
-    /// Asks about those subscriptions that are not granted yet.
-    pub(super) async fn ask_about_stored(
+    /// Asks about the subscriptions that are still not granted, which includes those of streams.
+    pub(super) async fn ask_after_claim(
         &mut self,
         connect: &mut CheckedConnect,
+        connected: &Connected,
+    ) -> Result<(), Refusal> {
+        let decided = self
+            .ask_about_stored(connect, &connected.subscriptions, &connected.streams)
+            .await?;
+        let expiry_ms = u64::from(connect.handshake.session_expiry_interval) * 1000;
+        if expiry_ms > EXPIRY_MARGIN_MS {
+            self.doubt_denials(connect, None, &decided)?;
+        }
+        asking::note(&mut connect.access, decided);
+        Ok(())
+    }
+
+    async fn ask_about_stored(
+        &mut self,
+        connect: &CheckedConnect,
         stored: &[Subscription],
         readers: &[StreamPosition],
-    ) -> Result<(), Refusal> {
-        let access = &mut connect.access;
+    ) -> Result<Vec<(Wanted, bool)>, Refusal> {
+        let access = &connect.access;
         let open = stored
             .iter()
             .filter_map(|subscription| wanted(access, subscription, readers))
             .filter(|(filter, qos)| access.needs_service(filter, *qos) && !access.is_granted(filter, *qos));
-        let asked = asking::about_filters(self.node, access, &self.origin, open.collect());
+        let asked = asking::about_filters(self.node, access, &self.origin, open.collect(), Priority::New);
         let decided = self.unless_gone(asked).await?;
-        asking::note(
-            access,
-            decided.ok_or_else(|| Refusal::unavailable(connect.handshake.version, UNDECIDED))?,
-        );
-        Ok(())
+        decided.ok_or_else(|| Refusal::unavailable(connect.handshake.version, UNDECIDED))
+    }
+
+    /// Records the decisions, and turns the client away if a denial is too new to be believed.
+    /// `epoch` is that of the session's previous connection, if it is known.
+    fn doubt_denials(
+        &mut self,
+        connect: &CheckedConnect,
+        epoch: Option<u64>,
+        decided: &[(Wanted, bool)],
+    ) -> Result<(), Refusal> {
+        let client = &connect.client;
+        let mut denials = self.node.stored_denials.lock();
+        let mut found = None;
+        for ((filter, qos), is_allowed) in decided {
+            if *is_allowed {
+                denials.allowed((client, filter, qos));
+            } else if denials.denied((client, filter, qos), epoch, self.node.steady_ms()) {
+                found = Some(filter.as_str());
+            }
+        }
+        let Some(filter) = found else { return Ok(()) };
+        let reason = format!("the login service newly denies the stored subscription {filter:?}");
+        let advice = "check the service; if it still denies after a minute, the client gets in without it";
+        self.private_cause = Some(Cause::new(RefusalKind::Rule, reason, advice));
+        Err(Refusal::unavailable(connect.handshake.version, UNDECIDED))
     }
 }
 

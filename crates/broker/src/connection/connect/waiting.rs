@@ -1,14 +1,15 @@
-//! The waits of a CONNECT for its shard, and for the node of its previous connection. They end if
-//! the client gives up, so that nothing is committed for it.
+//! The waits of a CONNECT: for this node, its login, its shard, and the node of its previous
+//! connection. They end if the client gives up, so that nothing is computed or committed for it.
 
 use std::pin::pin;
 use std::time::Duration;
 
+use admission::Priority;
 use bytes::BytesMut;
 use cluster::{ConnectTicket, ConnectTurn, NotAdmitted};
 use mqtt_codec::{PacketType, ProtocolVersion, ReasonCode};
 use tokio::io::AsyncReadExt;
-use tokio::time::sleep_until;
+use tokio::time::{sleep, sleep_until};
 
 use super::{NO_SHARD, PendingConnection, Refusal};
 use crate::limits::refusal::Rejected;
@@ -17,6 +18,10 @@ use crate::net::Stream;
 /// A client that closes its connection does not count as gone until the connection is this old.
 /// Some close their side right after CONNECT, and still read the answer.
 const GONE_FROM: Duration = Duration::from_millis(500);
+/// The longest wait for a node that is not ready. It covers most starts and elections. After it,
+/// another node is the better chance.
+const READY_WAIT: Duration = Duration::from_secs(2);
+const READY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes that are read behind a waiting CONNECT.
 const READ_AHEAD: usize = 64;
 
@@ -24,13 +29,27 @@ const BUSY: &str = "too many clients are connecting: try again later";
 const GAVE_UP: Refusal = Refusal::Silent(Rejected::Closed, "the client gave up while its CONNECT waited");
 
 impl<S: Stream> PendingConnection<'_, S> {
+    /// Holds the CONNECT for a short time, in case this node becomes ready.
+    pub(super) async fn await_readiness(&mut self) -> Result<(), Refusal> {
+        let node = self.node;
+        if node.config.mqtt.refuse_with_connack {
+            return Ok(());
+        }
+        let wait = READY_WAIT.min(self.live.limits.connect_timeout.get() / 2);
+        while !node.cluster.is_ready() && !node.drain.is_asking() && self.opened.elapsed() < wait {
+            self.unless_gone(sleep(READY_CHECK_INTERVAL)).await?;
+        }
+        Ok(())
+    }
+
     /// Waits until the CONNECT may be proposed.
     pub(super) async fn await_turn<'t>(
         &mut self,
         ticket: &'t ConnectTicket,
+        priority: Priority,
         version: ProtocolVersion,
     ) -> Result<ConnectTurn<'t>, Refusal> {
-        let turn = self.unless_gone(ticket.turn()).await?;
+        let turn = self.unless_gone(pin!(ticket.turn(priority))).await?;
         turn.map_err(|why| not_admitted(why, version))
     }
 

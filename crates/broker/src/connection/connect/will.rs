@@ -1,17 +1,20 @@
 //! Checks the will of a CONNECT against rules and limits, like a message that is published now.
 
+use std::pin::pin;
 use std::sync::Arc;
 
+use admission::Priority;
 use cluster::proto;
 use mqtt_codec::{ProtocolVersion, ReasonCode, Will};
 use mqtt_session::Handshake;
 use mqtt_topic::TopicName;
 
-use super::{Origin, Refusal, SHORT_OF_MEMORY, rejection_of};
+use super::{Origin, PendingConnection, Refusal, SHORT_OF_MEMORY, rejection_of};
 use crate::auth::author;
 use crate::auth::client_access::{ClientAccess, Denied};
 use crate::connection::asking;
 use crate::limits::refusal::Rejected;
+use crate::net::Stream;
 use crate::node::Node;
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::to_owned;
@@ -29,8 +32,22 @@ pub(super) struct CheckedWill {
     pub(super) stored: proto::Will,
 }
 
-/// `client` is the client id in the cluster's view.
-pub(super) async fn check(
+impl<S: Stream> PendingConnection<'_, S> {
+    /// `client` is the client id in the cluster's view.
+    pub(super) async fn check_will(
+        &mut self,
+        will: &Will,
+        handshake: &Handshake,
+        access: &ClientAccess,
+        client: &str,
+    ) -> Result<Box<CheckedWill>, Refusal> {
+        let origin = self.origin.clone();
+        self.unless_gone(pin!(check(self.node, &origin, will, handshake, access, client)))
+            .await?
+    }
+}
+
+async fn check(
     node: &Arc<Node>,
     origin: &Origin,
     will: &Will,
@@ -110,8 +127,16 @@ async fn authorize(
     let is_allowed = match access.may_publish_as(topic, will.qos, will.retain, 0) {
         Some(is_allowed) => is_allowed,
         None => {
-            let answer =
-                asking::about_message(node, access, origin, &will.publication, will.qos, will.retain).await;
+            let answer = asking::about_message(
+                node,
+                access,
+                origin,
+                &will.publication,
+                will.qos,
+                will.retain,
+                Priority::New,
+            )
+            .await;
             answer
                 .ok_or_else(|| Refusal::unavailable(version, asking::UNDECIDED))?
                 .is_allowed

@@ -1,6 +1,8 @@
 //! Checks a PUBLISH against the access rules, and asks the login service if none matches. Later
 //! packets wait for its answer, so the client's messages stay in order.
 
+use admission::Priority;
+use futures_util::future::BoxFuture;
 use mqtt_codec::ReasonCode;
 use mqtt_session::ProtocolError;
 
@@ -37,6 +39,9 @@ impl Publishing {
             client.record_message(Failure::ReservedTopic, topic.as_str());
             acknowledge(client, publish.packet_id, ReasonCode::NotAuthorized);
             return Ok(());
+        }
+        if client.access.grants.is_some() {
+            renew_permission(client, &publish);
         }
         match client
             .access
@@ -79,17 +84,44 @@ impl Publishing {
     }
 }
 
-#[cold]
-fn ask(client: &mut Client, operation: &mut Operation, publish: NewPublish) {
-    let generation = client.access.grants.get_or_insert_default().generation;
-    let asked = asking::about_message(
+/// Renews the login service's permission for a message in the background, if it ends soon.
+#[inline(never)]
+fn renew_permission(client: &mut Client, publish: &NewPublish) {
+    let Some(mut grants) = client.access.grants.take() else {
+        return;
+    };
+    let topic = publish.publication.topic();
+    if let Some(permission) = grants.permission(topic, publish.qos, publish.retain) {
+        permission.renew(client.steady, || question(client, publish, Priority::Renewal));
+    }
+    client.access.grants = Some(grants);
+}
+
+fn question(
+    client: &Client,
+    publish: &NewPublish,
+    priority: Priority,
+) -> BoxFuture<'static, Option<TopicAnswer>> {
+    asking::about_message(
         &client.node,
         &client.access,
         &client.origin,
         &publish.publication,
         publish.qos,
         publish.retain,
-    );
+        priority,
+    )
+}
+
+#[cold]
+fn ask(client: &mut Client, operation: &mut Operation, publish: NewPublish) {
+    let grants = client.access.grants.get_or_insert_default();
+    let generation = grants.generation;
+    let priority = match grants.permission(publish.publication.topic(), publish.qos, publish.retain) {
+        Some(_expired) => Priority::Renewal,
+        None => Priority::Begun,
+    };
+    let asked = question(client, &publish, priority);
     operation.ask_service(async move {
         Answer::Decided(Box::new(AskedPublish {
             publish,

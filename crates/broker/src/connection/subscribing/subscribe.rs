@@ -1,6 +1,7 @@
 //! SUBSCRIBE: a subscription is stored, announced to every node and acknowledged; then its retained
 //! messages follow.
 
+use admission::Priority;
 use cluster::{LogIndex, ProposeError, Unannounced, proto};
 use futures_util::FutureExt;
 use mqtt_codec::{Limit, PacketId, ProtocolVersion, QoS, ReasonCode, RetainHandling};
@@ -120,7 +121,13 @@ impl SubscribeHandler<'_> {
             ));
         }
         wanted.retain(|(filter, qos)| client.access.needs_service(filter, *qos));
-        let asked = asking::about_filters(&client.node, &client.access, &client.origin, wanted);
+        let asked = asking::about_filters(
+            &client.node,
+            &client.access,
+            &client.origin,
+            wanted,
+            Priority::Begun,
+        );
         self.operation
             .ask_service(asked.map(|decided| Answer::Subscribing(Step::Asked(request, decided))));
     }

@@ -19,7 +19,9 @@ fn tickets(admission: &Arc<Admission>, count: usize) -> Vec<ConnectTicket> {
 
 /// The turns that these tickets get without a wait.
 fn free_turns(tickets: &[ConnectTicket]) -> Vec<ConnectTurn<'_>> {
-    let turns = tickets.iter().filter_map(|ticket| ticket.turn().now_or_never());
+    let turns = tickets
+        .iter()
+        .filter_map(|ticket| ticket.turn(Priority::New).now_or_never());
     turns.map(Result::unwrap).collect()
 }
 
@@ -28,7 +30,7 @@ async fn storm(count: usize, commit: impl Fn(usize) -> Duration) -> Vec<Result<D
     let (admission, begun) = (admission(), Instant::now());
     let connect = async |number| {
         let ticket = admission.ticket().map_err(|_| begun.elapsed())?;
-        let turn = ticket.turn().await.map_err(|_| begun.elapsed())?;
+        let turn = ticket.turn(Priority::New).await.map_err(|_| begun.elapsed())?;
         let waited = begun.elapsed();
         sleep(commit(number)).await;
         turn.committed();
@@ -38,12 +40,12 @@ async fn storm(count: usize, commit: impl Fn(usize) -> Duration) -> Vec<Result<D
 }
 
 #[tokio::test(start_paused = true)]
-async fn oldest_ticket_gets_the_next_turn() {
+async fn begun_connect_gets_the_next_turn() {
     let tickets = tickets(&admission(), WINDOW + 2);
     let mut turns = free_turns(&tickets);
     assert_eq!(turns.len(), WINDOW);
-    let mut later = Box::pin(tickets[WINDOW + 1].turn());
-    let mut earlier = Box::pin(tickets[WINDOW].turn());
+    let mut later = Box::pin(tickets[WINDOW + 1].turn(Priority::New));
+    let mut earlier = Box::pin(tickets[WINDOW].turn(Priority::Begun));
     assert!((&mut later).now_or_never().is_none() && (&mut earlier).now_or_never().is_none());
     turns.pop();
     assert!((&mut later).now_or_never().is_none());
@@ -84,8 +86,11 @@ async fn shard_without_commits_is_unavailable_not_busy() {
     let tickets = tickets(&admission(), WINDOW + 1);
     let mut turns = free_turns(&tickets);
     let last = &tickets[WINDOW];
-    assert_eq!(last.turn().await.err(), Some(NotAdmitted::Unavailable));
-    let mut waiting = Box::pin(last.turn());
+    assert_eq!(
+        last.turn(Priority::New).await.err(),
+        Some(NotAdmitted::Unavailable)
+    );
+    let mut waiting = Box::pin(last.turn(Priority::New));
     assert!((&mut waiting).now_or_never().is_none());
     turns.pop().unwrap().failed();
     let refusal = waiting.now_or_never().and_then(Result::err);

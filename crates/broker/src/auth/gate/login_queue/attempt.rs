@@ -1,0 +1,125 @@
+//! One login's way through the queues of its keys, and the count of its result.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use access::backoff::Key;
+use admission::Priority;
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+
+use super::{LoginKeys, LoginQueue, QueueSlot, Refusal};
+
+/// Time for which a failure keeps its slot, if its address is over budget. The default of eleven
+/// slots then allows 55 failures a second.
+const FAILURE_HOLD: Duration = Duration::from_millis(200);
+
+/// A login that is being checked. Dropping it counts its failure, and then frees its slots. A hash
+/// or request that outlasts the client holds it, so that closing the socket evades no limit.
+pub(in crate::auth::gate) struct Attempt {
+    login_queue: Arc<LoginQueue>,
+    keys: LoginKeys,
+    slots: Vec<QueueSlot>,
+    /// Its priority for a password hash or the login service.
+    pub(in crate::auth::gate) priority: Priority,
+    progress: Mutex<Progress>,
+}
+
+/// The way in which an attempt counts if it ends now.
+#[derive(Clone, Copy)]
+pub(in crate::auth::gate) enum Progress {
+    /// Not at all.
+    Open,
+    /// Its password waits for a hash. A remembered one would not wait, so the client has learnt
+    /// something. This counts as a guess at the user, once for each password.
+    Hashing,
+    Failed,
+}
+
+impl Attempt {
+    pub(in crate::auth::gate) fn new(login_queue: &Arc<LoginQueue>, keys: LoginKeys) -> Self {
+        Self {
+            login_queue: Arc::clone(login_queue),
+            keys,
+            slots: Vec::new(),
+            priority: Priority::New,
+            progress: Mutex::new(Progress::Open),
+        }
+    }
+
+    /// Waits for a slot in each queue of the login.
+    pub(in crate::auth::gate) async fn wait_for_slots(&mut self) -> Result<(), Refusal> {
+        let queues = self.begin()?;
+        self.pass(queues).await
+    }
+
+    /// Takes the slots without waiting, for a check that costs next to nothing. It needs one of its
+    /// address only if that is over budget.
+    pub(in crate::auth::gate) fn take_slots(&mut self) -> Result<(), Refusal> {
+        let mut queues = self.begin()?;
+        if self.priority == Priority::New {
+            queues.retain(|key| !matches!(key, Key::Address(_)));
+        }
+        self.pass(queues)
+            .now_or_never()
+            .unwrap_or_else(|| Err(Refusal::backed_off(false)))
+    }
+
+    /// Sets the priority, and returns the keys of the login's queues.
+    fn begin(&mut self) -> Result<Vec<Key>, Refusal> {
+        let failures = self.login_queue.lock_failures();
+        failures.check(&self.keys)?;
+        let queues = failures.inner.queue_keys(&self.keys);
+        if failures.is_repeated(&self.keys) {
+            self.priority = Priority::Last;
+        } else if queues.iter().any(|key| failures.is_suspect(key)) {
+            self.priority = Priority::Suspect;
+        }
+        Ok(queues)
+    }
+
+    async fn pass(&mut self, queues: Vec<Key>) -> Result<(), Refusal> {
+        for key in queues {
+            let slot = self.login_queue.wait_for_slot(key, self.priority).await?;
+            self.slots.push(slot);
+        }
+        // Logins checked in the meantime may have failed.
+        self.login_queue.check(&self.keys)
+    }
+
+    pub(in crate::auth::gate) fn set(&self, progress: Progress) {
+        *self.progress.lock() = progress;
+    }
+
+    pub(in crate::auth::gate) fn succeed(&self) {
+        self.login_queue.lock_failures().succeeded(&self.keys);
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        let held = match self.progress.get_mut() {
+            Progress::Open => return,
+            Progress::Hashing => {
+                self.login_queue.lock_failures().unfinished(&self.keys);
+                self.slots
+                    .iter()
+                    .position(|slot| matches!(slot.key, Key::Address(_)))
+            }
+            Progress::Failed => {
+                let mut failures = self.login_queue.lock_failures();
+                failures.failed(self.keys.clone());
+                self.slots.iter().position(|slot| failures.is_suspect(&slot.key))
+            }
+        };
+        if let Some(index) = held
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let slot = self.slots.swap_remove(index);
+            runtime.spawn(async move {
+                tokio::time::sleep(FAILURE_HOLD).await;
+                drop(slot);
+            });
+        }
+    }
+}

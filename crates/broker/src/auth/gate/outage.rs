@@ -1,0 +1,127 @@
+//! Holds the questions to the login service through a short failure. In a long one they fail at
+//! once, because a held packet delays all later ones of its client.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use access::http_auth::ResponseError;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
+
+use super::service::ServiceError;
+use crate::auth::http_client::HttpError;
+
+/// The pause before the first repetition. It doubles up to `RETRY_PAUSE_MAX`.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(800);
+
+pub(super) struct Outage {
+    hold: Duration,
+    failing: Mutex<Failures>,
+}
+
+/// The first and the latest failure since the last decision.
+#[derive(Default)]
+struct Failures {
+    down: Option<Range<Instant>>,
+    /// Errors that a single question may cause for ever. They must not use up the hold for `down`.
+    errors: Option<Range<Instant>>,
+}
+
+impl Outage {
+    pub(super) fn new(hold: Duration) -> Self {
+        Self {
+            hold,
+            failing: Mutex::default(),
+        }
+    }
+
+    /// Repeats a request while its failure may pass.
+    pub(super) async fn outlast<T, F>(&self, request: impl Fn() -> F) -> Result<T, ServiceError>
+    where
+        F: Future<Output = Result<T, ServiceError>>,
+    {
+        let asked = Instant::now();
+        let mut pause = RETRY_PAUSE_MIN;
+        let mut first_outage = None;
+        loop {
+            let error = match request().await {
+                Ok(answer) => {
+                    *self.failing.lock() = Failures::default();
+                    return Ok(answer);
+                }
+                Err(error) => error,
+            };
+            let may_be_own = match error {
+                ServiceError::Paused
+                | ServiceError::Timeout
+                | ServiceError::Request(HttpError::Failed(_))
+                | ServiceError::Response(ResponseError::Down(_)) => false,
+                ServiceError::Request(HttpError::Body)
+                | ServiceError::Response(ResponseError::Throttled | ResponseError::Status(500..)) => true,
+                _ => return Err(error),
+            };
+            let now = Instant::now();
+            let outage = self.note_failure(may_be_own, now);
+            let others_passed = may_be_own && *first_outage.get_or_insert(outage) != outage;
+            let until = asked.min(outage) + self.hold;
+            if now >= until || others_passed {
+                return Err(error);
+            }
+            sleep_until(until.min(now + pause)).await;
+            pause = RETRY_PAUSE_MAX.min(2 * pause);
+        }
+    }
+
+    /// Returns the start of the outage. A failure long after the last one starts a new outage.
+    fn note_failure(&self, may_be_own: bool, now: Instant) -> Instant {
+        let mut all = self.failing.lock();
+        let failing = if may_be_own {
+            &mut all.errors
+        } else {
+            &mut all.down
+        };
+        let start = match &*failing {
+            Some(known) if now - known.end <= 2 * self.hold => known.start,
+            _ => now,
+        };
+        *failing = Some(start..now);
+        start
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOLD: Duration = Duration::from_secs(5);
+
+    /// Asks a service that answers with status 500 for a time. Returns the time until the result.
+    async fn ask(outage: &Outage, failing_for: Duration) -> Result<Duration, Duration> {
+        let begun = Instant::now();
+        let request = || async {
+            if begun.elapsed() < failing_for {
+                return Err(ResponseError::Status(500).into());
+            }
+            Ok(begun.elapsed())
+        };
+        outage.outlast(request).await.map_err(|_| begun.elapsed())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn questions_are_held_only_at_the_start_of_an_outage() {
+        let outage = Outage::new(HOLD);
+        assert!(ask(&outage, HOLD / 2).await.unwrap() <= HOLD / 2 + RETRY_PAUSE_MAX);
+        assert_eq!(ask(&outage, Duration::MAX).await, Err(HOLD));
+        assert_eq!(ask(&outage, Duration::MAX).await, Err(Duration::ZERO));
+        tokio::time::sleep(3 * HOLD).await;
+        assert!(ask(&outage, HOLD / 2).await.is_ok(), "another outage");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_question_that_fails_while_others_pass_is_not_held() {
+        let outage = Outage::new(HOLD);
+        let results = tokio::join!(ask(&outage, Duration::MAX), ask(&outage, Duration::ZERO));
+        assert_eq!(results, (Err(RETRY_PAUSE_MIN), Ok(Duration::ZERO)));
+    }
+}

@@ -1,0 +1,190 @@
+//! Refusal of a connection: the client's answer, and the records for operators.
+
+use mqtt_codec::{ConnAck, Packet, ProtocolVersion, ReasonCode, encoded_len};
+use mqtt_session::ProtocolError;
+use tracing::{debug, info};
+
+use super::PendingConnection;
+use crate::auth::Denial;
+use crate::connection::CLOSE_TIMEOUT;
+use crate::connection::ending::close;
+use crate::limits::refusal::Rejected;
+use crate::net::{Stream, handshakes};
+use crate::node::Node;
+use crate::observe::cause::{Cause, SLOW_LOGIN};
+use crate::observe::refusals::Refused;
+
+/// Why a connection is not accepted.
+pub(super) enum Refusal {
+    /// Closed without a CONNACK.
+    Silent(Rejected, &'static str),
+    /// Closed without a CONNACK, because the client's bytes are not a readable packet.
+    Unreadable(Rejected, Cause),
+    /// CONNACK with this reason code, in this version.
+    Answer(Rejected, ProtocolVersion, ProtocolError),
+    /// The reason will pass, and the client has not caused it. The CONNACK is usually left out: some
+    /// libraries never reconnect after one, but all do after a closed connection.
+    Passing(Rejected, ProtocolVersion, ProtocolError),
+}
+
+impl Refusal {
+    pub(super) const CLOSED: Self = Self::Silent(Rejected::Closed, "closed before the CONNECT was complete");
+
+    pub(super) fn of_read(error: &std::io::Error) -> Self {
+        let why = if handshakes::was_evicted(error) {
+            Rejected::Handshakes
+        } else {
+            Rejected::Closed
+        };
+        Cause::unreadable(error).map_or(Self::CLOSED, |cause| Self::Unreadable(why, cause))
+    }
+
+    /// A refusal with a reason code, which decides whether it is passing.
+    pub(super) fn new(
+        why: Rejected,
+        version: ProtocolVersion,
+        reason_code: ReasonCode,
+        detail: &'static str,
+    ) -> Self {
+        let error = ProtocolError::new(reason_code, detail);
+        match reason_code {
+            ReasonCode::UnspecifiedError
+            | ReasonCode::ServerUnavailable
+            | ReasonCode::ServerBusy
+            | ReasonCode::UseAnotherServer
+            | ReasonCode::ConnectionRateExceeded => Self::Passing(why, version, error),
+            _ => Self::Answer(why, version, error),
+        }
+    }
+
+    pub(super) fn unavailable(version: ProtocolVersion, detail: &'static str) -> Self {
+        Self::new(
+            Rejected::Unavailable,
+            version,
+            ReasonCode::ServerUnavailable,
+            detail,
+        )
+    }
+}
+
+impl<S: Stream> PendingConnection<'_, S> {
+    /// The refusal of a login.
+    pub(super) fn denied(&mut self, denial: Denial, version: ProtocolVersion) -> Refusal {
+        self.private_cause = denial
+            .cause
+            .map(|cause| Cause::new(cluster::RefusalKind::Login, cause.reason, cause.advice));
+        let detail = refusal_detail(denial.reason_code);
+        if denial.is_own_backoff {
+            return Refusal::Answer(
+                Rejected::Credentials,
+                version,
+                ProtocolError::new(denial.reason_code, detail),
+            );
+        }
+        Refusal::new(Rejected::Credentials, version, denial.reason_code, detail)
+    }
+
+    /// Whether a passing refusal gets a CONNACK: by configuration, or to name another server.
+    fn answers_passing(&self, version: ProtocolVersion, reason_code: ReasonCode) -> bool {
+        let is_redirection = reason_code == ReasonCode::UseAnotherServer
+            && version == ProtocolVersion::V5
+            && self.node.server_reference().is_some();
+        is_redirection || self.node.config.mqtt.refuse_with_connack
+    }
+
+    /// The CONNACK of a refusal. Its reason string is left out if the packet would be too large for
+    /// the client. [MQTT-3.2.2-19]
+    fn refusal(&self, version: ProtocolVersion, error: ProtocolError) -> Packet {
+        let mut explained = ConnAck::new(false, error.reason_code);
+        explained.properties.reason_string = Some(error.detail.into());
+        if error.reason_code == ReasonCode::UseAnotherServer {
+            explained.properties.server_reference = self.node.server_reference();
+        }
+        let explained = Packet::ConnAck(Box::new(explained));
+        let fits = encoded_len(&explained, version).is_ok_and(|len| len <= self.packet_size_max as usize);
+        if fits {
+            return explained;
+        }
+        Packet::ConnAck(Box::new(ConnAck::new(false, error.reason_code)))
+    }
+
+    /// Logs a refusal, and keeps it for the list of recent ones. `sent`: the code in its CONNACK.
+    fn record_refusal(&self, why: Rejected, error: &ProtocolError, sent: Option<ReasonCode>) {
+        let (client_id, user) = &self.unverified;
+        // Failed logins are logged by the authenticator.
+        if why != Rejected::Credentials
+            && let Some(left_out) = self.node.audit.connect_refusals(why).line()
+        {
+            info!(target: "audit", event = "connect refused", reason = why.as_str(), reason_code = ?error.reason_code,
+                client_id = ?&**client_id, user = ?&**user, address = %self.origin.peer,
+                listener = %self.origin.listener, left_out);
+        }
+        let cause = self.private_cause.clone();
+        self.record(cause.unwrap_or_else(|| Cause::connack(why, error)), sent);
+    }
+
+    fn record(&self, cause: Cause, reason_code: Option<ReasonCode>) {
+        debug!(address = %self.origin.peer, reason = &*cause.reason, ?reason_code, "connection refused");
+        let (client_id, user) = &self.unverified;
+        self.node.audit.refused(Refused {
+            client_id: client_id.to_string(),
+            user: user.to_string(),
+            reason_code,
+            ..Refused::connect(&self.origin, cause)
+        });
+    }
+
+    pub(super) async fn refuse(&mut self, refusal: Refusal) {
+        let (Refusal::Silent(why, _)
+        | Refusal::Unreadable(why, _)
+        | Refusal::Answer(why, ..)
+        | Refusal::Passing(why, ..)) = refusal;
+        self.node.metrics.rejected(why);
+        let traffic = &self.node.metrics.traffic;
+        traffic.count(|sums| sums.received.add_packets(&self.read.packets));
+        let farewell = async {
+            match refusal {
+                // Health checks close the connection without sending a byte.
+                Refusal::Silent(Rejected::Closed, _) if self.read.bytes == 0 => {}
+                Refusal::Silent(_, SLOW_LOGIN) => self.record(Cause::slow_login(), None),
+                Refusal::Silent(_, detail) => self.record(Cause::rejected(why, detail), None),
+                Refusal::Unreadable(_, cause) => self.record(cause, None),
+                Refusal::Passing(_, version, error) if !self.answers_passing(version, error.reason_code) => {
+                    self.record_refusal(why, &error, None);
+                }
+                Refusal::Answer(_, version, error) | Refusal::Passing(_, version, error) => {
+                    self.record_refusal(why, &error, Some(error.reason_code));
+                    let connack = self.refusal(version, error);
+                    self.write(&connack, version).await;
+                }
+            }
+            if let Some(stream) = &mut self.stream {
+                close(stream).await;
+            }
+        };
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, farewell).await;
+    }
+}
+
+/// Explains a refused login, without details that would help an attacker.
+fn refusal_detail(reason: ReasonCode) -> &'static str {
+    match reason {
+        ReasonCode::BadUserNameOrPassword => "user name or password is wrong",
+        ReasonCode::NotAuthorized => "authentication required",
+        ReasonCode::ClientIdentifierNotValid => "this user may not use this client id",
+        ReasonCode::ConnectionRateExceeded => "too many failed logins: try again later",
+        ReasonCode::ServerUnavailable => "authentication is not available: try again later",
+        ReasonCode::ServerBusy => "too many logins are waiting: try again later",
+        _ => "login refused",
+    }
+}
+
+/// The reason for the metric: `Limit` if a limit was exceeded, which is also counted on its
+/// own.
+pub(super) fn rejection_of(node: &Node, error: &ProtocolError, otherwise: Rejected) -> Rejected {
+    let Some(limit) = error.limit else {
+        return otherwise;
+    };
+    node.metrics.exceeded(limit);
+    Rejected::Limit
+}
