@@ -26,9 +26,9 @@ pub const PATIENCE: Duration = Duration::from_secs(10);
 pub const CONNECT_WAIT: Duration = Duration::from_secs(5);
 /// The longest expected wait of a client that still has to compute its handshake.
 pub const HANDSHAKE_WAIT: Duration = Duration::from_secs(2);
-/// The longest expected wait once a waiter has given up. In a longer queue, each turn would go to
-/// the client that gives up next.
-const IMPATIENT_WAIT: Duration = Duration::from_secs(1);
+/// The longest expected wait once a waiter has given up, or the overload lasts. In a longer queue,
+/// each turn could go to the client that gives up next.
+const SHORT_WAIT: Duration = Duration::from_secs(1);
 
 /// The order of waiters, from first to last. Those of one priority are served as they arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,8 +69,10 @@ struct State {
     next_number: u64,
     /// The rate of turns since the queue was last empty.
     rate: Rate,
-    /// Whether a waiter has given up since then.
-    is_impatient: bool,
+    /// The first time since then that a waiter was turned away.
+    full_since: Option<Instant>,
+    /// Whether `SHORT_WAIT` applies.
+    is_short: bool,
 }
 
 struct Waiter<'a> {
@@ -90,7 +92,8 @@ impl Queue {
             expected_wait_max,
             next_number: 0,
             rate: Rate::default(),
-            is_impatient: false,
+            full_since: None,
+            is_short: false,
         })))
     }
 
@@ -145,10 +148,17 @@ impl Queue {
         self.0.lock().waiting.len()
     }
 
-    /// Whether a further new client would wait too long.
-    pub fn is_full(&self) -> bool {
-        let state = self.0.lock();
-        state.waiting.len() >= state.length_max(Priority::New)
+    /// Turns a new client away before it asks for a turn, if it would wait too long.
+    ///
+    /// # Errors
+    /// The queue is full.
+    pub fn check_room(&self) -> Result<(), TurnedAway> {
+        let mut state = self.0.lock();
+        if state.waiting.len() < state.length_max(Priority::New) {
+            return Ok(());
+        }
+        state.note_full();
+        Err(TurnedAway)
     }
 
     /// Turns all waiters away.
@@ -173,11 +183,18 @@ impl State {
             && self.waiting.len() > self.length_max(priority)
         {
             self.waiting.pop_last();
+            self.note_full();
         }
         if self.waiting.is_empty() {
             self.rate = Rate::default();
-            self.is_impatient = false;
+            self.full_since = None;
+            self.is_short = false;
         }
+    }
+
+    fn note_full(&mut self) {
+        let since = *self.full_since.get_or_insert_with(Instant::now);
+        self.is_short |= since.elapsed() >= self.expected_wait_max;
     }
 
     /// The length of the longest queue that may end with this priority.
@@ -185,8 +202,8 @@ impl State {
         if priority < Priority::New {
             return self.waiting_max;
         }
-        let wait = if self.is_impatient {
-            IMPATIENT_WAIT
+        let wait = if self.is_short {
+            SHORT_WAIT
         } else {
             self.expected_wait_max
         };
@@ -210,7 +227,7 @@ impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut state = self.queue.0.lock();
         if state.waiting.remove(&self.position).is_some() {
-            state.is_impatient = true;
+            state.is_short = true;
         } else if self.granted.try_recv().is_ok() {
             // It was given a slot, but has not taken it.
             state.turns -= 1;

@@ -120,7 +120,7 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
         listener: bound.listener,
         tls: bound.tls,
         proxy: ProxyCheck::new(),
-        handshakes: Handshakes::new(capacity.handshakes),
+        handshakes: Handshakes::new(capacity.handshakes, capacity.lobby),
         tls_turns: Queue::new(capacity.tls_turns, capacity.handshakes, HANDSHAKE_WAIT),
     });
     let listener = &entrance.listener;
@@ -156,7 +156,7 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
         };
         if !descriptors.leaves_reserve(&stream) {
             refuse_without_descriptor(&node, &origin);
-            entrance.handshakes.make_room();
+            entrance.handshakes.make_room(usize::MAX);
             continue;
         }
         tokio::spawn(admit(Arc::clone(&entrance), stream, origin));
@@ -166,6 +166,7 @@ pub(crate) async fn run(node: Arc<Node>, bound: Bound) {
 /// Waits for a slot, and runs the handshakes of a connection.
 async fn admit(entrance: Arc<Entrance>, stream: TcpStream, origin: Origin) {
     let Entrance { node, listener, .. } = &*entrance;
+    entrance.handshakes.await_first_bytes(&stream).await;
     let Ok(place) = entrance.handshakes.take().await else {
         node.metrics.rejected(Rejected::Handshakes);
         let cause = Cause::rejected(

@@ -26,11 +26,14 @@ pub(super) fn note(users: &[UserRequest], fast_hash: bool) -> Option<String> {
     if each < SLOW_HASH {
         return None;
     }
+    let time = match each.mul_f64(users.len() as f64).as_secs() {
+        seconds @ ..120 => format!("{seconds} seconds"),
+        seconds => format!("{} minutes", seconds / 60),
+    };
     Some(format!(
-        "after a restart, these {} users need about {:.0} s to log in, divided by the cores of all nodes \
+        "after a restart, these {} users need about {time} to log in, divided by the cores of all nodes \
          ({} ms for each hash on this machine). For devices with long random passwords, use --fast-hash",
         users.len(),
-        each.as_secs_f64() * users.len() as f64,
         each.as_millis()
     ))
 }

@@ -519,3 +519,25 @@ async fn reconnecting_does_not_reset_rate_limits() -> Result<()> {
     ensure!(world.counter("flotilla_rate_limited_total{kind=\"messages\"}")? > 0);
     Ok(())
 }
+
+#[tokio::test]
+async fn devices_that_are_slow_to_begin_do_not_replace_each_other() -> Result<()> {
+    let world = world(&[], "[limits]\nhandshakes_max = 1\n")?;
+    let mut devices = Vec::new();
+    for _ in 0..10 {
+        devices.push(Client::open(world.broker.mqtt_addr()).await?);
+    }
+    devices[0]
+        .expect_silence(std::time::Duration::from_millis(400))
+        .await?;
+    let mut admitted = 0;
+    for device in &mut devices {
+        device.send_connect(ConnectOptions::v5("")).await?;
+    }
+    for device in &mut devices {
+        admitted += usize::from(device.connack_code().await? == Some(ReasonCode::Success));
+    }
+    // One has taken the only slot while it was silent.
+    ensure!(admitted >= 9, "{admitted}");
+    Ok(())
+}

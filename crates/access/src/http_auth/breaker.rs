@@ -72,6 +72,8 @@ impl CircuitBreaker {
         if self.failed_users.len() < FAILED_USERS_MAX {
             self.failed_users.insert(user);
         }
+        // The service answers, so the pauses do not grow.
+        self.opened_ms = now_ms;
         self.failed(now_ms)
     }
 

@@ -7,27 +7,25 @@ use crate::RecentMap;
 
 /// The time for which a new denial is doubted.
 const DOUBT_MS: u64 = 60_000;
-/// The number of times that a denial can count as new without an `allow` in between. A device that
-/// seldom connects would otherwise never get in at this node.
-const DOUBTS_MAX: u8 = 3;
-/// The time without a denial after which that count starts again: a week.
-const FORGET_MS: u64 = 7 * 86_400_000;
 /// Far more than a service can deny within `DOUBT_MS`.
 const DENIALS_MAX: usize = 1_000_000;
 
 /// The denials that one node has seen, by the hash of their subscription.
 pub struct StoredDenials {
     hasher: RandomState,
-    denials: RecentMap<u64, Denial>,
+    /// The time of the first denial.
+    denials: RecentMap<u64, u64>,
 }
 
-#[derive(Clone, Copy)]
-struct Denial {
-    since_ms: u64,
-    /// The session's epoch at that time.
-    epoch: Option<u64>,
-    doubts: u8,
-    last_ms: u64,
+/// The age of a denial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DenialAge {
+    /// It is the first since the subscription was last allowed.
+    First,
+    /// It began less than a minute ago.
+    Doubted,
+    /// It has lasted long enough to be believed.
+    Lasting,
 }
 
 impl Default for StoredDenials {
@@ -45,53 +43,31 @@ impl StoredDenials {
         self.denials.remove(&self.hasher.hash_one(subscription));
     }
 
-    /// Records a denial, and returns whether it is still doubted. `epoch` is that of the session's
-    /// last connection, if it is known.
-    pub fn denied(&mut self, subscription: impl Hash, epoch: Option<u64>, now_ms: u64) -> bool {
+    /// Records that it is denied.
+    pub fn denied(&mut self, subscription: impl Hash, now_ms: u64) -> DenialAge {
         let key = self.hasher.hash_one(subscription);
-        let new = |doubts| Denial {
-            since_ms: now_ms,
-            epoch,
-            doubts,
-            last_ms: now_ms,
-        };
-        let mut denial = self.denials.get(&key).copied().unwrap_or(new(1));
-        if now_ms.saturating_sub(denial.last_ms) > FORGET_MS {
-            denial.doubts = 0;
+        let since_ms = self.denials.get(&key).copied();
+        self.denials.insert(key, since_ms.unwrap_or(now_ms));
+        match since_ms {
+            None => DenialAge::First,
+            Some(since_ms) if now_ms < since_ms + DOUBT_MS => DenialAge::Doubted,
+            Some(_) => DenialAge::Lasting,
         }
-        denial.last_ms = now_ms;
-        // If another node has admitted the client meanwhile, the earlier denial may have passed.
-        if epoch > denial.epoch && denial.doubts < DOUBTS_MAX {
-            denial = new(denial.doubts + 1);
-        }
-        let is_doubted = now_ms.saturating_sub(denial.since_ms) < DOUBT_MS;
-        if !is_doubted {
-            denial.doubts = DOUBTS_MAX;
-        }
-        self.denials.insert(key, denial);
-        is_doubted
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::DenialAge::{Doubted, First, Lasting};
     use super::*;
 
     #[test]
     fn a_denial_is_believed_after_a_minute_and_until_an_allow() {
         let mut denials = StoredDenials::default();
-        assert!(denials.denied("a", Some(1), 0) && denials.denied("a", Some(1), 59_999));
-        assert!(!denials.denied("a", Some(1), 60_000));
-        assert!(!denials.denied("a", None, 60_000) && !denials.denied("a", Some(2), 70_000));
-        assert!(denials.denied("b", Some(2), 70_000));
+        let ages = [0, 59_999, 60_000, 86_400_000].map(|now_ms| denials.denied("a", now_ms));
+        assert_eq!(ages, [First, Doubted, Lasting, Lasting]);
+        assert_eq!(denials.denied("b", 86_400_000), First);
         denials.allowed("a");
-        assert!(denials.denied("a", Some(3), 80_000));
-    }
-
-    #[test]
-    fn a_connection_to_another_node_renews_the_doubt_but_not_for_ever() {
-        let mut denials = StoredDenials::default();
-        let doubted = [1, 2, 3, 4, 12].map(|day| denials.denied("a", Some(day), day * 86_400_000));
-        assert_eq!(doubted, [true, true, true, false, true]);
+        assert_eq!(denials.denied("a", 86_400_000), First);
     }
 }

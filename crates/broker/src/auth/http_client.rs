@@ -4,9 +4,11 @@ use std::future::Future;
 use std::io;
 use std::path::Path;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -39,7 +41,8 @@ pub(crate) type HttpResponse = Response<Bytes>;
 /// Clones share their connections.
 #[derive(Clone)]
 pub(crate) struct HttpClient {
-    pooled: Client<Connector, Full<Bytes>>,
+    pooled: Arc<ArcSwap<Client<Connector, Full<Bytes>>>>,
+    connector: Connector,
     /// Opens a new connection for each request.
     fresh: Client<Connector, Full<Bytes>>,
     response_bytes_max: usize,
@@ -70,16 +73,10 @@ impl HttpClient {
         let connector = Connector {
             tls: tls.map(TlsConnector::from),
         };
-        let client = |idle_max| {
-            Client::builder(TokioExecutor::new())
-                .pool_timer(TokioTimer::new())
-                .pool_idle_timeout(IDLE)
-                .pool_max_idle_per_host(idle_max)
-                .build(connector.clone())
-        };
         Ok(Self {
-            pooled: client(IDLE_MAX),
-            fresh: client(0),
+            pooled: Arc::new(ArcSwap::from_pointee(client(&connector, IDLE_MAX))),
+            fresh: client(&connector, 0),
+            connector,
             response_bytes_max,
         })
     }
@@ -92,9 +89,14 @@ impl HttpClient {
         }
     }
 
+    /// Gives up the idle connections. After a timeout, a firewall or failover may have cut them all.
+    pub(crate) fn reset_pool(&self) {
+        self.pooled.store(Arc::new(client(&self.connector, IDLE_MAX)));
+    }
+
     /// Sends a request, possibly twice.
     pub(crate) async fn send(&self, request: &Request<Bytes>) -> Result<HttpResponse, HttpError> {
-        let mut response = self.pooled.request(with_usual_headers(request)).await;
+        let mut response = self.pooled.load_full().request(with_usual_headers(request)).await;
         // Servers close idle connections at any moment, some of them with status 408. Other pooled
         // connections are just as old, so the second attempt opens a new one.
         let may_be_stale = match &response {
@@ -129,6 +131,14 @@ impl HttpClient {
             body.await.map_err(|_| HttpError::Body)?.to_bytes(),
         ))
     }
+}
+
+fn client(connector: &Connector, idle_max: usize) -> Client<Connector, Full<Bytes>> {
+    Client::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(IDLE)
+        .pool_max_idle_per_host(idle_max)
+        .build(connector.clone())
 }
 
 fn with_usual_headers(request: &Request<Bytes>) -> Request<Full<Bytes>> {

@@ -15,8 +15,6 @@ use crate::node::Node;
 /// Requests that one client has under way.
 const REQUESTS_MAX: usize = 8;
 
-pub(super) const UNDECIDED: &str = "the login service has not decided on a topic";
-
 /// A filter in the client's view, and its QoS.
 pub(super) type Wanted = (TopicFilter, u8);
 
@@ -53,7 +51,7 @@ pub(super) fn about_filters(
     priority: Priority,
 ) -> BoxFuture<'static, Option<Vec<(Wanted, bool)>>> {
     let authenticator = Arc::clone(&node.authenticator);
-    let question = Question::new(
+    let mut question = Question::new(
         Wish::Subscribe,
         access.admission.principal.clone(),
         origin.peer.port(),
@@ -61,7 +59,14 @@ pub(super) fn about_filters(
     );
     Box::pin(async move {
         let mut decided = Vec::new();
-        for some in wanted.chunks(REQUESTS_MAX) {
+        // A new client waits with one question. The others go ahead, or it would never get all.
+        let alone = if priority == Priority::New {
+            wanted.len().min(1)
+        } else {
+            0
+        };
+        let (first, others) = wanted.split_at(alone);
+        for some in first.chunks(1).chain(others.chunks(REQUESTS_MAX)) {
             let ask = |(filter, qos): &Wanted| {
                 authenticator.ask_about_topic(Question {
                     topic: filter.to_string(),
@@ -74,6 +79,7 @@ pub(super) fn about_filters(
                 let filter = TopicFilter::parse(filter.as_str().into()).ok()?;
                 decided.push(((filter, *qos), answer?.is_allowed));
             }
+            question.priority = Priority::Begun;
             // Cached answers do not wait.
             tokio::task::yield_now().await;
         }

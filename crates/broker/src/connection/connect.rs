@@ -108,7 +108,7 @@ struct PendingConnection<'a, S> {
     /// The configured limits when the connection was opened.
     live: Arc<ReloadableSettings>,
     stream: Option<S>,
-    /// The end of the handshakes before MQTT.
+    /// The arrival of the CONNECT. Until then, the end of the handshakes before MQTT.
     opened: Instant,
     origin: Origin,
     decoder: Decoder,
@@ -208,6 +208,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                 "the first packet was not CONNECT",
             ));
         };
+        self.opened = Instant::now();
         self.packet_size_max = connect.properties.maximum_packet_size.unwrap_or(u32::MAX);
         let user = connect.username.clone().unwrap_or_default();
         self.unverified = (connect.client_id.clone(), user);

@@ -42,6 +42,8 @@ pub(super) enum End {
     Closed(Close),
     /// The replicated state did not take a command: this node may be cut off or stopping.
     Unavailable,
+    /// The login service has not decided on a topic.
+    Undecided,
     /// The current users or rules no longer admit the client, or one of its subscriptions.
     Revoked,
     /// The client is anonymous, and the cluster has stored its first password.
@@ -70,7 +72,7 @@ impl End {
             End::Closed(Close::ShuttingDown) => Reason::ServerShutdown,
             End::Closed(Close::Moving) => Reason::Moved,
             End::Closed(Close::Fenced) => Reason::Fenced,
-            End::Unavailable => Reason::Unavailable,
+            End::Unavailable | End::Undecided => Reason::Unavailable,
             End::Revoked | End::LoginRequired => Reason::AccessRevoked,
             End::Banned(_) => Reason::Banned,
             End::Expired => Reason::CredentialsExpired,
@@ -107,7 +109,7 @@ impl End {
     fn drains_before_close(&self) -> bool {
         !matches!(
             self,
-            End::Unavailable | End::Closed(Close::Fenced | Close::Administrative)
+            End::Unavailable | End::Undecided | End::Closed(Close::Fenced | Close::Administrative)
         )
     }
 
@@ -227,7 +229,7 @@ impl<S: Stream> Connection<S> {
             }
             let progress = match turn {
                 Ok(progress) => progress,
-                Err(End::Unavailable | End::Closed(_)) => return Poll::Ready(()),
+                Err(End::Unavailable | End::Undecided | End::Closed(_)) => return Poll::Ready(()),
                 Err(later) => {
                     rest.reads = false;
                     if !matches!(later, End::Lost) {

@@ -218,7 +218,7 @@ mod tests {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let accepted = listener.accept().await.unwrap().0.into_std().unwrap();
         let stream = TcpStream::from_std(accepted.try_clone().unwrap()).unwrap();
-        let stream = Handshakes::new(1).take().await.unwrap().watch(stream);
+        let stream = Handshakes::new(1, 0).take().await.unwrap().watch(stream);
         let mut connection = connect_over(stream, &mut client, &node, "c", ProtocolVersion::V5, true).await;
         let cx = &mut Context::from_waker(Waker::noop());
         assert!(connection.poll(cx).is_pending());

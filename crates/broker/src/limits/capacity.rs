@@ -17,6 +17,8 @@ const TLS_TURNS_PER_CORE: usize = 4;
 pub(crate) struct Capacity {
     /// Unfinished connections of a listener.
     pub(crate) handshakes: usize,
+    /// Further ones that have not sent anything yet.
+    pub(crate) lobby: usize,
     pub(crate) tls_turns: usize,
     pub(crate) hashing_threads: usize,
     pub(crate) hashing_waiting: usize,
@@ -37,6 +39,7 @@ impl Capacity {
         };
         Self {
             handshakes,
+            lobby: (open_files / 4) as usize,
             tls_turns: TLS_TURNS_PER_CORE * cores,
             hashing_threads: match config.auth.hashing_threads {
                 0 => cores.min((budget / BUDGET_PER_THREAD) as usize).max(2),

@@ -33,8 +33,6 @@ const NEXT_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of replies that restart the silence timer: the handshakes of TLS 1.2, WebSocket and AUTH
 /// need several. The limit keeps a client from extending its time with pings.
 const REPLIES_MAX: u8 = 4;
-/// The least number of connections closed at once, since more clients are usually coming.
-const CLOSED_PER_BATCH: usize = 16;
 /// Shortest interval between two searches for silent connections.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(20);
 /// Accepted sockets that may wait for a slot. Nothing is read from them, so they take little memory.
@@ -52,6 +50,8 @@ const EXTENSION_MAX: u32 = 6;
 /// The unfinished connections of one listener.
 pub(crate) struct Handshakes {
     slots: Queue,
+    /// Places for connections that wait for their first bytes while no slot is free.
+    lobby: Queue,
     next: AtomicU64,
     unfinished: Mutex<BTreeMap<SlotId, Arc<Mutex<HandshakeState>>>>,
     /// The earliest time of the next search for silent connections.
@@ -97,14 +97,25 @@ struct HandshakeState {
 }
 
 impl Handshakes {
-    pub(crate) fn new(max: usize) -> Arc<Self> {
+    pub(crate) fn new(max: usize, lobby_max: usize) -> Arc<Self> {
         Arc::new(Self {
             slots: Queue::new(max, WAITING_MAX, HANDSHAKE_WAIT),
+            lobby: Queue::new(lobby_max.min(WAITING_MAX), 0, HANDSHAKE_WAIT),
             next: AtomicU64::default(),
             unfinished: Mutex::default(),
             next_search: Mutex::new(Instant::now()),
             searcher: tokio::sync::Mutex::default(),
         })
+    }
+
+    /// Gives a connection time for its first bytes, if no slot is free. Devices that are slow to
+    /// begin would otherwise replace each other.
+    pub(crate) async fn await_first_bytes(&self, stream: &TcpStream) {
+        let is_full = self.slots.try_turn().is_none();
+        if is_full && let Some(_place) = self.lobby.try_turn() {
+            // The first read reports an error again.
+            let _ = timeout(HANDSHAKE_WAIT, stream.peek(&mut [0])).await;
+        }
     }
 
     /// Waits for a slot for an accepted connection. Silent connections are closed meanwhile.
@@ -113,7 +124,7 @@ impl Handshakes {
         let searching = async {
             let _searcher = self.searcher.lock().await;
             loop {
-                self.make_room();
+                self.make_room(self.slots.waiting());
                 sleep(SEARCH_INTERVAL).await;
             }
         };
@@ -133,11 +144,10 @@ impl Handshakes {
         })
     }
 
-    /// Closes a silent connection for each one that waits, unless that has just been done.
-    pub(crate) fn make_room(&self) {
+    /// Closes up to `count` silent connections, unless that has just been done.
+    pub(crate) fn make_room(&self, count: usize) {
         let mut next_search = self.next_search.lock();
         if Instant::now() >= *next_search {
-            let count = self.slots.waiting().max(CLOSED_PER_BATCH);
             close_silent(self.unfinished.lock().values(), count);
             *next_search = Instant::now() + SEARCH_INTERVAL;
         }
@@ -465,7 +475,7 @@ mod tests {
     #[tokio::test]
     async fn connect_that_waits_for_the_cluster_passes_its_slot_on_and_stays_open() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let handshakes = Handshakes::new(1);
+        let handshakes = Handshakes::new(1, 0);
         let mut place = handshakes.take().await.unwrap();
         let (mut client, mut stream) = pair(&listener, &place).await;
         let begun = Instant::now();
@@ -480,7 +490,7 @@ mod tests {
     #[tokio::test]
     async fn connections_without_data_are_closed_first() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let handshakes = Handshakes::new(3);
+        let handshakes = Handshakes::new(3, 0);
         let (mut clients, mut served) = (Vec::new(), Vec::new());
         for sends in [&b"incomplete"[..], b"", b""] {
             let place = handshakes.take().await.unwrap();
@@ -491,18 +501,19 @@ mod tests {
         }
         tokio::time::sleep(2 * FIRST_BYTES_TIMEOUT).await;
         let _fourth = handshakes.take().await.unwrap();
+        let _fifth = handshakes.take().await.unwrap();
         for silent in served.drain(1..) {
             assert!(was_evicted(&silent.await.unwrap().unwrap_err()));
         }
         drop(clients);
         assert_eq!(served.remove(0).await.unwrap().unwrap(), b"incomplete");
-        assert_eq!(handshakes.unfinished.lock().len(), 1);
+        assert_eq!(handshakes.unfinished.lock().len(), 2);
     }
 
     #[tokio::test]
     async fn slow_trickle_of_bytes_does_not_keep_a_slot() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let handshakes = Handshakes::new(1);
+        let handshakes = Handshakes::new(1, 0);
         let place = handshakes.take().await.unwrap();
         let (mut client, stream) = pair(&listener, &place).await;
         let served = serve(place, stream);
@@ -553,7 +564,7 @@ mod tests {
     #[tokio::test]
     async fn connection_the_node_does_not_read_from_keeps_its_slot() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let handshakes = Handshakes::new(1);
+        let handshakes = Handshakes::new(1, 0);
         let place = handshakes.take().await.unwrap();
         // Nothing reads from the connection, as while a password is being verified.
         let (_client, _stream) = pair(&listener, &place).await;
@@ -565,7 +576,7 @@ mod tests {
     #[tokio::test]
     async fn limit_per_address_replaces_silent_connections_of_the_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let handshakes = Handshakes::new(10);
+        let handshakes = Handshakes::new(10, 0);
         let of = |last: u8| IpAddr::from([10, 0, 0, last]);
         let mut silent = handshakes.take().await.unwrap();
         let (_client, stream) = pair(&listener, &silent).await;

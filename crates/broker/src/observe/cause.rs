@@ -18,6 +18,7 @@ pub(crate) const CHECK_RULES: &str = "correct the client's topic, or allow it in
 pub(crate) const HAS_LEFT: &str = "this node has left the cluster";
 pub(crate) const LOGIN_REQUIRED: &str = "anonymous access has ended: log in with a user name and password";
 pub(crate) const SLOW_LOGIN: &str = "authentication took too long";
+pub(crate) const UNDECIDED: &str = "the login service has not decided on a topic";
 const CHECK_CREDENTIALS: &str = "check the client's user name and its password, token or certificate";
 const FREE_MEMORY: &str = "give the node more memory (overload.memory_max), or add nodes";
 const FREE_DISK: &str = "enlarge the disk, or delete sessions and retained messages";
@@ -115,6 +116,15 @@ impl Cause {
         Self::new(Kind::Timeout, SLOW_LOGIN, advice)
     }
 
+    /// A topic on which the login service has not decided.
+    pub(crate) fn undecided() -> Self {
+        Self::new(
+            Kind::Rule,
+            UNDECIDED,
+            "check the service of [auth.http]: the log has the error",
+        )
+    }
+
     /// A message that no subscriber had room for.
     pub(crate) fn queues_full() -> Self {
         let advice = "find them with `flotilla ctl clients behind`, or raise queues.messages_max and \
@@ -135,6 +145,7 @@ impl Cause {
                 return Self::protocol(error);
             }
             (Rejected::NotReady, _) if error.detail == HAS_LEFT => return Self::node_left(),
+            (Rejected::Unavailable, _) if error.detail == UNDECIDED => return Self::undecided(),
             (Rejected::Will, ReasonCode::NotAuthorized) => (Kind::Rule, CHECK_RULES),
             (Rejected::Credentials, ReasonCode::ClientIdentifierNotValid) => {
                 (Kind::Login, "use a client id that auth.client_ids permits")
@@ -146,7 +157,7 @@ impl Cause {
             ),
             (Rejected::Credentials, ReasonCode::ConnectionRateExceeded) => (
                 Kind::Login,
-                "correct the credentials, and wait for the back-off to end",
+                "correct the credentials of all clients with this user name, and wait for the back-off to end",
             ),
             (Rejected::Credentials, ReasonCode::ServerUnavailable) => (
                 Kind::Login,

@@ -132,7 +132,7 @@ impl Admission {
 
     fn ticket(self: &Arc<Self>) -> Result<ConnectTicket, NotAdmitted> {
         let mut state = self.state.lock();
-        if state.tickets >= self.tickets_max || self.queue.is_full() {
+        if state.tickets >= self.tickets_max || self.queue.check_room().is_err() {
             return Err(state.refusal());
         }
         if state.tickets == 0 {

@@ -73,6 +73,9 @@ async fn a_brief_denial_at_a_resume_loses_no_message() -> Result<()> {
     service.set(Mode::Denying("commands/#"));
     world.turns_away(options.clone(), "newly denies").await?;
     service.set(Mode::Up);
+    // The node asks again by itself, in case the device sleeps.
+    let asked = service.asked("commands/#");
+    wait_for(async || service.asked("commands/#") > asked, 7 * LIMIT).await?;
     let mut device = world.client(ANNA, options).await?;
     ensure!(may_send(&mut office, "commands/2").await?);
     expect_topics(&mut device, &["commands/1", "commands/2"]).await
@@ -134,4 +137,21 @@ async fn a_login_that_waits_is_not_replaced_as_silent() -> Result<()> {
     let (_first, code) = tokio::try_join!(world.client(ANNA, ConnectOptions::v5("first")), newcomer)?;
     ensure!(code == Some(ReasonCode::Success));
     Ok(())
+}
+
+#[tokio::test]
+async fn a_slow_login_does_not_take_over_the_next_attempt_of_its_device() -> Result<()> {
+    let service = permissive().await?;
+    let world = service.world("timeout = '60s'\n")?;
+    service.set(Mode::Holding("slow"));
+    let mut first = Client::open(world.broker.mqtt_addr()).await?;
+    first
+        .send_connect(ConnectOptions::v5("device").credentials("anna", b"slow"))
+        .await?;
+    service.wait_asked("slow").await?;
+    first.expect_silence(std::time::Duration::from_secs(2)).await?;
+    let mut second = world.client(ANNA, ConnectOptions::v5("device")).await?;
+    service.set(Mode::Up);
+    first.expect_closed().await?;
+    second.ping().await
 }

@@ -239,13 +239,16 @@ impl LockedFailures<'_> {
             credentials,
             login,
             shared,
-            ..
+            guess,
         } = keys;
         for key in login.iter().chain(&shared) {
             if let Some(queue) = self.inner.queues.get_mut(key) {
                 queue.proven = 0;
             }
         }
+        let guess = credentials
+            .as_ref()
+            .map(|_| Key::Credentials(self.inner.hasher.hash_one((&login, guess))));
         let backoff = &mut self.inner.backoff;
         if let Some(credentials) = credentials {
             backoff.failed(credentials, self.now);
@@ -255,8 +258,15 @@ impl LockedFailures<'_> {
             // delayed.
             return;
         }
-        if let Some(login) = login {
-            backoff.failed(login, self.now);
+        // A service may deny many client ids of a fleet that shares one password. That is one guess.
+        if let Some(login) = login
+            && !guess
+                .as_ref()
+                .is_some_and(|guess| backoff.has_failed(guess, self.now))
+        {
+            for key in guess.into_iter().chain([login]) {
+                backoff.failed(key, self.now);
+            }
         }
         for key in shared {
             self.inner.budget.failed(key, self.now);

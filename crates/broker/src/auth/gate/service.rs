@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use std::time::Duration;
 
 use access::http_auth::{AuthResponse, CircuitBreaker, Dialect, Key, Received, ResponseCache, ResponseError};
 use admission::{CONNECT_WAIT, Priority, Queue};
@@ -14,7 +15,7 @@ use hyper::header::CACHE_CONTROL;
 use hyper::{Request, StatusCode};
 use metrics::Counter;
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::endpoint::Endpoint;
@@ -51,6 +52,8 @@ pub(super) struct Service {
     hasher: RandomState,
     /// The connections bound its waiters, since each has a limited number of questions.
     pub(super) request_slots: Queue,
+    /// The number of these slots, with its fraction.
+    concurrency: Mutex<f64>,
     outage: Outage,
     clock: Arc<dyn Clock>,
     from_cache: Counter,
@@ -74,6 +77,7 @@ impl Service {
             breaker: Mutex::new(breaker),
             hasher: RandomState::new(),
             request_slots: Queue::new(settings.requests_max as usize, usize::MAX, CONNECT_WAIT),
+            concurrency: Mutex::new(settings.requests_max.into()),
             outage: Outage::new(settings.timeout.get()),
             clock,
             from_cache: from_cache.clone(),
@@ -194,7 +198,12 @@ impl Service {
         request: &Request<Bytes>,
         question: &Question,
     ) -> Result<(AuthResponse, Option<u64>), ServiceError> {
+        let begun = Instant::now();
         let response = timeout(self.settings.timeout.get(), client.send(request)).await;
+        self.adapt_slots(begun.elapsed());
+        if response.is_err() {
+            client.reset_pool();
+        }
         let response = response.map_err(|_| ServiceError::Timeout)??;
         let dialect = Dialect::from(self.settings.preset);
         let status = response.status();
@@ -214,6 +223,21 @@ impl Service {
             _ => None,
         };
         Ok((answer, max_age_ms))
+    }
+
+    /// A service that works off its requests in turn answers too late if it gets too many. So each
+    /// timeout takes a slot away, down to an eighth. Eight timely results give one back.
+    fn adapt_slots(&self, took: Duration) {
+        let share_of_timeout = took.div_duration_f64(self.settings.timeout.get());
+        let change = match share_of_timeout {
+            ..0.75 => 0.125,
+            1.0.. => -1.0,
+            _ => return,
+        };
+        let max = f64::from(self.settings.requests_max);
+        let mut concurrency = self.concurrency.lock();
+        *concurrency = (*concurrency + change).clamp(max / 8.0, max);
+        self.request_slots.set_slots(concurrency.ceil() as usize);
     }
 
     /// Tells the circuit breaker how a request has ended.

@@ -556,3 +556,31 @@ async fn tokens_are_verified_with_fetched_keys() {
     assert_eq!(server.count(), 1);
     upkeep.abort();
 }
+
+#[tokio::test]
+async fn timeouts_lower_the_number_of_requests() {
+    let server = Server::start(Reply::Silence).await;
+    let mut world = server.world();
+    world.config.auth.http.timeout = TimeSpan::from_millis(50);
+    world.config.auth.http.requests_max = 8;
+    let gate = world.gate();
+    for _ in 0..3 {
+        assert_eq!(login(&gate, "carl", "x").await, UNAVAILABLE);
+    }
+    let slots = &gate.inner.service.as_ref().unwrap().request_slots;
+    let turns: Vec<_> = std::iter::from_fn(|| slots.try_turn()).collect();
+    assert_eq!(turns.len(), 5);
+}
+
+#[tokio::test]
+async fn denied_client_ids_do_not_lock_out_a_fleet_with_one_password() {
+    let server = Server::start(Reply::Answer(r#"{"result":"deny"}"#)).await;
+    let gate = server.world().gate();
+    for number in 0..30 {
+        let mut retired = from("10.0.0.1", Some(("fleet", "secret")));
+        retired.client_id = format!("retired-{number}");
+        assert_eq!(gate.judge(retired).await, Err(ReasonCode::BadUserNameOrPassword));
+    }
+    server.set_reply(Reply::Answer(r#"{"result":"allow"}"#));
+    assert_eq!(login(&gate, "fleet", "secret").await, accepted("fleet"));
+}

@@ -56,7 +56,7 @@ impl Client {
                 Some(_) => ReasonCode::UseAnotherServer,
                 None => ReasonCode::ServerBusy,
             },
-            End::Unavailable => ReasonCode::ServerUnavailable,
+            End::Unavailable | End::Undecided => ReasonCode::ServerUnavailable,
             End::Revoked | End::LoginRequired => {
                 self.audit("access revoked");
                 ReasonCode::NotAuthorized

@@ -127,6 +127,7 @@ impl Client {
                 "this node lost contact with a majority of the cluster",
             ),
             End::Unavailable => unconfirmed(),
+            End::Undecided => Cause::undecided(),
             End::Revoked if self.origin.is_revoked() => Cause::new(
                 Kind::Tls,
                 "the connection's certificate, or that of its CA, was revoked in client_crl",

@@ -41,11 +41,7 @@ impl Failure {
 
     pub(crate) fn cause(self) -> Cause {
         match self {
-            Self::Undecided => Cause::new(
-                Kind::Rule,
-                crate::connection::asking::UNDECIDED,
-                "check the service of [auth.http]: the log has the error",
-            ),
+            Self::Undecided => Cause::undecided(),
             Self::ReservedTopic => Cause::new(
                 Kind::Rule,
                 "the topic is reserved",

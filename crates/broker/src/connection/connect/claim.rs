@@ -69,6 +69,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         // The login may have taken long. A client that has given up must not close a connection.
         self.unless_gone(std::future::ready(())).await?;
         self.check_user(&connect)?;
+        self.check_not_overtaken(&connect)?;
         let claim = node.registry.claim(connect.client.clone());
         let connected = self.take_session(&connect, &ticket, &claim).await?;
         // A resumed session stays in its shard, even if it is to end with this connection.
@@ -129,6 +130,18 @@ impl<S: Stream> PendingConnection<'_, S> {
         let owner = previous.facts.bound_user.as_deref().unwrap_or_default();
         if is_other_user(owner, connect.access.user().unwrap_or_default()) {
             return Err(of_other_user(connect.handshake.version));
+        }
+        Ok(())
+    }
+
+    /// Refuses a CONNECT whose client has connected to this node again during a slow login.
+    fn check_not_overtaken(&self, connect: &CheckedConnect) -> Result<(), Refusal> {
+        let waited = self.opened.elapsed();
+        if waited > OVERTAKEN_AFTER
+            && let Some(other) = self.node.registry.get(&connect.client)
+            && other.facts.since_ms + waited.as_millis() as u64 > self.node.clock.now_ms()
+        {
+            return Err(Refusal::unavailable(connect.handshake.version, OVERTAKEN));
         }
         Ok(())
     }

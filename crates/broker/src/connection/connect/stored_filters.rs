@@ -1,6 +1,10 @@
 //! Asks the login service about the subscriptions of a resumed session. Without an answer, or with
 //! a new denial, the client is turned away, so that its session stays as it is.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use access::http_auth::DenialAge;
 use admission::Priority;
 use cluster::proto::{Connected, StreamPosition, Subscription};
 use cluster::{RefusalKind, is_other_user};
@@ -8,13 +12,15 @@ use mqtt_topic::{StreamFilter, SubscriptionFilter};
 
 use super::{CheckedConnect, PendingConnection, Refusal};
 use crate::auth::client_access::ClientAccess;
-use crate::connection::asking::{self, UNDECIDED, Wanted};
+use crate::connection::asking::{self, Wanted};
 use crate::net::Stream;
-use crate::observe::cause::Cause;
+use crate::observe::cause::{Cause, UNDECIDED};
 
 /// A denial does not keep a client from claiming a session that expires within this time. The claim
 /// starts the expiry again, so that the doubt does not cost the whole session.
 const EXPIRY_MARGIN_MS: u64 = 15_000;
+/// The time after which the node asks about a new denial again: shortly before it would believe it.
+const RECHECK_AFTER: Duration = Duration::from_secs(50);
 
 impl<S: Stream> PendingConnection<'_, S> {
     /// Asks before the session is claimed, while a refusal closes no other connection.
@@ -32,10 +38,12 @@ impl<S: Stream> PendingConnection<'_, S> {
         let mut stored = session.subscriptions;
         // The filters of streams are known only after the claim.
         stored.retain(|subscription| StreamFilter::parse(&subscription.filter).is_none());
-        let decided = self.ask_about_stored(connect, &stored, &[]).await?;
+        let decided = self
+            .ask_about_stored(connect, &stored, &[], Priority::New)
+            .await?;
         let soon_ms = self.node.clock.now_ms() + EXPIRY_MARGIN_MS;
         if session.facts.expires_at_ms.is_none_or(|at| at > soon_ms) {
-            self.doubt_denials(connect, session.facts.owner.map(|owner| owner.epoch), &decided)?;
+            self.doubt_denials(connect, &decided)?;
         }
         asking::note(&mut connect.access, decided);
         Ok(())
@@ -48,11 +56,16 @@ impl<S: Stream> PendingConnection<'_, S> {
         connected: &Connected,
     ) -> Result<(), Refusal> {
         let decided = self
-            .ask_about_stored(connect, &connected.subscriptions, &connected.streams)
+            .ask_about_stored(
+                connect,
+                &connected.subscriptions,
+                &connected.streams,
+                Priority::Begun,
+            )
             .await?;
         let expiry_ms = u64::from(connect.handshake.session_expiry_interval) * 1000;
         if expiry_ms > EXPIRY_MARGIN_MS {
-            self.doubt_denials(connect, None, &decided)?;
+            self.doubt_denials(connect, &decided)?;
         }
         asking::note(&mut connect.access, decided);
         Ok(())
@@ -63,40 +76,60 @@ impl<S: Stream> PendingConnection<'_, S> {
         connect: &CheckedConnect,
         stored: &[Subscription],
         readers: &[StreamPosition],
+        priority: Priority,
     ) -> Result<Vec<(Wanted, bool)>, Refusal> {
         let access = &connect.access;
         let open = stored
             .iter()
             .filter_map(|subscription| wanted(access, subscription, readers))
             .filter(|(filter, qos)| access.needs_service(filter, *qos) && !access.is_granted(filter, *qos));
-        let asked = asking::about_filters(self.node, access, &self.origin, open.collect(), Priority::New);
+        let asked = asking::about_filters(self.node, access, &self.origin, open.collect(), priority);
         let decided = self.unless_gone(asked).await?;
         decided.ok_or_else(|| Refusal::unavailable(connect.handshake.version, UNDECIDED))
     }
 
     /// Records the decisions, and turns the client away if a denial is too new to be believed.
-    /// `epoch` is that of the session's previous connection, if it is known.
-    fn doubt_denials(
-        &mut self,
-        connect: &CheckedConnect,
-        epoch: Option<u64>,
-        decided: &[(Wanted, bool)],
-    ) -> Result<(), Refusal> {
-        let client = &connect.client;
+    fn doubt_denials(&mut self, connect: &CheckedConnect, decided: &[(Wanted, bool)]) -> Result<(), Refusal> {
         let mut denials = self.node.stored_denials.lock();
         let mut found = None;
-        for ((filter, qos), is_allowed) in decided {
+        let mut first = Vec::new();
+        for (wanted, is_allowed) in decided {
             if *is_allowed {
-                denials.allowed((client, filter, qos));
-            } else if denials.denied((client, filter, qos), epoch, self.node.steady_ms()) {
-                found = Some(filter.as_str());
+                denials.allowed((&connect.client, wanted));
+                continue;
             }
+            match denials.denied((&connect.client, wanted), self.node.steady_ms()) {
+                DenialAge::First => first.push(wanted.clone()),
+                DenialAge::Doubted => {}
+                DenialAge::Lasting => continue,
+            }
+            found = Some(wanted.0.as_str());
+        }
+        if !first.is_empty() {
+            self.recheck_later(connect, first);
         }
         let Some(filter) = found else { return Ok(()) };
         let reason = format!("the login service newly denies the stored subscription {filter:?}");
         let advice = "check the service; if it still denies after a minute, the client gets in without it";
         self.private_cause = Some(Cause::new(RefusalKind::Rule, reason, advice));
         Err(Refusal::unavailable(connect.handshake.version, UNDECIDED))
+    }
+
+    /// Forgets denials that pass. The client may sleep or go to another node, and its next visit
+    /// must not take another brief denial for a lasting one.
+    fn recheck_later(&self, connect: &CheckedConnect, denied: Vec<Wanted>) {
+        let asked = asking::about_filters(self.node, &connect.access, &self.origin, denied, Priority::New);
+        let node = Arc::clone(self.node);
+        let client = connect.client.clone();
+        let recheck = async move {
+            tokio::time::sleep(RECHECK_AFTER).await;
+            for (wanted, is_allowed) in asked.await.unwrap_or_default() {
+                if is_allowed {
+                    node.stored_denials.lock().allowed((&client, &wanted));
+                }
+            }
+        };
+        tokio::spawn(self.node.stopping.clone().run_until_cancelled_owned(recheck));
     }
 }
 

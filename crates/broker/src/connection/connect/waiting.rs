@@ -15,7 +15,7 @@ use super::{NO_SHARD, PendingConnection, Refusal};
 use crate::limits::refusal::Rejected;
 use crate::net::Stream;
 
-/// A client that closes its connection does not count as gone until the connection is this old.
+/// A client that closes its connection does not count as gone until its CONNECT is this old.
 /// Some close their side right after CONNECT, and still read the answer.
 const GONE_FROM: Duration = Duration::from_millis(500);
 /// The longest wait for a node that is not ready. It covers most starts and elections. After it,

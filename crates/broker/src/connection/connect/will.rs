@@ -16,6 +16,7 @@ use crate::connection::asking;
 use crate::limits::refusal::Rejected;
 use crate::net::Stream;
 use crate::node::Node;
+use crate::observe::cause::UNDECIDED;
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::to_owned;
 use crate::routing::position::Position;
@@ -138,7 +139,7 @@ async fn authorize(
             )
             .await;
             answer
-                .ok_or_else(|| Refusal::unavailable(version, asking::UNDECIDED))?
+                .ok_or_else(|| Refusal::unavailable(version, UNDECIDED))?
                 .is_allowed
         }
     };

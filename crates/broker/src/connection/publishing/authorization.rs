@@ -69,7 +69,7 @@ impl Publishing {
                 client,
                 publish.packet_id,
                 ReasonCode::UnspecifiedError,
-                End::Unavailable,
+                End::Undecided,
             );
         };
         let grants = client.access.grants.get_or_insert_default();

@@ -150,7 +150,7 @@ impl SubscribeHandler<'_> {
             self.client
                 .record_refused("subscribe", first, code, Failure::Undecided.cause());
             if !self.operation.report_on_behalf(self.client, &[code]) {
-                return Err(End::Unavailable);
+                return Err(End::Undecided);
             }
             self.delivering.take_first_page(Vec::new());
             return Ok(());

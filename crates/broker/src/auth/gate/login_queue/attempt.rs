@@ -20,7 +20,7 @@ pub(in crate::auth::gate) struct Attempt {
     login_queue: Arc<LoginQueue>,
     keys: LoginKeys,
     slots: Vec<QueueSlot>,
-    /// Its priority for a password hash or the login service.
+    /// The priority for a password hash or the login service.
     pub(in crate::auth::gate) priority: Priority,
     progress: Mutex<Progress>,
 }
@@ -30,7 +30,7 @@ pub(in crate::auth::gate) struct Attempt {
 pub(in crate::auth::gate) enum Progress {
     /// Not at all.
     Open,
-    /// Its password waits for a hash. A remembered one would not wait, so the client has learnt
+    /// The password waits for a hash. A remembered one would not wait, so the client has learnt
     /// something. This counts as a guess at the user, once for each password.
     Hashing,
     Failed,
