@@ -70,10 +70,9 @@ fn closing_connections_at_a_lapse_is_caught() {
 
 /// Clients arrive twice a second at a node whose lease has lapsed, until it is back.
 async fn arrive_during_a_lapse(world: &World) -> Result<()> {
-    let (leader, others) = leader_and_others(world).await?;
+    let (_, others) = leader_and_others(world).await?;
     let node = others[0];
-    let absent = [leader, others[1]];
-    absent.iter().for_each(|node| world.fault(Fault::Hold(*node)));
+    world.fault(Fault::Hold(node));
     wait_until("the lease has lapsed", START, || !world.is_ready(node)).await?;
     let arrive = async |id: String| {
         let mut client = open(node).await?;
@@ -81,7 +80,7 @@ async fn arrive_during_a_lapse(world: &World) -> Result<()> {
         anyhow::Ok(client)
     };
     arrive("early".to_owned()).await?.expect_closed().await?;
-    absent.iter().for_each(|node| world.fault(Fault::Release(*node)));
+    world.fault(Fault::Release(node));
     for number in 0..60 {
         let mut client = arrive(format!("device-{number}")).await?;
         sleep(Duration::from_millis(500)).await;
