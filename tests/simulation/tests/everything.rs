@@ -217,7 +217,11 @@ fn a_second_outcome_is_caught() {
         "has a receipt after its outcome",
         commands,
         &[PowerLoss; 4],
-        |options| options.faults.repeats_outboxes = true,
+        |options| {
+            options.faults.repeats_outboxes = true;
+            // The power has to fail while a receipt is under way, so commands must be frequent.
+            options.pause = Duration::from_millis(4);
+        },
     );
 }
 
